@@ -10,8 +10,7 @@ use anyhow::{Context, ensure};
 use serde_json::{Value, json};
 
 use crate::deadline::Deadline;
-use crate::qemu::devices::{self, Backend, HARDWARE_ADDRESS, Role};
-use crate::qemu::model::Model;
+use crate::qemu::devices::{self, Backend, HARDWARE_ADDRESS, Model, Role};
 use crate::qemu::{Boot, Shape};
 use crate::session::Session;
 use crate::table::Table;

@@ -11,9 +11,8 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 
 use crate::deadline::Deadline;
-use crate::process;
-use crate::qemu::model::Model;
-use crate::workspace;
+use crate::qemu::devices::Model;
+use crate::{process, workspace};
 
 /// Metapackages for the newest virtual machine kernel: Debian's, then Ubuntu's.
 const KERNEL_PACKAGES: &[&str] = &["linux-image-cloud-amd64", "linux-image-virtual"];

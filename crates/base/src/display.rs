@@ -1,13 +1,16 @@
 //! The display interface of a machine: a console with a status panel above.
 
 use crate::console::Console;
-use crate::input::Keymap;
-use crate::input::{InputEvent, KeyboardLeds};
-use crate::panel::PanelItems;
+use crate::fixed::Text;
+use crate::input::{InputEvent, KeyboardLeds, Keymap};
 use crate::time::Instant;
 
 /// F12 switches between the shell and the screens of virtual machines.
 pub const SWITCH_KEY: u16 = 88;
+
+/// The number of items in a panel, shown from left to right.
+pub const PANEL_ITEMS: usize = 6;
+const VALUE_MAX: usize = 40;
 
 pub trait Display {
     fn text(&mut self) -> &mut dyn Console;
@@ -49,3 +52,12 @@ pub struct DisplayView {
     /// Number of resolution changes.
     pub resizes: u64,
 }
+
+/// A labelled value; `None` is shown as unknown.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PanelItem {
+    pub label: &'static str,
+    pub value: Option<Text<VALUE_MAX>>,
+}
+
+pub type PanelItems = [PanelItem; PANEL_ITEMS];

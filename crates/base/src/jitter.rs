@@ -1,7 +1,7 @@
 //! Entropy from execution time jitter, modelled on Linux's jitterentropy.
 
-use crate::csprng::Seed;
 use crate::digest::sha256;
+use crate::entropy::Seed;
 use alloc::vec;
 use core::hint::black_box;
 

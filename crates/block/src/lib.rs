@@ -39,7 +39,6 @@ extern crate rayos_base;
 pub mod image;
 pub mod limits;
 pub mod overwrite;
-mod priority;
 pub mod queue;
 pub mod queues;
 pub mod region;
@@ -49,9 +48,9 @@ pub mod retry;
 pub mod rig;
 pub mod schedulers;
 
-pub use priority::IoPriority;
 pub use queue::BlockQueue;
 pub use queues::BlockQueues;
+pub use request::IoPriority;
 pub use request::{IoDone, IoError, IoOwner, IoRequest, IoTag};
 
 use rayos_base::buffer::Buffer;

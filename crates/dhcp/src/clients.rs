@@ -1,8 +1,7 @@
 //! All DHCP clients of the machine, one per interface.
 
-use crate::client::DhcpClient;
+use crate::client::{DhcpClient, DhcpClientView};
 use crate::limits::DHCP_CLIENTS_MAX;
-use crate::view::DhcpClientView;
 use crate::{DhcpIdentity, DhcpInput, DhcpOutputs};
 use alloc::vec::Vec;
 use core::net::Ipv4Addr;

@@ -1,7 +1,7 @@
 //! Domain names in binary form (RFC 1035 4.1.4), as in option 119.
 
-use crate::counters::DhcpError;
 use crate::parameters::LeaseName;
+use crate::replies::DhcpError;
 
 /// The most labels that fit in a name of 64 bytes.
 const LABELS_MAX: usize = 32;

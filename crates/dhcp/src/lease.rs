@@ -1,7 +1,7 @@
 //! A lease, validated before it is used.
 
-use crate::counters::{DhcpError, DhcpErrorCounts};
 use crate::parameters::{DhcpParameters, LeasedRoute, mask_of};
+use crate::replies::{DhcpError, DhcpErrorCounts};
 use crate::wire::DhcpMessage;
 use core::net::Ipv4Addr;
 use rayos_base::time::{Duration, Instant};

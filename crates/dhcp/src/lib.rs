@@ -34,32 +34,25 @@ extern crate rayos_base;
 mod client;
 mod clients;
 mod conflict;
-mod counters;
 mod domain_names;
-mod emit;
-mod events;
-mod history;
 mod lease;
 pub mod limits;
 mod link_local;
 mod messages;
-mod options;
-mod output;
 mod parameters;
 mod replies;
 mod state;
 mod timing;
-mod view;
 mod wire;
 
 pub use client::DhcpClient;
+pub use client::{DhcpClientView, DhcpMessageCounts};
 pub use clients::{DhcpClients, DhcpCommand, DhcpInterfaceView, DhcpInterfaces, InterfaceName};
-pub use counters::{DhcpError, DhcpErrorCounts};
-pub use history::{DhcpEvent, DhcpEventKind, DhcpHistory};
 pub use lease::{LEASE_INFINITE, Lease, LeaseTimes};
-pub use options::code;
 pub use parameters::{DhcpParameters, LeaseAddresses, LeaseName, LeasedRoute};
-pub use view::{DhcpClientView, DhcpMessageCounts};
+pub use replies::{DhcpError, DhcpErrorCounts};
+pub use state::{DhcpEvent, DhcpEventKind, DhcpHistory};
+pub use wire::code;
 pub use wire::{
     CLIENT_MESSAGE_BYTES_MAX, CLIENT_PORT, COOKIE, DhcpMessage, DhcpMessageType, HEADER_BYTES,
     SERVER_PORT,

@@ -1,9 +1,8 @@
 //! The messages that a client sends (RFC 2131, table 5).
 
 use crate::DhcpIdentity;
-use crate::options::code;
 use crate::state::{Exchange, Offer};
-use crate::wire::{DhcpMessage, DhcpMessageType};
+use crate::wire::{DhcpMessage, DhcpMessageType, code};
 use core::net::Ipv4Addr;
 use rayos_base::fixed::{Text, Vec};
 

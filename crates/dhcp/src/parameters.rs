@@ -1,10 +1,9 @@
 //! Network parameters from a server: routers, name servers, routes, MTU.
 
-use crate::counters::{DhcpError, DhcpErrorCounts};
 use crate::domain_names;
 use crate::limits::{LEASE_ADDRESSES_MAX, LEASE_DOMAINS_MAX, LEASE_NAME_MAX, LEASE_ROUTES_MAX};
-use crate::options::{Options, code};
-use crate::wire::Reader;
+use crate::replies::{DhcpError, DhcpErrorCounts};
+use crate::wire::{Options, Reader, code};
 use core::fmt;
 use core::net::Ipv4Addr;
 use rayos_base::fixed::{Text, Vec};

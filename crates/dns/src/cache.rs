@@ -1,7 +1,7 @@
 //! The DNS cache: answers and negative answers (RFC 2308).
 
 use crate::limits::DNS_CACHE_MAX;
-use crate::name::DomainName;
+use crate::message::DomainName;
 use crate::view::{CacheEntryView, DnsAnswer, DnsError, DnsRecordType};
 use rayos_base::fixed::Table;
 use rayos_base::metric::Usage;

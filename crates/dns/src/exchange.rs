@@ -1,8 +1,7 @@
 //! One query: tries the servers in turn, by UDP, TCP or TLS (RFC 7858).
 
 use crate::limits::DNS_MESSAGE_MAX;
-use crate::message::{self, DnsReply, DnsReplyError};
-use crate::name::DomainName;
+use crate::message::{self, DnsReply, DnsReplyError, DomainName};
 use crate::view::{DnsCounters, DnsError, DnsRecordType};
 use core::net::IpAddr;
 use rayos_base::fixed::Vec;
@@ -10,8 +9,7 @@ use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::datagram::{DatagramSockets, SocketId};
 use rayos_socket::packet::Endpoint;
-use rayos_socket::stream::{Alpn, Protection};
-use rayos_socket::stream::{StreamId, StreamState, Streams};
+use rayos_socket::stream::{Alpn, Protection, StreamId, StreamState, Streams};
 
 const PORT: u16 = 53;
 const TLS_PORT: u16 = 853;

@@ -28,10 +28,8 @@ extern crate rayos_base;
 
 mod cache;
 mod exchange;
-mod host_lookup;
 pub mod limits;
 pub mod message;
-mod name;
 mod resolver;
 #[cfg(not(target_os = "none"))]
 pub mod rig;
@@ -39,8 +37,8 @@ pub mod rig;
 mod tests;
 mod view;
 
-pub use host_lookup::HostLookup;
+pub use message::DomainName;
 pub use message::{DnsQuestion, DnsVerdict};
-pub use name::DomainName;
+pub use resolver::HostLookup;
 pub use resolver::{LookupId, Resolver};
 pub use view::{CacheEntryView, DnsAnswer, DnsCounters, DnsError, DnsRecordType, DnsView};

@@ -5,8 +5,7 @@
 use crate::cache::Cache;
 use crate::exchange::{DnsContext, Exchange};
 use crate::limits::DNS_LOOKUPS_MAX;
-use crate::message::DnsReply;
-use crate::name::DomainName;
+use crate::message::{DnsReply, DomainName};
 use crate::view::{CacheEntryView, DnsAnswer, DnsCounters, DnsError, DnsRecordType, DnsView};
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -15,8 +14,7 @@ use rayos_base::metric::Usage;
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::datagram::DatagramSockets;
-use rayos_socket::stream::Protection;
-use rayos_socket::stream::Streams;
+use rayos_socket::stream::{Protection, Streams};
 
 /// Maximum follow-up queries for aliases.
 const ALIAS_QUERIES_MAX: usize = 8;
@@ -317,4 +315,55 @@ fn local_answer(name: &DomainName, kind: DnsRecordType) -> Option<DnsAnswer> {
         took: Duration::ZERO,
         is_cached: false,
     })
+}
+
+#[derive(Debug)]
+pub struct HostLookup {
+    kind: DnsRecordType,
+    id: LookupId,
+}
+
+impl HostLookup {
+    pub fn begin(
+        now: Instant,
+        name: &DomainName,
+        resolver: &mut Resolver,
+    ) -> Result<Self, DnsError> {
+        let kind = DnsRecordType::A;
+        let id = resolver.resolve(now, name, kind)?;
+        Ok(Self { kind, id })
+    }
+
+    /// Returns `None` while pending. Finished lookups are passed to `released`; a caller that stops waiting must
+    /// release `id` itself.
+    pub fn step(
+        &mut self,
+        now: Instant,
+        name: &DomainName,
+        resolver: &mut Resolver,
+        released: &mut dyn FnMut(LookupId),
+    ) -> Option<Result<IpAddr, DnsError>> {
+        loop {
+            let found = match resolver.answer(self.id)? {
+                Ok(answer) => answer.addresses.first().copied().ok_or(DnsError::NoAddress),
+                Err(failure) => Err(*failure),
+            };
+            if found != Err(DnsError::NoAddress) || self.kind == DnsRecordType::Aaaa {
+                released(self.id);
+                return Some(found);
+            }
+            match resolver.resolve(now, name, DnsRecordType::Aaaa) {
+                Ok(id) => released(core::mem::replace(&mut self.id, id)),
+                Err(failure) => {
+                    released(self.id);
+                    return Some(Err(failure));
+                }
+            }
+            self.kind = DnsRecordType::Aaaa;
+        }
+    }
+
+    pub const fn id(&self) -> LookupId {
+        self.id
+    }
 }

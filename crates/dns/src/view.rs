@@ -1,7 +1,7 @@
 //! Public types of the resolver.
 
 use crate::limits::DNS_ADDRESSES_MAX;
-use crate::name::DomainName;
+use crate::message::DomainName;
 use core::fmt;
 use core::net::IpAddr;
 use rayos_base::fixed::Vec;

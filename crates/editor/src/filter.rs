@@ -1,7 +1,16 @@
 //! Filters that follow a `|`: `where`, `sort`, `limit` and others.
 
-use crate::parse_error::{ParseError, excerpt};
+use crate::parse::{ParseError, ParsedLine, TokenBuffer, excerpt};
+use crate::render::{HumanValue, name_of_key};
+use alloc::boxed::Box;
 use core::cmp::Ordering;
+use core::fmt::Write;
+use rayos_base::closest::closest;
+use rayos_base::fixed::Text;
+use rayos_base::limits::{LINE_MAX, REPORT_ERROR_MAX};
+use rayos_base::quantity::Quantity;
+use rayos_base::report::{BlockKind, BlockView, Report, Value};
+use rayos_base::unit::Unit;
 
 /// The names of all filters, for completion, help and corrections.
 pub(crate) const FILTER_NAMES: [&str; 6] = ["where", "sort", "limit", "match", "json", "text"];
@@ -141,9 +150,261 @@ fn split_relation(text: &str) -> Option<(&str, Relation, &str)> {
     (!column.is_empty()).then_some((column, *relation, value))
 }
 
+/// A non-text value, formatted for `match`.
+type Formatted = Text<64>;
+type Reason = Text<REPORT_ERROR_MAX>;
+
+/// Applies the filters in order; an invalid one fails the report.
+pub fn apply(filters: &[Filter<'_>], report: &mut Report) {
+    for filter in filters {
+        match *filter {
+            Filter::Where {
+                column,
+                relation,
+                value,
+            } => keep_where(column, relation, value, report),
+            Filter::Sort {
+                column,
+                is_descending,
+            } => sort(column, is_descending, report),
+            Filter::Limit(count) => limit(count, report),
+            Filter::Match(text) => keep_matching(text, report),
+        }
+        if report.error().is_some() {
+            return;
+        }
+    }
+}
+
+/// Creates a report that filters rows while it is being filled, so that filters also work on output that exceeds its
+/// capacity.
+pub fn report() -> Box<Report> {
+    let mut report = Box::new(Report::new());
+    report.set_filter(prefilter);
+    report
+}
+
+/// Frees space in an unfinished report by dropping rows that `apply` would drop anyway. Runs the filters of the
+/// report's command only up to the first `limit`, because later ones must not see additional rows.
+pub(crate) fn prefilter(report: &mut Report) {
+    let command = Text::<LINE_MAX>::truncated(report.command());
+    let mut scratch = Box::<TokenBuffer>::default();
+    let Ok(line) = ParsedLine::parse(&command, &mut scratch) else {
+        return;
+    };
+    let filters = line.commands().next().map(|command| command.filters);
+    for filter in filters.unwrap_or_default() {
+        match *filter {
+            Filter::Where {
+                column,
+                relation,
+                value,
+            } => prefilter_where(column, relation, value, report),
+            Filter::Sort {
+                column,
+                is_descending,
+            } => sort_blocks(column, is_descending, report),
+            Filter::Limit(count) => return limit(count, report),
+            Filter::Match(text) => drop_unmatched(text, report),
+        }
+    }
+}
+
+fn prefilter_where(column: &str, relation: Relation, value: &str, report: &mut Report) {
+    for index in 0..report.block_count() {
+        let block = report.block(index);
+        let Some(position) = block.and_then(|block| column_index(&block, column)) else {
+            // `apply` will drop the whole block.
+            report.limit_rows(index, 0);
+            continue;
+        };
+        if report
+            .block(index)
+            .is_some_and(|block| is_comparable(&block, position, value))
+        {
+            retain(index, position, relation, value, report);
+        }
+    }
+}
+
+/// Keeps the blocks that have the column, and in them the rows that satisfy the relation.
+fn keep_where(column: &str, relation: Relation, value: &str, report: &mut Report) {
+    if !has_column(column, report) {
+        return;
+    }
+    report.retain_blocks(|block| column_index(block, column).is_some());
+    for index in 0..report.block_count() {
+        let block = report.block(index);
+        let Some(position) = block.and_then(|block| column_index(&block, column)) else {
+            continue;
+        };
+        if !check_comparable(index, position, value, report) {
+            return;
+        }
+        retain(index, position, relation, value, report);
+    }
+}
+
+fn retain(index: usize, position: usize, relation: Relation, value: &str, report: &mut Report) {
+    report.retain_rows(index, |block, row| {
+        let cell = block.value(row, position);
+        let unit = Unit::of_key(block.key(row, position));
+        match compare(cell, unit, value) {
+            Some(order) => relation.matches(order),
+            None => relation == Relation::NotEqual,
+        }
+    });
+}
+
+fn sort(column: &str, is_descending: bool, report: &mut Report) {
+    if has_column(column, report) {
+        sort_blocks(column, is_descending, report);
+    }
+}
+
+fn sort_blocks(column: &str, is_descending: bool, report: &mut Report) {
+    for index in 0..report.block_count() {
+        let block = report.block(index);
+        if let Some(position) = block.and_then(|block| column_index(&block, column)) {
+            report.sort_rows(index, position, is_descending);
+        }
+    }
+}
+
+/// Keeps the first `count` rows of each table and lines of each text. Fields are unaffected.
+fn limit(count: usize, report: &mut Report) {
+    for index in 0..report.block_count() {
+        let kind = report.block(index).map(|block| block.kind());
+        if kind != Some(BlockKind::Fields) {
+            report.limit_rows(index, count);
+        }
+    }
+}
+
+/// Keeps the rows that contain `text`, and the blocks with such rows.
+fn keep_matching(text: &str, report: &mut Report) {
+    drop_unmatched(text, report);
+    report.retain_blocks(|block| block.row_count() > 0);
+}
+
+fn drop_unmatched(text: &str, report: &mut Report) {
+    for index in 0..report.block_count() {
+        report.retain_rows(index, |block, row| {
+            (0..block.columns().len()).any(|column| cell_contains(text, block, row, column))
+        });
+    }
+}
+
+fn cell_contains(text: &str, block: &BlockView<'_>, row: usize, column: usize) -> bool {
+    match block.value(row, column) {
+        Value::Text(cell) => cell.contains(text),
+        value => {
+            let unit = Unit::of_key(block.key(row, column));
+            Formatted::format(format_args!("{}", HumanValue { unit, value })).contains(text)
+        }
+    }
+}
+
+/// Compares a cell with a typed value; `None` if they are not comparable.
+fn compare(cell: Value<'_>, unit: Unit, typed: &str) -> Option<Ordering> {
+    match cell {
+        Value::Unknown => (typed == "unknown").then_some(Ordering::Equal),
+        Value::Bool(cell) => match typed {
+            "yes" | "true" | "1" => Some(cell.cmp(&true)),
+            "no" | "false" | "0" => Some(cell.cmp(&false)),
+            _ => None,
+        },
+        Value::Text(cell) => Some(cell.cmp(typed)),
+        _ => {
+            let quantity = Quantity::parse(typed, unit)?;
+            cell.compare(quantity.numerator, quantity.denominator)
+        }
+    }
+}
+
+/// Finds a column by key or heading.
+fn column_index(block: &BlockView<'_>, column: &str) -> Option<usize> {
+    let is_same = |key: &str| {
+        let letters = column.chars().map(|letter| match letter {
+            ' ' | '-' => '_',
+            _ => letter.to_ascii_lowercase(),
+        });
+        letters.eq(key.chars())
+    };
+    let mut keys = block.columns().iter();
+    let exact = keys.position(|key| is_same(key));
+    let mut keys = block.columns().iter();
+    exact.or_else(|| keys.position(|key| is_same(name_of_key(key))))
+}
+
+/// Whether any block has the column. If not, fails the report with a hint.
+fn has_column(column: &str, report: &mut Report) -> bool {
+    let mut blocks = report.blocks();
+    if blocks.any(|block| column_index(&block, column).is_some()) {
+        return true;
+    }
+    drop(blocks);
+    let columns = || {
+        let blocks = report.blocks();
+        blocks.flat_map(|block| block.columns().iter().copied())
+    };
+    let mut reason = Reason::format(format_args!("unknown column \"{column}\"; "));
+    if let Some(suggestion) = closest(column, columns()) {
+        // Writing to a `Text` truncates and never fails.
+        let _ = write!(reason, "did you mean \"{suggestion}\"?");
+        report.fail(format_args!("{reason}"));
+        return false;
+    }
+    reason.push_truncated("expected one of ");
+    for (index, name) in columns().enumerate() {
+        let is_known = columns().take(index).any(|earlier| earlier == name);
+        if !is_known {
+            reason.push_truncated(if index == 0 { "" } else { ", " });
+            reason.push_truncated(name);
+        }
+    }
+    report.fail(format_args!("{reason}"));
+    false
+}
+
+/// A column of numbers is compared with numbers only.
+fn is_comparable(block: &BlockView<'_>, position: usize, typed: &str) -> bool {
+    let mut cells = (0..block.row_count()).map(|row| block.value(row, position));
+    let is_numbers = cells.all(|cell| cell.is_number() || matches!(cell, Value::Unknown));
+    let unit = Unit::of_key(block.key(0, position));
+    let is_number = typed == "unknown" || Quantity::parse(typed, unit).is_some();
+    block.row_count() == 0 || !is_numbers || is_number
+}
+
+/// Whether the column can be compared with `typed`. If not, fails the report.
+fn check_comparable(index: usize, position: usize, typed: &str, report: &mut Report) -> bool {
+    let Some(block) = report.block(index) else {
+        return true;
+    };
+    if is_comparable(&block, position, typed) {
+        return true;
+    }
+    let key = block.key(0, position);
+    let unit = Unit::of_key(key);
+    let example = match unit {
+        Unit::Bytes | Unit::BytesPerSecond => ", for example 1.5MiB",
+        Unit::Instant | Unit::Duration(_) => ", for example 20ms",
+        Unit::Hertz => ", for example 2.4GHz",
+        Unit::Ratio => ", for example 80%",
+        Unit::Plain | Unit::PerSecond | Unit::Address => "",
+    };
+    report.fail(format_args!(
+        "invalid value \"{typed}\" for {key}; expected a number{example}, or unknown"
+    ));
+    false
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::parse::{ParsedLine, TokenBuffer};
+    use std::string::{String, ToString};
+    use std::vec::Vec;
 
     #[test]
     fn a_relation_is_found_with_and_without_blanks() {
@@ -178,5 +439,132 @@ mod tests {
             let seen = [Less, Equal, Greater].map(|ordering| relation.matches(ordering));
             assert_eq!(seen, admitted, "{relation:?}");
         }
+    }
+
+    fn sample() -> Report {
+        let mut report = Report::new();
+        report.begin("x");
+        report.fields("sum").count("total_bytes", 9 << 20);
+        let mut table = report.table("pools", &["name", "used_bytes", "full_ratio", "is_ok"]);
+        for (name, used, of) in [("b", 3u64 << 20, 1), ("a", 1 << 20, 3), ("c", 512, 2)] {
+            let full = Value::Ratio { of, to: 4 };
+            table.row(&[name.into(), used.into(), full, (of == 1).into()]);
+        }
+        table.row(&["d".into(), Value::Unknown, Value::Unknown, false.into()]);
+        report
+    }
+
+    /// The names left after applying the filters of the report's command.
+    fn names(report: &mut Report) -> Vec<String> {
+        let command = report.command().to_string();
+        let mut scratch = TokenBuffer::default();
+        let line = ParsedLine::parse(&command, &mut scratch).unwrap();
+        apply(line.commands().next().unwrap().filters, report);
+        let table = report.block(0).unwrap();
+        let name = |row| match table.value(row, 0) {
+            Value::Text(name) => name.to_string(),
+            _ => "?".to_string(),
+        };
+        (0..table.row_count()).map(name).collect()
+    }
+
+    /// The names that are left in the table, or the error.
+    fn run(filters: &str) -> Result<Vec<String>, String> {
+        let mut report = sample();
+        let mut scratch = TokenBuffer::default();
+        let text = std::format!("x {filters}");
+        let line = ParsedLine::parse(&text, &mut scratch).unwrap();
+        apply(line.commands().next().unwrap().filters, &mut report);
+        if let Some(error) = report.error() {
+            return Err(error.to_string());
+        }
+        let table = report
+            .blocks()
+            .find(|block| block.kind() == BlockKind::Table);
+        Ok(table.map_or(Vec::new(), |table| {
+            let names = (0..table.row_count()).map(|row| match table.value(row, 0) {
+                Value::Text(name) => name.to_string(),
+                _ => "?".to_string(),
+            });
+            names.collect()
+        }))
+    }
+
+    #[test]
+    fn rows_are_filtered_by_number_unit_text_and_boolean() {
+        let cases: [(&str, &[&str]); 13] = [
+            ("| where used>=1MiB", &["b", "a"]),
+            ("| where used_bytes < 1 KiB", &["c"]),
+            ("| where used=1048576", &["a"]),
+            ("| where used!=1MiB", &["b", "c", "d"]),
+            ("| where full > 49.9%", &["a", "c"]),
+            ("| where full=0.75", &["a"]),
+            ("| where used=unknown", &["d"]),
+            ("| where name=c", &["c"]),
+            ("| where is_ok=no", &["a", "c", "d"]),
+            ("| where is-ok=yes", &["b"]),
+            ("| sort used", &["c", "a", "b", "d"]),
+            ("| sort used desc | limit 2", &["d", "b"]),
+            ("| match 'MiB'", &["b", "a"]),
+        ];
+        for (filters, expected) in cases {
+            assert_eq!(run(filters).unwrap(), expected, "{filters}");
+        }
+    }
+
+    #[test]
+    fn a_wrong_column_or_number_is_explained() {
+        assert_eq!(
+            run("| where usd_bytes=1").unwrap_err(),
+            "unknown column \"usd_bytes\"; did you mean \"used_bytes\"?"
+        );
+        assert_eq!(
+            run("| sort speed").unwrap_err(),
+            "unknown column \"speed\"; expected one of key, value, name, used_bytes, full_ratio, is_ok"
+        );
+        assert_eq!(
+            run("| where used>lots").unwrap_err(),
+            "invalid value \"lots\" for used_bytes; expected a number, for example 1.5MiB, or unknown"
+        );
+    }
+
+    #[test]
+    fn filters_see_rows_beyond_the_report_capacity() {
+        for (filters, expected) in [
+            ("match 'file 1999'", vec!["file 1999"]),
+            ("where size=1999", vec!["file 1999"]),
+            ("sort size desc | limit 2", vec!["file 1999", "file 1998"]),
+            ("limit 2 | match 'file 1'", vec!["file 1"]),
+        ] {
+            let mut report = Report::new();
+            report.set_filter(prefilter);
+            report.begin(&std::format!("ls | {filters}"));
+            let mut table = report.table("files", &["name", "size_bytes", "kind", "modified"]);
+            for size in 0..2000_u64 {
+                let name = Value::Format(format_args!("file {size}"));
+                table.row(&[name, size.into(), "file".into(), "".into()]);
+            }
+            assert_eq!(names(&mut report), expected, "{filters}");
+        }
+    }
+
+    #[test]
+    fn where_drops_blocks_without_the_column_and_sort_does_not() {
+        let blocks = |filters: &[Filter<'_>]| {
+            let mut report = sample();
+            apply(filters, &mut report);
+            report.block_count()
+        };
+        let sort = Filter::Sort {
+            column: "used",
+            is_descending: false,
+        };
+        let keep = Filter::Where {
+            column: "used",
+            relation: Relation::Greater,
+            value: "0",
+        };
+        assert_eq!((blocks(&[sort]), blocks(&[keep])), (2, 1));
+        assert_eq!(blocks(&[Filter::Match("nowhere")]), 0);
     }
 }

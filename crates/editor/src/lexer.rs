@@ -4,7 +4,7 @@
 //! character. Whitespace, `|` and `;` separate only outside quotes.
 
 use crate::limits::LINE_TOKENS_MAX;
-use crate::parse_error::{ParseError, position};
+use crate::parse::{ParseError, position};
 use core::ops::Range;
 use rayos_base::fixed::{Text, Vec};
 use rayos_base::limits::LINE_MAX;

@@ -32,7 +32,5 @@ pub mod limits;
 pub mod line;
 pub mod pager;
 pub mod parse;
-mod parse_error;
 pub mod render;
-pub mod select;
 pub mod text_editor;

@@ -1,11 +1,10 @@
 //! Appends a short text to a file.
 
-use crate::allocation::ClusterSearch;
+use crate::chain::{NewChain, extend};
 use crate::directory::FatEntry;
-use crate::file::{NewChain, extend};
 use crate::geometry::FatGeometry;
 use crate::publish::set_contents;
-use crate::table::{FatLink, is_split, set_link};
+use crate::table::{ClusterSearch, FatLink, is_split, set_link};
 use crate::{CommitStage, FatAbort, FatError, Sectors};
 use rayos_base::disk::SECTOR_BYTES;
 

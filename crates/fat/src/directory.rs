@@ -3,8 +3,9 @@
 use crate::chain::ClusterChain;
 use crate::entry::{DirectorySlot, FatTimestamp, SLOT_BYTES, SLOTS_PER_SECTOR, ShortEntry};
 use crate::geometry::{FatGeometry, RootDirectory};
-use crate::long_name::{LongNameBuilder, PARTS_MAX};
-use crate::short_name::{CANDIDATES, ShortName, candidates, display_name, exact};
+use crate::name::{
+    CANDIDATES, LongNameBuilder, PARTS_MAX, ShortName, candidates, display_name, exact,
+};
 use crate::{FatAbort, FatError, LongName, Sectors};
 use alloc::boxed::Box;
 use rayos_base::fixed::Vec;

@@ -1,8 +1,7 @@
 //! One slot of a directory: an entry, a part of a long name, or free.
 
 use crate::geometry::FatType;
-use crate::name::PART_UNITS;
-use crate::short_name::ShortName;
+use crate::name::{PART_UNITS, ShortName};
 use crate::{put, u16_at};
 use rayos_base::wall_time::{CalendarTime, WallTime};
 

@@ -43,37 +43,32 @@ extern crate alloc;
 #[macro_use]
 extern crate rayos_base;
 
-mod allocation;
 mod append;
 mod chain;
 mod directory;
 mod entry;
 mod error;
-mod file;
 pub mod files;
 mod format;
 mod geometry;
 pub mod limits;
-mod long_name;
 mod moving;
 mod name;
 mod path;
 mod publish;
 mod reclaim;
 mod removal;
-mod short_name;
 mod table;
 #[cfg(test)]
 mod tests;
 
-pub use allocation::ClusterSearch;
 pub(crate) use append::append;
+pub use chain::NewChain;
+pub(crate) use chain::extend;
 pub use chain::{ClusterChain, FatReader};
 pub use directory::{DirectoryWalk, FatEntry, FatLookup, FatLookupResult, SlotLocation};
 pub use entry::FatTimestamp;
 pub use error::{FatAbort, FatError};
-pub use file::NewChain;
-pub(crate) use file::extend;
 pub use format::{FatFormat, OEM_NAME};
 pub use geometry::{FatGeometry, FatType};
 pub(crate) use moving::{end_move, rename};
@@ -84,6 +79,7 @@ pub(crate) use publish::{make_directory, publish};
 pub use reclaim::{ClusterReclaimer, ReclaimedClusters};
 pub use removal::ChainToFree;
 pub(crate) use removal::remove;
+pub use table::ClusterSearch;
 pub use table::FreeClusterCounter;
 
 use rayos_base::disk::SECTOR_BYTES;

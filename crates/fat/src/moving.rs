@@ -4,12 +4,12 @@
 //! afterwards. A power cut in between leaves both; the new one carries a mark by which `ClusterReclaimer` finds and
 //! finishes the move.
 
-use crate::allocation::ClusterSearch;
 use crate::directory::{FatEntry, FatLookupResult, SlotLocation};
 use crate::entry::{ATTRIBUTES_AT, SLOT_BYTES, set_moving};
 use crate::geometry::FatGeometry;
 use crate::publish::{EntryTarget, Published, publish};
 use crate::removal::remove;
+use crate::table::ClusterSearch;
 use crate::{CommitStage, FatAbort, LongName, Sectors, put, u16_at, u32_at};
 
 /// Offset after the short name's case flags; the rest of the slot describes the contents.

@@ -1,12 +1,10 @@
 //! Creates and updates directory entries, making new contents visible.
 
-use crate::allocation::{ClusterSearch, adjust_free_hint};
 use crate::directory::{FatEntry, FatLookupResult, SlotLocation, VacantSlots};
 use crate::entry::{ARCHIVE, ATTRIBUTES_AT, DELETED, SLOT_BYTES, SLOTS_PER_SECTOR, ShortEntry};
 use crate::geometry::FatGeometry;
-use crate::long_name::part;
-use crate::short_name::{checksum, exact};
-use crate::table::{FatLink, is_split, set_link};
+use crate::name::{checksum, exact, part};
+use crate::table::{ClusterSearch, FatLink, adjust_free_hint, is_split, set_link};
 use crate::{CommitStage, FatAbort, FatError, LongName, Sector, Sectors, put};
 
 /// The contents that a directory entry points to.

@@ -8,13 +8,14 @@
 //! Invariants: nothing is freed until all directories have been read without error, so a damaged volume stays as it is.
 //! Each step makes at most one change.
 
-use crate::allocation::set_free_hint;
 use crate::chain::ClusterChain;
 use crate::directory::{DirectoryWalk, FatEntry, SlotCursor};
 use crate::geometry::{FatGeometry, RootDirectory};
 use crate::moving::{end_move, set_parent};
 use crate::removal::remove;
-use crate::table::{FatLink, is_split, is_usable, link, sector_of_link, set_link, sync_copies};
+use crate::table::{
+    FatLink, is_split, is_usable, link, sector_of_link, set_free_hint, set_link, sync_copies,
+};
 use crate::{CommitStage, FatAbort, FatError, Sectors};
 use alloc::boxed::Box;
 use rayos_base::fixed::Vec;

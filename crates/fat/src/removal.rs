@@ -1,11 +1,10 @@
 //! Removes entries and frees their clusters.
 
-use crate::allocation::adjust_free_hint;
+use crate::chain::NewChain;
 use crate::directory::FatEntry;
 use crate::entry::{DELETED, SLOT_BYTES};
-use crate::file::NewChain;
 use crate::geometry::FatGeometry;
-use crate::table::{FatLink, is_usable, link, sector_of_link, set_link};
+use crate::table::{FatLink, adjust_free_hint, is_usable, link, sector_of_link, set_link};
 use crate::{CommitStage, FatAbort, Sectors};
 
 /// Removes an entry from its directory at `stage`. The caller frees its clusters afterwards.

@@ -1,8 +1,7 @@
 //! Tests of FAT volumes that need no disk.
 
 use crate::geometry::{FatGeometry, RootDirectory};
-use crate::name::LongName;
-use crate::short_name::{candidates, checksum, display_name, exact};
+use crate::name::{LongName, candidates, checksum, display_name, exact};
 use crate::table::{FatLink, is_split, link, set_link};
 use crate::{
     CommitStage, FatAbort, FatError, FatFormat, FatTimestamp, FatType, FileNameError, Sector,

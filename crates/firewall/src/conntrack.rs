@@ -1,16 +1,26 @@
-//! Connection tracking: refreshing, resuming and ending flows.
+//! Connection tracking: the state and life cycle of a flow.
 //!
 //! Packets keep a flow alive, flows of live TCP connections are recreated on demand, and flows that the rules deny are
 //! removed.
 
 use crate::decision::{FirewallDecision, VerdictReason};
-use crate::flow::{Flow, FlowKey, Grant, RST, is_initial_syn};
+use crate::flow_table::FlowOwner;
 use crate::parser::RemoteFilter;
 use crate::policy::{OpenPort, icmp};
 use crate::rule::Verdict;
+use crate::tuple::Tuple;
 use crate::{Firewall, by_default};
-use rayos_base::time::Instant;
-use rayos_socket::packet::{Direction, EPHEMERAL_PORT_FIRST, PacketFacts, protocol};
+use rayos_base::tenant::Tenant;
+use rayos_base::time::{Duration, Instant};
+use rayos_socket::packet::{
+    Direction, EPHEMERAL_PORT_FIRST, Endpoint, PacketFacts, QuotedPacket, protocol,
+};
+
+/// Bits of the flags in a TCP header.
+pub(crate) const FIN: u8 = 0x01;
+pub(crate) const SYN: u8 = 0x02;
+pub(crate) const RST: u8 = 0x04;
+pub(crate) const ACK: u8 = 0x10;
 
 impl Firewall {
     /// Allows a packet that belongs to a tracked flow.
@@ -153,4 +163,242 @@ const fn local_port(key: &FlowKey) -> OpenPort {
         protocol: key.protocol,
         port: key.local.port,
     }
+}
+
+/// Identifies a flow regardless of packet direction.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct FlowKey {
+    pub interface: usize,
+    pub tenant: Tenant,
+    pub protocol: u8,
+    pub local: Endpoint,
+    pub remote: Endpoint,
+}
+
+named_enum! {
+    /// The state of a flow, which determines its idle timeout.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum FlowState {
+        /// An outbound TCP connection still in its handshake.
+        Opening => "opening",
+        Established => "established",
+        /// A TCP connection that one end has closed.
+        HalfClosed => "half closed",
+        /// A TCP connection that both ends have closed, or that was reset.
+        Closing => "closing",
+        /// A non-TCP flow with no reply yet, or only a brief exchange.
+        Query => "query",
+        /// A non-TCP flow with sustained traffic in both directions.
+        Stream => "stream",
+    }
+}
+
+impl FlowState {
+    /// How long a flow may be idle before it expires.
+    pub const fn timeout(self) -> Duration {
+        match self {
+            Self::Opening | Self::Query => Duration::from_secs(30),
+            Self::Closing => Duration::from_secs(60),
+            Self::HalfClosed => Duration::from_secs(4 * 60),
+            // TCP has its own state, so connections survive the expiry of their flows.
+            Self::Established => Duration::from_secs(10 * 60),
+            // RFC 4787, REQ-5: at least 2 minutes.
+            Self::Stream => Duration::from_secs(3 * 60),
+        }
+    }
+}
+
+/// The reason that a flow is allowed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Grant {
+    /// The rule at this index.
+    Rule(usize),
+    Default,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Flow {
+    pub key: FlowKey,
+    /// `Out` if this machine started the flow.
+    pub origin: Direction,
+    pub started_at: Instant,
+    pub grant: Grant,
+    pub last_at: Instant,
+    pub packets: u64,
+    pub bytes: u64,
+    progress: Progress,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Progress {
+    Tcp {
+        is_open: bool,
+        /// Whether a FIN was seen, indexed by `Direction`.
+        has_fin: [bool; 2],
+        is_reset: bool,
+    },
+    Other {
+        is_answered: bool,
+        has_lasted: bool,
+    },
+}
+
+/// An exchange shorter than this is a query rather than a stream.
+const STREAM_AFTER: Duration = Duration::from_secs(2);
+
+impl FlowKey {
+    pub const fn of(tuple: &Tuple) -> Self {
+        let source = Endpoint::new(tuple.source, tuple.source_port);
+        let destination = Endpoint::new(tuple.destination, tuple.destination_port);
+        let (local, remote) = match tuple.direction {
+            Direction::In => (destination, source),
+            Direction::Out => (source, destination),
+        };
+        Self {
+            interface: tuple.interface,
+            tenant: tuple.tenant,
+            protocol: tuple.protocol,
+            local,
+            remote,
+        }
+    }
+
+    /// The flow of the packet quoted in an ICMP error, which went in the opposite direction.
+    pub(crate) const fn of_quoted(facts: &PacketFacts, quoted: &QuotedPacket) -> Self {
+        let direction = match facts.direction {
+            Direction::In => Direction::Out,
+            Direction::Out => Direction::In,
+        };
+        Self::of(&Tuple {
+            direction,
+            interface: facts.interface,
+            tenant: facts.tenant,
+            source: quoted.source,
+            destination: quoted.destination,
+            protocol: quoted.protocol,
+            source_port: quoted.source_port,
+            destination_port: quoted.destination_port,
+        })
+    }
+
+    /// The tuple of the flow's packets in `direction`.
+    pub(crate) const fn tuple(&self, direction: Direction) -> Tuple {
+        let (source, destination) = match direction {
+            Direction::In => (self.remote, self.local),
+            Direction::Out => (self.local, self.remote),
+        };
+        Tuple {
+            direction,
+            interface: self.interface,
+            tenant: self.tenant,
+            source: source.address,
+            destination: destination.address,
+            protocol: self.protocol,
+            source_port: source.port,
+            destination_port: destination.port,
+        }
+    }
+}
+
+impl Flow {
+    /// `origin` may differ from the packet's direction if the TCP connection predates the flow.
+    pub(crate) fn new(now: Instant, facts: &PacketFacts, origin: Direction, grant: Grant) -> Self {
+        let progress = match facts.protocol {
+            protocol::TCP => Progress::Tcp {
+                is_open: false,
+                has_fin: [false; 2],
+                is_reset: false,
+            },
+            _ => Progress::Other {
+                is_answered: false,
+                has_lasted: false,
+            },
+        };
+        let mut flow = Self {
+            key: FlowKey::of(&Tuple::of(facts)),
+            origin,
+            started_at: now,
+            grant,
+            last_at: now,
+            packets: 0,
+            bytes: 0,
+            progress,
+        };
+        flow.on_packet(now, facts);
+        flow
+    }
+
+    /// Updates the counters and state for a packet.
+    pub(crate) fn on_packet(&mut self, now: Instant, facts: &PacketFacts) {
+        self.packets += 1;
+        self.bytes += facts.bytes as u64;
+        self.last_at = self.last_at.max(now);
+        match &mut self.progress {
+            Progress::Tcp {
+                is_open,
+                has_fin,
+                is_reset,
+            } => {
+                let flags = facts.tcp_flags;
+                if flags & RST != 0 {
+                    *is_reset = true;
+                    return;
+                }
+                // TCP is still sending, so it rejected the reset (RFC 5961).
+                if facts.direction == Direction::Out && flags & SYN == 0 {
+                    *is_reset = false;
+                }
+                *is_open |= flags & SYN == 0;
+                has_fin[facts.direction as usize] |= flags & FIN != 0;
+            }
+            Progress::Other {
+                is_answered,
+                has_lasted,
+            } => {
+                *is_answered |= facts.direction != self.origin;
+                *has_lasted |= *is_answered && now.since(self.started_at) >= STREAM_AFTER;
+            }
+        }
+    }
+
+    /// Whether this packet opens a new connection between the same endpoints.
+    pub(crate) fn is_reopened_by(&self, facts: &PacketFacts) -> bool {
+        is_initial_syn(facts) && self.state() == FlowState::Closing
+    }
+
+    pub const fn state(&self) -> FlowState {
+        match self.progress {
+            Progress::Tcp {
+                is_open,
+                has_fin,
+                is_reset,
+            } => match (is_reset, has_fin, is_open) {
+                (true, ..) | (_, [true, true], _) => FlowState::Closing,
+                (_, _, false) => FlowState::Opening,
+                (_, [false, false], true) => FlowState::Established,
+                (_, _, true) => FlowState::HalfClosed,
+            },
+            Progress::Other { has_lasted, .. } => match has_lasted {
+                true => FlowState::Stream,
+                false => FlowState::Query,
+            },
+        }
+    }
+
+    /// The party that the flow is charged to.
+    pub(crate) const fn owner(&self) -> FlowOwner {
+        match self.origin {
+            Direction::In => FlowOwner::Remote(self.key.remote.address),
+            Direction::Out => FlowOwner::Tenant(self.key.tenant),
+        }
+    }
+
+    pub(crate) fn expires_at(&self) -> Instant {
+        self.last_at + self.state().timeout()
+    }
+}
+
+/// Whether the packet is a TCP SYN without ACK.
+pub(crate) const fn is_initial_syn(facts: &PacketFacts) -> bool {
+    facts.protocol == protocol::TCP && facts.tcp_flags & (SYN | ACK) == SYN
 }

@@ -6,17 +6,26 @@
 //! Limits: the capacity scales with the machine's memory, up to `FLOWS_MAX`; a tenant may have started
 //! `FLOWS_TENANT_MAX` at a time.
 //! Invariant: each state has a queue of its flows, ordered by last packet, so the head of each queue expires first.
+//!
+//! All operations except walking a bucket take constant time.
+//!
+//! A flow is charged to its initiator: a remote address or a local tenant. The remote address with the most flows is
+//! evicted from first. Outbound flows are protected, because remote hosts cannot create more of them.
+//!
+//! Limits: one owner per flow. Every call takes constant time.
+//! Invariant: the rank of a remote address equals its number of flows, and each owner's flows are ordered by last
+//! packet.
 
-use crate::chains::Buckets;
-use crate::flow::{Flow, FlowKey, FlowState, Grant};
+use crate::conntrack::{Flow, FlowKey, FlowState, Grant};
 use crate::limits::{FLOWS_MAX, FLOWS_TENANT_MAX};
-use crate::shares::Shares;
 use crate::tuple::SeededHash;
 use alloc::vec::Vec;
-use core::net::IpAddr;
+use core::net::{IpAddr, Ipv6Addr};
+use rayos_base::limits::TENANTS_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
+use rayos_socket::address::network_of;
 use rayos_socket::lists::{Links, List};
 use rayos_socket::packet::Direction;
 
@@ -24,6 +33,9 @@ use rayos_socket::packet::Direction;
 const MEMORY_PER_FLOW: u64 = 32 << 10;
 /// Capacity on the smallest machines.
 const FLOWS_MIN: usize = 1_024;
+
+/// The null slot index.
+pub(crate) const NONE: u16 = u16::MAX;
 
 pub struct FlowTable {
     slots: Vec<Option<Flow>>,
@@ -267,5 +279,282 @@ impl FlowTable {
             | (key.interface as u64) << 48;
         let hash = self.seed.address(key.remote.address);
         hash.address(key.local.address).word(rest)
+    }
+}
+
+/// A chained hash table: the first slot of each bucket, and the successor of each slot.
+pub(crate) struct Buckets {
+    first: Vec<u16>,
+    next: Vec<u16>,
+}
+
+impl Buckets {
+    pub(crate) fn new(slots: usize) -> Self {
+        Self {
+            first: alloc::vec![NONE; slots],
+            next: alloc::vec![NONE; slots],
+        }
+    }
+
+    /// The first slot in the bucket of `hash` that satisfies `is_match`.
+    pub(crate) fn find(&self, hash: SeededHash, is_match: impl Fn(usize) -> bool) -> Option<u16> {
+        let mut slot = self.first[hash.bucket(self.first.len())];
+        while slot != NONE && !is_match(usize::from(slot)) {
+            slot = self.next[usize::from(slot)];
+        }
+        (slot != NONE).then_some(slot)
+    }
+
+    pub(crate) fn insert(&mut self, hash: SeededHash, slot: u16) {
+        let bucket = hash.bucket(self.first.len());
+        self.next[usize::from(slot)] = core::mem::replace(&mut self.first[bucket], slot);
+    }
+
+    pub(crate) fn remove(&mut self, hash: SeededHash, slot: u16) {
+        let bucket = hash.bucket(self.first.len());
+        let next = self.next[usize::from(slot)];
+        if self.first[bucket] == slot {
+            self.first[bucket] = next;
+            return;
+        }
+        let mut current = self.first[bucket];
+        while current != NONE && self.next[usize::from(current)] != slot {
+            current = self.next[usize::from(current)];
+        }
+        invariant!(current != NONE, "a slot is not in the bucket of its hash");
+        self.next[usize::from(current)] = next;
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum FlowOwner {
+    Tenant(Tenant),
+    Remote(IpAddr),
+}
+
+pub(crate) struct Shares {
+    /// First the tenants, then remote addresses.
+    owners: Vec<Slot>,
+    buckets: Buckets,
+    seed: SeededHash,
+    /// `ranks[n]` holds the remote addresses with n flows in LRU order; `ranks[0]` holds the free slots.
+    ranks: Vec<List>,
+    order: Links,
+    /// No rank above this one is in use.
+    highest: usize,
+    /// The owner slot of each flow.
+    owner_of: Vec<u16>,
+    /// Links for each owner's queue of flows.
+    flows: Links,
+}
+
+#[derive(Clone, Copy)]
+struct Slot {
+    address: IpAddr,
+    flows: List,
+}
+
+impl Shares {
+    pub(crate) fn new(flows: usize, seed: SeededHash) -> Self {
+        let slots = TENANTS_MAX + flows;
+        let empty = Slot {
+            address: IpAddr::V6(Ipv6Addr::UNSPECIFIED),
+            flows: List::EMPTY,
+        };
+        let mut shares = Self {
+            owners: alloc::vec![empty; slots],
+            buckets: Buckets::new(slots),
+            seed,
+            ranks: alloc::vec![List::EMPTY; flows + 1],
+            order: Links::new(slots),
+            highest: 0,
+            owner_of: alloc::vec![NONE; flows],
+            flows: Links::new(flows),
+        };
+        for slot in TENANTS_MAX..slots {
+            shares.order.append(&mut shares.ranks[0], slot as u16);
+        }
+        shares
+    }
+
+    /// Charges a new flow to `owner`.
+    pub(crate) fn add(&mut self, flow: u16, owner: FlowOwner) {
+        let slot = match owner {
+            FlowOwner::Tenant(tenant) => tenant.index() as u16,
+            FlowOwner::Remote(address) => self.slot_for(network_of(address)),
+        };
+        self.owner_of[usize::from(flow)] = slot;
+        self.rank(slot, |links, flows| links.append(flows, flow));
+    }
+
+    /// Marks a flow as recently used.
+    pub(crate) fn touch(&mut self, flow: u16) {
+        let slot = self.owner_of[usize::from(flow)];
+        self.rank(slot, |links, flows| links.move_to_back(flows, flow));
+    }
+
+    pub(crate) fn remove(&mut self, flow: u16) {
+        let slot = self.owner_of[usize::from(flow)];
+        self.rank(slot, |links, flows| links.remove(flows, flow));
+        let Slot { address, flows } = self.owners[usize::from(slot)];
+        if flows.count() == 0 && is_remote(slot) {
+            self.buckets.remove(self.seed.address(address), slot);
+        }
+    }
+
+    /// The least recently used flow of the remote address with the most flows.
+    pub(crate) fn heaviest(&self) -> Option<u16> {
+        let heaviest = self.ranks[self.highest].first()?;
+        self.owners[usize::from(heaviest)].flows.first()
+    }
+
+    /// The least recently used flow that a tenant started, and its number of flows.
+    pub(crate) fn of_tenant(&self, tenant: Tenant) -> (Option<u16>, usize) {
+        let flows = self.owners[tenant.index()].flows;
+        (flows.first(), flows.count())
+    }
+
+    /// Remote addresses and their flow counts, in descending order.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (IpAddr, usize)> {
+        let ranks = (1..=self.highest).rev();
+        ranks.flat_map(move |rank| {
+            let slots = self.order.iter(&self.ranks[rank]);
+            slots.map(move |slot| (self.owners[usize::from(slot)].address, rank))
+        })
+    }
+
+    /// Modifies an owner's flows and moves the owner to the back of its new rank.
+    fn rank(&mut self, slot: u16, change: impl FnOnce(&mut Links, &mut List)) {
+        let flows = &mut self.owners[usize::from(slot)].flows;
+        let before = flows.count();
+        change(&mut self.flows, flows);
+        let after = flows.count();
+        if !is_remote(slot) {
+            return;
+        }
+        if before == after {
+            self.order.move_to_back(&mut self.ranks[after], slot);
+            return;
+        }
+        self.order.remove(&mut self.ranks[before], slot);
+        self.order.append(&mut self.ranks[after], slot);
+        self.highest = self.highest.max(after);
+        if self.ranks[self.highest].count() == 0 {
+            // The last owner in the top rank moved down by one.
+            self.highest = after;
+        }
+    }
+
+    /// The slot of a remote address; a new address gets a free one.
+    fn slot_for(&mut self, address: IpAddr) -> u16 {
+        let hash = self.seed.address(address);
+        let is_match = |slot: usize| self.owners[slot].address == address;
+        if let Some(slot) = self.buckets.find(hash, is_match) {
+            return slot;
+        }
+        let slot = invariant!(some self.ranks[0].first(), "every flow can have its own owner");
+        self.owners[usize::from(slot)].address = address;
+        self.buckets.insert(hash, slot);
+        slot
+    }
+}
+
+const fn is_remote(slot: u16) -> bool {
+    slot as usize >= TENANTS_MAX
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rayos_base::prng::Prng;
+    use std::vec::Vec;
+
+    const FLOWS: u16 = 60;
+
+    #[test]
+    fn removal_leaves_the_rest_of_a_bucket_intact() {
+        let mut buckets = Buckets::new(8);
+        // All in the same bucket.
+        let hash = SeededHash::new(3);
+        for slot in 0..8 {
+            buckets.insert(hash, slot);
+        }
+        for removed in [3, 0, 7, 4] {
+            buckets.remove(hash, removed);
+            assert_eq!(
+                buckets.find(hash, |slot| slot == usize::from(removed)),
+                None
+            );
+        }
+        for slot in [1, 2, 5, 6] {
+            let found = buckets.find(hash, |other| other == usize::from(slot));
+            assert_eq!(found, Some(slot));
+        }
+    }
+
+    fn owner(number: u64) -> FlowOwner {
+        match number {
+            0 => FlowOwner::Tenant(Tenant::KERNEL),
+            1 => FlowOwner::Tenant(Tenant::new(3).unwrap()),
+            _ => FlowOwner::Remote(core::net::Ipv4Addr::from_bits(number as u32).into()),
+        }
+    }
+
+    #[test]
+    fn eviction_order_agrees_with_a_reference_model() {
+        let mut shares = Shares::new(usize::from(FLOWS), SeededHash::new(1));
+        // Flows and their owners in LRU order.
+        let mut list: Vec<(u16, u64)> = Vec::new();
+        let mut prng = Prng::new(2);
+        for _ in 0..100_000 {
+            let flow = prng.below(u64::from(FLOWS)) as u16;
+            match list.iter().position(|(own, _)| *own == flow) {
+                Some(index) => {
+                    let entry = list.remove(index);
+                    match prng.one_in(2) {
+                        true => shares.remove(flow),
+                        false => {
+                            shares.touch(flow);
+                            list.push(entry);
+                        }
+                    }
+                }
+                None => {
+                    // Skew the choice towards a few owners.
+                    let limit = 1 + prng.below(12);
+                    let number = prng.below(limit);
+                    shares.add(flow, owner(number));
+                    list.push((flow, number));
+                }
+            }
+            let count = |number| list.iter().filter(|(_, own)| *own == number).count();
+            let max = (2..12).map(count).max().unwrap();
+            let heaviest = shares.heaviest();
+            let number = list.iter().find(|(own, _)| Some(*own) == heaviest);
+            let number = number.map(|(_, number)| *number);
+            assert_eq!(number.map(count).unwrap_or_default(), max);
+            let oldest = |number| list.iter().find(|(_, own)| *own == number);
+            assert_eq!(heaviest, number.and_then(oldest).map(|(flow, _)| *flow));
+            let (oldest, count) = (oldest(1).map(|(flow, _)| *flow), count(1));
+            assert_eq!(shares.of_tenant(Tenant::new(3).unwrap()), (oldest, count));
+            assert!(
+                shares
+                    .iter()
+                    .is_sorted_by_key(|(_, count)| usize::MAX - count)
+            );
+        }
+    }
+
+    #[test]
+    fn an_ipv6_network_counts_as_one_address() {
+        let mut shares = Shares::new(4, SeededHash::new(1));
+        let remote = |address: &str| FlowOwner::Remote(address.parse().unwrap());
+        shares.add(0, remote("10.0.0.1"));
+        shares.add(1, remote("fd00::1"));
+        shares.add(2, remote("fd00::ffff:2"));
+        shares.add(3, remote("fd00:0:0:1::2"));
+        assert_eq!(shares.heaviest(), Some(1));
+        let network = "fd00::".parse().unwrap();
+        assert_eq!(shares.iter().next(), Some((network, 2)));
     }
 }

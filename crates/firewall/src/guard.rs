@@ -3,8 +3,8 @@
 //! Only new inbound traffic is checked. Outbound connections, such as to a name server or backend, are never affected.
 //! `threats` bounds the number of hosts.
 
+use crate::conntrack::is_initial_syn;
 use crate::decision::VerdictReason;
-use crate::flow::is_initial_syn;
 use crate::is_multicast_or_broadcast;
 use alloc::vec::Vec;
 use core::net::IpAddr;

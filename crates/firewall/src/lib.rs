@@ -35,29 +35,24 @@ extern crate alloc;
 extern crate rayos_base;
 
 mod cache;
-mod chains;
 mod conntrack;
 mod decision;
-mod flow;
 mod flow_table;
 mod guard;
 pub mod limits;
-mod parse_error;
 pub mod parser;
 mod policy;
 mod rule;
 mod rules;
-mod search;
-mod shares;
 #[cfg(test)]
 mod tests;
 mod tuple;
 pub mod workload;
 
+pub use conntrack::{Flow, FlowKey, FlowState};
 pub use decision::{FirewallDecision, VerdictReason};
-pub use flow::{Flow, FlowKey, FlowState};
 pub use flow_table::{FlowCounts, FlowTable};
-pub use parse_error::RuleParseError;
+pub use parser::RuleParseError;
 pub use policy::OpenPort;
 pub use rayos_socket::address::network_of;
 pub use rule::{EndpointMatch, PortRange, Prefix, Rule, Verdict, protocol_name};
@@ -65,8 +60,8 @@ pub use rules::{Hits, RuleEntry, RuleLookupCounts};
 pub use tuple::{SeededHash, Tuple};
 
 use crate::limits::FIREWALL_RULES_MAX;
+use conntrack::{Grant, SYN, is_initial_syn};
 use core::net::IpAddr;
-use flow::{Grant, SYN, is_initial_syn};
 use guard::ThreatGuard;
 use policy::{DefaultPolicy, icmp};
 use rayos_base::fixed::Full;

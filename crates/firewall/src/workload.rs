@@ -4,7 +4,7 @@
 //! port scanner; and one is from a host seen only once. The first rule denies the scanner, and every other rule denies
 //! one port.
 
-use crate::flow::{ACK, SYN};
+use crate::conntrack::{ACK, SYN};
 use crate::{Firewall, PortRange, Prefix, Rule, Verdict};
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::tenant::Tenant;

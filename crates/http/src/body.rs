@@ -1,11 +1,21 @@
 //! Tracks where a message body ends, and forwards it.
+//!
+//! Decodes a chunked body as it arrives (RFC 9112, 7.1).
+//! The mesh forwards chunk lines unchanged, so the decoder rejects any line whose end servers could disagree on.
 
-use crate::{BadChunk, ChunkedDecoder};
+use crate::head::is_token;
+use crate::limits::HTTP_HEADER_BYTES_MAX;
 use rayos_socket::stream::{StreamId, Streams};
+use serde::{Deserialize, Serialize};
 
 /// Bytes forwarded before yielding to other sessions.
 const STEP_BYTES: usize = 256 * 1024;
 const BUFFER_BYTES: usize = 4096;
+
+/// Size limit of one chunk's extensions, and of all trailers. Both are ignored.
+const IGNORED_BYTES_MAX: usize = 1024;
+/// More digits would give an implausibly large size.
+const SIZE_DIGITS_MAX: usize = 12;
 
 /// The remaining part of a body.
 #[derive(Clone, Debug)]
@@ -78,6 +88,166 @@ impl BodyFraming {
             }
         }
         Ok(moved)
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+enum ChunkState {
+    Size {
+        digits: usize,
+    },
+    /// After the size, up to the end of the line.
+    Extension,
+    Data,
+    /// The CRLF after the data.
+    DataEnd,
+    /// At the start of a line after the last chunk.
+    TrailerStart,
+    Trailer,
+    Done,
+    /// White space between the size and an extension or the end of the line.
+    AfterSize,
+    /// A quoted string in an extension.
+    Quoted,
+    TrailerName,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct BadChunk;
+
+/// Incremental decoder of a chunked body.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ChunkedDecoder {
+    state: ChunkState,
+    /// Remaining bytes of the current chunk.
+    left: u64,
+    ignored: usize,
+    ignored_max: usize,
+    is_after_cr: bool,
+}
+
+impl Default for ChunkedDecoder {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl ChunkedDecoder {
+    pub const fn new() -> Self {
+        Self {
+            state: ChunkState::Size { digits: 0 },
+            left: 0,
+            ignored: 0,
+            ignored_max: IGNORED_BYTES_MAX,
+            is_after_cr: false,
+        }
+    }
+
+    /// Allows trailers as long as a head: gRPC reports its errors in trailers.
+    pub(crate) const fn with_long_trailers() -> Self {
+        Self {
+            ignored_max: HTTP_HEADER_BYTES_MAX,
+            ..Self::new()
+        }
+    }
+
+    pub(crate) fn is_in_data(&self) -> bool {
+        self.state == ChunkState::Data
+    }
+
+    pub(crate) fn is_in_trailers(&self) -> bool {
+        matches!(
+            self.state,
+            ChunkState::TrailerStart | ChunkState::TrailerName | ChunkState::Trailer
+        )
+    }
+
+    pub fn is_done(&self) -> bool {
+        self.state == ChunkState::Done
+    }
+
+    /// Parses up to the next data. Returns the number of framing bytes and of the data bytes after them; both are 0 if
+    /// more input is needed or the body has ended.
+    pub fn next(&mut self, input: &[u8]) -> Result<(usize, usize), BadChunk> {
+        let mut framing_bytes = 0;
+        while self.state != ChunkState::Data && self.state != ChunkState::Done {
+            let Some(byte) = input.get(framing_bytes) else {
+                return Ok((framing_bytes, 0));
+            };
+            self.parse_framing_byte(*byte)?;
+            framing_bytes += 1;
+        }
+        if self.state == ChunkState::Done {
+            return Ok((framing_bytes, 0));
+        }
+        let available = (input.len() - framing_bytes) as u64;
+        let data = available.min(self.left);
+        self.left -= data;
+        if self.left == 0 {
+            self.state = ChunkState::DataEnd;
+        }
+        // Bounded by the input's length.
+        Ok((framing_bytes, data as usize))
+    }
+
+    fn parse_framing_byte(&mut self, byte: u8) -> Result<(), BadChunk> {
+        // CR and LF occur only as a pair.
+        let is_control = byte.is_ascii_control() && !matches!(byte, b'\r' | b'\n' | b'\t');
+        if is_control || self.is_after_cr != (byte == b'\n') {
+            return Err(BadChunk);
+        }
+        if byte == b'\r' {
+            self.is_after_cr = true;
+            return Ok(());
+        }
+        self.is_after_cr = false;
+        self.state = match (self.state, byte) {
+            (
+                ChunkState::Size { digits: 1.. } | ChunkState::AfterSize | ChunkState::Extension,
+                b'\n',
+            ) => match self.left {
+                0 => ChunkState::TrailerStart,
+                _ => ChunkState::Data,
+            },
+            (ChunkState::Size { digits: 1.. } | ChunkState::AfterSize, b';') => {
+                ChunkState::Extension
+            }
+            (ChunkState::Size { digits: 1.. } | ChunkState::AfterSize, b' ' | b'\t') => {
+                self.ignore(ChunkState::AfterSize)?
+            }
+            (ChunkState::Size { digits }, _) if digits < SIZE_DIGITS_MAX => {
+                let digit = char::from(byte).to_digit(16).ok_or(BadChunk)?;
+                self.left = self.left * 16 + u64::from(digit);
+                ChunkState::Size { digits: digits + 1 }
+            }
+            (ChunkState::Trailer, b'\n') => ChunkState::TrailerStart,
+            (ChunkState::DataEnd, b'\n') => {
+                self.ignored = 0;
+                ChunkState::Size { digits: 0 }
+            }
+            (ChunkState::TrailerStart, b'\n') => ChunkState::Done,
+            // Servers disagree on escapes, and so on where a quoted string ends.
+            (ChunkState::Quoted, b'\n' | b'\\') => return Err(BadChunk),
+            (ChunkState::Extension, b'"') => self.ignore(ChunkState::Quoted)?,
+            (ChunkState::Quoted, b'"') => self.ignore(ChunkState::Extension)?,
+            (ChunkState::TrailerName, b':') => self.ignore(ChunkState::Trailer)?,
+            (ChunkState::TrailerStart | ChunkState::TrailerName, _) if is_token(&[byte]) => {
+                self.ignore(ChunkState::TrailerName)?
+            }
+            (ChunkState::Extension | ChunkState::Quoted | ChunkState::Trailer, _) => {
+                self.ignore(self.state)?
+            }
+            _ => return Err(BadChunk),
+        };
+        Ok(())
+    }
+
+    fn ignore(&mut self, state: ChunkState) -> Result<ChunkState, BadChunk> {
+        self.ignored += 1;
+        match self.ignored <= self.ignored_max {
+            true => Ok(state),
+            false => Err(BadChunk),
+        }
     }
 }
 

@@ -1,17 +1,21 @@
-//! Validates a request head for the server.
+//! A parsed request, and the validation of its head.
 //!
 //! Ambiguous requests are rejected to prevent smuggling (RFC 9112, 11.2): two body lengths, white space after a header
 //! name, two hosts.
+//!
+//! Percent-decodes a path (RFC 3986, 2.1).
 
 use crate::body::BodyFraming;
 use crate::http1::{self, Header, LENGTH_OVERFLOW, MessageHead};
 use crate::limits::{
     HTTP_BODY_BYTES_MAX, HTTP_HEADER_BYTES_MAX, HTTP_HEADERS_MAX, HTTP_REQUEST_LINE_MAX,
 };
-use crate::request::{Framing, Method, RequestHead};
-use crate::status::StatusCode;
+use crate::response::StatusCode;
 use crate::websocket::WebSocketHandshake;
+use alloc::vec::Vec;
 use core::mem::MaybeUninit;
+use core::net::IpAddr;
+use rayos_base::span::TraceContext;
 
 /// Status and message with which a request is rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -337,4 +341,111 @@ fn only_once<'a>(field: &mut Option<&'a [u8]>, value: &'a [u8]) -> Result<(), Ht
 fn is_authority(text: &str) -> bool {
     text.bytes()
         .all(|byte| byte.is_ascii_alphanumeric() || b"-._:[]%".contains(&byte))
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Method {
+    Get,
+    Head,
+    Post,
+    Put,
+    Delete,
+    Patch,
+    Options,
+    Trace,
+    Connect,
+}
+
+impl Method {
+    pub fn parse(name: &str) -> Option<Self> {
+        Some(match name {
+            "GET" => Self::Get,
+            "HEAD" => Self::Head,
+            "POST" => Self::Post,
+            "PUT" => Self::Put,
+            "DELETE" => Self::Delete,
+            "PATCH" => Self::Patch,
+            "OPTIONS" => Self::Options,
+            "TRACE" => Self::Trace,
+            "CONNECT" => Self::Connect,
+            _ => return None,
+        })
+    }
+
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Get => "GET",
+            Self::Head => "HEAD",
+            Self::Post => "POST",
+            Self::Put => "PUT",
+            Self::Delete => "DELETE",
+            Self::Patch => "PATCH",
+            Self::Options => "OPTIONS",
+            Self::Trace => "TRACE",
+            Self::Connect => "CONNECT",
+        }
+    }
+}
+
+/// How the body of a message is delimited.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Framing {
+    None,
+    Length(usize),
+    Chunked,
+}
+
+/// The head of a request, borrowing from the received bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct RequestHead<'a> {
+    pub method: Method,
+    /// Begins with a slash and is still percent-encoded; `*` for the server as a whole.
+    pub path: &'a str,
+    pub query: Option<&'a str>,
+    /// The host and port that the client addressed; required in HTTP/1.1.
+    pub host: Option<&'a str>,
+    /// Media types that the client understands.
+    pub accept: Option<&'a [u8]>,
+    pub authorization: Option<&'a [u8]>,
+    /// The origin of the page that made a browser send the request.
+    pub origin: Option<&'a [u8]>,
+    pub if_none_match: Option<&'a [u8]>,
+    /// The `traceparent` header.
+    pub trace: Option<&'a [u8]>,
+    /// The `tracestate` header.
+    pub trace_state: Option<&'a [u8]>,
+    pub websocket: WebSocketHandshake<'a>,
+    pub framing: Framing,
+    pub expects_continue: bool,
+    pub keeps_alive: bool,
+    /// HTTP/1.0 has no chunked encoding.
+    pub is_version_1_1: bool,
+}
+
+/// A complete request, as passed to a service.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct HttpRequest<'a> {
+    pub peer: IpAddr,
+    /// The local port.
+    pub port: u16,
+    pub head: &'a RequestHead<'a>,
+    /// With chunk framing removed.
+    pub body: &'a [u8],
+    /// Parent trace context for work on this request.
+    pub cause: Option<TraceContext>,
+}
+
+/// A `%` without two hex digits is left unchanged.
+pub fn unescape(path: &str) -> Vec<u8> {
+    let (mut rest, mut bytes) = (path.as_bytes(), Vec::new());
+    while let [first, more @ ..] = rest {
+        let digit = |index: usize| char::from(*more.get(index)?).to_digit(16);
+        let (byte, length) = match (first, digit(0), digit(1)) {
+            (b'%', Some(high), Some(low)) => ((high * 16 + low) as u8, 3),
+            _ => (*first, 1),
+        };
+        bytes.push(byte);
+        rest = &rest[length..];
+    }
+    bytes
 }

@@ -6,22 +6,23 @@
 //! not slow the others down.
 
 use crate::connection::{Connection, ConnectionContext, ConnectionPoll};
-use crate::date::DateLine;
-use crate::limits::{HTTP_CONNECTIONS_MAX, HTTP_REQUESTS_SHOWN};
-use crate::response::{ConnectionLine, HeaderBytes, HttpResponse, ResponseFraming, ResponseHeader};
-use crate::service::HttpService;
-use crate::status::StatusCode;
-use crate::view::{HttpServerView, RequestRecord, ServerCounters};
+use crate::head::{HttpRequest, Method};
+use crate::limits::{HTTP_CONNECTIONS_MAX, HTTP_PATH_SHOWN, HTTP_REQUESTS_SHOWN};
+use crate::response::{
+    ConnectionLine, DateLine, HeaderBytes, HttpResponse, ResponseFraming, ResponseHeader,
+    StatusCode,
+};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
-use rayos_base::fixed::Ring;
+use core::net::IpAddr;
+use rayos_base::fixed::{Ring, Text};
+use rayos_base::histogram::Histogram;
 use rayos_base::metric::Usage;
 use rayos_base::span::SpanRecorder;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::wall_clock::WallClock;
 use rayos_socket::fairness::{ClientKey, greediest};
-use rayos_socket::stream::Protection;
-use rayos_socket::stream::{StreamId, Streams};
+use rayos_socket::stream::{Protection, StreamId, Streams};
 
 /// Bounded so that existing connections are not starved.
 const ACCEPTS_PER_STEP: usize = HTTP_CONNECTIONS_MAX;
@@ -298,4 +299,144 @@ impl Slots {
         cx.streams.finish(stream);
         cx.streams.release(stream);
     }
+}
+
+/// Identifies a service's work on one request; chosen by the service.
+pub type HttpJobId = usize;
+
+/// How a service handles a request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum HttpAction {
+    Response(HttpResponse),
+    /// A job produces the response incrementally; see `HttpService::output`.
+    Job(HttpJobId),
+    /// An endless response with this content type; see `HttpService::open`.
+    Stream(HttpJobId, &'static str),
+    /// The service takes over the stream and writes the response itself; see `HttpService::open`.
+    Upgrade(HttpJobId),
+    /// The service is at capacity; the request is retried.
+    Wait,
+}
+
+/// Status and headers of a job's response.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct JobResponseHead {
+    pub status: StatusCode,
+    pub content_type: &'static str,
+    pub headers: &'static str,
+}
+
+/// The output that a job has produced so far.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct JobResponse<'a> {
+    /// `None` until the status is known.
+    pub head: Option<JobResponseHead>,
+    /// The oldest bytes that were not consumed yet.
+    pub bytes: &'a [u8],
+    /// No more output follows `bytes`.
+    pub is_complete: bool,
+}
+
+pub trait HttpService {
+    fn request(&mut self, now: Instant, request: &HttpRequest<'_>) -> HttpAction;
+
+    /// Whether a waiting request would be accepted now.
+    fn has_capacity(&self) -> bool;
+
+    fn output(&self, job: HttpJobId) -> JobResponse<'_>;
+
+    fn consume(&mut self, job: HttpJobId, count: usize);
+
+    /// Passes the next bytes of an upload to the job.
+    fn receive(&mut self, now: Instant, job: HttpJobId, bytes: &[u8]);
+
+    /// Takes over the stream once the head of an `HttpAction::Stream` is sent.
+    fn open(&mut self, now: Instant, job: HttpJobId, stream: StreamId);
+
+    /// Releases the job, whether or not it has finished.
+    fn release(&mut self, now: Instant, job: HttpJobId);
+}
+
+/// A request that was answered.
+#[derive(Clone, Debug)]
+pub struct RequestRecord {
+    pub at: Instant,
+    pub peer: IpAddr,
+    /// `None` if the request was malformed.
+    pub method: Option<Method>,
+    /// The request path, excluding the query string and any command arguments.
+    pub path: Text<HTTP_PATH_SHOWN>,
+    pub status: StatusCode,
+    /// Time from the request's last byte to the response's last byte.
+    pub latency: Duration,
+    pub sent_bytes: u64,
+}
+
+counters! {
+    /// Counters of an HTTP server since its creation.
+    pub struct ServerCounters: "http" {
+        /// Connections accepted.
+        accepted,
+        /// Connections refused because all connection slots were in use.
+        connections_refused,
+        /// Idle connections that were closed to make room for new ones.
+        made_room,
+        /// Requests.
+        requests,
+        /// Responses with a 2xx status.
+        succeeded_2xx,
+        /// Responses with a 3xx status.
+        redirected_3xx,
+        /// Responses with a 4xx status.
+        client_errors_4xx,
+        /// Responses with a 5xx status.
+        server_errors_5xx,
+        /// Requests rejected by the server as invalid or incomplete.
+        malformed,
+        /// Connections closed after a timeout while reading the request head.
+        head_timeouts,
+        /// Connections closed after a timeout while reading the request body.
+        body_timeouts,
+        /// Connections closed by the idle timeout.
+        idle_timeouts,
+        /// Connections closed because the client stopped reading its response.
+        stalled,
+        /// Connections that ended in the middle of a request or response.
+        broken_off,
+        /// Requests that timed out waiting for a worker.
+        no_worker_in_time,
+        /// Request bytes received.
+        received_bytes,
+        /// Response bytes sent.
+        sent_bytes,
+        /// Time from the last byte of a request to the last byte of its response.
+        latency: Histogram,
+    }
+    /// Counters of the API service, which runs commands for HTTP requests.
+    #[derive(Copy)]
+    pub struct ApiCounters: "api" {
+        /// Commands dispatched to a worker.
+        started,
+        /// Commands that were still running when their request ended.
+        abandoned,
+        /// Commands that timed out.
+        timed_out,
+        /// Requests denied because a required token was missing or none is configured.
+        without_token,
+        /// Requests with a wrong token.
+        wrong_token,
+        /// Requests denied because their source address had sent too many wrong tokens.
+        shut_out,
+        /// Requests rejected as cross-site requests.
+        of_foreign_pages,
+        /// Live views that were ended because their client was too slow.
+        slow_watchers,
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct HttpServerView {
+    pub connections: usize,
+    pub connections_high_water: usize,
+    pub counters: ServerCounters,
 }

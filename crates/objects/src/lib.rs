@@ -30,7 +30,6 @@ extern crate rayos_base;
 pub mod catalog;
 pub mod chunk;
 pub mod error;
-pub mod health;
 mod maintenance;
 pub mod map;
 pub mod node;

@@ -5,28 +5,37 @@
 //! tables last.
 //!
 //! Invariant: only `install` writes to a disk that is neither blank nor formatted by RayOS.
+//!
+//! `DiskLayouts` polls the job and submits its requests, one at a time.
 
-use crate::content::DiskState;
+use crate::content::{
+    DiskContents, DiskState, GPT_BYTES, GptSectors, PARTITION_AT, PROBE_SECTORS,
+    identify_partition, restore_primary, stash_primary,
+};
+use crate::gpt::{self, BACKUP_SECTORS, Guid, PRIMARY_SECTORS, copy_sectors};
 use crate::install::{BootImage, only_source};
-use crate::job::LayoutJob;
 use crate::limits::LAYOUT_BUFFER_BYTES;
-use crate::outcome::FormatOutcome;
-use crate::request::FormatRequest;
+use crate::plan::{DiskLayout, DiskTooSmall, initial_images};
 use alloc::boxed::Box;
 use alloc::rc::Rc;
-use core::cell::{Cell, RefCell};
+use core::cell::{Cell, RefCell, RefMut};
+use core::fmt;
 use core::future::poll_fn;
 use core::task::Poll;
 use rayos_base::buffer::Buffer;
-use rayos_base::disk::{DiskInfo, DiskOperation};
+use rayos_base::crc32c::crc32c;
+use rayos_base::disk::DiskOperation::{self, Flush, Read, Write};
+use rayos_base::disk::{DiskError, DiskInfo, SECTOR_BYTES};
 use rayos_base::limits::DISKS_MAX;
 use rayos_base::oneshot::Sender;
 use rayos_base::prng::Prng;
-use rayos_base::task::{LocalBoxFuture, poll_once};
-use rayos_base::time::Instant;
+use rayos_base::report::Report;
+use rayos_base::task::{LocalBoxFuture, poll_once, until};
+use rayos_base::time::{Duration, Instant};
 use rayos_block::limits::IO_REQUESTS_MAX;
+use rayos_block::region::DiskRegion;
 use rayos_block::retry::DiskBackoff;
-use rayos_block::{IoDone, IoError, IoMemory, IoRequest, SubmitIo};
+use rayos_block::{IoDone, IoError, IoMemory, IoOwner, IoRequest, SubmitIo};
 
 /// The state that `DiskLayouts` shares with its job.
 pub(crate) struct Shared {
@@ -204,6 +213,371 @@ impl DiskLayouts {
         {
             let result = Err(error);
             self.on_done(now, IoDone { request, result }, io);
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum FormatRequest {
+    /// Formats a disk. Without `code`, only reports the data that would be lost and the confirmation code.
+    Format { disk: usize, code: Option<u32> },
+    /// Like `Format`, and copies the boot image from another disk.
+    Install { disk: usize, code: Option<u32> },
+}
+
+impl FormatRequest {
+    /// Writing a large file allocation table to a slow disk takes a while.
+    pub const TIMEOUT: Duration = Duration::from_secs(300);
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LayoutError {
+    /// The disk is neither blank nor formatted by RayOS.
+    Foreign(DiskContents),
+    /// The code does not match the disk's current contents.
+    WrongCode,
+    TooSmall(DiskTooSmall),
+    ReadOnly,
+    Io(IoError),
+    /// Reading the boot image failed.
+    Source(IoError),
+    /// The copy of the boot image reads back wrong.
+    CopyDiffers,
+    /// The caller went away before the first write.
+    Cancelled,
+}
+
+impl fmt::Display for LayoutError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Foreign(DiskContents::Foreign { what }) => write!(f, "the disk holds {what}"),
+            Self::Foreign(DiskContents::Damaged(error)) => {
+                write!(f, "the disk holds a damaged partition table ({error})")
+            }
+            Self::Foreign(DiskContents::Unsupported) => f.write_str(
+                "unsupported disk: too small, or without transfers of 64 KiB or sectors of 512 bytes",
+            ),
+            Self::Foreign(_) => f.write_str("the disk holds unknown data"),
+            Self::WrongCode => {
+                f.write_str("wrong code for what the disk holds now; run the command without a code to see it")
+            }
+            Self::TooSmall(error) => error.fmt(f),
+            Self::Cancelled => f.write_str("cancelled"),
+            Self::ReadOnly => f.write_str("the disk is read-only"),
+            Self::Io(error) => error.fmt(f),
+            Self::Source(error) => write!(f, "cannot read the boot image: {error}"),
+            Self::CopyDiffers => f.write_str("the disk does not return what was written; replace it"),
+        }
+    }
+}
+
+type Result<T = (), E = LayoutError> = core::result::Result<T, E>;
+
+pub(crate) struct LayoutJob {
+    pub shared: Rc<Shared>,
+    pub disk: usize,
+    pub facts: DiskInfo,
+    /// The boot image to install.
+    pub image: Option<Box<BootImage>>,
+}
+
+impl LayoutJob {
+    pub(crate) async fn probe(self) {
+        // A failed request has already set the state.
+        if let Ok((content, _)) = self.identify().await {
+            self.set_state(DiskState::Known(content));
+        }
+    }
+
+    /// Formats the disk if `code` matches its contents; without one, only reports the plan.
+    pub(crate) async fn format(mut self, code: Option<u32>, reply: Sender<FormatOutcome>) {
+        let result = self.try_format(code, &reply).await;
+        let facts = self.facts;
+        reply.send(result.unwrap_or_else(|error| FormatOutcome::Failed { facts, error }));
+    }
+
+    async fn try_format(
+        &mut self,
+        given: Option<u32>,
+        reply: &Sender<FormatOutcome>,
+    ) -> Result<FormatOutcome> {
+        loop {
+            let (content, code) = self.identify().await?;
+            if reply.is_closed() {
+                self.set_state(DiskState::Known(content));
+                return Err(LayoutError::Cancelled);
+            }
+            let layout = plan_format(self, content)?;
+            let facts = self.facts;
+            let Some(given) = given else {
+                let image = self.image.take();
+                return Ok(FormatOutcome::Plan {
+                    facts,
+                    content,
+                    layout,
+                    code,
+                    image,
+                });
+            };
+            if given != code {
+                return Err(LayoutError::WrongCode);
+            }
+            self.set_state(DiskState::Formatting);
+            // Wait for the disk's other requests, which may change the contents that the user confirmed.
+            let shared = &self.shared;
+            let must_restart = || {
+                shared.is_outdated.get() || shared.facts.get() != Some(facts) || reply.is_closed()
+            };
+            until(|| shared.is_queue_empty.get() || must_restart()).await;
+            if !must_restart() {
+                // From here on, formatting completes even if the caller goes away.
+                self.write_layout(&layout).await?;
+                self.set_state(DiskState::Probing);
+                let image = self.image.take();
+                return Ok(FormatOutcome::Done {
+                    facts,
+                    layout,
+                    image,
+                });
+            }
+            let gone = || self.fail(IoError::Disk(DiskError::Gone));
+            self.facts = shared.facts.get().ok_or_else(gone)?;
+            self.set_state(DiskState::Probing);
+        }
+    }
+
+    /// Returns the disk's contents and their confirmation code. Starts over if the disk is written to meanwhile.
+    async fn identify(&self) -> Result<(DiskContents, u32)> {
+        if !can_format(&self.facts) || self.shared.buffer.borrow().is_none() {
+            self.set_state(DiskState::Known(DiskContents::Unsupported));
+            return Err(LayoutError::Foreign(DiskContents::Unsupported));
+        }
+        let (disk, sectors) = (self.disk, self.facts.sectors);
+        loop {
+            self.shared.is_outdated.set(false);
+            let mut in_partition = None;
+            if sectors > PARTITION_AT {
+                let count = PROBE_SECTORS.min(sectors - PARTITION_AT);
+                self.request(Read, PARTITION_AT, count).await?;
+                in_partition = identify_partition(&self.buffer());
+            }
+            self.request(Read, 0, PROBE_SECTORS.min(sectors)).await?;
+            let image = BootImage::find(disk, &self.facts, &self.buffer()).map(Box::new);
+            let has_image = image.is_some();
+            self.shared.images.borrow_mut()[disk] = image;
+            // The backup is also read into the start of the buffer.
+            let other_data = stash_primary(&mut self.buffer(), sectors, in_partition);
+            let (first, count) = copy_sectors(sectors, false);
+            self.request(Read, first, count).await?;
+            if self.shared.is_outdated.get() {
+                continue;
+            }
+            restore_primary(&mut self.buffer());
+            let tables = GptSectors {
+                disk,
+                sectors,
+                bytes: &self.buffer()[..GPT_BYTES],
+                other_data,
+            };
+            let mut content = tables.content();
+            if has_image && let DiskContents::Foreign { what } = &mut content {
+                *what = BootImage::WHAT;
+            }
+            return Ok((content, tables.code()));
+        }
+    }
+
+    /// Erases the old tables, fills the partitions, and writes the new tables, the primary last.
+    async fn write_layout(&self, layout: &DiskLayout) -> Result {
+        let sectors = self.facts.sectors;
+        for is_primary in [true, false] {
+            let (first, count) = copy_sectors(sectors, is_primary);
+            self.buffer()[..count as usize * SECTOR_BYTES].fill(0);
+            self.request(Write, first, count).await?;
+        }
+        self.request(Flush, 0, 0).await?;
+
+        if let Some(image) = &self.image {
+            self.copy_boot_image(image.region).await?;
+        }
+        let images = initial_images(layout, &mut self.shared.prng.borrow_mut());
+        for (first, mut image) in images {
+            let mut next_run = || image.next(&mut self.buffer());
+            while let Some((offset, count)) = next_run() {
+                self.request(Write, first + offset, count).await?;
+            }
+        }
+        self.request(Flush, 0, 0).await?;
+
+        let id = &mut || Guid::generate(&mut self.shared.prng.borrow_mut());
+        let mut table = layout.table(id);
+        if let Some(image) = &self.image {
+            image.add_partitions(&mut table, id);
+        }
+        for is_primary in [false, true] {
+            gpt::emit(&table, sectors, is_primary, &mut self.buffer());
+            if is_primary && let Some(image) = &self.image {
+                image.add_loader(&mut self.buffer());
+            }
+            let (first, count) = copy_sectors(sectors, is_primary);
+            self.request(Write, first, count).await?;
+            self.request(Flush, 0, 0).await?;
+        }
+        Ok(())
+    }
+
+    /// Copies in runs of sectors; each run is read, written and read back.
+    async fn copy_boot_image(&self, source: DiskRegion) -> Result {
+        const RUN_SECTORS: usize = LAYOUT_BUFFER_BYTES / SECTOR_BYTES;
+        for at in (0..source.sectors).step_by(RUN_SECTORS) {
+            let count = (source.sectors - at).min(RUN_SECTORS as u64);
+            let run = ..count as usize * SECTOR_BYTES;
+            let read =
+                IoRequest::kernel(IoOwner::Layout, source.disk, Read, source.first + at, count);
+            if let Err(error) = self.shared.execute(read).await {
+                self.set_state(DiskState::Probing);
+                return Err(LayoutError::Source(error));
+            }
+            self.request(Write, PARTITION_AT + at, count).await?;
+            let checksum = crc32c(&self.buffer()[run]);
+            self.buffer()[run].fill(0xa5);
+            self.request(Read, PARTITION_AT + at, count).await?;
+            if crc32c(&self.buffer()[run]) != checksum {
+                self.set_state(DiskState::Probing);
+                return Err(LayoutError::CopyDiffers);
+            }
+        }
+        Ok(())
+    }
+
+    async fn request(&self, operation: DiskOperation, sector: u64, sectors: u64) -> Result {
+        let request = IoRequest::kernel(IoOwner::Layout, self.disk, operation, sector, sectors);
+        let result = self.shared.execute(request).await;
+        result.map_err(|error| self.fail(error))
+    }
+
+    /// Records an I/O error in the disk's state.
+    fn fail(&self, error: IoError) -> LayoutError {
+        let content = DiskContents::from_error(error);
+        self.set_state(DiskState::Known(content));
+        match content {
+            DiskContents::Unsupported => LayoutError::Foreign(content),
+            _ => LayoutError::Io(error),
+        }
+    }
+
+    fn set_state(&self, state: DiskState) {
+        self.shared.disks[self.disk].set(state);
+    }
+
+    fn buffer(&self) -> RefMut<'_, [u8]> {
+        RefMut::map(self.shared.buffer.borrow_mut(), |it| {
+            invariant!(some it.as_mut(), "no request is in flight").bytes_mut()
+        })
+    }
+}
+
+/// Whether both tables fit on the disk and each can be read in one transfer.
+const fn can_format(facts: &DiskInfo) -> bool {
+    facts.sectors >= PRIMARY_SECTORS + BACKUP_SECTORS
+        && facts.transfer_bytes_max >= LAYOUT_BUFFER_BYTES
+}
+
+/// The outcome of `storage format` or `install`.
+pub enum FormatOutcome {
+    /// A dry run: the current contents, the new layout and the confirmation code.
+    Plan {
+        facts: DiskInfo,
+        content: DiskContents,
+        layout: DiskLayout,
+        code: u32,
+        image: Option<Box<BootImage>>,
+    },
+    Done {
+        facts: DiskInfo,
+        layout: DiskLayout,
+        image: Option<Box<BootImage>>,
+    },
+    Failed {
+        facts: DiskInfo,
+        error: LayoutError,
+    },
+}
+
+/// Returns the new layout of a disk that may be formatted.
+#[expect(clippy::result_large_err, reason = "called once for each format")]
+pub(crate) fn plan_format(
+    job: &LayoutJob,
+    content: DiskContents,
+) -> Result<DiskLayout, LayoutError> {
+    let (disk, facts) = (job.disk, job.facts);
+    if job.image.is_none()
+        && !matches!(
+            content,
+            DiskContents::Blank | DiskContents::Unpartitioned { .. } | DiskContents::Ours { .. }
+        )
+    {
+        return Err(LayoutError::Foreign(content));
+    }
+    if facts.is_read_only {
+        return Err(LayoutError::ReadOnly);
+    }
+    let layout = match &job.image {
+        Some(image) => image.plan(disk, facts.sectors),
+        None => DiskLayout::plan(disk, facts.sectors),
+    };
+    layout.map_err(LayoutError::TooSmall)
+}
+
+impl FormatOutcome {
+    pub fn report(&self, report: &mut Report) {
+        match self {
+            Self::Plan {
+                facts,
+                content,
+                layout,
+                code,
+                image,
+            } => {
+                let now = match content {
+                    DiskContents::Unpartitioned { what } | DiskContents::Foreign { what } => what,
+                    content => DiskState::Known(*content).name(),
+                };
+                let mut fields = report.fields("");
+                fields.text("disk", facts.name).text("holds_now", now);
+                if let Some(image) = image {
+                    fields
+                        .count("size_bytes", facts.sectors * SECTOR_BYTES as u64)
+                        .text("source", image.name)
+                        .text("firmware", image.firmware())
+                        .count("image_bytes", image.region.sectors * SECTOR_BYTES as u64);
+                }
+                let command = image.as_ref().map_or("storage format", |_| "install");
+                layout.report(report);
+                let name = facts.name;
+                report.text("").line(format_args!(
+                    "this erases everything on {name}; to continue, run: {command} {name} {code:08x}"
+                ));
+            }
+            Self::Done { facts, image: Some(image), .. } => {
+                report.text("").line(format_args!(
+                    "installed RayOS on {}; remove {} and reboot",
+                    facts.name, image.name
+                ));
+            }
+            Self::Done { facts, layout, .. } => {
+                let name = facts.name;
+                report.text("").line(format_args!("formatted {name}"));
+                layout.report(report);
+            }
+            Self::Failed {
+                facts: DiskInfo { name, sectors, .. },
+                error: error @ LayoutError::Foreign(DiskContents::Foreign { .. } | DiskContents::Damaged(_)),
+            } => report.fail(format_args!(
+                "{name}: {error}; to erase it first, run: disk zero {name} 0 {PROBE_SECTORS} force; disk zero {name} {} {BACKUP_SECTORS} force",
+                sectors.saturating_sub(BACKUP_SECTORS)
+            )),
+            Self::Failed { facts, error } => report.fail(format_args!("{}: {error}", facts.name)),
         }
     }
 }

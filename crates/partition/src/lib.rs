@@ -34,18 +34,14 @@ extern crate rayos_base;
 mod content;
 pub mod gpt;
 mod install;
-mod job;
 mod layouts;
 pub mod limits;
-mod outcome;
 mod plan;
-mod request;
-mod signature;
 #[cfg(test)]
 mod tests;
 
 pub use content::{DiskContents, DiskState};
 pub use install::{BOOT_STATE_AT, UPDATE_SLOT_SECTORS};
 pub use layouts::DiskLayouts;
+pub use layouts::{FormatRequest, LayoutError};
 pub use plan::{DiskLayout, DiskTooSmall, setup};
-pub use request::{FormatRequest, LayoutError};

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::gpt::PRIMARY_SECTORS;
-use crate::outcome::FormatOutcome;
+use crate::layouts::FormatOutcome;
 use rayos_base::disk::{DiskError, DiskOperation, SECTOR_BYTES};
 use rayos_base::oneshot::channel;
 use rayos_base::report::Report;

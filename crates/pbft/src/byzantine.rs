@@ -3,14 +3,14 @@
 //! Used to test the other members, in the simulator and with `bft inject`. The injector holds its member's keys, so its
 //! messages are validly signed.
 
-use crate::batch::{LedgerRequest, RequestBatch};
+use crate::ledger::LedgerCheckpoint;
 use crate::message::BftMessage;
-use crate::new_view::{NewView, PreparedCertificate, ViewChange};
 use crate::replica::Bft;
-use crate::state::LedgerCheckpoint;
+use crate::requests::{LedgerRequest, RequestBatch};
 use crate::statement::{
     MemberKeys, QuorumCertificate, SignedStatement, Signer, Statement, StatementKind,
 };
+use crate::view_change::{NewView, PreparedCertificate, ViewChange};
 use crate::{BFT_LIAR_MEMORY, QuorumSizes};
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;

@@ -3,17 +3,14 @@
 //! No member waits for a response. Each broadcasts its status, and others send a stalled member the data it lacks.
 //! Large messages come only from a designated replier, which rotates in case it is faulty.
 
-use crate::batch::RequestBatch;
-use crate::ledger::DecidedBatch;
+use crate::agreement::SequenceSlot;
+use crate::ledger::{DecidedBatch, LedgerCheckpoint};
 use crate::message::{BftMessage, StatusMessage};
-use crate::outbox::Recipients;
 use crate::rate_limit::PeerCost;
 use crate::record::BftRecord;
-use crate::replica::Bft;
-use crate::slot::SequenceSlot;
-use crate::state::LedgerCheckpoint;
+use crate::replica::{Bft, Recipients, SafetyViolation};
+use crate::requests::RequestBatch;
 use crate::statement::{Signature, SignedStatement, Signer, Statement, StatementKind};
-use crate::status::SafetyViolation;
 use crate::view_change::ViewPhase;
 use crate::{BFT_WINDOW, Sequence};
 use alloc::sync::Arc;

@@ -1,19 +1,24 @@
-//! Reconfiguration: the transition from one epoch to the next.
+//! Epochs: the history of the membership, and how it changes by consent.
 //!
 //! Once a quorum has consented to the same change, nothing more is executed in that epoch. The next epoch continues
 //! from its final state, in view 0 and with no votes. Two memberships therefore never vote on the same batch.
+//!
+//! An epoch is a period with fixed members. Its final state names a change and is signed by a quorum like any other
+//! state, so the members of every epoch can be derived from the founders.
 
-use crate::consent::{Consent, LedgerMemberChange};
-use crate::ledger::Ledger;
+use crate::ledger::{Ledger, LedgerCheckpoint, LedgerState};
+use crate::members::{LedgerMember, LedgerMembers};
 use crate::message::BftMessage;
-use crate::record::BftRecord;
-use crate::recovery::RecoveredReplica;
+use crate::record::{BftRecord, RecoveredReplica};
 use crate::replica::Bft;
-use crate::statement::Signer;
-use crate::{BftError, EpochNumber, Sequence};
+use crate::statement::{Keyring, QuorumCertificate, Signer};
+use crate::{BFT_LINEAGE_BYTES, BFT_MEMBERS_MAX, BftError, EpochNumber, Sequence};
 use alloc::string::ToString;
-use alloc::vec::Vec;
-use core::mem;
+use alloc::sync::Arc;
+use alloc::{vec, vec::Vec};
+use core::{fmt, mem};
+use rayos_base::codec::{DecodeError, WireReader, WireWriter};
+use rayos_base::digest::{Digest, Hex, parse_hex, sha256};
 use rayos_base::time::Instant;
 use rayos_wal::{Durable, Lsn};
 
@@ -94,5 +99,216 @@ impl Bft {
         }
         let records = self.handover_records.values();
         records.filter(|it| durable.covers(**it)).count() == self.epochs.handovers().len()
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LedgerEpoch {
+    pub members: LedgerMembers,
+    /// Part of every signed statement, so that no signature is valid in another epoch or ledger.
+    pub domain: Digest,
+    /// The initial checkpoint; unsigned, since each node derives it.
+    pub first: Arc<LedgerCheckpoint>,
+}
+
+impl LedgerEpoch {
+    fn new(members: LedgerMembers, domain: Digest, state: LedgerState) -> Self {
+        let proof = QuorumCertificate::default();
+        Self {
+            members,
+            domain,
+            first: Arc::new(LedgerCheckpoint { state, proof }),
+        }
+    }
+
+    pub fn number(&self) -> EpochNumber {
+        self.first.state.epoch
+    }
+
+    /// The member's index; `NON_MEMBER` unless both node ID and key match.
+    pub fn signer(&self, member: &LedgerMember) -> Signer {
+        let index = self.members.list().iter().position(|it| it == member);
+        index.map_or(Signer::NON_MEMBER, |index| Signer(index as u8))
+    }
+
+    fn next(&self, last: &LedgerState) -> Self {
+        // No honest member agrees to an impossible change.
+        let members = last
+            .agreed_change
+            .and_then(|it| it.apply(&self.members).ok());
+        let members = members.unwrap_or_else(|| self.members.clone());
+        let number = |member| last.number(self.signer(member));
+        let state = LedgerState {
+            numbers: members.list().iter().map(number).collect(),
+            epoch: self.number().saturating_add(1),
+            consents: Vec::new(),
+            agreed_change: None,
+            ..*last
+        };
+        let domain = sha256(&[&self.domain, &last.statement().digest]);
+        Self::new(members, domain, state)
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct EpochChain {
+    epochs: Vec<LedgerEpoch>,
+    /// The final checkpoint of each past epoch.
+    handovers: Vec<Arc<LedgerCheckpoint>>,
+}
+
+impl EpochChain {
+    pub fn new(founders: LedgerMembers) -> Self {
+        let (domain, state) = (*founders.digest(), LedgerState::new(founders.list().len()));
+        Self {
+            epochs: vec![LedgerEpoch::new(founders, domain, state)],
+            handovers: Vec::new(),
+        }
+    }
+
+    pub fn push(&mut self, last: Arc<LedgerCheckpoint>) {
+        self.epochs.push(self.current().next(&last.state));
+        self.handovers.push(last);
+    }
+
+    pub fn founders(&self) -> &LedgerMembers {
+        &self.epochs[0].members
+    }
+
+    pub fn current(&self) -> &LedgerEpoch {
+        &self.epochs[self.handovers.len()]
+    }
+
+    /// Falls back to the current epoch if `number` has not begun.
+    pub fn epoch(&self, number: EpochNumber) -> &LedgerEpoch {
+        self.epochs
+            .get(usize::from(number))
+            .unwrap_or(self.current())
+    }
+
+    pub fn handovers(&self) -> &[Arc<LedgerCheckpoint>] {
+        &self.handovers
+    }
+
+    /// The chain up to and including `epoch`.
+    pub fn until(&self, epoch: EpochNumber) -> Self {
+        let mut earlier = self.clone();
+        earlier.handovers.truncate(usize::from(epoch));
+        earlier.epochs.truncate(usize::from(epoch) + 1);
+        earlier
+    }
+
+    /// Whether the members of each epoch have approved those of the next.
+    pub fn is_valid(&self, keyring: &dyn Keyring) -> bool {
+        self.epochs
+            .iter()
+            .zip(&self.handovers)
+            .all(|(epoch, last)| {
+                last.state.agreed_change.is_some()
+                    && last.is_valid(&*keyring.keys(epoch), &epoch.members.sizes())
+            })
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        let mut bytes = Vec::new();
+        let mut out = WireWriter::new(&mut bytes, 1);
+        self.handovers.iter().for_each(|last| last.emit(&mut out));
+        bytes.len() >= BFT_LINEAGE_BYTES
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LedgerMemberChange {
+    /// A new node, or a new key for one that has lost its disk.
+    Admit(LedgerMember),
+    Remove(u8),
+}
+
+impl LedgerMemberChange {
+    /// Returns the members after the change.
+    pub fn apply(&self, members: &LedgerMembers) -> Result<LedgerMembers, BftError> {
+        let mut list = members.list().to_vec();
+        match *self {
+            Self::Admit(new) if list.iter().any(|it| it.key == new.key) => {
+                return Err(BftError::KeyInUse);
+            }
+            Self::Admit(new) => {
+                list.retain(|it| it.node != new.node);
+                list.push(new);
+            }
+            Self::Remove(node) => {
+                let signer = members.signer(node).ok_or(BftError::NoSuchMember(node))?;
+                list.remove(signer.index());
+            }
+        }
+        if list.len() > BFT_MEMBERS_MAX {
+            return Err(BftError::TooManyMembers);
+        }
+        LedgerMembers::new(list).map_err(|_| BftError::LastMember)
+    }
+
+    pub fn emit(&self, out: &mut WireWriter<'_>) {
+        match self {
+            Self::Admit(member) => out.u8(1).u8(member.node).bytes(&member.key),
+            Self::Remove(node) => out.u8(0).u8(*node),
+        };
+    }
+
+    pub fn parse(reader: &mut WireReader<'_>) -> Result<Self, DecodeError> {
+        Ok(match (reader.flag()?, reader.u8()?) {
+            (true, node) => Self::Admit(LedgerMember {
+                node,
+                key: reader.array()?,
+            }),
+            (false, node) => Self::Remove(node),
+        })
+    }
+}
+
+impl fmt::Display for LedgerMemberChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Admit(it) => write!(f, "admit node {} with key {}", it.node, Hex(&it.key)),
+            Self::Remove(node) => write!(f, "remove node {node}"),
+        }
+    }
+}
+
+/// A human-readable entry that consents to a change. It supersedes its author's earlier ones.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Consent {
+    /// Keeps a late consent from counting in the next epoch.
+    pub epoch: EpochNumber,
+    pub change: Option<LedgerMemberChange>,
+}
+
+impl Consent {
+    pub(crate) fn parse(text: &[u8]) -> Option<Self> {
+        let text = core::str::from_utf8(text.strip_prefix(b"members of era ")?).ok()?;
+        let (epoch, rest) = text.split_once(": ")?;
+        let change = match rest.split_once(" node ") {
+            Some(("remove", node)) => Some(LedgerMemberChange::Remove(node.parse().ok()?)),
+            Some(("admit", rest)) => {
+                let (node, key) = rest.split_once(" with key ")?;
+                Some(LedgerMemberChange::Admit(LedgerMember {
+                    node: node.parse().ok()?,
+                    key: parse_hex(key, &mut [0; 32])?.try_into().ok()?,
+                }))
+            }
+            None if rest == "no change" => None,
+            _ => return None,
+        };
+        let epoch = epoch.parse().ok()?;
+        Some(Self { epoch, change })
+    }
+}
+
+impl fmt::Display for Consent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "members of era {}: ", self.epoch)?;
+        match &self.change {
+            Some(change) => change.fmt(f),
+            None => f.write_str("no change"),
+        }
     }
 }

@@ -1,11 +1,21 @@
-//! The latest decided batches, retained for catch-up and certificates.
+//! The ledger: its latest batches, checkpoints and inclusion proofs.
 
-use crate::batch::RequestBatch;
-use crate::state::{LedgerCheckpoint, LedgerState};
-use crate::{BFT_LEDGER_BATCHES_MAX, BFT_WINDOW, Sequence};
+use crate::epochs::{Consent, LedgerMemberChange};
+use crate::requests::{LedgerRequest, RequestBatch, entry_digest};
+use crate::statement::{QuorumCertificate, Signer, Statement, StatementKind, StatementVerifier};
+use crate::{
+    BFT_BATCH_BYTES, BFT_LEDGER_BATCHES_MAX, BFT_MEMBERS_MAX, BFT_TEXT_BYTES_MAX, BFT_WINDOW,
+    EpochNumber, QuorumSizes, Sequence,
+};
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
+use alloc::{vec, vec::Vec};
+use rayos_base::codec::{DecodeError, WireReader, WireWriter};
+use rayos_base::digest::{Digest, sha256};
 use rayos_wal::Lsn;
+
+/// Flag in the member count. Without it, a state is encoded as before epochs existed, so old signatures stay valid.
+const HAS_EPOCH: u8 = 0x80;
 
 /// A batch with the states before and after it, the latter signed by a quorum.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -113,6 +123,278 @@ impl Ledger {
         // Votes for an open slot may precede the records of the last `BFT_WINDOW` batches.
         let oldest = self.batches.front()?.lsn;
         oldest.filter(|_| self.batches.len() > BFT_WINDOW)
+    }
+}
+
+/// All that a member needs to continue; the entries' texts are not part of it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LedgerState {
+    /// The last batch.
+    pub sequence: Sequence,
+    /// Total number of entries.
+    pub entries: u64,
+    /// Head of the entries' hash chain.
+    pub head: Digest,
+    /// The number of each member's last entry.
+    pub numbers: Vec<u64>,
+    pub epoch: EpochNumber,
+    /// Consents to membership changes, at most one per member.
+    pub consents: Vec<(Signer, LedgerMemberChange)>,
+    /// The change that a quorum consented to; if set, this state ends its epoch.
+    pub agreed_change: Option<LedgerMemberChange>,
+}
+
+impl LedgerState {
+    pub(crate) fn new(members: usize) -> Self {
+        Self {
+            sequence: 0,
+            entries: 0,
+            head: Digest::default(),
+            numbers: vec![0; members],
+            epoch: 0,
+            consents: Vec::new(),
+            agreed_change: None,
+        }
+    }
+
+    /// The number of that member's last entry.
+    pub fn number(&self, author: Signer) -> u64 {
+        self.numbers.get(author.index()).copied().unwrap_or(0)
+    }
+
+    /// Executes the next batch, skipping any request that is out of sequence for its author.
+    pub fn apply(&mut self, batch: &RequestBatch) {
+        self.sequence += 1;
+        for request in batch.requests() {
+            self.apply_request(request);
+        }
+    }
+
+    /// Returns whether the request became an entry.
+    pub fn apply_request(&mut self, request: &LedgerRequest) -> bool {
+        if self.agreed_change.is_some() || !request.advance_number(&mut self.numbers) {
+            return false;
+        }
+        self.entries += 1;
+        self.head = chain(&self.head, &request.digest());
+        if let Some(consent) = Consent::parse(&request.text).filter(|it| it.epoch == self.epoch) {
+            self.count_consent(request.author, consent.change);
+        }
+        true
+    }
+
+    fn count_consent(&mut self, author: Signer, change: Option<LedgerMemberChange>) {
+        self.consents.retain(|(signer, _)| *signer != author);
+        self.consents.extend(change.map(|change| (author, change)));
+        let same = self.consents.iter().filter(|(_, it)| Some(*it) == change);
+        if same.count() >= QuorumSizes::of(self.numbers.len()).quorum {
+            self.agreed_change = change;
+            self.consents.clear();
+        }
+    }
+
+    pub(crate) fn statement(&self) -> Statement {
+        let mut bytes = Vec::new();
+        self.emit(&mut WireWriter::new(&mut bytes, 1));
+        Statement {
+            kind: StatementKind::Executed,
+            view: 0,
+            sequence: self.sequence,
+            digest: sha256(&[&bytes]),
+        }
+    }
+
+    pub fn emit(&self, out: &mut WireWriter<'_>) {
+        out.u64(self.sequence).u64(self.entries).bytes(&self.head);
+        let has_epoch = self.epoch > 0 || !self.consents.is_empty() || self.agreed_change.is_some();
+        out.u8(self.numbers.len() as u8 | if has_epoch { HAS_EPOCH } else { 0 });
+        for number in &self.numbers {
+            out.u64(*number);
+        }
+        if !has_epoch {
+            return;
+        }
+        out.u8(self.epoch).u8(self.consents.len() as u8);
+        for (signer, change) in &self.consents {
+            change.emit(out.u8(signer.0));
+        }
+        out.u8(self.agreed_change.is_some().into());
+        self.agreed_change
+            .iter()
+            .for_each(|change| change.emit(out));
+    }
+
+    pub fn parse(reader: &mut WireReader<'_>) -> Result<Self, DecodeError> {
+        let bounded = |count: u8| match usize::from(count) <= BFT_MEMBERS_MAX {
+            true => Ok(count),
+            false => Err(DecodeError::Malformed),
+        };
+        let mut state = Self {
+            sequence: reader.number()?,
+            entries: reader.number()?,
+            head: reader.array()?,
+            ..Self::new(0)
+        };
+        let count = reader.u8()?;
+        for _ in 0..bounded(count & !HAS_EPOCH)? {
+            state.numbers.push(reader.number()?);
+        }
+        if count & HAS_EPOCH != 0 {
+            state.epoch = reader.u8()?;
+            for _ in 0..bounded(reader.u8()?)? {
+                let signer = Signer(reader.u8()?);
+                state
+                    .consents
+                    .push((signer, LedgerMemberChange::parse(reader)?));
+            }
+            state.agreed_change = reader
+                .flag()?
+                .then(|| LedgerMemberChange::parse(reader))
+                .transpose()?;
+        }
+        Ok(state)
+    }
+}
+
+/// The head of the hash chain after appending `entry`.
+pub(crate) fn chain(head: &Digest, entry: &Digest) -> Digest {
+    sha256(&[head, entry])
+}
+
+/// A state signed by a quorum. An epoch's first checkpoint is unsigned.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LedgerCheckpoint {
+    pub state: LedgerState,
+    pub proof: QuorumCertificate,
+}
+
+impl LedgerCheckpoint {
+    pub(crate) fn first(members: usize) -> Self {
+        Self {
+            state: LedgerState::new(members),
+            proof: QuorumCertificate::default(),
+        }
+    }
+
+    pub fn is_valid(&self, keys: &dyn StatementVerifier, sizes: &QuorumSizes) -> bool {
+        self.state.numbers.len() == sizes.members
+            && (self.proof).is_valid(&self.state.statement(), keys, sizes.quorum)
+    }
+
+    pub fn emit(&self, out: &mut WireWriter<'_>) {
+        self.state.emit(out);
+        self.proof.emit(out);
+    }
+
+    pub fn parse(reader: &mut WireReader<'_>) -> Result<Self, DecodeError> {
+        Ok(Self {
+            state: LedgerState::parse(reader)?,
+            proof: QuorumCertificate::parse(reader)?,
+        })
+    }
+}
+
+/// An entry, and the hash chain that links it to a head signed by a quorum.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct EntryCertificate {
+    pub author: Signer,
+    /// The author's request number.
+    pub number: u64,
+    pub text: Arc<[u8]>,
+    before: Digest,
+    following: Vec<Digest>,
+    pub checkpoint: Arc<LedgerCheckpoint>,
+}
+
+/// Why a certificate is invalid.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum ProofError {
+    #[error("too few members have signed it")]
+    Signatures,
+    /// The entry does not hash to the signed head.
+    #[error("the members have signed something else")]
+    Entry,
+    /// A membership change lacks signatures.
+    #[error("earlier members have not agreed to those who signed it")]
+    Members,
+}
+
+impl EntryCertificate {
+    pub fn of(decided: &DecidedBatch, author: Signer, number: u64) -> Option<Self> {
+        let mut state = decided.before.clone();
+        let mut certificate: Option<Self> = None;
+        for request in decided.batch.requests() {
+            let before = state.head;
+            if !state.apply_request(request) {
+                continue;
+            }
+            match &mut certificate {
+                Some(certificate) => certificate.following.push(request.digest()),
+                None if (request.author, request.number) == (author, number) => {
+                    certificate = Some(Self {
+                        author,
+                        number,
+                        text: request.text.clone(),
+                        before,
+                        following: Vec::new(),
+                        checkpoint: decided.checkpoint.clone(),
+                    });
+                }
+                None => {}
+            }
+        }
+        certificate
+    }
+
+    /// The entry's index in the ledger, starting at 1.
+    pub fn entry(&self) -> u64 {
+        (self.checkpoint.state.entries).saturating_sub(self.following.len() as u64)
+    }
+
+    pub fn verify(
+        &self,
+        keys: &dyn StatementVerifier,
+        sizes: &QuorumSizes,
+    ) -> Result<(), ProofError> {
+        if !self.checkpoint.is_valid(keys, sizes) {
+            return Err(ProofError::Signatures);
+        }
+        let entry = entry_digest(self.author, self.number, &self.text);
+        let all = [&entry].into_iter().chain(&self.following);
+        let head = all.fold(self.before, |head, entry| chain(&head, entry));
+        match head == self.checkpoint.state.head {
+            true => Ok(()),
+            false => Err(ProofError::Entry),
+        }
+    }
+
+    pub fn emit(&self, out: &mut WireWriter<'_>) {
+        out.u8(self.author.0).u64(self.number);
+        out.length_prefixed(&self.text).bytes(&self.before);
+        out.u32(self.following.len() as u32);
+        self.following.iter().for_each(|digest| {
+            out.bytes(digest);
+        });
+        self.checkpoint.emit(out);
+    }
+
+    pub fn parse(reader: &mut WireReader<'_>) -> Result<Self, DecodeError> {
+        let (author, number) = (Signer(reader.u8()?), reader.number()?);
+        let (text, before) = (reader.length_prefixed()?, reader.array()?);
+        let count = reader.u32()? as usize;
+        if text.len() > BFT_TEXT_BYTES_MAX || count > BFT_BATCH_BYTES {
+            return Err(DecodeError::Malformed);
+        }
+        Ok(Self {
+            author,
+            number,
+            text,
+            before,
+            following: (0..count)
+                .map(|_| reader.array())
+                .collect::<Result<_, _>>()?,
+            checkpoint: Arc::new(LedgerCheckpoint::parse(reader)?),
+        })
     }
 }
 

@@ -40,56 +40,46 @@ extern crate alloc;
 extern crate rayos_base;
 
 mod agreement;
-mod batch;
 mod byzantine;
 mod catch_up;
-mod certificate;
-mod consent;
 mod envelope;
-mod epoch_chain;
 mod epochs;
 mod ledger;
 mod members;
 mod message;
-mod new_view;
 mod node;
-mod outbox;
 mod rate_limit;
 mod reads;
 mod record;
-mod recovery;
 mod replica;
 mod requests;
-mod slot;
-mod state;
 mod statement;
-mod status;
 mod verification;
 mod view_change;
 
-pub use batch::{LedgerRequest, RequestBatch};
 pub use byzantine::{ByzantineConfig, ByzantineFault};
-pub use certificate::{EntryCertificate, ProofError};
-pub use consent::LedgerMemberChange;
 pub use envelope::BftEnvelope;
-pub use epoch_chain::{EpochChain, LedgerEpoch};
+pub use epochs::LedgerMemberChange;
+pub use epochs::{EpochChain, LedgerEpoch};
 pub use ledger::DecidedBatch;
+pub use ledger::{EntryCertificate, ProofError};
+pub use ledger::{LedgerCheckpoint, LedgerState};
 pub use members::{LedgerMember, LedgerMembers, NAME_BYTES, PublicKey};
 pub use message::BftMessage;
-pub use new_view::{NewView, PreparedCertificate, ViewChange};
 pub use node::BftNode;
 pub use record::BftRecord;
-pub use recovery::BftRecovery;
+pub use record::BftRecovery;
 pub use replica::{Bft, BftStartup};
-pub use state::{LedgerCheckpoint, LedgerState};
+pub use replica::{
+    BftCounters, BftSlotStatus, BftStatus, LedgerEntry, LedgerMemberStatus, SafetyViolation,
+};
+pub use requests::{LedgerRequest, RequestBatch};
 pub use statement::{
     Keyring, MacTag, MemberKeys, QuorumCertificate, Signature, SignedStatement, Signer, Statement,
     StatementKind, StatementVerifier,
 };
-pub use status::{
-    BftCounters, BftSlotStatus, BftStatus, LedgerEntry, LedgerMemberStatus, SafetyViolation,
-};
 pub use verification::VerifiedMessages;
+pub use view_change::{NewView, PreparedCertificate, ViewChange};
 
 use rayos_base::time::Duration;
 

@@ -1,9 +1,9 @@
 //! PBFT messages and their wire format.
 
-use crate::batch::{LedgerRequest, RequestBatch};
-use crate::new_view::{NewView, ViewChange};
-use crate::state::LedgerCheckpoint;
+use crate::ledger::LedgerCheckpoint;
+use crate::requests::{LedgerRequest, RequestBatch};
 use crate::statement::{SignedStatement, Signer};
+use crate::view_change::{NewView, ViewChange};
 use crate::{Sequence, ViewNumber};
 use alloc::sync::Arc;
 use alloc::vec::Vec;

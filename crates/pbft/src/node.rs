@@ -8,7 +8,7 @@ use crate::byzantine::{ByzantineConfig, ByzantineInjector};
 use crate::envelope::BftEnvelope;
 use crate::message::BftMessage;
 use crate::rate_limit::{PeerBudget, PeerCost};
-use crate::recovery::BftRecovery;
+use crate::record::BftRecovery;
 use crate::replica::{Bft, BftStartup};
 use crate::statement::{MacTag, Signer};
 use crate::verification::are_valid;

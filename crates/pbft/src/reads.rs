@@ -4,9 +4,8 @@
 //! votes, so any quorum of responses includes an honest one that covers it. Reads need no signatures or disk writes.
 
 use crate::message::BftMessage;
-use crate::outbox::Recipients;
 use crate::rate_limit::PeerCost;
-use crate::replica::Bft;
+use crate::replica::{Bft, Recipients};
 use crate::statement::Signer;
 use crate::view_change::ViewPhase;
 use crate::{BFT_READS_MAX, BftError, Sequence};

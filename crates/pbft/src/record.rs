@@ -1,14 +1,18 @@
-//! PBFT's WAL records and their encoding.
+//! PBFT's WAL records, and their replay after a restart.
 
-use crate::ViewNumber;
-use crate::batch::{LedgerRequest, RequestBatch, SequencedBatch};
-use crate::ledger::DecidedBatch;
-use crate::new_view::{PreparedCertificate, ViewStart};
-use crate::state::{LedgerCheckpoint, LedgerState};
+use crate::agreement::SequenceSlot;
+use crate::epochs::EpochChain;
+use crate::ledger::{DecidedBatch, Ledger, LedgerCheckpoint, LedgerState};
+use crate::replica::{BftOutbox, BftStartup};
+use crate::requests::{LedgerRequest, RequestBatch, SequencedBatch};
 use crate::statement::{QuorumCertificate, Signer};
+use crate::view_change::{PreparedCertificate, ViewStart};
+use crate::{BFT_WINDOW, BftConfig, EpochNumber, ViewNumber};
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use rayos_base::codec::{DecodeError, WireReader, WireWriter};
+use rayos_wal::Lsn;
 
 const VERSION: u8 = 1;
 
@@ -105,5 +109,150 @@ impl BftRecord {
         };
         reader.end()?;
         Ok(record)
+    }
+}
+
+pub struct BftRecovery {
+    view: ViewNumber,
+    /// Initial assignments of `view`, if it was entered.
+    view_start: Option<ViewStart>,
+    ledger: Ledger,
+    accepted: Vec<(ViewNumber, SequencedBatch)>,
+    prepared: Vec<PreparedCertificate>,
+    requests: Vec<LedgerRequest>,
+    handovers: BTreeMap<EpochNumber, (Lsn, Arc<LedgerCheckpoint>)>,
+}
+
+pub(crate) struct RecoveredReplica {
+    pub view: ViewNumber,
+    pub is_entered: bool,
+    pub view_start: ViewStart,
+    pub ledger: Ledger,
+    pub slots: VecDeque<SequenceSlot>,
+    pub requests: Vec<LedgerRequest>,
+    pub epochs: EpochChain,
+    pub handover_records: BTreeMap<EpochNumber, Lsn>,
+    pub outbox: BftOutbox,
+}
+
+impl RecoveredReplica {
+    /// The state of a member that has sent nothing in the current epoch.
+    pub(crate) fn new(epochs: EpochChain, ledger: Ledger) -> Self {
+        let members = epochs.current().members.list().len();
+        Self {
+            view: 0,
+            is_entered: true,
+            view_start: ViewStart::default(),
+            ledger,
+            slots: (0..BFT_WINDOW)
+                .map(|_| SequenceSlot::new(members))
+                .collect(),
+            requests: Vec::new(),
+            epochs,
+            handover_records: BTreeMap::new(),
+            outbox: BftOutbox::default(),
+        }
+    }
+}
+
+impl Default for BftRecovery {
+    fn default() -> Self {
+        // A placeholder: a truncated WAL may begin at any state.
+        let first = Arc::new(LedgerCheckpoint::first(0));
+        let settings = BftConfig::default();
+        Self {
+            view: 0,
+            view_start: Some(ViewStart::default()),
+            ledger: Ledger::new(first, settings.ledger_bytes_max),
+            accepted: Vec::new(),
+            prepared: Vec::new(),
+            handovers: BTreeMap::new(),
+            requests: Vec::new(),
+        }
+    }
+}
+
+impl BftRecovery {
+    pub fn replay(&mut self, lsn: Lsn, record: &[u8]) -> Result<(), DecodeError> {
+        match BftRecord::parse(record)? {
+            BftRecord::Request(request) => self.requests.push(request),
+            BftRecord::View(view, view_start) => {
+                self.view = view;
+                self.view_start = view_start;
+            }
+            BftRecord::Accepted(view, sequenced) => self.accepted.push((view, sequenced)),
+            BftRecord::Prepared(prepared) => self.prepared.push(prepared),
+            BftRecord::Decided(decided) => self.ledger.add(decided, Some(lsn)),
+            BftRecord::Checkpoint(checkpoint) => self.ledger.skip_to(checkpoint),
+            BftRecord::Handover(last) => {
+                self.handovers.insert(last.state.epoch, (lsn, last));
+            }
+            BftRecord::Epoch(first, me) => self.begin_epoch(first, me),
+        }
+        let newest = &self.ledger.newest().state;
+        (self.accepted).retain(|(_, it)| it.sequence > newest.sequence);
+        self.prepared.retain(|it| it.sequence > newest.sequence);
+        self.requests
+            .retain(|it| it.number > newest.number(it.author));
+        Ok(())
+    }
+
+    fn begin_epoch(&mut self, first: Arc<LedgerCheckpoint>, me: Signer) {
+        self.ledger.skip_to(first);
+        (self.view, self.view_start) = (0, Some(ViewStart::default()));
+        self.accepted.clear();
+        self.prepared.clear();
+        self.requests.retain(|_| me != Signer::NON_MEMBER);
+        self.requests.iter_mut().for_each(|it| it.author = me);
+    }
+
+    pub(crate) fn finish(mut self, start: &BftStartup) -> Result<RecoveredReplica, DecodeError> {
+        let mut epochs = EpochChain::new(start.founders.clone());
+        let mut handover_records = BTreeMap::new();
+        for epoch in 0..self.ledger.newest().state.epoch {
+            let (record, last) = self
+                .handovers
+                .remove(&epoch)
+                .ok_or(DecodeError::OutOfOrder)?;
+            epochs.push(last);
+            handover_records.insert(epoch, record);
+        }
+        if self.ledger.sequence() == 0 {
+            self.ledger.skip_to(epochs.current().first.clone());
+        }
+        self.ledger.bytes_max = start.settings.ledger_bytes_max;
+        let base = self.ledger.sequence() + 1;
+        let mut recovered = RecoveredReplica::new(epochs, self.ledger);
+        let slots = &mut recovered.slots;
+        let index = |sequence: u64| (sequence - base) as usize;
+        for (view, sequenced) in self.accepted {
+            if let Some(slot) = slots.get_mut(index(sequenced.sequence)) {
+                if view == self.view && self.view_start.is_some() {
+                    slot.chosen = Some(sequenced.batch.digest());
+                }
+                slot.store(sequenced.batch);
+            }
+        }
+        for prepared in self.prepared {
+            if let Some(slot) = slots.get_mut(index(prepared.sequence)) {
+                slot.prepared = Some(prepared);
+            }
+        }
+        for (sequence, digest) in self.view_start.iter().flat_map(|it| &it.chosen) {
+            if let Some(slot) = sequence
+                .checked_sub(base)
+                .and_then(|it| slots.get_mut(it as usize))
+            {
+                slot.chosen = Some(*digest);
+            }
+        }
+        Ok(RecoveredReplica {
+            view: self.view,
+            is_entered: self.view_start.is_some(),
+            view_start: self.view_start.unwrap_or_default(),
+            requests: self.requests,
+            handover_records,
+            ..recovered
+        })
     }
 }

@@ -1,26 +1,23 @@
 //! A PBFT replica: its inputs, outputs and message dispatch.
+//!
+//! Invariant: a message is sent, and a member's own vote counts, only once every record queued before it is durable. A
+//! power cut therefore cannot make a member forget anything it has sent.
 
-use crate::batch::LedgerRequest;
-use crate::consent::Consent;
-use crate::epoch_chain::EpochChain;
-use crate::ledger::{DecidedBatch, Ledger};
+use crate::agreement::{SequenceSlot, Votes};
+use crate::epochs::{Consent, EpochChain};
+use crate::ledger::{DecidedBatch, Ledger, LedgerState};
 use crate::members::{LedgerMember, LedgerMembers};
 use crate::message::BftMessage;
-use crate::new_view::{ViewChange, ViewStart};
-use crate::outbox::{BftOutbox, Recipients};
 use crate::rate_limit::{PeerBudget, PeerCost};
 use crate::reads::QuorumReads;
-use crate::record::BftRecord;
-use crate::recovery::RecoveredReplica;
-use crate::requests::RequestPool;
-use crate::slot::SequenceSlot;
-use crate::state::LedgerState;
+use crate::record::{BftRecord, RecoveredReplica};
+use crate::requests::{LedgerRequest, RequestPool};
 use crate::statement::{Keyring, MemberKeys, SignedStatement, Signer, Statement, StatementKind};
-use crate::status::{BftCounters, SafetyViolation};
 use crate::verification::VerifyQueue;
-use crate::view_change::{InstalledView, PendingView, ViewPhase};
+use crate::view_change::{InstalledView, PendingView, ViewChange, ViewPhase, ViewStart};
 use crate::{
-    BFT_TEXT_BYTES_MAX, BftConfig, BftError, EpochNumber, QuorumSizes, Sequence, ViewNumber,
+    BFT_MEMBERS_MAX, BFT_REPLIES_MAX, BFT_TEXT_BYTES_MAX, BftConfig, BftError, EntryCertificate,
+    EpochNumber, LedgerMemberChange, QuorumSizes, Sequence, ViewNumber,
 };
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::rc::Rc;
@@ -79,6 +76,85 @@ pub struct BftStartup {
     pub founders: LedgerMembers,
     pub settings: BftConfig,
     pub keyring: Rc<dyn Keyring>,
+}
+
+counters! {
+    /// Counters of dropped messages and view changes.
+    #[derive(Copy)]
+    pub struct BftCounters: "bft" {
+        /// Messages from other members that could not be parsed.
+        unreadable,
+        /// Messages with an invalid signature or MAC.
+        forged,
+        /// Messages ignored because the sender exceeded its rate limit or a queue was full.
+        ignored,
+        /// View changes requested by this member.
+        view_changes,
+    }
+}
+
+/// Why a member has stopped. It never resumes automatically.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum SafetyViolation {
+    /// A quorum has signed a different state after this batch.
+    #[error("more members lie than the ledger can bear: others have signed another batch {0}")]
+    Fork(Sequence),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct BftStatus {
+    pub me: Signer,
+    pub sizes: QuorumSizes,
+    pub view: ViewNumber,
+    pub leader: Signer,
+    pub is_changing: bool,
+    /// Entries in the ledger, and its last batch.
+    pub entries: u64,
+    pub certified: Sequence,
+    pub executed: Sequence,
+    pub head: Digest,
+    pub requests: usize,
+    pub error: Option<SafetyViolation>,
+    /// Bitmap of the members caught signing conflicting votes.
+    pub equivocators: u32,
+    pub counters: BftCounters,
+}
+
+/// Progress of a sequence number that is not in the ledger yet.
+#[derive(Clone, Copy, Debug)]
+pub struct BftSlotStatus {
+    pub sequence: Sequence,
+    pub entries: Option<usize>,
+    pub prepares: usize,
+    pub commits: usize,
+    pub executions: usize,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct LedgerMemberStatus {
+    pub signer: Signer,
+    pub member: LedgerMember,
+    pub agrees_to: Option<LedgerMemberChange>,
+    pub entries: u64,
+    /// The latest view that the member has requested.
+    pub requested_view: Option<ViewNumber>,
+    /// The member has signed conflicting votes.
+    pub has_equivocated: bool,
+}
+
+#[derive(Clone, Debug)]
+pub struct LedgerEntry {
+    /// Index in the ledger, starting at 1.
+    pub entry: u64,
+    pub node: u8,
+    pub request: LedgerRequest,
+    decided: Arc<DecidedBatch>,
+}
+
+impl LedgerEntry {
+    pub fn certificate(&self) -> Option<EntryCertificate> {
+        EntryCertificate::of(&self.decided, self.request.author, self.request.number)
+    }
 }
 
 impl Bft {
@@ -319,5 +395,204 @@ impl Bft {
             digest,
         };
         SignedStatement::new(self.me, statement, &*self.keys)
+    }
+
+    pub fn status(&self) -> BftStatus {
+        let newest = &self.ledger.newest().state;
+        BftStatus {
+            me: self.me,
+            sizes: self.sizes,
+            view: self.view,
+            leader: self.leader(),
+            is_changing: matches!(self.phase, ViewPhase::Changing { .. }),
+            entries: newest.entries,
+            certified: newest.sequence,
+            executed: self.state.sequence,
+            head: newest.head,
+            requests: self.requests.count(),
+            error: self.error,
+            equivocators: self.equivocators,
+            counters: self.counters,
+        }
+    }
+
+    pub fn open_slots(&self) -> impl Iterator<Item = BftSlotStatus> {
+        let numbered = (0..).map(|index| self.sequence_at(index)).zip(&self.slots);
+        let open = numbered.filter(|(_, slot)| slot.is_open());
+        open.map(|(sequence, slot)| {
+            let count = |votes: &Votes| slot.chosen.map_or(0, |digest| votes.count(&digest));
+            let executed = slot.executed.as_ref();
+            BftSlotStatus {
+                sequence,
+                entries: slot.batch().map(|batch| batch.requests().len()),
+                prepares: count(&slot.prepares),
+                commits: count(&slot.commits),
+                executions: executed.map_or(0, |it| slot.executions.count(&it.digest)),
+            }
+        })
+    }
+
+    /// The retained decided batches, newest last.
+    pub fn decided(&self) -> impl DoubleEndedIterator<Item = &Arc<DecidedBatch>> {
+        self.ledger.batches()
+    }
+
+    /// The retained entries from index `first` on.
+    pub fn entries(&self, first: u64) -> Vec<LedgerEntry> {
+        let mut entries = Vec::new();
+        for decided in self.ledger.batches() {
+            if decided.checkpoint.state.entries < first {
+                continue;
+            }
+            let mut state = decided.before.clone();
+            let members = &self.epochs.epoch(state.epoch).members;
+            for request in decided.batch.requests() {
+                if state.apply_request(request) && state.entries >= first {
+                    entries.push(LedgerEntry {
+                        entry: state.entries,
+                        node: members.node(request.author).unwrap_or_default(),
+                        request: request.clone(),
+                        decided: decided.clone(),
+                    });
+                }
+            }
+        }
+        entries
+    }
+
+    pub fn members(&self) -> impl Iterator<Item = LedgerMemberStatus> {
+        let consents = &self.ledger.newest().state.consents;
+        let members = (0..).map(Signer).zip(self.epochs.current().members.list());
+        members.map(|(signer, member)| LedgerMemberStatus {
+            signer,
+            member: *member,
+            agrees_to: consents.iter().find(|it| it.0 == signer).map(|it| it.1),
+            entries: self.entries_of(signer),
+            requested_view: self.view_changes[signer.index()].as_ref().map(|it| it.view),
+            has_equivocated: self.equivocators >> signer.0 & 1 == 1,
+        })
+    }
+
+    /// How many entries of a member are in the ledger.
+    pub fn entries_of(&self, author: Signer) -> u64 {
+        self.ledger.newest().state.number(author)
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct BftOutbox {
+    records: VecDeque<BftRecord>,
+    /// Number of records queued since start-up, and how many of them are durable.
+    queued: u64,
+    durable: u64,
+    written: VecDeque<(u64, Lsn)>,
+    waiting: VecDeque<Waiting>,
+    ready: VecDeque<(Recipients, Arc<[u8]>)>,
+    scratch: Vec<u8>,
+    pub replies_dropped: u64,
+}
+
+struct Waiting {
+    records_needed: u64,
+    to: Recipients,
+    message: BftMessage,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Recipients {
+    /// All members, including this one.
+    All,
+    One(Signer),
+    /// All members from this index on.
+    From(u8),
+}
+
+impl BftOutbox {
+    pub(crate) fn record(&mut self, record: BftRecord) {
+        self.records.push_back(record);
+        self.queued += 1;
+    }
+
+    /// Whether all records are durable and all messages sent.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.durable == self.queued && self.waiting.is_empty() && self.ready.is_empty()
+    }
+
+    /// Sends a message once all records queued so far are durable.
+    pub(crate) fn send_when_durable(&mut self, to: Recipients, message: BftMessage) {
+        let records_needed = self.queued;
+        self.waiting.push_back(Waiting {
+            records_needed,
+            to,
+            message,
+        });
+    }
+
+    /// Sends a message that promises nothing new. It is dropped if the queue is full.
+    pub(crate) fn send_now(&mut self, to: Recipients, message: &BftMessage) {
+        match self.ready.len() < BFT_REPLIES_MAX {
+            true => self.ready.push_back((to, message.bytes())),
+            false => self.replies_dropped += 1,
+        }
+    }
+
+    /// Passes pending records to `append` until it returns `None`.
+    pub(crate) fn persist(
+        &mut self,
+        append: &mut dyn FnMut(&[u8]) -> Option<Lsn>,
+        on_written: &mut dyn FnMut(&BftRecord, Lsn),
+    ) {
+        while let Some(record) = self.records.front() {
+            record.emit(&mut self.scratch);
+            let Some(lsn) = append(&self.scratch) else {
+                return;
+            };
+            on_written(record, lsn);
+            self.records.pop_front();
+            let number = self.queued - self.records.len() as u64;
+            self.written.push_back((number, lsn));
+        }
+    }
+
+    pub(crate) fn on_durable(&mut self, durable: Durable) {
+        while let Some((number, lsn)) = self.written.front()
+            && durable.covers(*lsn)
+        {
+            self.durable = *number;
+            self.written.pop_front();
+        }
+    }
+
+    /// Releases messages whose records are durable. Returns the next broadcast, for local delivery.
+    pub(crate) fn release(&mut self) -> Option<BftMessage> {
+        while let Some(first) = self.waiting.front()
+            && first.records_needed <= self.durable
+        {
+            let Waiting { to, message, .. } = self.waiting.pop_front()?;
+            let is_for_all = to == Recipients::All;
+            self.ready.push_back((to, message.bytes()));
+            if is_for_all {
+                return Some(message);
+            }
+        }
+        None
+    }
+
+    pub(crate) fn next(&mut self, me: Signer, members: usize) -> Option<(Signer, Arc<[u8]>)> {
+        const _: () = assert!(BFT_MEMBERS_MAX < u8::MAX as usize);
+        loop {
+            let (to, bytes) = self.ready.pop_front()?;
+            let next = match to {
+                Recipients::One(signer) => return Some((signer, bytes)),
+                Recipients::All => 0,
+                Recipients::From(next) => next,
+            };
+            let next = next + u8::from(next == me.0);
+            if usize::from(next) < members {
+                self.ready
+                    .push_front((Recipients::From(next + 1), bytes.clone()));
+                return Some((Signer(next), bytes));
+            }
+        }
     }
 }

@@ -6,7 +6,7 @@
 //! Every datagram outside of a session ends with a MAC, like WireGuard's `mac1`, so that junk costs only a hash.
 
 use crate::cipher::Key;
-use crate::join_token::TokenId;
+use crate::join::TokenId;
 use crate::noise;
 use hmac::{Hmac, KeyInit, Mac};
 use rayos_base::fixed::Vec;

@@ -1,10 +1,9 @@
 //! Sends and receives messages over established sessions.
 
 use crate::datagram::{ClusterDatagram, DatagramBody};
-use crate::payload::{MessageFragment, SessionFrame, SessionPayload};
 use crate::reassembly::FragmentOutcome;
 use crate::send_queue::FragmentId;
-use crate::session::DatagramBytes;
+use crate::session::{DatagramBytes, MessageFragment, SessionFrame, SessionPayload};
 use crate::{
     CLUSTER_MESSAGE_BYTES_MAX, ClusterChannel, ClusterSendError, ClusterTransport, RESUME_AFTER,
 };

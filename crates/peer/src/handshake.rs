@@ -13,8 +13,7 @@
 //! Replies go to each datagram's source address, so that a replay from elsewhere cannot divert them.
 
 use crate::datagram::{ANY_NODE, Cookie, Cookies, DatagramBody, PeerRejection, VERSION};
-use crate::notice::{PeerEvent, PeerNotice};
-use crate::peer::{AcceptedHandshake, InitiatedHandshake, TransportPeer};
+use crate::peer::{AcceptedHandshake, InitiatedHandshake, PeerEvent, PeerNotice, TransportPeer};
 use crate::session::PeerSession;
 use crate::{CLUSTER_PORT, ClusterTransport, noise};
 use core::net::IpAddr;

@@ -31,44 +31,37 @@ extern crate alloc;
 #[macro_use]
 extern crate rayos_base;
 
-mod admission;
 pub mod bulk;
 pub mod cipher;
 pub mod datagram;
 mod exchange;
 mod handshake;
-mod join_token;
-mod joiner;
+mod join;
 mod noise;
-mod notice;
-pub mod payload;
 mod peer;
 mod reassembly;
 mod send_queue;
-mod session;
-mod status;
+pub mod session;
 #[cfg(test)]
 mod tests;
-pub mod window;
 
-pub use admission::JoinId;
 pub use cipher::Key;
 pub use datagram::PeerRejection;
 pub use exchange::DatagramSink;
-pub use join_token::{JoinToken, TokenId};
-pub use joiner::{JoinOutcome, Joiner};
-pub use notice::PeerNotice;
-pub use payload::FRAGMENT_BYTES;
-pub use status::{ClusterPeerStatus, PeerState};
+pub use join::JoinId;
+pub use join::{JoinOutcome, Joiner};
+pub use join::{JoinToken, TokenId};
+pub use peer::PeerNotice;
+pub use peer::{ClusterPeerStatus, PeerState};
+pub use session::FRAGMENT_BYTES;
 
-use admission::PendingJoin;
 use core::net::IpAddr;
 use datagram::{
     ANY_NODE, CONTROL_BYTES_MAX, ClusterDatagram, ClusterDatagramError, DatagramBody, is_authentic,
 };
-use notice::{PeerEvent, PeerNotices};
-use peer::{PeerKeepalive, TransportPeer};
-use rayos_base::csprng::{Csprng, Seed};
+use join::PendingJoin;
+use peer::{PeerEvent, PeerKeepalive, PeerNotices, TransportPeer};
+use rayos_base::entropy::{Csprng, Seed};
 use rayos_base::fixed::{Queue, Ring, Table, Vec};
 use rayos_base::limits::CLUSTER_ADDRESSES_MAX;
 use rayos_base::metric::Usage;

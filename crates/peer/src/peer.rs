@@ -1,10 +1,12 @@
-//! Per-peer state: address, session and send queue.
+//! Per-peer state, and its status and events for reports.
 
-use crate::datagram::Cookie;
-use crate::noise;
+use crate::datagram::{Cookie, PeerRejection, VERSION};
 use crate::send_queue::PeerSendQueue;
-use crate::session::PeerSession;
-use crate::window::ReplayWindow;
+use crate::session::{PeerSession, ReplayWindow};
+use crate::{CLUSTER_PEERS_MAX, ClusterTransport, TransportCounters, noise};
+use core::fmt;
+use rayos_base::fixed::{Queue, Ring};
+use rayos_base::log::Level;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::Endpoint;
 
@@ -12,6 +14,11 @@ use rayos_socket::packet::Endpoint;
 const REKEY_AFTER_SILENCE: Duration = Duration::from_secs(15);
 /// Interval between unanswered pings.
 const PING_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Minimum interval before the same rejection of the same node is logged again.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
+/// Rejections logged per interval; bounded because anyone can cause them.
+const REJECTIONS_MAX: usize = 16;
 
 /// Timeouts for silent peers. They grow with the cluster, or idle nodes would never sleep.
 #[derive(Clone, Copy)]
@@ -165,5 +172,150 @@ impl TransportPeer {
         let silence = [self.gone_at(keepalive), self.ping_at(keepalive)];
         let own = [initiated, renewal, self.send_queue.next_deadline()];
         own.into_iter().chain(silence).flatten().min()
+    }
+}
+
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum PeerState {
+        /// A session is established, and the peer responds.
+        Joined => "joined",
+        /// The peer has stopped responding.
+        Gone => "gone",
+        /// The peer is discovered, but has no session yet.
+        Handshaking => "greeting",
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ClusterPeerStatus {
+    pub node: u8,
+    pub address: Endpoint,
+    pub state: PeerState,
+    /// `None` until measured.
+    pub round_trip: Option<Duration>,
+    pub counters: PeerCounters,
+    /// Datagrams that were sent more than once.
+    pub resent: u64,
+    /// Messages that expired unacknowledged.
+    pub expired: u64,
+}
+
+impl PeerState {
+    const fn of(peer: &TransportPeer) -> Self {
+        match peer.has_joined {
+            true => Self::Joined,
+            false if peer.session.is_some() => Self::Gone,
+            false => Self::Handshaking,
+        }
+    }
+}
+
+impl ClusterTransport {
+    /// This node's ID.
+    pub const fn node(&self) -> u8 {
+        self.config.node
+    }
+
+    pub const fn counters(&self) -> &TransportCounters {
+        &self.counters
+    }
+
+    /// The smoothed round-trip time; `None` for an unreachable node.
+    pub fn round_trip(&self, node: u8) -> Option<Duration> {
+        let peer = self.peers.iter().find(|peer| peer.node == node)?;
+        let round_trip = peer.send_queue.round_trip.smoothed();
+        round_trip.filter(|_| peer.has_joined)
+    }
+
+    pub fn peers(&self) -> impl Iterator<Item = ClusterPeerStatus> {
+        self.peers.iter().map(|peer| ClusterPeerStatus {
+            node: peer.node,
+            address: peer.address,
+            state: PeerState::of(peer),
+            round_trip: peer.send_queue.round_trip.smoothed(),
+            counters: peer.counters,
+            resent: peer.send_queue.resent,
+            expired: peer.send_queue.expired,
+        })
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct PeerNotice {
+    pub node: u8,
+    pub address: Endpoint,
+    pub event: PeerEvent,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum PeerEvent {
+    Joined,
+    Gone,
+    /// The nodes cannot communicate, for this reason.
+    Rejected(PeerRejection),
+}
+
+/// Events waiting to be logged, and recently logged rejections.
+#[derive(Default)]
+pub(crate) struct PeerNotices {
+    pending: Queue<PeerNotice, { 2 * CLUSTER_PEERS_MAX }>,
+    logged: Ring<(Instant, u8, PeerRejection), REJECTIONS_MAX>,
+}
+
+impl PeerNotices {
+    pub(crate) fn add(&mut self, now: Instant, notice: PeerNotice) {
+        if let PeerEvent::Rejected(reason) = notice.event {
+            let recent = || {
+                self.logged
+                    .iter()
+                    .filter(|(at, ..)| now.since(*at) < REPEAT_INTERVAL)
+            };
+            let is_known =
+                recent().any(|(_, node, known)| (*node, *known) == (notice.node, reason));
+            if is_known || recent().count() == REJECTIONS_MAX {
+                return;
+            }
+            self.logged.push((now, notice.node, reason));
+        }
+        // The queue is drained in every tick; on overflow, `cluster peers` still shows the state.
+        let _ = self.pending.push(notice);
+    }
+
+    pub(crate) fn take(&mut self) -> Option<PeerNotice> {
+        self.pending.pop()
+    }
+}
+
+impl PeerNotice {
+    pub const fn level(&self) -> Level {
+        match self.event {
+            PeerEvent::Joined => Level::Info,
+            PeerEvent::Gone | PeerEvent::Rejected(_) => Level::Warn,
+        }
+    }
+}
+
+impl fmt::Display for PeerNotice {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (node, address) = (self.node, self.address.address);
+        match self.event {
+            PeerEvent::Joined => write!(f, "node {node} at {address} has joined"),
+            PeerEvent::Gone => write!(f, "node {node} at {address} does not answer any more"),
+            PeerEvent::Rejected(PeerRejection::KeyMismatch) => {
+                write!(f, "node {node} at {address} has another cluster-key")
+            }
+            PeerEvent::Rejected(PeerRejection::VersionMismatch) => write!(
+                f,
+                "node {node} at {address} does not speak version {VERSION} of the cluster protocol"
+            ),
+            PeerEvent::Rejected(PeerRejection::DuplicateNodeId) => {
+                write!(f, "two machines are node {node}, one of them at {address}")
+            }
+            PeerEvent::Rejected(PeerRejection::BadToken) => write!(
+                f,
+                "the machine at {address} may not join: its token is wrong, used or expired"
+            ),
+        }
     }
 }

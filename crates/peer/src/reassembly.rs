@@ -4,7 +4,7 @@
 //! `CLUSTER_INBOX_MAX` per channel.
 //! Invariant: a fragment that does not fit is not acknowledged, and so is resent.
 
-use crate::payload::{MessageFragment, fragment_count, fragment_range};
+use crate::session::{MessageFragment, fragment_count, fragment_range};
 use crate::{CLUSTER_INBOX_MAX, CLUSTER_LONG_MESSAGES_MAX, ClusterChannel};
 use alloc::boxed::Box;
 use rayos_base::fixed::{Queue, Table};

@@ -4,8 +4,7 @@
 //! Invariant: a message is held only until it is fully acknowledged or expires, which bounds the cost of an
 //! unresponsive node.
 
-use crate::payload::{MessageFragment, fragment_count, fragment_range};
-use crate::window::{ReplayWindow, WINDOW_SPAN};
+use crate::session::{MessageFragment, ReplayWindow, WINDOW_SPAN, fragment_count, fragment_range};
 use crate::{CLUSTER_FLIGHT_MAX, CLUSTER_PEER_MESSAGES_MAX, ClusterChannel};
 use rayos_base::fixed::{Queue, Vec};
 use rayos_base::metric::Usage;

@@ -3,11 +3,9 @@
 //! Operators may do everything, anonymous clients (`visitor`) may `look` at commands, and tenants may use the devices
 //! that they hold capabilities for. Everything else is denied.
 
-use crate::context::{CapabilityBits, ContextId, Owner, SecurityContext};
-use crate::label::{Label, PermissionMode};
-use crate::level::SensitivityLevel;
+use crate::context::{CapabilityBits, ContextId, Owner, SecurityContext, SensitivityLevel};
 use crate::limits::POLICY_CONTEXTS_MAX;
-use crate::object::{Name, ObjectClass, ObjectName};
+use crate::object::{Label, Name, ObjectClass, ObjectName, PermissionMode};
 use rayos_base::capability::{Capability, CapabilitySet};
 use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;

@@ -1,9 +1,16 @@
-//! Security contexts: level, owner, and an upper bound of capabilities.
+//! Security contexts: their table, their subjects and their transitions.
+//!
+//! Invariant: no transition gains rights (`check_escalation`).
 
-use crate::level::SensitivityLevel;
-use crate::limits::POLICY_NAME_MAX;
-use crate::object::Name;
-use rayos_base::capability::CapabilitySet;
+use crate::change::PolicyError;
+use crate::limits::{POLICY_CONTEXTS_MAX, POLICY_NAME_MAX, POLICY_TRANSITIONS_MAX};
+use crate::object::{Name, Object, ObjectName, Verb};
+use crate::rule::Effect;
+use crate::{Policy, builtin, decision};
+use alloc::vec::Vec;
+use rayos_base::capability::{Capability, CapabilitySet};
+use rayos_base::fixed::{Full, Table};
+use rayos_base::subject::Subject;
 
 /// The index of a context in the table; larger values identify the implicit contexts of the remaining tenants.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -93,4 +100,191 @@ pub fn is_context_name(name: &str) -> bool {
     name.len() <= POLICY_NAME_MAX
         && name.as_bytes().first().is_some_and(u8::is_ascii_lowercase)
         && name.bytes().all(is_valid)
+}
+
+named_enum! {
+    /// The first three are ordered; an isolated object is accessible only to its owner.
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+    pub enum SensitivityLevel {
+        Public => "public",
+        Internal => "internal",
+        Private => "private",
+        Isolated => "isolated",
+    }
+}
+
+pub(crate) struct Contexts {
+    /// Freed slots are `None` until they are reused.
+    slots: Vec<Option<SecurityContext>>,
+}
+
+impl Contexts {
+    pub(crate) fn new() -> Self {
+        Self {
+            slots: Vec::with_capacity(POLICY_CONTEXTS_MAX),
+        }
+    }
+
+    pub(crate) fn slots(&self) -> &[Option<SecurityContext>] {
+        &self.slots
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (ContextId, &SecurityContext)> {
+        let slots = self.slots.iter().enumerate();
+        slots.filter_map(|(index, context)| Some((ContextId::at(index), context.as_ref()?)))
+    }
+
+    pub(crate) fn get(&self, id: ContextId) -> Option<&SecurityContext> {
+        self.slots.get(id.index())?.as_ref()
+    }
+
+    pub(crate) fn find(&self, name: &str) -> Option<ContextId> {
+        let mut all = self.iter();
+        all.find(|(_, context)| context.name == *name)
+            .map(|(id, _)| id)
+    }
+
+    pub(crate) fn add(&mut self, context: SecurityContext) -> Result<ContextId, Full> {
+        let free = self.slots.iter().position(Option::is_none);
+        let index = free.unwrap_or(self.slots.len());
+        if index == POLICY_CONTEXTS_MAX {
+            return Err(Full);
+        }
+        if index == self.slots.len() {
+            self.slots.push(None);
+        }
+        self.slots[index] = Some(context);
+        Ok(ContextId::at(index))
+    }
+
+    pub(crate) fn remove(&mut self, id: ContextId) -> Option<SecurityContext> {
+        self.slots.get_mut(id.index())?.take()
+    }
+}
+
+impl Policy {
+    /// The current context of a subject.
+    pub fn context_of(&self, subject: Subject) -> ContextId {
+        self.entered[subject.index()].unwrap_or(builtin::default_context(subject))
+    }
+
+    /// Whether the first rule that matches the access denies it.
+    pub fn has_denial(&self, subject: Subject, verb: Verb, object: &Object<'_>) -> bool {
+        let first = self.first_rule(self.context_of(subject), verb, object);
+        first.is_some_and(|index| !self.rules[index].rule.effect.allows())
+    }
+
+    /// The context that executing the object leads to, if that is permitted.
+    pub(crate) fn transition(&self, from: ContextId, object: &Object<'_>) -> Option<ContextId> {
+        let to = self.transitions.find(from, object)?;
+        let decision = self.check_in(from, Verb::Execute, object);
+        decision.is_allowed().then_some(to)
+    }
+
+    /// Applies the transition for executing the object, if there is one; it lasts until `leave`.
+    pub fn execute(&mut self, subject: Subject, object: &Object<'_>) -> Option<ContextId> {
+        let to = self.transition(self.context_of(subject), object)?;
+        self.entered[subject.index()] = Some(to);
+        self.epoch += 1;
+        Some(to)
+    }
+
+    /// Returns the subject to its own context; true if it was in another one.
+    pub fn leave(&mut self, subject: Subject) -> bool {
+        let had_entered = self.entered[subject.index()].take().is_some();
+        self.epoch += u64::from(had_entered);
+        had_entered
+    }
+
+    /// The capabilities in `mandatory_mask`: those with a bit in the fast check.
+    pub const MASKED: CapabilitySet =
+        CapabilitySet::ALL.without(CapabilitySet::of(Capability::Administer));
+
+    /// The device capabilities that the mandatory stages allow the subject to use, if it holds
+    /// them. Call again when `epoch` has changed.
+    pub fn mandatory_mask(&self, subject: Subject) -> CapabilitySet {
+        self.mask(subject, Effect::allows)
+    }
+
+    /// The capabilities in `mandatory_mask` whose use must be audited.
+    pub fn audited_mask(&self, subject: Subject) -> CapabilitySet {
+        let all = self.mandatory_mask(subject);
+        all.without(self.mask(subject, |effect| effect == Effect::Allow))
+    }
+
+    fn mask(&self, subject: Subject, wanted: fn(Effect) -> bool) -> CapabilitySet {
+        let id = self.context_of(subject);
+        let Some(context) = &self.resolve(id) else {
+            return CapabilitySet::NONE;
+        };
+        let is_allowed = |capability| {
+            let (verbs, object) = decision::accesses_of(capability);
+            let label = self.labels.of(&object);
+            verbs.iter().all(|verb| {
+                let checked = self.check_mandatory(id, context, *verb, &object, &label);
+                checked.is_ok_and(|(_, effect)| wanted(effect))
+            })
+        };
+        let allowed = Self::MASKED
+            .iter()
+            .filter(|capability| is_allowed(*capability));
+        allowed.fold(CapabilitySet::NONE, CapabilitySet::with)
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Transition {
+    pub from: ContextId,
+    pub object: ObjectName,
+    pub to: ContextId,
+}
+
+#[derive(Default)]
+pub(crate) struct Transitions {
+    /// At most one for each context and object.
+    pub entries: Table<Transition, POLICY_TRANSITIONS_MAX>,
+}
+
+impl Transitions {
+    pub(crate) fn find(&self, from: ContextId, object: &Object<'_>) -> Option<ContextId> {
+        let index = self.index_of(from, object)?;
+        Some(self.entries[index].to)
+    }
+
+    pub(crate) fn remove(&mut self, from: ContextId, object: &Object<'_>) -> Option<Transition> {
+        let index = self.index_of(from, object)?;
+        self.entries.remove(index)
+    }
+
+    pub(crate) fn references(&self, context: ContextId) -> bool {
+        let mut all = self.entries.iter();
+        all.any(|transition| transition.from == context || transition.to == context)
+    }
+
+    fn index_of(&self, from: ContextId, object: &Object<'_>) -> Option<usize> {
+        self.entries.iter().position(|transition| {
+            transition.from == from && transition.object.as_object() == *object
+        })
+    }
+}
+
+/// Refuses a transition that would gain rights.
+///
+/// An untrusted context must keep its level: raising it would allow more reads, and lowering it more writes. A trusted
+/// context can already write down, so it may lower its level but not raise it.
+pub(crate) fn check_escalation(
+    from: &SecurityContext,
+    to: &SecurityContext,
+) -> Result<(), PolicyError> {
+    if to.is_trusted && !from.is_trusted {
+        return Err(PolicyError::TransitionGainsTrust);
+    }
+    if !from.capabilities.contains_all(to.capabilities) {
+        return Err(PolicyError::TransitionGainsCapabilities);
+    }
+    match from.is_trusted {
+        true if to.level > from.level => Err(PolicyError::TransitionRaisesLevel),
+        false if to.level != from.level => Err(PolicyError::TransitionChangesLevel),
+        _ => Ok(()),
+    }
 }

@@ -5,11 +5,10 @@
 //! are sorted, because their order has no effect.
 
 use crate::Policy;
-use crate::context::{Owner, SecurityContext};
+use crate::context::{Owner, SecurityContext, Transition};
 use crate::limits::{POLICY_CONTEXTS_MAX, POLICY_TRANSITIONS_MAX};
 use crate::object::Object;
 use crate::rule::{NamePattern, ObjectPattern, Rule, SubjectPattern};
-use crate::transitions::Transition;
 use rayos_base::digest::Digest;
 use sha2::{Digest as _, Sha256};
 

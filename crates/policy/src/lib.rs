@@ -37,37 +37,28 @@ extern crate rayos_base;
 mod builtin;
 mod change;
 mod context;
-mod contexts;
 mod decision;
 mod digest;
-mod label;
-mod level;
 pub mod limits;
 mod object;
 pub mod parser;
-mod policy_error;
 mod rule;
 mod search;
-mod stages;
-mod subjects;
-mod syntax_error;
 #[cfg(test)]
 mod tests;
-mod transitions;
-mod verb;
 
 pub use builtin::LOAD_PROGRAM;
 pub use change::{NewContext, PolicyChange};
+pub use change::{PolicyError, PolicyTable};
+pub use context::SensitivityLevel;
+pub use context::Transition;
 pub use context::{CapabilityBits, ContextId, Owner, SecurityContext, is_context_name};
 pub use decision::{Decision, DecisionReason, Explanation, PolicyStage};
-pub use label::{Label, Party, PermissionMode};
-pub use level::SensitivityLevel;
+pub use object::{Label, Party, PermissionMode};
 pub use object::{Name, Object, ObjectClass, ObjectName, command_name};
-pub use policy_error::{PolicyError, PolicyTable};
+pub use object::{Verb, VerbSet};
+pub use parser::{Excerpt, PolicySyntaxError, shown};
 pub use rule::{Effect, NamePattern, ObjectPattern, Rule, SubjectPattern};
-pub use syntax_error::{Excerpt, PolicySyntaxError, shown};
-pub use transitions::Transition;
-pub use verb::{Verb, VerbSet};
 
 use crate::limits::{
     POLICY_CONTEXTS_MAX, POLICY_LABELS_MAX, POLICY_NAME_MAX, POLICY_RULES_MAX,
@@ -75,15 +66,14 @@ use crate::limits::{
 };
 use alloc::borrow::Cow;
 use alloc::vec::Vec;
-use contexts::Contexts;
-use label::Labels;
+use context::{Contexts, Transitions};
+use object::Labels;
 use rayos_base::digest::{DIGEST_BYTES, Digest};
 use rayos_base::fixed::Text;
 use rayos_base::limits::SUBJECTS_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::subject::Subject;
 use search::RuleIndex;
-use transitions::Transitions;
 
 pub struct Policy {
     rules: Vec<RuleEntry>,
@@ -220,7 +210,7 @@ impl Policy {
         match self.check_mandatory(id, context, verb, object, &label) {
             Err(denied) => denied,
             Ok((index, effect)) => {
-                match stages::check_discretionary(context, verb, object, &label) {
+                match decision::check_discretionary(context, verb, object, &label) {
                     Err(reason) => Decision::deny(reason, Some(index)),
                     Ok(()) => Decision {
                         effect,
@@ -241,7 +231,7 @@ impl Policy {
         object: &Object<'_>,
         label: &Label,
     ) -> Result<(usize, Effect), Decision> {
-        stages::check_levels(context, verb, label)
+        decision::check_levels(context, verb, label)
             .map_err(|reason| Decision::deny(reason, None))?;
         let Some(index) = self.first_rule(id, verb, object) else {
             return Err(Decision::deny(DecisionReason::Default, None));
@@ -267,14 +257,14 @@ impl Policy {
     pub fn explain(&self, id: ContextId, verb: Verb, object: &Object<'_>) -> Option<Explanation> {
         let context = &self.resolve(id)?;
         let label = self.labels.of(object);
-        let party = stages::party(context, &label);
-        let needs = stages::required_capability(verb, object);
+        let party = decision::party(context, &label);
+        let needs = decision::required_capability(verb, object);
         let has = |capability| context.capabilities.named().contains(capability);
         Some(Explanation {
             context: id,
             label,
             has_own_label: self.labels.get(object).is_some(),
-            levels: stages::check_levels(context, verb, &label),
+            levels: decision::check_levels(context, verb, &label),
             rule: self.first_rule(id, verb, object),
             party,
             mode_allows: label.mode.allows(party, verb),

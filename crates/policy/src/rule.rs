@@ -1,9 +1,7 @@
 //! Rules: an effect, a subject, verbs and an object; and how they are written.
 
-use crate::context::SecurityContext;
-use crate::level::SensitivityLevel;
-use crate::object::{Name, Object, ObjectClass};
-use crate::verb::VerbSet;
+use crate::context::{SecurityContext, SensitivityLevel};
+use crate::object::{Name, Object, ObjectClass, VerbSet};
 use core::fmt;
 
 named_enum! {

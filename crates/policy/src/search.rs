@@ -9,9 +9,8 @@
 
 use crate::context::{ContextId, SecurityContext};
 use crate::limits::{POLICY_CONTEXTS_MAX, POLICY_NAME_MAX, POLICY_RULES_MAX};
-use crate::object::{Object, ObjectClass};
+use crate::object::{Object, ObjectClass, Verb};
 use crate::rule::{ObjectPattern, Rule};
-use crate::verb::Verb;
 use alloc::vec::Vec;
 
 const WORDS: usize = POLICY_RULES_MAX / 64;

@@ -2,14 +2,13 @@
 //!
 //! Invariant: a back end gets new connections only while it passes its health checks and is in service.
 
-use crate::algorithm::digest;
 use crate::breaker::{self, Breaker};
+use crate::group::digest;
 use crate::probe::HealthProbe;
 use crate::rate::EventRate;
 use rayos_base::fixed::Text;
 use rayos_base::histogram::Histogram;
-use rayos_base::log::Level;
-use rayos_base::log::LogFn;
+use rayos_base::log::{Level, LogFn};
 use rayos_base::membership::Region;
 use rayos_base::time::{Duration, Instant};
 use rayos_http::probe::ServerHealth;

@@ -27,14 +27,12 @@ extern crate alloc;
 extern crate rayos_base;
 
 mod affinity;
-pub mod algorithm;
 pub mod backend;
 mod breaker;
 pub mod gateway;
 pub mod group;
 pub mod pipe;
 pub mod probe;
-mod protocol;
 pub mod proxy_protocol;
 mod rate;
 pub mod sessions;

@@ -1,17 +1,17 @@
 //! Options of a balancer or service, such as `--algorithm leastconn`.
 
-use crate::algorithm::BalanceAlgorithm;
 use crate::backend::WEIGHT_MAX;
-use crate::group::BalancePolicy;
+use crate::group::{BalanceAlgorithm, BalancePolicy};
 use crate::probe::HealthCheck;
-use crate::protocol::UpstreamProtocol;
 use alloc::boxed::Box;
+use core::net::IpAddr;
 use rayos_base::failure::{Failure, shown};
 use rayos_base::fixed::Text;
 use rayos_base::options::Choice;
 use rayos_base::quantity::parse_duration;
 use rayos_base::time::Duration;
-use rayos_socket::stream::{Alpn, Protection};
+use rayos_socket::packet::Endpoint;
+use rayos_socket::stream::{Alpn, ConnectError, Protection, StreamId, Streams};
 
 pub(crate) const NAME_BYTES_MAX: usize = 32;
 
@@ -201,6 +201,28 @@ pub fn count(word: &str) -> Option<u8> {
 fn path(word: &str) -> Option<Box<str>> {
     let is_path = word.starts_with('/') && word.bytes().all(|byte| byte.is_ascii_graphic());
     (is_path && word.len() <= 256).then(|| word.into())
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum UpstreamProtocol {
+    Http1,
+    Http2,
+}
+
+impl UpstreamProtocol {
+    /// Connects to an instance. The caller reads and writes HTTP/1.1 regardless of the protocol on the wire.
+    pub(crate) fn connect(
+        self,
+        to: Endpoint,
+        tls_mode: &Protection,
+        client: Option<IpAddr>,
+        streams: &mut dyn Streams,
+    ) -> Result<StreamId, ConnectError> {
+        match self {
+            Self::Http1 => streams.connect_with(to, tls_mode, Alpn::Http1),
+            Self::Http2 => streams.connect_http2(to, tls_mode, client),
+        }
+    }
 }
 
 #[cfg(test)]

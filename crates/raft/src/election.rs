@@ -6,10 +6,12 @@
 use crate::follower::Follower;
 use crate::message::{CampaignKind, RaftMessageBody};
 use crate::node::{Raft, Role};
+use crate::persisted::Persisted;
 use crate::status::ElectionReason;
-use crate::{LogPosition, Member, Term, quorum};
+use crate::{LogPosition, Member, Term, membership};
 use alloc::vec::Vec;
 use rayos_base::time::Instant;
+use rayos_wal::{Durable, Lsn};
 
 pub(crate) struct Candidate {
     kind: CampaignKind,
@@ -21,7 +23,7 @@ impl Raft {
     /// Expires the election timer if this node is the only voter.
     pub(crate) fn expire_timer_if_sole_voter(&mut self) {
         let (_, members) = self.log.members();
-        if quorum::has_majority(members, |member| member == self.me) {
+        if membership::has_majority(members, |member| member == self.me) {
             self.election_deadline = Instant::ZERO;
         }
     }
@@ -185,7 +187,7 @@ impl Raft {
             return;
         };
         let (_, members) = self.log.members();
-        if !quorum::has_majority(members, |member| candidate.granted.contains(&member)) {
+        if !membership::has_majority(members, |member| candidate.granted.contains(&member)) {
             return;
         }
         match candidate.kind {
@@ -237,5 +239,60 @@ impl Raft {
         self.election_deadline = now + self.timing.random_timeout(&mut self.prng);
         self.lease_until = now + self.timing.timeout();
         true
+    }
+}
+
+/// A term and the single vote cast in it, if any.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Vote {
+    pub term: Term,
+    pub candidate: Option<Member>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct HardState {
+    vote: Vote,
+    /// LSN of the vote's record, once written.
+    pub lsn: Option<Lsn>,
+}
+
+impl HardState {
+    pub(crate) const fn recovered(vote: Vote, lsn: Lsn) -> Self {
+        let lsn = Some(lsn);
+        Self { vote, lsn }
+    }
+
+    pub(crate) const fn vote(&self) -> Vote {
+        self.vote
+    }
+
+    pub(crate) const fn term(&self) -> Term {
+        self.vote.term
+    }
+
+    /// Moves to `term` and clears the vote, if that term is later.
+    pub(crate) fn enter_term(&mut self, term: Term) {
+        if term > self.vote.term {
+            let candidate = None;
+            self.vote = Vote { term, candidate };
+            self.lsn = None;
+        }
+    }
+
+    /// Votes in the current term; only one candidate per term is allowed.
+    pub(crate) fn vote_for(&mut self, candidate: Member) {
+        let before = self.vote.candidate.replace(candidate);
+        invariant!(
+            before.is_none_or(|before| before == candidate),
+            "two votes in one term"
+        );
+        if before.is_none() {
+            self.lsn = None;
+        }
+    }
+
+    /// Proof that the vote is durable, required to send it.
+    pub(crate) fn persisted(&self, durable: Durable) -> Option<Persisted<()>> {
+        Persisted::prove((), self.lsn?, durable)
     }
 }

@@ -42,49 +42,37 @@ extern crate alloc;
 #[macro_use]
 extern crate rayos_base;
 
-mod config;
 mod election;
-mod entry;
 mod follower;
-mod hard_state;
-mod install_snapshot;
 mod leader;
-mod leader_transfer;
 mod membership;
 mod memory_log;
 mod message;
-mod multi_group;
 mod node;
 mod persisted;
 mod persistence;
 mod progress;
-mod quorum;
 mod reads;
-mod reconfiguration;
-mod record;
-mod recovery;
-mod removal;
 mod snapshot;
 mod status;
-mod timing;
 
 #[cfg(test)]
 mod tests;
 
-pub use config::RaftConfig;
-pub use entry::{EntryPayload, RaftEntry};
-pub use hard_state::Vote;
+pub use election::Vote;
 pub use membership::{MemberConfig, MemberRole, Membership, MembershipChange, MembershipError};
+pub use memory_log::{EntryPayload, RaftEntry};
 pub use message::{
     AppendEntries, AppendReject, AppendResponse, CampaignKind, RaftMessage, RaftMessageBody,
     SnapshotChunk,
 };
+pub use node::RaftConfig;
 pub use node::{Committed, Raft, RaftStartup};
 pub use persisted::Persisted;
 pub use persistence::AppendRecord;
+pub use persistence::RaftRecovery;
+pub use persistence::{RaftRecord, SnapshotEnd};
 pub use reads::{ReadState, ReadTicket};
-pub use record::{RaftRecord, SnapshotEnd};
-pub use recovery::RaftRecovery;
 pub use snapshot::{RaftSnapshot, SnapshotBuilder, SnapshotReader};
 pub use status::{
     Election, ElectionReason, RaftCounters, RaftPeerStatus, RaftRole, RaftSnapshotStatus,

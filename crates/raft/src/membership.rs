@@ -1,8 +1,23 @@
 //! Cluster membership: voters, learners and joint configurations.
+//!
+//! The node finds out from the responses to its vote requests; a learner sends a request that cannot succeed. A
+//! responder may lag and not know that the node was added. It therefore includes its commit index, and is ignored if
+//! the node knows a later membership change. If the notice is stale nonetheless, the leader's next entries make the
+//! node a member again. Votes are rejected only for the usual reasons: lagging members may be needed to elect a node
+//! that they do not know yet.
 
-use crate::{Member, NodeId, RAFT_MEMBERS_MAX, RAFT_VOTERS_MAX, quorum};
+use crate::follower::Follower;
+use crate::memory_log::EntryPayload;
+use crate::message::{CampaignKind, RaftMessageBody};
+use crate::node::{Raft, Role};
+use crate::status::ElectionReason;
+use crate::{
+    Index, LogPosition, Member, NodeId, RAFT_MEMBERS_MAX, RAFT_VOTERS_MAX, RaftError, Term,
+};
+use alloc::sync::Arc;
 use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 use rayos_base::fixed::Vec;
+use rayos_base::time::Instant;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MemberRole {
@@ -94,7 +109,7 @@ impl Membership {
 
     /// Whether the members that agree are enough to elect a leader.
     pub fn has_majority(&self, agrees: impl Fn(Member) -> bool) -> bool {
-        quorum::has_majority(self, agrees)
+        has_majority(self, agrees)
     }
 
     pub fn contains(&self, member: Member) -> bool {
@@ -197,5 +212,138 @@ impl MemberRole {
             .into_iter()
             .find(|role| *role as u8 == code)
             .ok_or(DecodeError::Malformed)
+    }
+}
+
+/// The highest value reached by majorities of both the old and the new voters; 0 without voters.
+pub(crate) fn agreed(members: &Membership, reached: impl Fn(Member) -> u64) -> u64 {
+    let majority = |role: fn(&MemberConfig) -> MemberRole| {
+        let mut values: Vec<u64, RAFT_MEMBERS_MAX> = Vec::new();
+        for config in members.configs() {
+            if role(config) == MemberRole::Voter {
+                let pushed = values.push(reached(config.member));
+                invariant!(pushed.is_ok(), "more voters than members");
+            }
+        }
+        let middle = values.len() / 2;
+        match values.is_empty() {
+            true => 0,
+            false => *values.select_nth_unstable_by(middle, |a, b| b.cmp(a)).1,
+        }
+    };
+    let new = majority(|config| config.role);
+    match members.is_joint() {
+        true => new.min(majority(|config| config.old_role)),
+        false => new,
+    }
+}
+
+pub(crate) fn has_majority(members: &Membership, agrees: impl Fn(Member) -> bool) -> bool {
+    agreed(members, |member| agrees(member).into()) == 1
+}
+
+impl Raft {
+    /// Bootstraps a cluster on an empty disk. All initial nodes must be given the same voters; others join through a
+    /// membership change.
+    pub fn bootstrap(&mut self, voters: &[Member]) -> Result<(), RaftError> {
+        if !self.is_empty() || self.term() > 0 {
+            return Err(RaftError::NotEmpty);
+        }
+        let members = Membership::of_voters(voters).ok_or(RaftError::BadVoters)?;
+        self.hard_state.enter_term(1);
+        self.append(EntryPayload::Members(Arc::new(members)));
+        self.expire_timer_if_sole_voter();
+        Ok(())
+    }
+
+    /// Starts a membership change, which the leader completes automatically. The first entry needs majorities of both
+    /// the old and the new voters, the second only of the new.
+    pub fn change_membership(
+        &mut self,
+        changes: &[MembershipChange],
+    ) -> Result<LogPosition, RaftError> {
+        let leader = self.leader()?;
+        let (index, members) = self.log.members();
+        if members.is_joint() || index > self.commit || self.commit < leader.term_start {
+            return Err(RaftError::ChangePending);
+        }
+        let members = members.change(changes).map_err(RaftError::Change)?;
+        // A lagging voter would enlarge the quorum without contributing to it.
+        let is_new = |config: &&MemberConfig| {
+            config.role == MemberRole::Voter && config.old_role != MemberRole::Voter
+        };
+        let is_lagging = |config: &&MemberConfig| !leader.has_caught_up(config.member, self.timing);
+        if let Some(config) = members.configs().iter().filter(is_new).find(is_lagging) {
+            return Err(RaftError::Lagging(config.member.node));
+        }
+        self.try_append(EntryPayload::Members(Arc::new(members)))
+    }
+
+    /// Continues a membership change once its entry is committed.
+    pub(crate) fn advance_membership_change(&mut self, now: Instant) {
+        let (index, members) = self.log.members();
+        if index > self.commit {
+            return;
+        }
+        if members.is_joint() {
+            let new_members = members.leave_joint();
+            self.append(EntryPayload::Members(Arc::new(new_members)));
+            return;
+        }
+        self.is_removed = !members.contains(self.me);
+        if !members.is_voter(self.me)
+            && matches!(&self.role, Role::Leader(leader) if leader.transfer.is_none())
+            && self.transfer_leadership(now, None).is_err()
+        {
+            self.step_down(now, ElectionReason::Removed);
+        }
+    }
+
+    /// Rejects a vote request, and notifies the candidate if it was removed.
+    pub(crate) fn reject_vote(&mut self, from: Member) {
+        let (_, members) = self.log.members_at(self.commit);
+        // An empty node knows no members.
+        let is_removed = !members.configs().is_empty() && !members.contains(from);
+        self.reply(
+            from,
+            match is_removed {
+                true => RaftMessageBody::Removed(self.commit),
+                false => RaftMessageBody::Rejected,
+            },
+        );
+    }
+
+    /// Sends a pre-vote to a random voter when a learner has lost contact with the leader. It claims an empty log,
+    /// which gets no votes and so delays no election.
+    pub(crate) fn probe_removal(&mut self, now: Instant) {
+        self.election_deadline = now + self.timing.random_timeout(&mut self.prng);
+        let (_, members) = self.log.members();
+        let count = members.voters().count() as u64;
+        if self.is_removed || count == 0 {
+            return;
+        }
+        let voter = members.voters().nth(self.prng.below(count) as usize);
+        if let Some(voter) = voter {
+            let (kind, last) = (CampaignKind::PreVote, LogPosition::default());
+            self.reply_in(
+                self.term() + 1,
+                voter,
+                RaftMessageBody::RequestVote { kind, last },
+            );
+        }
+    }
+
+    pub(crate) fn on_removed(&mut self, now: Instant, term: Term, through: Index) {
+        let (changed, _) = self.log.members();
+        let has_no_leader = match self.role {
+            Role::Candidate(_) => true,
+            Role::Follower(_) => now >= self.lease_until,
+            Role::Leader(_) => false,
+        };
+        if has_no_leader && changed <= through {
+            self.is_removed = true;
+            self.role = Role::Follower(Follower::default());
+        }
+        self.on_rejected(now, term);
     }
 }

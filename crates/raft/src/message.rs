@@ -1,7 +1,7 @@
 //! Raft messages and their wire format.
 
-use crate::entry::RaftEntry;
 use crate::membership::Membership;
+use crate::memory_log::RaftEntry;
 use crate::persisted::Persisted;
 use crate::{Index, LogPosition, Term};
 use alloc::sync::Arc;

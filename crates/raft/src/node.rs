@@ -1,28 +1,33 @@
 //! A Raft node: its inputs, outputs and message dispatch.
+//!
+//! Each node uses its own measurements. This is safe because the values that others rely on are the same everywhere:
+//! the heartbeat interval, and the minimum time after a heartbeat during which a voter rejects other candidates.
 
-use crate::config::RaftConfig;
-use crate::election::Candidate;
+use crate::election::{Candidate, HardState};
 use crate::follower::Follower;
-use crate::hard_state::HardState;
 use crate::leader::Leader;
 use crate::memory_log::RaftLog;
 use crate::message::{RaftMessage, RaftMessageBody};
-use crate::persistence::RaftSnapshots;
-use crate::recovery::RaftRecovery;
+use crate::persistence::{RaftRecord, RaftRecovery, RaftSnapshots, SnapshotEnd};
 use crate::status::{ElectionHistory, RaftCounters};
-use crate::timing::RaftTiming;
 use crate::{
     EntryPayload, Index, LogPosition, Member, NodeId, RAFT_REPLIES_MAX, RaftSnapshot, Term,
+    membership,
 };
 use alloc::boxed::Box;
 use alloc::sync::Arc;
-use alloc::vec::Vec;
+use alloc::{vec, vec::Vec};
 use rayos_base::codec::DecodeError;
 use rayos_base::fixed::Queue;
 use rayos_base::pause::Pause;
 use rayos_base::prng::Prng;
-use rayos_base::time::Instant;
+use rayos_base::time::{Duration, Instant};
 use rayos_wal::Durable;
+
+/// Detecting a dead leader must not take longer than clients wait for a new one.
+const TIMEOUT_MAX: Duration = Duration::from_secs(3);
+/// Round trips per timeout: an election takes several, and a candidate waits at least one.
+const ROUND_TRIPS: u64 = 6;
 
 pub struct Raft {
     pub(crate) me: Member,
@@ -72,6 +77,52 @@ pub enum Committed {
     Entry(LogPosition, EntryPayload),
     /// Replaces all previously applied state.
     Snapshot(Arc<RaftSnapshot>),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RaftTiming {
+    /// Lower bound of every node's timeout.
+    timeout_min: Duration,
+    /// This node's current timeout.
+    timeout: Duration,
+}
+
+impl RaftTiming {
+    pub(crate) const fn of(settings: &RaftConfig) -> Self {
+        let timeout_min = settings.election_timeout;
+        Self {
+            timeout_min,
+            timeout: timeout_min,
+        }
+    }
+
+    /// The heartbeat interval; short enough that two heartbeats may be lost.
+    pub(crate) const fn heartbeat_interval(&self) -> Duration {
+        Duration::from_nanos(self.timeout_min.as_nanos() / 3)
+    }
+
+    /// How long a voter rejects other candidates after contact with the leader.
+    pub(crate) const fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
+    /// A randomised election timeout, so that one node usually times out first.
+    pub(crate) fn random_timeout(&self, prng: &mut Prng) -> Duration {
+        let timeout = self.timeout.as_nanos();
+        Duration::from_nanos(timeout + prng.below(timeout))
+    }
+
+    /// Delay before a pre-vote is retried; short, as it takes one round trip and no write. A node that grants a
+    /// pre-vote defers its own campaign by as much.
+    pub(crate) fn retry_delay(&self, prng: &mut Prng) -> Duration {
+        let min = self.timeout.as_nanos() / ROUND_TRIPS;
+        Duration::from_nanos(min + prng.below(min))
+    }
+
+    /// A leader steps down after this long without a response from a majority.
+    pub(crate) const fn quorum_timeout(&self) -> Duration {
+        self.timeout.plus(self.timeout)
+    }
 }
 
 impl Raft {
@@ -287,5 +338,118 @@ impl Raft {
     pub fn peek_committed(&self, index: Index) -> Option<&EntryPayload> {
         let entry = self.log.entry(index).filter(|_| index <= self.commit)?;
         Some(&entry.payload)
+    }
+
+    /// Records from which an empty `RaftRecovery` restores all that this node has promised. They replace the group's
+    /// earlier records, provided that no snapshot is being saved and `persist` is not called until all are written.
+    pub fn image(&self) -> Vec<RaftRecord> {
+        let (identity, vote) = (self.me.identity, self.hard_state.vote());
+        let mut records = vec![RaftRecord::Vote { identity, vote }];
+        if let Some(snapshot) = &self.snapshots.latest {
+            let chunks = (0..).zip(snapshot.chunks.iter().cloned());
+            records.extend(chunks.map(|(number, bytes)| RaftRecord::Chunk { number, bytes }));
+            records.push(RaftRecord::Snapshot(SnapshotEnd {
+                at: snapshot.at,
+                chunks: snapshot.chunks.len() as u32,
+                replaces_log: true,
+                members: snapshot.members.clone(),
+            }));
+        }
+        let mut first = self.snapshot_index() + 1;
+        while first <= self.log.last().index {
+            let entries = self.log.batch_from(first);
+            let count = entries.len() as u64;
+            records.push(RaftRecord::Entries { first, entries });
+            first += count;
+        }
+        records
+    }
+
+    /// The caller must keep `uncommitted_bytes` below a quarter of the smallest limit of any member.
+    pub const fn set_log_bytes_max(&mut self, bytes: usize) {
+        self.settings.log_bytes_max = bytes;
+    }
+
+    /// Bytes by which the log and the snapshots may still grow in memory, for a state of at most `state_bytes`.
+    pub fn headroom_bytes(&self, state_bytes: u64) -> u64 {
+        let snapshot = self.snapshots.latest.as_ref().map_or(0, |it| it.bytes());
+        // The previous snapshot is kept until the next one is complete.
+        let bytes_max = self.settings.log_bytes_max as u64 + 2 * state_bytes;
+        bytes_max.saturating_sub(self.log.bytes() + snapshot as u64)
+    }
+
+    pub fn uncommitted_bytes(&self) -> u64 {
+        self.log.bytes_between(self.commit, self.log.last().index)
+    }
+
+    /// Whether the last membership change is complete and committed.
+    pub fn has_stable_membership(&self) -> bool {
+        let (index, members) = self.log.members();
+        index <= self.commit && !members.is_joint()
+    }
+
+    /// Adapts the timeout to the current round-trip times; `None` marks an unreachable node.
+    pub fn update_timeout(&mut self, round_trip: impl Fn(NodeId) -> Option<Duration>) {
+        let (_, members) = self.log.members();
+        // Invert the times: `quorum::agreed` finds the highest value, and the shortest is needed.
+        let inverted = |member: Member| match member == self.me {
+            true => u64::MAX,
+            false => round_trip(member.node).map_or(0, |span| u64::MAX - span.as_nanos()),
+        };
+        let needed = match membership::agreed(members, inverted) {
+            // No majority is reachable, so no election can succeed; keep the timeout.
+            0 => self.timing.timeout.as_nanos(),
+            inverted => (u64::MAX - inverted).saturating_mul(ROUND_TRIPS),
+        };
+        let needed = Duration::from_nanos(needed).min(TIMEOUT_MAX);
+        self.timing.timeout = needed.max(self.timing.timeout_min);
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct RaftConfig {
+    /// A follower campaigns after one to two times this long without leader contact; longer on slow networks
+    /// (`RaftTiming`). It is the same on all nodes.
+    pub election_timeout: Duration,
+    /// Serves reads without a heartbeat round. They are up to date only if no voter's clock jumps or runs more than 10%
+    /// faster than the leader's.
+    pub has_lease_reads: bool,
+    /// Memory limit of the log; a snapshot is due at half of it.
+    pub log_bytes_max: usize,
+    pub snapshot_bytes_max: usize,
+}
+
+impl Default for RaftConfig {
+    fn default() -> Self {
+        Self {
+            election_timeout: Duration::from_millis(150),
+            has_lease_reads: false,
+            log_bytes_max: 4 << 20,
+            snapshot_bytes_max: 32 << 20,
+        }
+    }
+}
+
+impl RaftConfig {
+    /// Limits that fit the given WAL capacity and memory. While a snapshot is written, the disk holds two snapshots and
+    /// twice the entries.
+    pub fn sized(log_capacity: u64, memory: usize) -> Self {
+        let part = |eighths: u64| (log_capacity / 8 * eighths) as usize;
+        Self {
+            log_bytes_max: part(1).min(memory / 4),
+            snapshot_bytes_max: part(3).min(memory / 2),
+            ..Self::default()
+        }
+    }
+
+    /// The largest entry guaranteed to fit: the log is compacted only when half full.
+    pub const fn entry_bytes_max(&self) -> usize {
+        const HEADERS_BYTES_MAX: usize = 256;
+        (self.log_bytes_max / 2).saturating_sub(HEADERS_BYTES_MAX)
+    }
+
+    /// Duration of the read lease; shorter than any voter's timeout, whatever it has measured.
+    pub(crate) fn lease(&self) -> Duration {
+        Duration::from_nanos(self.election_timeout.as_nanos() / 10 * 9)
     }
 }

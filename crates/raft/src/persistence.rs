@@ -1,14 +1,19 @@
-//! Writes votes, entries and interleaved snapshot chunks to the WAL.
+//! Raft's WAL records: their encoding, writing and replay.
 
-use crate::hard_state::HardState;
-use crate::install_snapshot::IncomingSnapshot;
+use crate::election::{HardState, Vote};
+use crate::follower::IncomingSnapshot;
+use crate::membership::Membership;
+use crate::memory_log::{RaftEntry, RaftLog};
 use crate::node::Raft;
-use crate::record::{RaftRecord, SnapshotEnd};
 use crate::snapshot::{RaftSnapshot, SnapshotBuilder};
-use crate::{Index, RAFT_ENTRIES_MAX};
+use crate::{Index, LogPosition, RAFT_ENTRIES_MAX};
 use alloc::sync::Arc;
+use alloc::vec::Vec;
+use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 use rayos_base::time::{Duration, Instant};
 use rayos_wal::Lsn;
+
+const VERSION: u8 = 1;
 
 /// Appends one record, given in parts, to the WAL. Returns `None` if the WAL cannot take it now.
 pub type AppendRecord<'a> = dyn FnMut(&[&[u8]]) -> Option<Lsn> + 'a;
@@ -216,5 +221,199 @@ impl Raft {
             let snapshot = Arc::new(builder.finish());
             self.snapshots.saving = Some(SnapshotSave::new(started_at, snapshot, false));
         }
+    }
+}
+
+/// A WAL record. Later records override earlier ones.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum RaftRecord {
+    /// The disk's identity and its latest vote.
+    Vote { identity: u64, vote: Vote },
+    /// Entries starting at `first`; discards any previous entries from that index on.
+    Entries {
+        first: Index,
+        entries: Vec<RaftEntry>,
+    },
+    /// A snapshot chunk; number 0 starts a new snapshot.
+    Chunk { number: u32, bytes: Arc<[u8]> },
+    /// The snapshot is complete.
+    Snapshot(SnapshotEnd),
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SnapshotEnd {
+    pub at: LogPosition,
+    pub chunks: u32,
+    /// The snapshot came from the leader; entries before this record are discarded.
+    pub replaces_log: bool,
+    pub members: Arc<Membership>,
+}
+
+impl RaftRecord {
+    /// Replaces `bytes` with the encoded record.
+    pub fn emit(&self, bytes: &mut Vec<u8>) {
+        *bytes = self.emit_vectored(bytes).concat();
+    }
+
+    /// The encoded record in parts. Data is borrowed; only the fields around it are written, to `scratch`.
+    pub(crate) fn emit_vectored<'a>(&'a self, scratch: &'a mut Vec<u8>) -> Vec<&'a [u8]> {
+        let mut out = WireWriter::new(scratch, VERSION);
+        let mut data_at = Vec::new();
+        match self {
+            Self::Vote { identity, vote } => {
+                out.u8(1).u64(*identity).u64(vote.term);
+                out.u8(vote.candidate.is_some().into());
+                if let Some(candidate) = vote.candidate {
+                    out.put(candidate);
+                }
+            }
+            Self::Entries { first, entries } => {
+                out.u8(2).u64(*first);
+                data_at.extend(
+                    entries
+                        .iter()
+                        .map(|entry| (entry.emit_header(&mut out), out.position())),
+                );
+            }
+            Self::Chunk { number, bytes } => {
+                data_at.push((bytes, out.u8(3).u32(*number).position()));
+            }
+            Self::Snapshot(end) => {
+                out.u8(4).put(end.at).u32(end.chunks);
+                end.members.emit(out.u8(end.replaces_log.into()));
+            }
+        }
+        let (mut parts, mut start) = (Vec::with_capacity(2 * data_at.len() + 1), 0);
+        for (data, position) in data_at {
+            parts.extend([&scratch[start..position], data]);
+            start = position;
+        }
+        parts.push(&scratch[start..]);
+        parts
+    }
+
+    pub fn parse(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let mut reader = WireReader::new(bytes, VERSION)?;
+        let record = match reader.u8()? {
+            1 => Self::Vote {
+                identity: reader.u64()?,
+                vote: Vote {
+                    term: reader.number()?,
+                    candidate: match reader.flag()? {
+                        true => Some(reader.get()?),
+                        false => None,
+                    },
+                },
+            },
+            2 => Self::Entries {
+                first: reader.number()?,
+                entries: RaftEntry::parse_all(&mut reader)?,
+            },
+            3 => Self::Chunk {
+                number: reader.u32()?,
+                bytes: reader.rest().into(),
+            },
+            4 => Self::Snapshot(SnapshotEnd {
+                at: reader.get()?,
+                chunks: reader.u32()?,
+                replaces_log: reader.flag()?,
+                members: Arc::new(Membership::parse(&mut reader)?),
+            }),
+            _ => return Err(DecodeError::Malformed),
+        };
+        reader.end()?;
+        Ok(record)
+    }
+}
+
+#[derive(Default)]
+pub struct RaftRecovery {
+    vote: Option<(u64, HardState)>,
+    log: RaftLog,
+    snapshot: Option<Arc<RaftSnapshot>>,
+    /// Chunks of a snapshot whose end record has not been read yet.
+    chunks: Vec<Arc<[u8]>>,
+    /// LSN of the vote record that precedes `chunks`.
+    chunks_from: Option<Lsn>,
+    needed_from: Option<Lsn>,
+}
+
+impl RaftRecovery {
+    /// Replays the next record, in log order.
+    pub fn replay(&mut self, lsn: Lsn, record: &[u8]) -> Result<(), DecodeError> {
+        self.needed_from.get_or_insert(lsn);
+        match RaftRecord::parse(record)? {
+            RaftRecord::Vote { identity, vote } => {
+                self.vote = Some((identity, HardState::recovered(vote, lsn)));
+            }
+            RaftRecord::Entries { first, entries } => self.replay_entries(lsn, first, entries),
+            RaftRecord::Chunk { number, bytes } => {
+                if number == 0 {
+                    self.chunks.clear();
+                    self.chunks_from = self.vote.and_then(|(_, hard_state)| hard_state.lsn);
+                }
+                if number as usize == self.chunks.len() {
+                    self.chunks.push(bytes);
+                }
+            }
+            RaftRecord::Snapshot(end) => self.replay_snapshot(lsn, end),
+        }
+        Ok(())
+    }
+
+    fn replay_entries(&mut self, lsn: Lsn, first: Index, entries: Vec<RaftEntry>) {
+        let (base, last) = (self.log.base().index, self.log.last().index);
+        if first <= base || first > last + 1 {
+            // Earlier entries are gone; a later snapshot must cover them.
+            let (term, index) = (0, first.saturating_sub(1));
+            let no_members = Arc::default();
+            self.log
+                .rebase(LogPosition { term, index }, &no_members, lsn, false);
+            self.snapshot = None;
+        }
+        self.log.truncate_from(first);
+        for entry in entries {
+            self.log.push(entry, Some(lsn));
+        }
+    }
+
+    fn replay_snapshot(&mut self, lsn: Lsn, end: SnapshotEnd) {
+        let chunks = core::mem::take(&mut self.chunks);
+        let is_whole = chunks.len() == end.chunks as usize;
+        // The WAL may begin in the middle of a superseded snapshot.
+        if is_whole && end.at.index >= self.log.base().index {
+            self.log
+                .rebase(end.at, &end.members, lsn, !end.replaces_log);
+            let next = self.log.lsn_of(end.at.index + 1).unwrap_or(lsn);
+            self.needed_from = self.needed_from.max(self.chunks_from.min(Some(next)));
+            self.snapshot = Some(Arc::new(RaftSnapshot {
+                at: end.at,
+                members: end.members,
+                chunks,
+            }));
+        }
+    }
+
+    /// No record before this one is needed.
+    pub fn needed_from(&self) -> Lsn {
+        self.needed_from.unwrap_or(Lsn(0))
+    }
+
+    /// The disk's identity, unless the disk is empty.
+    pub(crate) fn identity(&self) -> Option<u64> {
+        Some(self.vote?.0)
+    }
+
+    pub(crate) fn finish(self) -> Result<(HardState, RaftLog, RaftSnapshots), DecodeError> {
+        if self.snapshot.is_none() && self.log.base().index > 0 {
+            return Err(DecodeError::OutOfOrder);
+        }
+        let (_, mut hard_state) = self.vote.unwrap_or_default();
+        hard_state.enter_term(self.log.last().term);
+        let snapshots = RaftSnapshots {
+            latest: self.snapshot,
+            ..RaftSnapshots::default()
+        };
+        Ok((hard_state, self.log, snapshots))
     }
 }

@@ -30,7 +30,6 @@ extern crate alloc;
 extern crate rayos_base;
 
 pub mod analysis;
-mod budget;
 pub mod schedule;
 pub mod spec;
 pub mod task;

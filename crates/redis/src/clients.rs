@@ -3,7 +3,7 @@
 //! This state is not replicated. Publishes and pushes are log entries, which every node applies, so each node notifies
 //! its own clients.
 
-use crate::budget::{BYTE_WORK, Budget, VISIT_WORK};
+use crate::entry::{BYTE_WORK, Budget, VISIT_WORK};
 use crate::{STORE_CLIENTS_BYTES, STORE_OUTPUT_BYTES_MAX, STORE_WORK_BASE, STORE_WORK_SLICE, glob};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};

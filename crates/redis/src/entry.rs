@@ -7,14 +7,26 @@
 //! data quota in bytes              8
 //! watched keys, then commands      each: argument count, size, length-prefixed arguments
 //! ```
+//!
+//! A part is an entry header, then node (4 bytes), client (8), offset (4), and a slice of the long entry.
+//!
+//! Work is counted, not timed, so all replicas refuse the same commands.
+//!
+//! The dispatcher charges every command for its arguments, its reply and the data that it adds. A handler that does
+//! more than that calls `Budget::charge` before it changes anything.
+//!
+//! These numbers decide what an entry does. Changing one needs a new entry version.
 
-use crate::STORE_ENTRY_BYTES_MAX;
 use crate::arguments::{Arguments, PREFIX_BYTES, push_arg};
-use crate::parts::{EntryPart, PartOwner};
+use crate::error::RedisError;
 use crate::resp::{RespRequest, RespVersion};
 use crate::sharding::{is_global, keys_of};
 use crate::state::system::SystemRequest;
+use crate::{
+    STORE_ENTRY_BYTES_MAX, STORE_PARTS_BYTES_MAX, STORE_WORK_BASE, STORE_WORK_MAX, STORE_WORK_SLICE,
+};
 use alloc::vec::Vec;
+use core::cell::Cell;
 
 /// Raise this when a command is added or changes its behaviour. A node stops at an entry of an unknown version instead
 /// of diverging from the others.
@@ -40,6 +52,22 @@ const SYSTEM: u8 = 128;
 pub(crate) const SYSTEM_VERSION: u8 = 5;
 /// The lowest client ID of the kernel's own requests.
 pub const FIRST_SYSTEM_CLIENT: u64 = 1 << 62;
+
+const PART_HEADER_BYTES: usize = 16;
+const PART_BYTES_MAX: usize = STORE_ENTRY_BYTES_MAX - HEADER_BYTES - PART_HEADER_BYTES;
+
+/// The first entry version subject to these limits. Older entries may already have been acknowledged, so they are
+/// replayed without limits. `CrashGuard` handles any that crash the node.
+pub(crate) const BOUNDED_VERSION: u8 = 5;
+
+/// Work for a byte of a request or a reply.
+pub(crate) const BYTE_WORK: usize = 8;
+/// Work to step over an element.
+pub(crate) const VISIT_WORK: usize = 8;
+/// Work to look up or insert members in a tree, per byte of their quota size.
+pub(crate) const TREE_WORK: usize = 4;
+/// Any argument may be a key or a member to look up.
+const ARGUMENT_WORK: usize = 256;
 
 /// Whether `entry` is a system entry, or a part of one.
 pub fn is_system(entry: &[u8]) -> bool {
@@ -364,4 +392,194 @@ pub struct WatchedKey {
     pub database: u8,
     /// The result of `StoreState::version` at the time of `WATCH`; 0 if the key did not exist.
     pub version: u64,
+}
+
+/// The node and client that sent a long entry. A client sends one at a time.
+pub(crate) type PartOwner = (u32, u64);
+
+#[derive(Clone, Copy)]
+pub(crate) struct EntryPart<'a> {
+    pub owner: PartOwner,
+    offset: usize,
+    pub is_last: bool,
+    bytes: &'a [u8],
+}
+
+impl<'a> EntryPart<'a> {
+    /// The part of an entry at `offset`.
+    pub(crate) fn of(entry: &'a [u8], offset: usize, owner: PartOwner) -> Self {
+        let rest = entry.get(offset..).unwrap_or_default();
+        Self {
+            owner,
+            offset,
+            is_last: rest.len() <= PART_BYTES_MAX,
+            bytes: &rest[..rest.len().min(PART_BYTES_MAX)],
+        }
+    }
+
+    pub(crate) const fn len(&self) -> usize {
+        self.bytes.len()
+    }
+
+    /// Whether the parts before this one exceed the limit of `PartialEntries`, even without other clients.
+    pub(crate) fn exceeds(&self, quota: u64) -> bool {
+        self.offset > bytes_max(quota)
+    }
+
+    pub(crate) fn write_to(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&header(PART | if self.is_last { PART_END } else { 0 }, 0));
+        out.extend_from_slice(&self.owner.0.to_le_bytes());
+        out.extend_from_slice(&self.owner.1.to_le_bytes());
+        out.extend_from_slice(&(self.offset as u32).to_le_bytes());
+        out.extend_from_slice(self.bytes);
+    }
+
+    /// Parses the bytes after the entry header.
+    pub(crate) fn parse(rest: &'a [u8], is_last: bool) -> Result<Self, EntryError> {
+        let (node, rest) = rest.split_first_chunk().ok_or(EntryError::Malformed)?;
+        let (client, rest) = rest.split_first_chunk().ok_or(EntryError::Malformed)?;
+        let (offset, bytes) = rest.split_first_chunk().ok_or(EntryError::Malformed)?;
+        Ok(Self {
+            owner: (u32::from_le_bytes(*node), u64::from_le_bytes(*client)),
+            offset: u32::from_le_bytes(*offset) as usize,
+            is_last,
+            bytes,
+        })
+    }
+}
+
+/// Long entries whose last part has not arrived. They belong to the replicated state.
+#[derive(Default)]
+pub(crate) struct PartialEntries {
+    /// Oldest first.
+    pub incomplete: Vec<(PartOwner, Vec<u8>)>,
+}
+
+impl PartialEntries {
+    pub(crate) fn bytes(&self) -> usize {
+        self.incomplete.iter().map(|(_, bytes)| bytes.len()).sum()
+    }
+
+    /// Adds a part. Returns the whole entry after its last part, unless earlier parts are missing. All parts together
+    /// may use a quarter of `quota`.
+    pub(crate) fn add(&mut self, part: EntryPart<'_>, quota: u64) -> Option<Vec<u8>> {
+        let index = self
+            .incomplete
+            .iter()
+            .position(|(owner, _)| *owner == part.owner);
+        let mut entry = index.map_or_else(Vec::new, |index| self.incomplete.remove(index).1);
+        if part.offset == 0 {
+            entry.clear();
+        }
+        if part.offset != entry.len() {
+            return None;
+        }
+        entry.extend_from_slice(part.bytes);
+        if part.is_last {
+            return Some(entry);
+        }
+        self.incomplete.push((part.owner, entry));
+        // Disconnected clients leave incomplete entries; evict the oldest.
+        while self.bytes() > bytes_max(quota) {
+            // Clients must not displace the kernel's latest entry.
+            let spared = self
+                .incomplete
+                .iter()
+                .rposition(|(owner, _)| owner.1 >= FIRST_SYSTEM_CLIENT);
+            let Some(oldest) = (0..self.incomplete.len()).find(|index| Some(*index) != spared)
+            else {
+                break;
+            };
+            self.incomplete.remove(oldest);
+        }
+        None
+    }
+}
+
+fn bytes_max(quota: u64) -> usize {
+    STORE_PARTS_BYTES_MAX.min((quota / 4) as usize)
+}
+
+pub struct Budget {
+    limit: usize,
+    spent: Cell<usize>,
+}
+
+impl Default for Budget {
+    fn default() -> Self {
+        Self::new(STORE_WORK_BASE)
+    }
+}
+
+impl Budget {
+    pub(crate) const fn new(limit: usize) -> Self {
+        Self {
+            limit,
+            spent: Cell::new(0),
+        }
+    }
+
+    /// Allows four passes over all data, so that linear commands work on large values.
+    pub(crate) fn for_entry(version: u8, data_bytes: u64) -> Self {
+        Self::new(match version {
+            BOUNDED_VERSION.. => {
+                STORE_WORK_MAX.min(STORE_WORK_BASE + 4 * TREE_WORK * data_bytes as usize)
+            }
+            _ => usize::MAX,
+        })
+    }
+
+    pub(crate) const fn spent(&self) -> usize {
+        self.spent.get()
+    }
+
+    /// Whether the rest of a pipeline has to wait for another entry, so that other clients are not starved.
+    pub(crate) const fn ends_pipeline(&self, version: u8) -> bool {
+        version >= BOUNDED_VERSION && self.spent() > STORE_WORK_SLICE
+    }
+
+    /// Fails if less than `work` is left.
+    pub const fn check(&self, work: usize) -> Result<(), RedisError> {
+        if work > self.limit - self.spent() {
+            return Err(RedisError::TooMuchWork);
+        }
+        Ok(())
+    }
+
+    /// Charges for work before it is done.
+    pub(crate) fn charge(&self, work: usize) -> Result<(), RedisError> {
+        self.check(work).map(|()| self.record(work))
+    }
+
+    /// Charges for work that is already done, which can fail only later commands.
+    pub(crate) fn record(&self, work: usize) {
+        self.spent
+            .set(self.limit.min(self.spent().saturating_add(work)));
+    }
+
+    /// Charges for a finished command. `elements` is only the estimate of `RedisCommand::work`, so it costs at most one
+    /// slice.
+    pub(crate) fn record_command(&self, elements: usize, reply_bytes: usize) {
+        self.record(STORE_WORK_SLICE.min(VISIT_WORK * elements) + BYTE_WORK * reply_bytes);
+    }
+}
+
+pub(crate) fn request_work(args: Arguments<'_>) -> usize {
+    ARGUMENT_WORK * args.len() + BYTE_WORK * args.size()
+}
+
+/// Estimates the bytes that the arguments take once they are stored. Short ones take far more than their length.
+pub(crate) fn stored_bytes(args: Arguments<'_>) -> u64 {
+    /// Half of the per-key overhead, since a key and its value are two arguments. Collection elements have less
+    /// overhead.
+    const ARGUMENT_BYTES: usize = 96;
+    (args.size() + ARGUMENT_BYTES * args.len()) as u64
+}
+
+/// Hard limit on the data size, including the margin by which a write may overshoot the quota.
+pub(crate) const fn hard_quota(version: u8, quota: u64) -> u64 {
+    match version {
+        BOUNDED_VERSION.. => quota.saturating_add(quota / 8),
+        _ => u64::MAX,
+    }
 }

@@ -2,7 +2,7 @@
 //!
 //! `*`, `?`, `[a-z]`, `[^a]`, and `\x` for x itself.
 
-use crate::budget::{Budget, VISIT_WORK};
+use crate::entry::{Budget, VISIT_WORK};
 use crate::error::RedisError;
 use alloc::vec::Vec;
 

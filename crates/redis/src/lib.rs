@@ -29,7 +29,6 @@ extern crate alloc;
 extern crate rayos_base;
 
 pub mod arguments;
-pub mod budget;
 pub mod clients;
 pub mod commands;
 mod decimal;
@@ -37,7 +36,6 @@ pub mod entry;
 pub mod error;
 pub mod glob;
 mod number;
-mod parts;
 pub mod resp;
 pub mod session;
 pub mod sharding;

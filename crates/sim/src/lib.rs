@@ -1,14 +1,11 @@
 //! Whole kernels on simulated machines.
 
-mod asking;
 pub mod attacks;
 pub mod dhcp;
 mod disk;
 pub mod drill;
 mod frames;
-mod hardware;
 mod heap;
-mod host;
 pub mod hostile;
 pub mod life;
 mod machine;
@@ -24,15 +21,14 @@ pub mod segment;
 mod tpm;
 pub mod transactions;
 mod wire;
-mod workers;
 mod world;
 
 pub use disk::{DiskFaults, DiskMode, DiskModel, DiskSettings, ModelKind, SimDisk};
 pub use heap::Heap;
-pub use host::Host;
 pub use machine::{Settings, SimMachine};
 pub use rayos_testkit::{framed, history};
 pub use screen::TextScreen;
 pub use tpm::{SimTpm, TpmSettings};
 pub use wire::Wire;
+pub use world::Host;
 pub use world::{InjectedPanic, World};

@@ -1,44 +1,43 @@
 //! The simulated machine on which a kernel runs on the host.
 
 use crate::disk::{DiskSettings, SimDisk};
-use crate::hardware::Hardware;
 use crate::heap::{Heap, uncharged};
 use crate::segment::{Segment, SegmentPort};
 use crate::tpm::{SimTpm, TpmSettings};
 use crate::wire::Wire;
-use crate::workers::Workers;
 use rayos_base::boot_inputs::{BootInputs, SizedDigest};
 use rayos_base::buffer::Buffer;
 use rayos_base::console::Console;
 use rayos_base::crash_guard::CrashGuard;
-use rayos_base::csprng::Seed;
 use rayos_base::disk::Disk;
-use rayos_base::entropy::SeedSource;
+use rayos_base::entropy::{Seed, SeedSource};
 use rayos_base::fixed::{Full, Text, Vec as FixedVec};
-use rayos_base::job::{FinishedJob, Job};
+use rayos_base::job::{FinishedJob, Job, JobQueue};
 use rayos_base::log::Log;
 use rayos_base::machine::{DebugAction, PowerAction, SelfTest, SelfTestError, SelfTestView};
 use rayos_base::network_port::NetworkPort;
 use rayos_base::prng::Prng;
 use rayos_base::sensors::Sensors;
+use rayos_base::tenant::Tenant;
 use rayos_base::time::{Clock, Duration, Instant};
 use rayos_base::token::{self, Token};
 use rayos_base::tpm::TpmPort;
 use rayos_base::trace::TraceRing;
 use rayos_base::wall_time::WallTime;
 use rayos_drivers::devices::ResetError;
-use rayos_drivers::devices::view::DevicesView;
-use rayos_drivers::pci::address::PciAddress;
-use rayos_kernel::config::BootView;
-use rayos_kernel::config::Config;
+use rayos_drivers::devices::entry::{DeviceView, DevicesView};
+use rayos_drivers::pci::config::PciAddress;
+use rayos_kernel::config::{BootView, Config};
 use rayos_kernel::sched::view::{ThreadView, ThreadsView};
 use rayos_kernel::subsystem::Machine;
 use rayos_platform::arch::view::{CoreView, CpuView, FeatureView, InterruptView, InterruptsView};
 use rayos_platform::limits::STACK_BYTES;
 use rayos_platform::memory::view::{MappingView, MemoryView, RangeView};
 use rayos_tpm::shut_down;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 /// Configuration of a simulated machine.
 #[derive(Clone)]
@@ -466,5 +465,109 @@ impl Machine for SimMachine {
 
     fn self_test(&self) -> SelfTestView {
         SelfTestView::default()
+    }
+}
+
+#[derive(Default)]
+pub struct Hardware {
+    pub sensors: Sensors,
+    /// Heap bytes lost to a simulated leak.
+    pub leaked_bytes: u64,
+    /// Devices that are listed and can be reset, such as `disk0`.
+    pub labels: Vec<&'static str>,
+    /// Number of device resets; the drill decides their effect.
+    pub resets: u64,
+}
+
+impl Hardware {
+    fn devices(&self) -> impl Iterator<Item = (PciAddress, &'static str)> {
+        let addresses = (0..).map_while(|device| PciAddress::new(0, device, 0));
+        addresses.zip(self.labels.iter().copied())
+    }
+
+    pub fn view(&self, view: &mut DevicesView) {
+        *view = DevicesView::default();
+        for (address, label) in self.devices() {
+            // Cannot fail: the list has room for every device on a bus.
+            let _ = view.devices.push(DeviceView {
+                address,
+                vendor: 0,
+                device: 0,
+                class: [0; 3],
+                description: "simulated",
+                driver: "simulated",
+                label,
+                state: "driven",
+                reason: Default::default(),
+                needs_driver: false,
+                since: Instant::ZERO,
+                interrupts: "polled",
+                interrupts_count: None,
+                resets: self.resets,
+                errors: 0,
+                last_error: "",
+                queues: Default::default(),
+                wear_percent: None,
+            });
+        }
+    }
+
+    pub fn reset(&mut self, address: PciAddress) -> Result<(), ResetError> {
+        let found = self.devices().find(|it| it.0 == address);
+        found.ok_or(ResetError::NoSuchDevice)?;
+        self.resets += 1;
+        Ok(())
+    }
+}
+
+pub struct Workers {
+    count: usize,
+    queue: JobQueue,
+    /// The job of each busy core, with its completion time.
+    busy: Vec<(Instant, Tenant, FinishedJob)>,
+}
+
+impl Workers {
+    /// With more than one core, the first is reserved for the control loop.
+    pub fn new(cores: usize) -> Self {
+        Self {
+            count: cores.saturating_sub(1).max(1),
+            queue: JobQueue::new(),
+            busy: Vec::new(),
+        }
+    }
+
+    pub fn start(&mut self, now: Instant, job: Job) -> Result<(), Full> {
+        self.queue.push(job)?;
+        self.advance(now);
+        Ok(())
+    }
+
+    fn advance(&mut self, now: Instant) {
+        while self.busy.len() < self.count
+            && let Some(job) = self.queue.take(|_| true)
+        {
+            let (number, order) = (job.number, job.options);
+            // As on real hardware, a panic terminates only the job.
+            let ended = catch_unwind(AssertUnwindSafe(|| job.run(now)));
+            let ended = ended.unwrap_or(FinishedJob {
+                number,
+                started_at: None,
+                result: None,
+            });
+            self.busy.push((now + order.cost, order.tenant, ended));
+        }
+    }
+
+    pub fn take_ended(&mut self, now: Instant) -> Option<FinishedJob> {
+        let index = self.busy.iter().position(|(at, ..)| *at <= now)?;
+        let (at, tenant, ended) = self.busy.remove(index);
+        self.queue.on_ended(tenant);
+        self.advance(at);
+        Some(ended)
+    }
+
+    pub fn next_event(&self) -> Option<Instant> {
+        self.busy.iter().map(|(at, ..)| *at).min()
     }
 }

@@ -1,15 +1,23 @@
 //! A world with one kernel or several, their machines, and one clock.
 
 use crate::disk::SimDisk;
+use crate::framed::{Answer, Decoder};
 use crate::machine::{Settings, SimMachine};
 use crate::wire::Wire;
+use rayos_base::file_sink::FileSink;
 use rayos_base::time::{Duration, Instant};
+use rayos_fat::files::{FileAction, FileRequest};
 use rayos_kernel::kernel::Kernel;
+use rayos_kernel::storage::Storage;
 use rayos_kernel::subsystem::Machine;
+use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 /// Simulated duration of a tick, so that time passes even if a kernel never sleeps.
 const TICK_TIME: Duration = Duration::from_micros(1);
+
+/// Every command finishes or fails within this time.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The panic payload of a failpoint. The node reboots, whereas any other panic fails the test.
 pub struct InjectedPanic;
@@ -26,6 +34,24 @@ struct Node {
     is_off: bool,
     paused_until: Instant,
     panics: usize,
+}
+
+pub trait Host {
+    /// Processes received frames and due timers.
+    fn poll(&mut self, now: Instant);
+
+    /// When `poll` has something to do next.
+    fn next_event(&mut self) -> Option<Instant>;
+}
+
+impl<K, H: Host> Host for BTreeMap<K, H> {
+    fn poll(&mut self, now: Instant) {
+        self.values_mut().for_each(|host| host.poll(now));
+    }
+
+    fn next_event(&mut self) -> Option<Instant> {
+        self.values_mut().filter_map(H::next_event).min()
+    }
 }
 
 impl World {
@@ -183,6 +209,90 @@ impl World {
         self.now = self.now.max(now);
         for node in &mut self.nodes {
             node.kernel.machine_mut::<SimMachine>().advance_to(self.now);
+        }
+    }
+
+    /// Types a line, even if the kernel is busy; returns the answer if it arrives in time.
+    pub fn try_ask(&mut self, node: usize, line: &str, within: Duration) -> Option<Answer> {
+        self.serial(node).take_arrived();
+        self.feed(node, format!("{line}\n").as_bytes());
+        self.read_answer(node, within)
+    }
+
+    /// Waits for the answer to a line typed earlier.
+    pub fn read_answer(&mut self, node: usize, within: Duration) -> Option<Answer> {
+        let (mut decoder, mut answer) = (Decoder::default(), None);
+        self.run_until(within, |world| {
+            let bytes = world.serial(node).take_arrived();
+            answer = decoder.answers(&bytes).pop().or(answer.take());
+            answer.is_some()
+        });
+        answer
+    }
+
+    pub fn ask(&mut self, node: usize, line: &str) -> Answer {
+        let answer = self.try_ask(node, line, ANSWER_TIMEOUT);
+        answer.unwrap_or_else(|| panic!("no answer to {line}"))
+    }
+
+    /// Runs a command that must succeed, and returns its output.
+    pub fn answer_of(&mut self, node: usize, line: &str) -> String {
+        let answer = self.ask(node, line);
+        assert!(answer.has_succeeded, "{line}: {}", answer.text);
+        answer.text
+    }
+
+    /// Writes a file to the exchange partition, as if from another computer.
+    pub fn put_file(&mut self, node: usize, path: &str, bytes: &[u8]) -> Result<(), String> {
+        let request =
+            FileRequest::new(path, FileAction::Receive).map_err(|error| error.to_string())?;
+        let files = &mut self.kernel(node).cx().get_mut::<Storage>().files;
+        let file = files.start(request, None)?;
+        let (mut rest, mut outcome) = (bytes, None);
+        self.run_until(ANSWER_TIMEOUT, |world| {
+            let files = &mut world.kernel(node).cx().get_mut::<Storage>().files;
+            rest = &rest[files.write(file, rest)..];
+            if rest.is_empty() {
+                files.end(file);
+            }
+            outcome = outcome.take().or_else(|| files.outcome(file));
+            outcome.is_some()
+        });
+        let outcome = outcome.ok_or("the disk does not answer")?;
+        outcome.map(|_| ()).map_err(|error| error.to_string())
+    }
+
+    /// Formats a disk, entering the confirmation code as a user would.
+    pub fn format_disk(&mut self, node: usize, disk: &str) {
+        let command = format!("storage format {disk} ");
+        let shown = self.answer_of(node, &command);
+        let code = shown.split(&command).nth(1).and_then(|rest| rest.get(..8));
+        let code = code.unwrap_or_else(|| panic!("no code in {shown}"));
+        self.answer_of(node, &format!("{command}{code}"));
+    }
+
+    /// Runs the kernels and `host` for at most `span`; returns whether `is_reached` became true.
+    pub fn run_with<H: Host>(
+        &mut self,
+        host: &mut H,
+        span: Duration,
+        mut is_reached: impl FnMut(&mut Self, &mut H) -> bool,
+    ) -> bool {
+        let end = self.now() + span;
+        loop {
+            host.poll(self.now());
+            if is_reached(self, host) {
+                return true;
+            }
+            if self.now() >= end {
+                return false;
+            }
+            let next = host.next_event().unwrap_or(end).min(end);
+            let left = next.since(self.now());
+            // Whatever the kernels send may be for the host.
+            self.run_until(left, |world| {
+                is_reached(world, host) || host.next_event().is_some_and(|at| at < next)
+            });
         }
     }
 }

@@ -4,11 +4,10 @@ use rayos_base::machine::PowerAction;
 use rayos_base::time::Duration;
 use rayos_kernel::foresight::health::signals::Signal;
 use rayos_kernel::workloads::containers::Containers;
-use rayos_kernel::workloads::schedule::gauge::ResourceGauge;
-use rayos_sim::drill::curve::Form;
+use rayos_kernel::workloads::schedule::agent::ResourceGauge;
 use rayos_sim::drill::detection::{GRADUAL, Tally, plan};
 use rayos_sim::drill::recovery::{CASES, compare, long_run};
-use rayos_sim::drill::rig::{self, Plan};
+use rayos_sim::drill::rig::{self, Form, Plan};
 use rayos_sim::drill::{programs, series};
 
 const SECOND: Duration = Duration::from_secs(1);

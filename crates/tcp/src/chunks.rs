@@ -1,4 +1,4 @@
-//! The pool of fixed-size chunks that backs all TCP buffers.
+//! The pools that back TCP buffers: chunks and small buffers.
 //!
 //! A peer group that holds as many chunks as are free cannot grow its rings. One address can therefore use half of the
 //! memory, two a third each, and some is always left for the next. Only an empty ring gets a chunk beyond that limit,
@@ -8,17 +8,25 @@
 //! clients send at once.
 //! Invariant: a chunk is free, belongs to exactly one ring, or is pinned for a NIC.
 
+use crate::eviction::GROUPS;
 use crate::header::Range;
 use crate::limits::{
     TCP_CHUNK_BYTES, TCP_CHUNKS_MAX, TCP_FLIGHTS_MAX, TCP_GAPS_MAX, TCP_RING_CHUNKS_MAX,
+    TCP_SLIP_BYTES,
 };
-use crate::peer_groups::GROUPS;
 use crate::scoreboard::SentRange;
-use crate::small_buffers::SmallBuffers;
 use crate::spill_vec::VecPool;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use rayos_base::limits::TCP_CONNECTIONS_MAX;
 use rayos_base::metric::Usage;
+
+/// One small buffer per this much buffer memory, which is one per connection.
+const POOL_BYTES_PER_BUFFER: usize = crate::BUFFER_BYTES_PER_CONNECTION;
+/// Lower indexes refer to full chunks.
+const FIRST: usize = TCP_CHUNKS_MAX;
+
+const _: () = assert!(FIRST + TCP_CONNECTIONS_MAX < Chunk::MAX as usize);
 
 /// Index of a chunk or of a small buffer.
 pub(crate) type Chunk = u16;
@@ -226,6 +234,83 @@ impl ChunkPool {
             .used(self.used as u64)
             .high_water(self.high_water as u64)
             .refused(self.refused)
+    }
+}
+
+pub(crate) struct SmallBuffers {
+    /// Grows when the free list is empty, so memory is only touched on demand.
+    bytes: Vec<u8>,
+    free: Vec<Chunk>,
+    count: usize,
+}
+
+impl SmallBuffers {
+    pub(crate) fn new(buffer_bytes: usize) -> Self {
+        let count = (buffer_bytes / POOL_BYTES_PER_BUFFER).min(TCP_CONNECTIONS_MAX);
+        Self {
+            bytes: Vec::with_capacity(count * TCP_SLIP_BYTES),
+            free: Vec::with_capacity(count),
+            count,
+        }
+    }
+
+    pub(crate) const fn is_small(chunk: Chunk) -> bool {
+        chunk as usize >= FIRST
+    }
+
+    const fn is_exhausted(&self) -> bool {
+        self.free.is_empty() && self.bytes.len() == self.count * TCP_SLIP_BYTES
+    }
+
+    pub(crate) const fn available_bytes(&self) -> usize {
+        match self.is_exhausted() {
+            true => 0,
+            false => TCP_SLIP_BYTES,
+        }
+    }
+
+    pub(crate) fn take(&mut self, bytes: usize) -> Option<Chunk> {
+        if bytes > self.available_bytes() {
+            return None;
+        }
+        Some(self.free.pop().unwrap_or_else(|| {
+            let number = self.bytes.len() / TCP_SLIP_BYTES;
+            self.bytes.resize(self.bytes.len() + TCP_SLIP_BYTES, 0);
+            (FIRST + number) as Chunk
+        }))
+    }
+
+    /// Returns false for a full chunk.
+    pub(crate) fn release(&mut self, chunk: Chunk) -> bool {
+        let is_small = Self::is_small(chunk);
+        if is_small {
+            invariant!(self.free.len() < self.count, "a slip was given back twice");
+            self.free.push(chunk);
+        }
+        is_small
+    }
+
+    const fn start(chunk: Chunk) -> usize {
+        (chunk as usize - FIRST) * TCP_SLIP_BYTES
+    }
+
+    /// `None` for a full chunk.
+    pub(crate) fn get(&self, chunk: Chunk) -> Option<&[u8]> {
+        if !Self::is_small(chunk) {
+            return None;
+        }
+        let start = Self::start(chunk);
+        Some(&self.bytes[start..start + TCP_SLIP_BYTES])
+    }
+
+    pub(crate) fn get_mut(&mut self, chunk: Chunk) -> &mut [u8] {
+        let start = Self::start(chunk);
+        &mut self.bytes[start..start + TCP_SLIP_BYTES]
+    }
+
+    #[cfg(test)]
+    pub(crate) fn used(&self) -> usize {
+        self.bytes.len() / TCP_SLIP_BYTES - self.free.len()
     }
 }
 

@@ -1,17 +1,15 @@
 //! The state of one TCP connection.
 
-use crate::ack::NegotiatedOptions;
 use crate::chunks::ChunkPool;
-use crate::context::clock_at;
-use crate::flow::Flow;
 use crate::half_open::HalfOpen;
 use crate::header::{Header, TIMESTAMPS_BYTES, Timestamps};
 use crate::receiver::{AckDue, Receiver};
 use crate::ring::Ring;
-use crate::sender::Sender;
+use crate::sender::{NegotiatedOptions, Sender};
 use crate::sequence::Sequence;
-use crate::types::{TcpCloseReason, TcpEvent, TcpOptions, TcpState, TcpStatus};
-use crate::view::ConnectionView;
+use crate::socket::{TcpCloseReason, TcpEvent, TcpOptions, TcpState, TcpStatus};
+use crate::table::Flow;
+use crate::view::{ConnectionView, TcpCounters};
 use core::net::IpAddr;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::stream::SocketOwner;
@@ -23,6 +21,14 @@ pub(crate) const DEFAULT_MSS_V6: usize = 1220;
 const PATH_MTU_LIFETIME: Duration = Duration::from_secs(600);
 /// Minimum interval between ACKs for unacceptable segments (RFC 5961, section 7).
 const CHALLENGE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// SYN retransmissions before the attempt fails, after about two minutes.
+const SYN_RETRIES_MAX: u32 = 6;
+/// Consecutive timeouts before the connection fails, after about 15 minutes.
+const TIMEOUTS_MAX: u32 = 15;
+/// Number of keep-alive probes, and the interval between them.
+const KEEP_ALIVE_PROBES_MAX: u8 = 9;
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(75);
 
 /// The connection state, with the data specific to it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -411,6 +417,119 @@ impl Connection {
             self.receiver.assert_consistent();
         }
     }
+
+    /// When `on_deadline` is to be called.
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        match self.state {
+            State::SynSent { is_due, retry_at } | State::SynReceived { is_due, retry_at } => {
+                (!is_due).then_some(retry_at)
+            }
+            State::TimeWait | State::Closed(_) => None,
+            _ => {
+                let ack = match self.receiver.ack_due {
+                    AckDue::By(at) => Some(at),
+                    AckDue::No | AckDue::Now => None,
+                };
+                let end = self.idle_timeout.map(|timeout| self.progress_at + timeout);
+                let all = [self.sender.deadline(), ack, end, self.keep_alive_at()];
+                all.into_iter().flatten().min()
+            }
+        }
+    }
+
+    pub(crate) fn on_deadline(&mut self, context: &mut TcpContext<'_>) {
+        let now = context.now;
+        if self.state.is_closed() {
+            return;
+        }
+        if self.state.is_opening() {
+            self.maybe_retransmit_syn(context);
+            return;
+        }
+        if matches!(self.receiver.ack_due, AckDue::By(at) if at <= now) {
+            self.receiver.on_ack_timeout();
+        }
+        if self.sender.scoreboard.is_empty() {
+            self.maybe_probe_window(now);
+        } else {
+            self.maybe_retransmit(context);
+        }
+        if self.keep_alive_at().is_some_and(|at| at <= now) {
+            self.keep_alive(now);
+        }
+    }
+
+    fn maybe_retransmit_syn(&mut self, context: &mut TcpContext<'_>) {
+        let (State::SynSent { is_due, retry_at } | State::SynReceived { is_due, retry_at }) =
+            &mut self.state
+        else {
+            return;
+        };
+        if *is_due || *retry_at > context.now {
+            return;
+        }
+        if self.sender.rtt.backoffs() >= SYN_RETRIES_MAX {
+            let end = self.soft_error.unwrap_or(TcpCloseReason::TimedOut);
+            self.close_with(end);
+            return;
+        }
+        *is_due = true;
+        self.sender.rtt.back_off();
+        context.counters.segments_retransmitted += 1;
+    }
+
+    fn maybe_retransmit(&mut self, context: &mut TcpContext<'_>) {
+        let now = context.now;
+        let sender = &mut self.sender;
+        if sender.retransmit_at() <= now {
+            if sender.rtt.backoffs() >= TIMEOUTS_MAX {
+                self.close_with(self.soft_error.unwrap_or(TcpCloseReason::TimedOut));
+                return;
+            }
+            let negotiated = self.negotiated();
+            self.sender.on_timeout(context, negotiated);
+        } else if sender.reorder_at.is_some_and(|at| at <= now) {
+            let negotiated = self.negotiated();
+            self.sender.detect_losses(context, negotiated);
+        } else if sender.probe_at.is_some_and(|at| at <= now) {
+            sender.probe_at = None;
+            sender.is_probe_due = true;
+        }
+    }
+
+    fn maybe_probe_window(&mut self, now: Instant) {
+        if self.sender.persist_at.is_none_or(|at| at > now) {
+            return;
+        }
+        if self.sender.window_probes_unanswered >= TIMEOUTS_MAX {
+            self.close_with(self.soft_error.unwrap_or(TcpCloseReason::TimedOut));
+            return;
+        }
+        self.sender.persist_at = None;
+        self.sender.window_probes += 1;
+        self.sender.window_probes_unanswered += 1;
+        self.sender.is_window_probe_due = true;
+    }
+
+    fn keep_alive_at(&self) -> Option<Instant> {
+        let idle = self.options.keep_alive?;
+        let waited = u64::from(self.keep_alive_probes) * KEEP_ALIVE_INTERVAL.as_nanos();
+        Some(self.last_received + idle + Duration::from_nanos(waited))
+    }
+
+    fn keep_alive(&mut self, now: Instant) {
+        if self.keep_alive_probes >= KEEP_ALIVE_PROBES_MAX {
+            self.close_with(TcpCloseReason::TimedOut);
+            return;
+        }
+        self.keep_alive_probes += 1;
+        // Data in flight already acts as a probe.
+        if self.sender.scoreboard.is_empty() {
+            self.sender.is_window_probe_due = true;
+        } else {
+            self.last_received = now;
+        }
+    }
 }
 
 /// The smallest window scale that can advertise a full ring.
@@ -431,4 +550,15 @@ pub(crate) const fn ip_and_tcp_bytes(address: IpAddr) -> usize {
         IpAddr::V4(_) => 40,
         IpAddr::V6(_) => 60,
     }
+}
+
+pub(crate) struct TcpContext<'a> {
+    pub now: Instant,
+    pub pool: &'a mut ChunkPool,
+    pub counters: &'a mut TcpCounters,
+}
+
+/// The timestamp clock (RFC 7323): milliseconds plus an unpredictable offset.
+pub(crate) const fn clock_at(now: Instant, offset: u32) -> u32 {
+    ((now.as_nanos() / 1_000_000) as u32).wrapping_add(offset)
 }

@@ -2,16 +2,21 @@
 //!
 //! No peer is limited while the table has space. A full table evicts orphans first, then the least recently active
 //! connection of the address with the most connections. Outbound connections are never evicted.
+//!
+//! A keyed hash maps addresses to `GROUPS` groups, so counting needs no search and no memory per address. Colliding
+//! addresses share their limits, but an attacker cannot force a collision.
 
 use crate::Tcp;
 use crate::connection::{Connection, ConnectionKind, State};
-use crate::types::{ConnectionId, ListenerId, TcpCloseReason};
+use crate::socket::{ConnectionId, ListenerId, TcpCloseReason};
 use crate::view::ConnectionFilter;
+use alloc::boxed::Box;
 use core::net::IpAddr;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::address::network_of;
 use rayos_socket::fairness::is_greedy;
+use rayos_socket::lists::{Links, List};
 
 /// A connection that transfers less than `BUSY_BYTES` in this time can be evicted for any peer.
 const QUIET: Duration = Duration::from_secs(1);
@@ -19,6 +24,9 @@ const QUIET: Duration = Duration::from_secs(1);
 const BUSY_BYTES: usize = 8 * 1024;
 /// Orphans without progress for this long are aborted; allows five retransmissions.
 const ORPHAN_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// More than the usual number of peers, yet few enough to scan for the largest group.
+pub(crate) const GROUPS: usize = 1024;
 
 impl Connection {
     /// Records bytes that were received or acknowledged.
@@ -269,5 +277,82 @@ impl Tcp {
                 self.counters.connections_killed += 1;
             }
         }
+    }
+}
+
+pub(crate) struct PeerGroups {
+    groups: Box<[List]>,
+    links: Links,
+    count: usize,
+    high_water: usize,
+}
+
+impl PeerGroups {
+    pub(crate) fn new(connections: usize) -> Self {
+        Self {
+            groups: alloc::vec![List::EMPTY; GROUPS].into_boxed_slice(),
+            links: Links::new(connections),
+            count: 0,
+            high_water: 0,
+        }
+    }
+
+    pub(crate) fn insert(&mut self, group: u16, connection: u16) {
+        self.links
+            .append(&mut self.groups[usize::from(group)], connection);
+        self.count += 1;
+        self.high_water = self.high_water.max(self.count);
+    }
+
+    pub(crate) fn remove(&mut self, group: u16, connection: u16) {
+        self.links
+            .remove(&mut self.groups[usize::from(group)], connection);
+        self.count -= 1;
+    }
+
+    /// Marks the connection as the most recently active of its group.
+    pub(crate) fn touch(&mut self, group: u16, connection: u16) {
+        let group = &mut self.groups[usize::from(group)];
+        self.links.move_to_back(group, connection);
+    }
+
+    pub(crate) const fn count(&self) -> usize {
+        self.count
+    }
+
+    pub(crate) const fn high_water(&self) -> usize {
+        self.high_water
+    }
+
+    pub(crate) fn count_of(&self, group: u16) -> usize {
+        self.groups[usize::from(group)].count()
+    }
+
+    /// The least recently active connection of the largest group, and the size of that group.
+    pub(crate) fn eviction_candidate(&self) -> Option<(u16, usize)> {
+        let largest = self.groups.iter().max_by_key(|group| group.count())?;
+        Some((largest.first()?, largest.count()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn evicts_the_least_recently_active_of_the_largest_group() {
+        let mut groups = PeerGroups::new(8);
+        assert_eq!(groups.eviction_candidate(), None);
+        for (group, connection) in [(5, 0), (9, 1), (9, 2), (9, 3), (5, 4)] {
+            groups.insert(group, connection);
+        }
+        assert_eq!(groups.eviction_candidate(), Some((1, 3)));
+        groups.touch(9, 1);
+        assert_eq!(groups.eviction_candidate(), Some((2, 3)));
+        groups.remove(9, 2);
+        groups.remove(9, 3);
+        assert_eq!(groups.eviction_candidate(), Some((0, 2)));
+        assert_eq!((groups.count(), groups.high_water()), (3, 5));
+        assert_eq!((groups.count_of(5), groups.count_of(6)), (2, 0));
     }
 }

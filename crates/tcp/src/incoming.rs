@@ -1,10 +1,9 @@
 //! Processing of incoming segments (RFC 9293 3.10.7, RFC 5961, RFC 7323).
 
-use crate::connection::{Connection, State};
-use crate::context::TcpContext;
+use crate::connection::{Connection, State, TcpContext};
 use crate::header::{Header, flags};
 use crate::receiver::AckDue;
-use crate::types::{TcpCloseReason, TcpEvent};
+use crate::socket::{TcpCloseReason, TcpEvent};
 use rayos_base::time::Instant;
 
 impl Connection {

@@ -4,13 +4,13 @@
 
 use crate::Tcp;
 use crate::connection::{Connection, State};
-use crate::flow::{Flow, FlowSlot};
 use crate::half_open::HalfOpen;
 use crate::header::{Header, flags};
 use crate::incoming::reset_for;
 use crate::segment::IncomingSegment;
 use crate::sequence::Sequence;
-use crate::types::TcpCloseReason;
+use crate::socket::TcpCloseReason;
+use crate::table::{Flow, FlowSlot};
 use rayos_base::time::Instant;
 
 impl Tcp {

@@ -27,27 +27,19 @@ extern crate alloc;
 #[macro_use]
 extern crate rayos_base;
 
-mod ack;
 mod chunks;
 mod connection;
-mod context;
-mod cookies;
 mod eviction;
-mod flow;
 mod half_open;
 mod header;
 mod incoming;
-mod index_queue;
 mod input;
 pub mod limits;
 mod listeners;
 mod outgoing;
 mod output;
-mod peer_groups;
 mod rack;
-mod reassembly;
 mod receiver;
-mod replies;
 mod ring;
 mod saved;
 mod scoreboard;
@@ -55,44 +47,37 @@ mod secret;
 pub mod segment;
 mod sender;
 mod sequence;
-mod small_buffers;
 mod socket;
 mod spill_vec;
-mod streams;
 mod table;
 #[cfg(test)]
 mod tests;
 mod time_wait;
-mod timeouts;
 mod timers;
-mod types;
 mod view;
 
-pub use flow::Flow;
 pub use listeners::Listener;
 pub use saved::{SavedConnection, SavedPort};
-pub use streams::{ServicePorts, TcpStreams};
-pub use types::{
+pub use socket::{
     ConnectionId, ListenerId, TcpCloseReason, TcpError, TcpEvent, TcpOptions, TcpState, TcpStatus,
 };
+pub use socket::{ServicePorts, TcpStreams};
+pub use table::Flow;
 pub use view::{ConnectionFilter, ConnectionView, TcpCounters, TcpView};
 
 use crate::limits::{TCP_AUDIENCES_MAX, TCP_HALF_OPEN_MAX, TCP_ORPHANS_MAX, TCP_TIME_WAIT_MAX};
 use chunks::ChunkPool;
-use connection::{Connection, State};
-use context::TcpContext;
-use flow::{FlowSlot, FlowTable};
+use connection::{Connection, State, TcpContext};
+use eviction::PeerGroups;
 use half_open::HalfOpenTable;
-use index_queue::IndexQueue;
 use listeners::Listeners;
-use peer_groups::PeerGroups;
+use output::{IndexQueue, ReplyQueue};
 use rayos_base::limits::TCP_CONNECTIONS_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
 use receiver::AckDue;
-use replies::ReplyQueue;
 use secret::Secret;
-use table::ConnectionTable;
+use table::{ConnectionTable, FlowSlot, FlowTable};
 use time_wait::{TimeWait, TimeWaitTable};
 use timers::Timers;
 

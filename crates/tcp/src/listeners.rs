@@ -3,9 +3,9 @@
 //! A deferred listener queues a connection only once the peer has sent data, like Linux's TCP_DEFER_ACCEPT. Until then
 //! the server needs no state for it.
 
-use crate::flow::Flow;
 use crate::limits::TCP_LISTENERS_MAX;
-use crate::types::{ListenerId, TcpError};
+use crate::socket::{ListenerId, TcpError};
+use crate::table::Flow;
 use alloc::boxed::Box;
 use core::net::IpAddr;
 use rayos_base::metric::Usage;

@@ -2,15 +2,14 @@
 //!
 //! Retransmissions go first, then new data, then a pure ACK.
 
-use crate::connection::{Connection, State, ip_and_tcp_bytes};
-use crate::context::{TcpContext, clock_at};
+use crate::connection::{Connection, State, TcpContext, clock_at, ip_and_tcp_bytes};
 use crate::header::{HEADER_BYTES, HEADER_BYTES_MAX, Header, Timestamps, flags};
 use crate::limits::TCP_DEPARTURE_BYTES_MAX;
 use crate::receiver::AckDue;
 use crate::segment::{OutgoingSegment, Route, SegmentSink, SendError};
 use crate::sender::{Phase, TailProbe};
 use crate::sequence::Sequence;
-use crate::types::TcpCloseReason;
+use crate::socket::TcpCloseReason;
 
 /// Sends by one connection before it yields to the next.
 const SENDS_PER_ROUND: usize = 4;
@@ -450,7 +449,7 @@ impl Connection {
 
 /// Passes a segment, or a batch of segments, to the sink.
 pub(crate) fn send_from(
-    flow: crate::flow::Flow,
+    flow: crate::table::Flow,
     sink: &mut dyn SegmentSink,
     header: &Header,
     payload: &[&[u8]],

@@ -1,12 +1,15 @@
 //! The transmit loop: timers, replies, then connections in round-robin order.
 
 use crate::Tcp;
-use crate::connection::ip_and_tcp_bytes;
-use crate::context::clock_at;
-use crate::header::flags;
+use crate::connection::{clock_at, ip_and_tcp_bytes};
+use crate::header::{Header, flags};
+use crate::limits::{TCP_REPLIES_MAX, TCP_RESETS_A_SECOND};
 use crate::outgoing::{TransmitStatus, advertised_mss, send_from};
 use crate::segment::{SegmentSink, SendError};
-use crate::types::TcpEvent;
+use crate::socket::TcpEvent;
+use crate::table::Flow;
+use alloc::boxed::Box;
+use alloc::collections::VecDeque;
 use rayos_base::time::{Duration, Instant};
 
 /// Consecutive `Busy` results after which the sink counts as full for all connections.
@@ -204,5 +207,95 @@ impl Tcp {
             self.timers.arm(index, deadline);
         }
         Some(status)
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct StatelessReply {
+    pub flow: Flow,
+    pub header: Header,
+}
+
+pub(crate) struct ReplyQueue {
+    pub queue: VecDeque<StatelessReply>,
+    period_start: Instant,
+    resets: usize,
+    pub dropped: u64,
+}
+
+impl ReplyQueue {
+    pub(crate) fn new() -> Self {
+        Self {
+            queue: VecDeque::with_capacity(TCP_REPLIES_MAX),
+            period_start: Instant::ZERO,
+            resets: 0,
+            dropped: 0,
+        }
+    }
+
+    pub(crate) fn push(&mut self, flow: Flow, header: Header) {
+        if self.queue.len() < TCP_REPLIES_MAX {
+            self.queue.push_back(StatelessReply { flow, header });
+        } else {
+            self.dropped += 1;
+        }
+    }
+
+    /// Requeues a reply after the sink was busy. Half of the queue is reserved for new replies, because a flood from
+    /// unreachable addresses would otherwise fill it permanently.
+    pub(crate) fn requeue(&mut self, reply: StatelessReply) {
+        match self.queue.len() < TCP_REPLIES_MAX / 2 {
+            true => self.queue.push_back(reply),
+            false => self.dropped += 1,
+        }
+    }
+
+    /// Queues a reply to an unknown peer, subject to the per-second limit.
+    pub(crate) fn push_rate_limited(&mut self, now: Instant, flow: Flow, header: Header) {
+        if now.since(self.period_start) >= Duration::from_secs(1) {
+            self.period_start = now;
+            self.resets = 0;
+        }
+        if self.resets < TCP_RESETS_A_SECOND {
+            self.resets += 1;
+            self.push(flow, header);
+        } else {
+            self.dropped += 1;
+        }
+    }
+}
+
+pub(crate) struct IndexQueue {
+    queue: VecDeque<u16>,
+    is_queued: Box<[bool]>,
+}
+
+impl IndexQueue {
+    pub(crate) fn new(capacity: usize) -> Self {
+        Self {
+            queue: VecDeque::with_capacity(capacity),
+            is_queued: alloc::vec![false; capacity].into_boxed_slice(),
+        }
+    }
+
+    /// Does nothing if the index is already queued.
+    pub(crate) fn push(&mut self, index: u16) {
+        if !core::mem::replace(&mut self.is_queued[usize::from(index)], true) {
+            self.queue.push_back(index);
+        }
+    }
+
+    pub(crate) fn pop(&mut self) -> Option<u16> {
+        let index = self.queue.pop_front()?;
+        self.is_queued[usize::from(index)] = false;
+        Some(index)
+    }
+
+    pub(crate) fn first(&self) -> Option<u16> {
+        self.queue.front().copied()
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.queue.len()
     }
 }

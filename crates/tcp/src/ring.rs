@@ -3,11 +3,10 @@
 //! Offsets count from the front, the oldest byte still needed. An empty ring holds no chunks; one with a few bytes uses
 //! a small buffer in place of the start of a chunk; a large one borrows a table for its chunk indexes.
 
-use crate::chunks::{Chunk, ChunkPool};
+use crate::chunks::{Chunk, ChunkPool, SmallBuffers};
 use crate::limits::{
     TCP_CHUNK_BYTES, TCP_DEPARTURE_BYTES_MAX, TCP_RING_CHUNKS_MAX, TCP_SLIP_BYTES,
 };
-use crate::small_buffers::SmallBuffers;
 use alloc::vec::Vec;
 
 /// Guaranteed capacity, wherever the front is within its chunk.

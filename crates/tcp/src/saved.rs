@@ -5,16 +5,15 @@
 
 use crate::Tcp;
 use crate::chunks::ChunkPool;
-use crate::connection::{Connection, ConnectionKind, State};
-use crate::context::clock_at;
-use crate::flow::{Flow, FlowSlot};
+use crate::connection::{Connection, ConnectionKind, State, clock_at};
 use crate::half_open::HalfOpen;
 use crate::header::{Header, WINDOW_SHIFT_MAX};
 use crate::limits::TCP_HALF_OPEN_MAX;
 use crate::receiver::AckDue;
 use crate::ring::Ring;
 use crate::sequence::Sequence;
-use crate::types::{ConnectionId, TcpCloseReason};
+use crate::socket::{ConnectionId, TcpCloseReason};
+use crate::table::{Flow, FlowSlot};
 use alloc::vec::Vec;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};

@@ -2,9 +2,9 @@
 //!
 //! RFC 6528 and RFC 6056 call for a keyed hash of the endpoints. This uses SipHash-2-4, by Aumasson and Bernstein.
 
-use crate::flow::Flow;
-use crate::peer_groups::GROUPS;
+use crate::eviction::GROUPS;
 use crate::sequence::Sequence;
+use crate::table::Flow;
 use core::net::IpAddr;
 use rayos_socket::fairness::ClientKey;
 

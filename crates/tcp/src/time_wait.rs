@@ -2,10 +2,10 @@
 //!
 //! RFC 9293, section 3.6.1; RFC 7323; RFC 1337. Invariant: the oldest entry is first; a full table drops it early.
 
-use crate::flow::Flow;
 use crate::header::{Header, Timestamps, flags};
 use crate::limits::TCP_TIME_WAIT_MAX;
 use crate::sequence::Sequence;
+use crate::table::Flow;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rayos_base::metric::Usage;
@@ -49,7 +49,7 @@ impl TimeWait {
             flags: flags::ACK,
             window: self.window,
             timestamps: self.clock.map(|(offset, recent)| Timestamps {
-                value: crate::context::clock_at(now, offset),
+                value: crate::connection::clock_at(now, offset),
                 echo: recent,
             }),
             ..Header::default()

@@ -1,6 +1,6 @@
 //! Counters, table usage and connection snapshots for monitoring.
 
-use crate::types::TcpState;
+use crate::socket::TcpState;
 use core::net::{IpAddr, SocketAddr};
 use rayos_base::metric::Usage;
 use rayos_base::tenant::Tenant;

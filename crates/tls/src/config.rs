@@ -5,7 +5,6 @@
 pub use rayos_socket::stream::Alpn;
 
 use crate::cache::Cache;
-use crate::resolver::Resolver;
 use crate::resumption::{PeerTickets, TicketKey, Tickets};
 use crate::{Authority, Certificate, Connection, Provider, Roots, TlsError};
 use alloc::boxed::Box;
@@ -16,9 +15,11 @@ use core::net::SocketAddr;
 use rustls::client::{Resumption, UnbufferedClientConnection, WebPkiServerVerifier};
 use rustls::pki_types::ServerName;
 use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{ResolvesServerCert, UnbufferedServerConnection, WebPkiClientVerifier};
-use rustls::sign::SingleCertAndKey;
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls::server::{
+    ClientHello, ResolvesServerCert, UnbufferedServerConnection, WebPkiClientVerifier,
+};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{ClientConfig, RootCertStore, ServerConfig, SignatureScheme};
 
 /// Our side of a connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -144,4 +145,61 @@ fn server(
     config.ticketer = Arc::new(TicketKey::new(provider.random));
     config.send_tls13_tickets = 1;
     Ok(config)
+}
+
+#[derive(Debug)]
+pub struct Resolver {
+    /// The first matching certificate is used.
+    pub certificates: Vec<Certificate>,
+    pub fallback: Arc<CertifiedKey>,
+    pub authority: Authority,
+    pub provider: Provider,
+    pub issued: Cache<String, Arc<CertifiedKey>>,
+}
+
+impl Resolver {
+    /// `name` is in lower case.
+    pub fn choose(&self, name: Option<&str>, schemes: &[SignatureScheme]) -> Arc<CertifiedKey> {
+        let named = name.and_then(|name| self.find(name, schemes).or_else(|| self.issue(name)));
+        named.unwrap_or_else(|| self.fallback.clone())
+    }
+
+    /// An exact name takes precedence over a wildcard.
+    fn find(&self, name: &str, schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        let with = |fits: &dyn Fn(&String) -> bool| {
+            let mut named = self
+                .certificates
+                .iter()
+                .filter(|it| it.names.iter().any(fits));
+            named.find(|it| it.chain.key.choose_scheme(schemes).is_some())
+        };
+        let found = with(&|own| own == name).or_else(|| {
+            let (_, parent) = name.split_once('.')?;
+            with(&|own| own.strip_prefix("*.") == Some(parent))
+        });
+        found.map(|it| it.chain.clone())
+    }
+
+    /// Clients refuse `*.mesh`, a wildcard for a top-level domain, so each service gets its own certificate.
+    fn issue(&self, name: &str) -> Option<Arc<CertifiedKey>> {
+        name.strip_suffix(".mesh").filter(|it| !it.contains('.'))?;
+        let name = String::from(name);
+        let chain = match self.issued.take(&name) {
+            Some(chain) => chain,
+            None => {
+                self.authority
+                    .issue(core::slice::from_ref(&name), &self.provider)
+                    .ok()?
+                    .chain
+            }
+        };
+        self.issued.put(name, chain.clone());
+        Some(chain)
+    }
+}
+
+impl ResolvesServerCert for Resolver {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        Some(self.choose(hello.server_name(), hello.signature_schemes()))
+    }
 }

@@ -16,7 +16,6 @@ mod connection;
 mod error;
 mod provider;
 pub mod quic;
-mod resolver;
 mod resumption;
 #[cfg(test)]
 mod tests;

@@ -5,9 +5,9 @@
 
 use crate::REGISTERS_ADDRESS;
 use crate::codec::packet::HEADER_BYTES;
-use crate::exchange::{self, CHUNK_BYTES, Exchange};
-use crate::timing::{TIMEOUT_B, TIMEOUT_C, TIMEOUT_D};
-use crate::transport::{Transport, TransportPort};
+use crate::transport::{
+    self, CHUNK_BYTES, Exchange, TIMEOUT_B, TIMEOUT_C, TIMEOUT_D, Transport, TransportPort,
+};
 use rayos_base::registers::Registers;
 use rayos_base::time::Instant;
 use rayos_base::tpm::TpmFault;
@@ -86,7 +86,7 @@ struct Window {
     bytes: usize,
 }
 
-type Flow = exchange::Flow<Phase>;
+type Flow = transport::Flow<Phase>;
 
 pub(crate) struct Crb<R> {
     registers: R,

@@ -31,19 +31,16 @@ extern crate rayos_base;
 pub mod client;
 pub mod codec;
 mod crb;
-mod exchange;
 pub mod limits;
 mod shutdown;
 #[cfg(test)]
 mod tests;
-mod timing;
 mod tis;
 mod transport;
 
 use alloc::boxed::Box;
 use rayos_base::registers::Registers;
-use rayos_base::tpm::TpmPort;
-use rayos_base::tpm::{TpmInterface, TpmTable};
+use rayos_base::tpm::{TpmInterface, TpmPort, TpmTable};
 pub use shutdown::shut_down;
 
 /// The standard address of the TPM in PCs: five localities of one page each.

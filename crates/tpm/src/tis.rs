@@ -4,9 +4,9 @@
 //! Invariant: the locality is released after every exchange.
 
 use crate::codec::packet::HEADER_BYTES;
-use crate::exchange::{self, CHUNK_BYTES, Exchange};
-use crate::timing::{TIMEOUT_A, TIMEOUT_B, TIMEOUT_C};
-use crate::transport::{Transport, TransportPort};
+use crate::transport::{
+    self, CHUNK_BYTES, Exchange, TIMEOUT_A, TIMEOUT_B, TIMEOUT_C, Transport, TransportPort,
+};
 use rayos_base::registers::Registers;
 use rayos_base::time::Instant;
 use rayos_base::tpm::TpmFault;
@@ -63,7 +63,7 @@ pub(crate) enum Phase {
     Check,
 }
 
-type Flow = exchange::Flow<Phase>;
+type Flow = transport::Flow<Phase>;
 
 pub(crate) struct Tis<R> {
     registers: R,

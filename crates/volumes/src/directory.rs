@@ -5,7 +5,7 @@
 
 use crate::error::VolumeError;
 use crate::limits::VOLUME_KEY_MAX;
-use crate::pointer::BLOCK_BYTES;
+use crate::page::BLOCK_BYTES;
 use rayos_base::codec::WireReader;
 use rayos_base::crc32c::crc32c;
 use rayos_base::fixed::Text;

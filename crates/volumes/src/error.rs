@@ -1,9 +1,9 @@
 //! Volume errors, with advice for the user.
 
 use crate::limits::{VOLUME_KEY_MAX, VOLUME_NAME_MAX, VOLUME_SNAPSHOTS_MAX, VOLUMES_MAX};
+use crate::live::VolumeState;
 use crate::page::PageError;
 use crate::row::{RowError, VolumeName};
-use crate::state::VolumeState;
 use core::fmt;
 use rayos_base::tenant::Tenant;
 use rayos_block::IoError;

@@ -40,37 +40,25 @@ extern crate alloc;
 #[macro_use]
 extern crate rayos_base;
 
-mod apply;
 mod cache;
 mod changes;
-mod command_reports;
 pub mod commands;
 mod commit;
-mod data_path;
 pub mod directory;
 mod distributed;
 mod error;
-mod fetch;
-mod header;
 mod journal;
 pub mod limits;
 mod live;
 mod members;
-mod membership;
 mod mount;
-mod object_checks;
 mod objects;
 pub mod page;
-pub mod pointer;
-mod reaper;
 mod ref_counts;
 mod request;
-mod requests;
 pub mod row;
 mod scrub;
-mod scrub_jobs;
 mod serve;
-mod state;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -85,14 +73,14 @@ pub use distributed::{DistributedChange, DistributedVolume, DistributedVolumes};
 pub use error::{DamageKind, PoolFailure, VolumeDamage, VolumeError};
 pub use journal::{Journal, JournalError, Lsn};
 pub use live::VolumeCounters;
+pub use live::VolumeState;
 pub use members::MemberState;
 pub use mount::{MemberLocation, MemberLocations};
 pub use objects::{KeyListing, KeyOperation, VolumeKey};
-pub use pointer::{BLOCK_BYTES, BLOCK_SECTORS};
+pub use page::{BLOCK_BYTES, BLOCK_SECTORS};
 pub use request::{VolumeCaller, VolumeDone, VolumeId, VolumeOperation, VolumeRequest};
 pub use row::{PoolRow, RowError, VolumeKind, VolumeLimits, VolumeName, is_name};
 pub use scrub::{LostBlock, ScrubMode, ScrubProgress};
-pub use state::VolumeState;
 pub use table::VolumeTable;
 pub use view::{MemberView, PoolView, SnapshotView, VolumeView};
 
@@ -111,11 +99,11 @@ use rayos_base::buffer::Buffer;
 use rayos_base::fixed::Ring;
 use rayos_base::time::{Duration, Instant};
 use rayos_block::{IoDone, SubmitIo};
-use reaper::Reaper;
 use ref_counts::RefCounts;
-use requests::VolumeRequests;
+use request::VolumeRequests;
 use scrub::{DAMAGES_SHOWN, Scrub};
 use transfers::PoolTransfers;
+use tree::Reaper;
 
 /// Longest delay before a commit if no caller requests one.
 pub(crate) const COMMIT_AFTER: Duration = Duration::from_secs(1);

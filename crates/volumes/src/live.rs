@@ -2,12 +2,12 @@
 
 use crate::error::VolumeDamage;
 use crate::limits::VOLUME_REQUEST_BLOCKS_MAX;
-use crate::pointer::BLOCK_BYTES;
+use crate::page::BLOCK_BYTES;
 use crate::row::{MapTree, VolumeKind, VolumeLimits, VolumeName, VolumeRow, levels_of};
-use crate::state::{VolumeEvent, VolumeState};
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::token_bucket::TokenBucket;
+use {VolumeEvent as E, VolumeState as S};
 
 pub(crate) struct LiveVolume {
     pub id: u32,
@@ -127,6 +127,167 @@ impl LiveVolume {
                 true
             }
             None => false,
+        }
+    }
+}
+
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum VolumeState {
+        /// Not yet durable.
+        Created => "created",
+        /// The map is being scanned, as at every mount.
+        Initializing => "initializing",
+        Available => "available",
+        /// In exclusive use by a tenant.
+        Attached => "attached",
+        /// A snapshot is being committed.
+        Snapshotting => "snapshotting",
+        /// Some data is unreadable on all disks, or a disk is missing.
+        Degraded => "degraded",
+        /// New requests are rejected while the running ones drain.
+        Detaching => "detaching",
+        /// No longer visible; its blocks are being freed.
+        Deleted => "deleted",
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum VolumeEvent {
+    /// The volume's creation was committed.
+    Durable,
+    /// The map has been scanned.
+    Counted,
+    Attach,
+    Detach,
+    /// The last request of its tenant has ended.
+    Drained,
+    Snapshot,
+    SnapshotDone,
+    Restore,
+    Damage,
+    /// All blocks were verified on all disks.
+    Repaired,
+    Delete,
+}
+
+impl VolumeState {
+    /// The state after `event`; `None` if the transition is not allowed.
+    pub(crate) const fn after(self, event: VolumeEvent, has_tenant: bool) -> Option<Self> {
+        let steady = if has_tenant {
+            S::Attached
+        } else {
+            S::Available
+        };
+        Some(match (self, event) {
+            (S::Created, E::Durable) => S::Initializing,
+            (S::Initializing, E::Counted) => steady,
+            (S::Initializing, E::Damage) => S::Degraded,
+            (S::Available, E::Attach) => S::Attached,
+            (S::Available | S::Attached, E::Snapshot) => S::Snapshotting,
+            (S::Available | S::Degraded, E::Restore) if !has_tenant => self,
+            (S::Available | S::Attached | S::Snapshotting | S::Degraded, E::Damage) => S::Degraded,
+            (S::Attached, E::Detach) => S::Detaching,
+            (S::Detaching, E::Damage) => S::Detaching,
+            (S::Detaching, E::Drained) => S::Available,
+            (S::Snapshotting, E::SnapshotDone) => steady,
+            // A snapshot can still preserve the remaining data.
+            (S::Degraded, E::Snapshot | E::SnapshotDone) => S::Degraded,
+            (S::Degraded, E::Detach) if has_tenant => S::Detaching,
+            (S::Degraded, E::Repaired) => steady,
+            (S::Available | S::Degraded, E::Delete) if !has_tenant => S::Deleted,
+            _ => return None,
+        })
+    }
+
+    /// Whether the volume serves reads and writes.
+    pub(crate) const fn is_served(self) -> bool {
+        matches!(
+            self,
+            S::Available | S::Attached | S::Snapshotting | S::Degraded | S::Detaching
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::vec::Vec;
+
+    const EVENTS: [VolumeEvent; 11] = [
+        E::Durable,
+        E::Counted,
+        E::Attach,
+        E::Detach,
+        E::Drained,
+        E::Snapshot,
+        E::SnapshotDone,
+        E::Restore,
+        E::Damage,
+        E::Repaired,
+        E::Delete,
+    ];
+
+    /// `(from, event, has_tenant, to)`. All other transitions are rejected.
+    const ALLOWED: &[(VolumeState, VolumeEvent, bool, VolumeState)] = &[
+        (S::Created, E::Durable, false, S::Initializing),
+        (S::Created, E::Durable, true, S::Initializing),
+        (S::Initializing, E::Counted, false, S::Available),
+        (S::Initializing, E::Counted, true, S::Attached),
+        (S::Initializing, E::Damage, false, S::Degraded),
+        (S::Initializing, E::Damage, true, S::Degraded),
+        (S::Available, E::Attach, false, S::Attached),
+        (S::Available, E::Attach, true, S::Attached),
+        (S::Available, E::Snapshot, false, S::Snapshotting),
+        (S::Available, E::Snapshot, true, S::Snapshotting),
+        (S::Available, E::Restore, false, S::Available),
+        (S::Available, E::Damage, false, S::Degraded),
+        (S::Available, E::Damage, true, S::Degraded),
+        (S::Available, E::Delete, false, S::Deleted),
+        (S::Attached, E::Snapshot, false, S::Snapshotting),
+        (S::Attached, E::Snapshot, true, S::Snapshotting),
+        (S::Attached, E::Damage, false, S::Degraded),
+        (S::Attached, E::Damage, true, S::Degraded),
+        (S::Attached, E::Detach, false, S::Detaching),
+        (S::Attached, E::Detach, true, S::Detaching),
+        (S::Snapshotting, E::SnapshotDone, false, S::Available),
+        (S::Snapshotting, E::SnapshotDone, true, S::Attached),
+        (S::Snapshotting, E::Damage, false, S::Degraded),
+        (S::Snapshotting, E::Damage, true, S::Degraded),
+        (S::Degraded, E::Snapshot, false, S::Degraded),
+        (S::Degraded, E::Snapshot, true, S::Degraded),
+        (S::Degraded, E::SnapshotDone, false, S::Degraded),
+        (S::Degraded, E::SnapshotDone, true, S::Degraded),
+        (S::Degraded, E::Damage, false, S::Degraded),
+        (S::Degraded, E::Damage, true, S::Degraded),
+        (S::Degraded, E::Restore, false, S::Degraded),
+        (S::Degraded, E::Detach, true, S::Detaching),
+        (S::Degraded, E::Repaired, false, S::Available),
+        (S::Degraded, E::Repaired, true, S::Attached),
+        (S::Degraded, E::Delete, false, S::Deleted),
+        (S::Detaching, E::Drained, false, S::Available),
+        (S::Detaching, E::Drained, true, S::Available),
+        (S::Detaching, E::Damage, false, S::Detaching),
+        (S::Detaching, E::Damage, true, S::Detaching),
+    ];
+
+    #[test]
+    fn every_edge_of_the_table_is_allowed_and_every_other_is_refused() {
+        let mut seen = Vec::new();
+        for from in VolumeState::ALL {
+            for event in EVENTS {
+                for has_tenant in [false, true] {
+                    if let Some(to) = from.after(event, has_tenant) {
+                        seen.push((from, event, has_tenant, to));
+                    }
+                }
+            }
+        }
+        for edge in &seen {
+            assert!(ALLOWED.contains(edge), "{edge:?} is not meant to be");
+        }
+        for edge in ALLOWED {
+            assert!(seen.contains(edge), "{edge:?} is missing");
         }
     }
 }

@@ -1,10 +1,24 @@
-//! The mirrored disks of a pool.
+//! The mirrored disks of a pool, and how they join and leave.
 //!
 //! Invariant: a member that missed a write is stale, and serves no reads until it is resynced.
+//!
+//! Invariant: a new member is recorded as stale, and is resynced before it serves reads.
 
+use crate::error::{PoolFailure, VolumeError};
 use crate::limits::VOLUME_REPLICAS_MAX;
-use crate::pointer::BLOCK_SECTORS;
+use crate::live::VolumeEvent;
+use crate::mount::MemberLocation;
+use crate::page::{BLOCK_BYTES, BLOCK_SECTORS};
+use crate::row::{PoolRow, RowError};
+use crate::table::VolumeTable;
+use crate::{BlockPool, Phase, Volumes};
+use rayos_base::codec::WireReader;
+use rayos_base::crc32c::crc32c;
 use rayos_block::region::DiskRegion;
+
+const MAGIC: &[u8; 8] = b"RAYPOOL1";
+/// Length of the fields, which are followed by their checksum.
+const FIELDS_BYTES: usize = 22;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MemberState {
@@ -105,5 +119,142 @@ impl PoolMembers {
         let (first, count) = (u64::from(block), u64::from(blocks));
         let sector = region.at(first * BLOCK_SECTORS, count * BLOCK_SECTORS)?;
         Some((region.disk, sector))
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct MemberHeader {
+    pub pool: u64,
+    pub blocks: u32,
+    pub member: u8,
+    pub members: u8,
+}
+
+impl MemberHeader {
+    /// Returns `None` if the header is missing or damaged.
+    pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
+        let mut reader = WireReader::over(bytes.strip_prefix(MAGIC)?);
+        let header = Self {
+            pool: reader.u64().ok()?,
+            blocks: reader.u32().ok()?,
+            member: reader.u8().ok()?,
+            members: reader.u8().ok()?,
+        };
+        (reader.u32().ok()? == crc32c(&bytes[..FIELDS_BYTES])).then_some(header)
+    }
+
+    pub(crate) fn emit(&self, bytes: &mut [u8]) {
+        let bytes = &mut bytes[..BLOCK_BYTES];
+        bytes.fill(0);
+        bytes[..8].copy_from_slice(MAGIC);
+        bytes[8..16].copy_from_slice(&self.pool.to_le_bytes());
+        bytes[16..20].copy_from_slice(&self.blocks.to_le_bytes());
+        bytes[20] = self.member;
+        bytes[21] = self.members;
+        let crc = crc32c(&bytes[..FIELDS_BYTES]);
+        bytes[FIELDS_BYTES..FIELDS_BYTES + 4].copy_from_slice(&crc.to_le_bytes());
+    }
+}
+
+impl Volumes {
+    /// Swaps in a table that the caller replayed from the journal. Call before `mount`.
+    pub fn take_table(&mut self, table: &mut VolumeTable) {
+        core::mem::swap(&mut self.pool.table, table);
+    }
+
+    /// Fails the pool because its journal cannot be parsed.
+    pub fn fail_replay(&mut self, error: RowError) {
+        self.pool.fail(PoolFailure::Row(error));
+    }
+
+    /// The pool's row in the table.
+    pub const fn pool(&self) -> Option<&PoolRow> {
+        self.pool.table.pool()
+    }
+
+    /// Assigns a disk a member index: its previous one, that of a missing member, or a new one. The resync starts once
+    /// no other walk is running.
+    pub fn add_member(&mut self, location: MemberLocation) -> Result<usize, VolumeError> {
+        self.pool.check_ready()?;
+        let pool = self.pool.table.pool().ok_or(VolumeError::NotMounted)?;
+        if location.region.sectors / BLOCK_SECTORS < u64::from(pool.blocks) {
+            return Err(VolumeError::DiskTooSmall);
+        }
+        let own = pool.disks.iter().position(|disk| *disk == location.journal);
+        let is_free = |member: &usize| self.pool.members.get(*member).region.is_none();
+        let mut free = (0..VOLUME_REPLICAS_MAX).filter(is_free);
+        let member = match own {
+            Some(own) => free.find(|member| *member == own),
+            None => free.next(),
+        };
+        let member = member.ok_or(VolumeError::TooManyDisks)?;
+        self.pool.table.add_member(member, location.journal);
+        self.pool
+            .members
+            .set(member, location.region, MemberState::Stale);
+        self.pool.open.touch_pool(self.pool.now);
+        self.pool.become_degraded();
+        self.scrub.request_resync(&self.pool);
+        Ok(member)
+    }
+}
+
+impl BlockPool {
+    /// Removes the members in the bitmask `lost`, whose journal copies are gone.
+    pub(crate) fn drop_members(&mut self, lost: u8) {
+        for member in (0..VOLUME_REPLICAS_MAX).filter(|member| lost >> member & 1 != 0) {
+            self.members.remove(member);
+        }
+        if lost != 0 {
+            self.update_stale_members();
+        }
+    }
+
+    /// Schedules a table update if the set of stale members has changed.
+    pub(crate) fn update_stale_members(&mut self) {
+        if !matches!(self.phase, Phase::Ready) {
+            return;
+        }
+        let stale = self.stale_members();
+        let recorded = self.table.pool().map(|pool| pool.stale);
+        if recorded.is_none_or(|recorded| recorded == stale) {
+            return;
+        }
+        if recorded.is_some_and(|recorded| stale & !recorded != 0) {
+            self.become_degraded();
+        }
+        if !self.open.is_pool_changed {
+            self.open.touch_pool(self.now);
+        }
+    }
+
+    fn become_degraded(&mut self) {
+        for live in self.live.iter_mut().flatten() {
+            live.transition(VolumeEvent::Damage);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_header_round_trips_and_a_damaged_one_is_rejected() {
+        let header = MemberHeader {
+            pool: 0x1234_5678_9abc_def0,
+            blocks: 77,
+            member: 1,
+            members: 3,
+        };
+        let mut bytes = [0xa5; BLOCK_BYTES];
+        header.emit(&mut bytes);
+        assert_eq!(MemberHeader::parse(&bytes), Some(header));
+        for at in 0..FIELDS_BYTES + 4 {
+            bytes[at] ^= 1;
+            assert_eq!(MemberHeader::parse(&bytes), None, "{at}");
+            bytes[at] ^= 1;
+        }
+        assert_eq!(MemberHeader::parse(&bytes[..FIELDS_BYTES + 3]), None);
     }
 }

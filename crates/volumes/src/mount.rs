@@ -1,17 +1,14 @@
 //! Mounting: reads the headers, then walks all maps to count references.
 
 use crate::error::{PoolFailure, VolumeError};
-use crate::header::MemberHeader;
 use crate::limits::{VOLUME_BOUNCES, VOLUME_POOL_BLOCKS_MAX, VOLUME_REPLICAS_MAX};
-use crate::live::LiveVolume;
-use crate::members::{MemberState, PoolMembers};
+use crate::live::{LiveVolume, VolumeEvent, VolumeState};
+use crate::members::{MemberHeader, MemberState, PoolMembers};
 use crate::objects::DIRECTORY_READ_BLOCKS;
-use crate::pointer::BLOCK_BYTES;
-use crate::pointer::BLOCK_SECTORS;
+use crate::page::{BLOCK_BYTES, BLOCK_SECTORS};
 use crate::ref_counts::CHUNK_BYTES;
 use crate::row::PoolRow;
 use crate::scrub::Scrub;
-use crate::state::{VolumeEvent, VolumeState};
 use crate::table::{TreeRoot, VolumeTable};
 use crate::transfers::{CompletedTransfer, TransferPurpose};
 use crate::walk::{TreeItem, TreeWalk};

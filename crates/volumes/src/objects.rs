@@ -4,15 +4,18 @@
 //! Invariant: a directory entry is written after its value is mapped, and the old value is discarded after that, so a
 //! power cut leaves either the old value or the new one.
 
+pub use crate::directory::VolumeKey;
+pub(crate) use crate::directory::{KEYED_BLOCKS, VALUES_AT};
+
 use crate::directory::{
     self, BUCKETS, BUCKETS_PER_KEY, BucketSlot, KeyEntry, KeyLookup, KeyState, VALUE_BLOCKS,
 };
 use crate::error::VolumeError;
 use crate::limits::VOLUME_REQUEST_BLOCKS_MAX;
-use crate::pointer::BLOCK_BYTES;
-use crate::request::VolumeOperation::{Discard, Flush, Read};
-use crate::request::{VolumeCaller, VolumeDone, VolumeId, VolumeOperation, VolumeRequest};
-use crate::row::VolumeName;
+use crate::page::BLOCK_BYTES;
+use crate::request::VolumeOperation::{self, Discard, Flush, Read};
+use crate::request::{VolumeCaller, VolumeDone, VolumeId, VolumeRequest};
+use crate::row::{VolumeKind, VolumeName};
 use crate::{BlockPool, Volumes};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -20,9 +23,6 @@ use rayos_base::buffer::Buffer;
 use rayos_base::oneshot::{Receiver, Sender, channel};
 use rayos_base::task::{LocalBoxFuture, poll_once};
 use rayos_block::IoPriority;
-
-pub use crate::directory::VolumeKey;
-pub(crate) use crate::directory::{KEYED_BLOCKS, VALUES_AT};
 
 /// Blocks of the directory that are read at a time.
 pub(crate) const DIRECTORY_READ_BLOCKS: usize = BUCKETS_PER_KEY;
@@ -174,6 +174,47 @@ impl Volumes {
         {
             let result = Err(error);
             self.on_object_io(VolumeDone { request, result });
+        }
+    }
+
+    pub(crate) fn check_object(
+        &self,
+        volume: VolumeId,
+        key: &VolumeKey,
+        operation: &KeyOperation,
+        data: Option<&Buffer>,
+    ) -> Result<(), VolumeError> {
+        let live = self.pool.live_of(volume).ok_or(VolumeError::NoVolume)?;
+        // A directory block read before the restore would overwrite the restored one.
+        if self.changes.is_restore_waiting(&live.name) {
+            return Err(VolumeError::Busy);
+        }
+        if !live.kind.has_keys() {
+            return Err(VolumeError::WrongKind {
+                name: live.name.clone(),
+                kind: VolumeKind::Object.name(),
+            });
+        }
+        if *operation != KeyOperation::List && !directory::is_key(key) {
+            return Err(VolumeError::BadKey);
+        }
+        let capacity = data.map_or(0, Buffer::capacity);
+        let max = VALUE_BLOCKS * BLOCK_BYTES as u64;
+        let (is_valid, end) = match operation {
+            KeyOperation::Put { offset, bytes, .. } => {
+                let is_aligned = offset % BLOCK_BYTES as u64 == 0;
+                let fits = bytes.next_multiple_of(BLOCK_BYTES) <= capacity;
+                (is_aligned && fits, offset.saturating_add(*bytes as u64))
+            }
+            KeyOperation::Get { offset } => (
+                offset % BLOCK_BYTES as u64 == 0 && capacity >= BLOCK_BYTES,
+                0,
+            ),
+            KeyOperation::List | KeyOperation::Remove => (true, 0),
+        };
+        match is_valid && end <= max {
+            true => Ok(()),
+            false => Err(VolumeError::BadRequest),
         }
     }
 }

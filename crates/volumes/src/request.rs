@@ -1,8 +1,17 @@
-//! Requests to volumes and their results.
+//! Requests to volumes, their progress and their results.
+//!
+//! Limits: `VOLUME_REQUESTS_MAX`, including completed requests not yet collected.
+//! Invariant: a request completes exactly once, and returns its buffer.
 
-use crate::error::VolumeError;
+use crate::error::{DamageKind, VolumeError};
+use crate::limits::{VOLUME_REQUEST_BLOCKS_MAX, VOLUME_REQUESTS_MAX};
+use crate::page::BlockPointer;
+use alloc::boxed::Box;
 use rayos_base::buffer::Buffer;
+use rayos_base::fixed::{Queue, Vec};
+use rayos_base::metric::Usage;
 use rayos_base::tenant::Tenant;
+use rayos_base::time::Instant;
 use rayos_block::IoPriority;
 
 /// Identifies a volume. A new volume that reuses a name has a different id.
@@ -59,4 +68,136 @@ pub struct VolumeRequest {
 pub struct VolumeDone {
     pub request: VolumeRequest,
     pub result: Result<(), VolumeError>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum RequestStage {
+    /// Waiting for the volume's rate limits or for free blocks.
+    Waiting,
+    /// Looking up the block pointers.
+    Resolving,
+    Reading,
+    /// A read failed; checking that the map still points to that block.
+    Rechecking(SuspectBlock),
+    Writing,
+    /// Inserting the new blocks into the map.
+    Mapping,
+    /// Holds the next volume block to discard.
+    Discarding(u64),
+    /// Waiting for this generation to become durable.
+    Committing(u64),
+}
+
+/// A block that no member could supply intact.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct SuspectBlock {
+    pub segment: usize,
+    pub pointer: BlockPointer,
+    pub member: usize,
+    pub kind: DamageKind,
+}
+
+pub(crate) struct RunningRequest {
+    pub slot: usize,
+    pub request: VolumeRequest,
+    pub stage: RequestStage,
+    pub started_at: Instant,
+    pub was_throttled: bool,
+    pub pointers: [BlockPointer; VOLUME_REQUEST_BLOCKS_MAX],
+    /// Whether each block is transferred separately.
+    pub is_split: bool,
+    /// The first block that has no transfer yet.
+    pub next_segment: usize,
+    /// Transfers in flight.
+    pub in_flight: usize,
+    pub suspect: Option<SuspectBlock>,
+    pub error: Option<VolumeError>,
+}
+
+pub(crate) struct VolumeRequests {
+    pub slots: Box<[Option<RunningRequest>]>,
+    /// Slots in arrival order.
+    pub order: Vec<usize, VOLUME_REQUESTS_MAX>,
+    pub done: Box<Queue<VolumeDone, VOLUME_REQUESTS_MAX>>,
+    /// Completed requests of commands, objects and replicas.
+    pub internal_done: Box<Queue<VolumeDone, VOLUME_REQUESTS_MAX>>,
+    /// When the first throttled request may run.
+    pub ready_at: Option<Instant>,
+    high_water: usize,
+    refused: u64,
+}
+
+impl VolumeRequests {
+    #[inline(never)]
+    pub(crate) fn new() -> Self {
+        Self {
+            slots: (0..VOLUME_REQUESTS_MAX).map(|_| None).collect(),
+            order: Vec::new(),
+            done: Box::default(),
+            internal_done: Box::default(),
+            ready_at: None,
+            high_water: 0,
+            refused: 0,
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.order.is_empty()
+    }
+
+    fn used(&self) -> usize {
+        self.order.len() + self.done.len() + self.internal_done.len()
+    }
+
+    /// Adds a request, or returns it if all slots are in use.
+    pub(crate) fn add(
+        &mut self,
+        now: Instant,
+        request: VolumeRequest,
+    ) -> Result<(), VolumeRequest> {
+        let used = self.used();
+        let slot = self.slots.iter().position(Option::is_none);
+        let Some(slot) = slot.filter(|_| used < VOLUME_REQUESTS_MAX) else {
+            self.refused += 1;
+            return Err(request);
+        };
+        self.slots[slot] = Some(RunningRequest {
+            slot,
+            request,
+            stage: RequestStage::Waiting,
+            started_at: now,
+            was_throttled: false,
+            pointers: [BlockPointer::NONE; VOLUME_REQUEST_BLOCKS_MAX],
+            is_split: false,
+            next_segment: 0,
+            in_flight: 0,
+            suspect: None,
+            error: None,
+        });
+        // `order` has capacity for every slot.
+        let _ = self.order.push(slot);
+        self.high_water = self.high_water.max(used + 1);
+        Ok(())
+    }
+
+    /// Removes a completed request.
+    pub(crate) fn remove(&mut self, slot: usize) -> RunningRequest {
+        self.order.retain(|other| *other != slot);
+        invariant!(some self.slots[slot].take(), "the request is running")
+    }
+
+    pub(crate) fn get_mut(&mut self, slot: usize) -> &mut RunningRequest {
+        invariant!(some self.slots[slot].as_mut(), "the request is running")
+    }
+
+    pub(crate) fn space(&self) -> usize {
+        VOLUME_REQUESTS_MAX - self.used()
+    }
+
+    pub(crate) fn usage(&self) -> Usage {
+        usage!(
+            VOLUME_REQUESTS_MAX, used: self.used(), high_water: self.high_water,
+            refused: self.refused
+        )
+    }
 }

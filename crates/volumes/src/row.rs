@@ -5,8 +5,7 @@
 use crate::limits::{
     VOLUME_NAME_MAX, VOLUME_RECORD_BYTES, VOLUME_REPLICAS_MAX, VOLUME_SNAPSHOTS_MAX, VOLUMES_MAX,
 };
-use crate::page::{LEVELS_MAX, levels_for};
-use crate::pointer::{BlockPointer, POINTER_BYTES};
+use crate::page::{BlockPointer, LEVELS_MAX, POINTER_BYTES, levels_for};
 use rayos_base::codec::{ByteReader, LITTLE_ENDIAN, ReadError};
 use rayos_base::fixed::{Full, Text, Vec};
 use rayos_base::tenant::Tenant;

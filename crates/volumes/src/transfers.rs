@@ -8,7 +8,7 @@
 use crate::error::DamageKind;
 use crate::limits::VOLUME_TRANSFERS_MAX;
 use crate::members::{MemberState, PoolMembers};
-use crate::pointer::{BLOCK_BYTES, BLOCK_SECTORS};
+use crate::page::{BLOCK_BYTES, BLOCK_SECTORS};
 use alloc::boxed::Box;
 use rayos_base::buffer::Buffer;
 use rayos_base::crc32c::crc32c;

@@ -1,15 +1,13 @@
 //! State and counters of the pool and its volumes.
 
 use crate::limits::{VOLUME_SNAPSHOTS_MAX, VOLUMES_MAX};
-use crate::live::VolumeCounters;
+use crate::live::{VolumeCounters, VolumeState};
 use crate::members::MemberState;
-use crate::pointer::BLOCK_BYTES;
+use crate::page::BLOCK_BYTES;
 use crate::row::{VolumeKind, VolumeLimits, VolumeName};
 use crate::scrub::{LostBlock, ScrubProgress};
-use crate::state::VolumeState;
 use crate::{Phase, PoolFailure, VolumeDamage, Volumes};
-use rayos_base::log::Level;
-use rayos_base::log::LogFn;
+use rayos_base::log::{Level, LogFn};
 use rayos_base::metric::Usage;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;

@@ -4,8 +4,7 @@
 //! header and verified when it is read.
 
 use crate::cache::MapCache;
-use crate::page::{ENTRIES, LEVELS_MAX, PagePosition};
-use crate::pointer::BlockPointer;
+use crate::page::{BlockPointer, ENTRIES, LEVELS_MAX, PagePosition};
 use crate::tree::TreeMiss;
 use rayos_base::fixed::Vec;
 

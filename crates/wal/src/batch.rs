@@ -1,12 +1,19 @@
-//! The batch that is being filled.
+//! Batches: their on-disk format, the one being filled, and those in flight.
 
-use crate::area::LogCursor;
+use crate::area::{LogCursor, LogGeometry, NUMBER_MAX};
 use crate::bytes::Emitter;
-use crate::header::{BatchHeader, FRAME_BYTES, HEADER_BYTES, record_checksum};
+use crate::limits::LOG_BATCHES_MAX;
 use rayos_base::buffer::Buffer;
 use rayos_base::codec::WireReader;
-use rayos_base::crc32c::extend;
+use rayos_base::crc32c::{crc32c, extend};
 use rayos_base::disk::SECTOR_BYTES;
+use rayos_base::fixed::Queue;
+
+const MAGIC: &[u8; 8] = b"rayosbat";
+pub(crate) const HEADER_BYTES: usize = 76;
+const CHECKED_BYTES: usize = HEADER_BYTES - 4;
+/// Before each record: its length and its checksum.
+pub(crate) const FRAME_BYTES: usize = 8;
 
 pub(crate) struct LogBatch {
     pub buffer: Buffer,
@@ -106,5 +113,267 @@ impl LogBatch {
         let end = header.sectors() as usize * SECTOR_BYTES;
         bytes[self.bytes..end].fill(0);
         header
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct BatchHeader {
+    /// Random id that distinguishes this log from the remains of another.
+    pub identity: u64,
+    /// Incremented whenever LSNs are reused.
+    pub epoch: u64,
+    pub number: u64,
+    pub position: u64,
+    /// LSN of the first record.
+    pub lsn: u64,
+    /// Batches below this number were durable when this batch was written.
+    pub synced: u64,
+    /// Checksum of the previous batch.
+    pub link: u32,
+    pub records: u32,
+    /// Length of the header and records, without padding.
+    pub bytes: u32,
+    /// Checksum of the records' lengths and checksums.
+    pub frames: u32,
+    /// Checksum of the header.
+    pub checksum: u32,
+}
+
+impl BatchHeader {
+    /// Returns `None` unless the header is complete and valid.
+    pub fn parse(bytes: &[u8]) -> Option<Self> {
+        let mut reader = WireReader::over(bytes.strip_prefix(MAGIC)?);
+        let header = Self {
+            identity: reader.u64().ok()?,
+            epoch: reader.u64().ok()?,
+            number: reader.u64().ok()?,
+            position: reader.u64().ok()?,
+            lsn: reader.u64().ok()?,
+            synced: reader.u64().ok()?,
+            link: reader.u32().ok()?,
+            records: reader.u32().ok()?,
+            bytes: reader.u32().ok()?,
+            frames: reader.u32().ok()?,
+            checksum: reader.u32().ok()?,
+        };
+        (header.checksum == crc32c(&bytes[..CHECKED_BYTES]) && header.is_sane()).then_some(header)
+    }
+
+    fn is_sane(&self) -> bool {
+        let numbers = [
+            self.number,
+            self.position,
+            self.lsn,
+            self.synced,
+            self.epoch,
+        ];
+        let min_bytes = HEADER_BYTES as u64 + u64::from(self.records) * FRAME_BYTES as u64;
+        numbers.into_iter().all(|number| number < NUMBER_MAX)
+            && self.number > 0
+            && self.lsn > 0
+            && u64::from(self.bytes) >= min_bytes
+    }
+
+    /// Writes the header at the start of `bytes`, and returns its checksum.
+    pub fn emit(&self, bytes: &mut [u8]) -> u32 {
+        let mut emitter = Emitter::new(bytes);
+        emitter.put(MAGIC).u64(self.identity).u64(self.epoch);
+        emitter.u64(self.number).u64(self.position);
+        emitter.u64(self.lsn).u64(self.synced).u32(self.link);
+        emitter.u32(self.records).u32(self.bytes).u32(self.frames);
+        let checksum = crc32c(emitter.written());
+        emitter.u32(checksum);
+        checksum
+    }
+
+    pub(crate) const fn sectors(&self) -> u64 {
+        (self.bytes as u64).div_ceil(SECTOR_BYTES as u64)
+    }
+
+    pub(crate) const fn cursor(&self) -> LogCursor {
+        LogCursor {
+            number: self.number,
+            position: self.position,
+            lsn: self.lsn,
+            link: self.link,
+        }
+    }
+
+    /// Start of the next batch.
+    pub(crate) const fn after(&self, area: &LogGeometry) -> LogCursor {
+        LogCursor {
+            number: self.number + 1,
+            position: area.batch_start(self.position + self.sectors()),
+            lsn: self.lsn + self.records as u64,
+            link: self.checksum,
+        }
+    }
+
+    /// Visits each record with its LSN, and fails at the first corrupt one.
+    pub fn records<'a>(
+        &self,
+        batch: &'a [u8],
+        mut visit: impl FnMut(u64, &'a [u8]),
+    ) -> Result<(), BadRecord> {
+        let mut at = HEADER_BYTES;
+        let mut frames = 0;
+        for index in 0..u64::from(self.records) {
+            let lsn = self.lsn + index;
+            let bad = BadRecord { lsn, at };
+            let mut reader = WireReader::over(batch.get(at..).ok_or(bad)?);
+            let (length, checksum) = reader.u32().ok().zip(reader.u32().ok()).ok_or(bad)?;
+            let bytes = reader.bytes(length as usize).or(Err(bad))?;
+            let end = at + FRAME_BYTES + bytes.len();
+            if end > self.bytes as usize || record_checksum(self, lsn, bytes) != checksum {
+                return Err(bad);
+            }
+            frames = extend(frames, &batch[at..at + FRAME_BYTES]);
+            visit(lsn, bytes);
+            at = end;
+        }
+        match frames == self.frames && at == self.bytes as usize {
+            true => Ok(()),
+            false => Err(BadRecord { lsn: self.lsn, at }),
+        }
+    }
+}
+
+/// The first corrupt record of a batch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct BadRecord {
+    pub lsn: u64,
+    /// Byte offset in the batch.
+    pub at: usize,
+}
+
+/// Includes the log's identity, the epoch and the LSN, so that the same bytes are invalid elsewhere.
+pub(crate) fn record_checksum(header: &BatchHeader, lsn: u64, bytes: &[u8]) -> u32 {
+    let mut prefix = [0; 32];
+    let mut emitter = Emitter::new(&mut prefix);
+    emitter.u64(header.identity).u64(header.epoch).u64(lsn);
+    emitter.u64(bytes.len() as u64);
+    extend(crc32c(&prefix), bytes)
+}
+
+struct InFlightBatch {
+    number: u64,
+    /// Start of the next batch.
+    after: LogCursor,
+    step: Step,
+    /// The second copy, ready to be sent.
+    next_copy: Option<NextCopy>,
+    has_lost_copy: bool,
+}
+
+pub(crate) struct NextCopy {
+    pub sector: u64,
+    pub sectors: u64,
+    pub buffer: Buffer,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Step {
+    Writing,
+    /// The disk has all copies, perhaps in its cache.
+    Written,
+    /// Covered by the flush in flight.
+    Flushing,
+    Durable,
+}
+
+#[derive(Default)]
+pub(crate) struct InFlightBatches {
+    batches: Queue<InFlightBatch, LOG_BATCHES_MAX>,
+    is_flushing: bool,
+}
+
+impl InFlightBatches {
+    pub(crate) fn space(&self) -> usize {
+        self.batches.space()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.batches.is_empty()
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.batches.len()
+    }
+
+    pub(crate) fn push(&mut self, number: u64, after: LogCursor) {
+        let pushed = self.batches.push(InFlightBatch {
+            number,
+            after,
+            step: Step::Writing,
+            next_copy: None,
+            has_lost_copy: false,
+        });
+        invariant!(pushed.is_ok(), "a batch is sent beyond the bound");
+    }
+
+    fn find(&mut self, number: u64) -> Option<&mut InFlightBatch> {
+        let mut batches = self.batches.iter_mut();
+        batches.find(|batch| batch.number == number)
+    }
+
+    /// Queues the second copy, once the first has completed.
+    pub(crate) fn send_next(&mut self, number: u64, next: NextCopy) {
+        let batch = self.find(number);
+        invariant!(some batch, "a written batch is in flight").next_copy = Some(next);
+    }
+
+    /// Records a failed copy. Returns whether another one remains.
+    pub(crate) fn lose_copy(&mut self, number: u64) -> bool {
+        let batch = self.find(number);
+        batch.is_some_and(|batch| !core::mem::replace(&mut batch.has_lost_copy, true))
+    }
+
+    pub(crate) fn has_next_copy(&self) -> bool {
+        let mut batches = self.batches.iter();
+        batches.any(|batch| batch.next_copy.is_some())
+    }
+
+    /// Takes a queued second copy, with its batch number.
+    pub(crate) fn take_next_copy(&mut self) -> Option<(u64, NextCopy)> {
+        let mut batches = self.batches.iter_mut();
+        batches.find_map(|batch| Some((batch.number, batch.next_copy.take()?)))
+    }
+
+    /// Marks a batch as written, or as durable if the disk has no write cache.
+    pub(crate) fn on_written(&mut self, number: u64, has_cache: bool) {
+        if let Some(batch) = self.find(number) {
+            batch.step = match has_cache {
+                true => Step::Written,
+                false => Step::Durable,
+            };
+        }
+    }
+
+    pub(crate) fn wants_flush(&self) -> bool {
+        !self.is_flushing && self.batches.iter().any(|batch| batch.step == Step::Written)
+    }
+
+    pub(crate) fn on_flush_sent(&mut self) {
+        self.is_flushing = true;
+        self.transition(Step::Written, Step::Flushing);
+    }
+
+    pub(crate) fn on_flushed(&mut self) {
+        self.is_flushing = false;
+        self.transition(Step::Flushing, Step::Durable);
+    }
+
+    fn transition(&mut self, from: Step, to: Step) {
+        let batches = self.batches.iter_mut();
+        batches
+            .filter(|batch| batch.step == from)
+            .for_each(|batch| batch.step = to);
+    }
+
+    /// Removes the oldest batch if it is durable, and returns the start of the next.
+    pub(crate) fn pop_durable(&mut self) -> Option<LogCursor> {
+        let is_durable = self.batches.front()?.step == Step::Durable;
+        let batch = is_durable.then(|| self.batches.pop())??;
+        Some(batch.after)
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::area::LogGeometry;
 use crate::requests::{LogIo, LogIoPurpose, LogRequests, Walker};
-use crate::rules::ChainRules;
+use crate::walk::ChainRules;
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::DiskOperation::{Read, Write};
 use rayos_base::disk::SECTOR_BYTES;

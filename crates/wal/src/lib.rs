@@ -42,19 +42,10 @@ extern crate alloc;
 extern crate rayos_base;
 
 mod area;
-mod batch;
+pub mod batch;
 mod bytes;
-mod close;
-mod completions;
-mod error;
 mod fetch;
-mod format;
-pub mod header;
-mod in_flight;
-mod index;
 pub mod limits;
-mod log_area;
-mod loss;
 mod machine;
 #[cfg(not(target_os = "none"))]
 mod model;
@@ -62,28 +53,23 @@ mod reader;
 mod recovery;
 mod repair;
 mod requests;
-mod retention;
-mod rules;
-mod send;
 pub mod superblock;
-mod superblock_writer;
 mod truncation;
-mod verdict;
 mod view;
 mod walk;
 
 #[cfg(test)]
 mod tests;
 
+pub use area::LogArea;
 pub use area::LogSetup;
-pub use error::LogError;
-pub use format::LogImage;
-pub use log_area::LogArea;
+pub use machine::LogError;
 pub use machine::{Log, LogState};
 #[cfg(not(target_os = "none"))]
 pub use model::LogModel;
 pub use reader::ReadEnd;
-pub use verdict::{DamagedPart, LogDamage};
+pub use recovery::{DamagedPart, LogDamage};
+pub use superblock::LogImage;
 pub use view::{LogView, WalEvent};
 
 use core::fmt;

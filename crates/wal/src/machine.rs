@@ -1,33 +1,30 @@
 //! The log: appends records, sends batches, reports what is durable.
 
 use crate::area::{LogCursor, LogGeometry, LogSetup};
-use crate::batch::LogBatch;
-use crate::header::{FRAME_BYTES, HEADER_BYTES};
-use crate::in_flight::InFlightBatches;
-use crate::index::LogIndex;
+use crate::batch::{FRAME_BYTES, HEADER_BYTES, InFlightBatches, LogBatch, NextCopy};
 use crate::limits::{LOG_BUFFERS_MAX, LOG_RECORD_BYTES_MAX};
-use crate::reader::LogReader;
-use crate::recovery::LogRecovery;
-use crate::requests::LogRequests;
-use crate::rules::ChainRules;
-use crate::superblock::Superblock;
-use crate::superblock_writer::SuperblockWriter;
+use crate::reader::{LogIndex, LogReader};
+use crate::recovery::{LogDamage, LogRecovery};
+use crate::requests::{LogIo, LogIoPurpose, LogRequests, Walker};
+use crate::superblock::{Superblock, SuperblockWriter};
 use crate::truncation::Truncation;
-use crate::verdict::LogDamage;
 use crate::view::Counters;
-use crate::walk::ChainWalk;
-use crate::{Durable, LogError, LogId, Lsn, WalEvent};
+use crate::walk::{ChainRules, ChainWalk};
+use crate::{Durable, LogId, Lsn, WalEvent};
 use rayos_base::buffer::Buffer;
-use rayos_base::disk::SECTOR_BYTES;
+use rayos_base::disk::{DiskOperation, SECTOR_BYTES};
 use rayos_base::fixed::Vec;
 use rayos_base::time::{Duration, Instant};
-use rayos_block::{IoError, IoMemory, SubmitIo};
+use rayos_block::{IoDone, IoError, IoMemory, SubmitIo};
 
 /// Idle time after which the superblocks record the last batch as durable. Normally the header of a later batch does
 /// this.
 pub(crate) const SEAL_AFTER: Duration = Duration::from_millis(100);
 /// A checkpoint is written immediately if it frees at least 1/n of the area.
 const FREED_DIVISOR: u64 = 8;
+
+/// 1/n of the records is evicted at a time.
+const EVICTION_DIVISOR: u64 = 8;
 
 pub struct Log {
     pub(crate) id: LogId,
@@ -346,4 +343,407 @@ impl Log {
             self.maybe_release_buffer(buffer);
         }
     }
+
+    pub(crate) fn step_superblock_writer(&mut self, now: Instant, io: &mut dyn SubmitIo) {
+        let (requests, block) = (&mut self.requests, &mut self.block);
+        let area = &self.area;
+        let stepped = self
+            .superblock_writer
+            .step(now, area, self.has_cache, requests, block, io);
+        if let Err(error) = stepped {
+            self.superblock_writer.abort();
+            self.fail(LogError::Disk(error));
+        }
+        let Some(superblock) = self.superblock_writer.take_finished() else {
+            return;
+        };
+        self.counters.superblocks += 1;
+        self.superblock.generation = superblock.generation;
+        self.persisted = superblock;
+        match self.state {
+            LogState::Recovering => self.become_open(),
+            _ => self.on_truncation_written(),
+        }
+    }
+
+    /// Sends the current batch, and a flush for those already written.
+    pub(crate) fn send(&mut self, now: Instant, io: &mut dyn SubmitIo) {
+        while self.requests.may_submit(io) && self.send_next_copy(now, io) {}
+        if self.may_send() && self.requests.may_submit(io) {
+            self.send_batch(now, io);
+        }
+        if self.in_flight.wants_flush() {
+            match self
+                .requests
+                .submit(now, io, LogIo::flush(LogIoPurpose::Flush))
+            {
+                Ok(()) => {
+                    self.in_flight.on_flush_sent();
+                    self.counters.flushes += 1;
+                }
+                Err(refused) => self.fail_if(refused.error),
+            }
+        }
+    }
+
+    /// Returns whether a copy was sent.
+    fn send_next_copy(&mut self, now: Instant, io: &mut dyn SubmitIo) -> bool {
+        let Some((number, copy)) = self.in_flight.take_next_copy() else {
+            return false;
+        };
+        let (sector, sectors) = (copy.sector, copy.sectors);
+        let job = LogIo {
+            purpose: LogIoPurpose::Batch(number),
+            operation: DiskOperation::Write,
+            sector,
+            sectors,
+            data: Some(copy.buffer),
+        };
+        let Err(refused) = self.requests.submit(now, io, job) else {
+            return true;
+        };
+        if let Some(buffer) = refused.data {
+            let copy = NextCopy { buffer, ..copy };
+            self.in_flight.send_next(number, copy);
+        }
+        self.fail_if(refused.error);
+        false
+    }
+
+    fn may_send(&self) -> bool {
+        let end = self.next.position + self.area.batch_sectors;
+        self.truncate_after.is_none()
+            && self.in_flight.space() > 0
+            && end <= self.persisted.synced_position + self.area.scan_sectors()
+    }
+
+    fn send_batch(&mut self, now: Instant, io: &mut dyn SubmitIo) {
+        let Some(mut batch) = self.filling.take() else {
+            return;
+        };
+        if batch.is_empty() {
+            self.release_buffer(batch.buffer);
+            return;
+        }
+        let (identity, epoch) = (self.superblock.identity, self.superblock.epoch);
+        let header = batch.seal(identity, epoch, self.next, self.synced.number);
+        let job = LogIo {
+            purpose: LogIoPurpose::Batch(header.number),
+            operation: DiskOperation::Write,
+            sector: self.area.sector(0, header.position),
+            sectors: header.sectors(),
+            data: Some(batch.buffer),
+        };
+        match self.requests.submit(now, io, job) {
+            Ok(()) => {
+                let cursor = LogCursor {
+                    lsn: header.lsn,
+                    ..self.next
+                };
+                self.index.push(cursor);
+                self.next = header.after(&self.area);
+                self.in_flight.push(header.number, self.next);
+                self.counters.batches += 1;
+                self.counters.sectors += header.sectors();
+            }
+            Err(refused) => {
+                if let Some(buffer) = refused.data {
+                    self.filling = Some(LogBatch { buffer, ..batch });
+                }
+                self.fail_if(refused.error);
+            }
+        }
+    }
+
+    /// Starts a superblock update if one is due.
+    pub(crate) fn maybe_update(&mut self, now: Instant) {
+        if self.truncation.is_some() || !self.superblock_writer.is_idle() {
+            return;
+        }
+        let is_due = self.update_due_at().is_some_and(|at| now >= at);
+        let unsealed = self
+            .synced
+            .position
+            .saturating_sub(self.persisted.synced_position);
+        if is_due || self.needs_seal || unsealed >= self.area.seal_sectors() {
+            self.needs_seal = false;
+            self.superblock.set_synced(self.synced);
+            self.superblock_writer.begin(self.superblock, true);
+        }
+    }
+
+    /// When to update outdated superblocks; `None` if they are current or the log is busy.
+    fn update_due_at(&self) -> Option<Instant> {
+        let is_quiet = self.in_flight.is_empty() && self.filling.is_none();
+        let is_outdated = self.persisted.synced < self.synced.number
+            || self.persisted.keep_from != self.superblock.keep_from;
+        (is_quiet && is_outdated).then(|| self.progress_at + SEAL_AFTER)
+    }
+
+    /// Time of the next step if no request completes.
+    pub fn next_deadline(&self) -> Option<Instant> {
+        let can_submit = !self.requests.is_blocked;
+        let is_pending = match self.state {
+            LogState::Recovering => {
+                let recovery = self.recovery.as_ref().is_some_and(LogRecovery::is_pending);
+                recovery || self.superblock_writer.is_pending()
+            }
+            LogState::Open => {
+                let has_batch = self.filling.is_some() && self.may_send();
+                self.is_truncation_pending()
+                    || self.reader.as_ref().is_some_and(LogReader::is_pending)
+                    || has_batch
+                    || self.in_flight.has_next_copy()
+                    || self.in_flight.wants_flush()
+                    || self.superblock_writer.is_pending()
+                    || self.needs_seal
+                        && self.superblock_writer.is_idle()
+                        && self.truncation.is_none()
+            }
+            LogState::Failed(LogError::Damaged) => {
+                self.superblock_writer.is_pending()
+                    || self.needs_seal && self.superblock_writer.is_idle()
+            }
+            LogState::Damaged(_) => {
+                let survey = self.survey.as_ref();
+                survey.is_some_and(|walk| walk.is_pending() || !walk.is_waiting())
+            }
+            LogState::Failed(_) => return None,
+        };
+        if is_pending && can_submit {
+            return Some(Instant::ZERO);
+        }
+        let is_update_possible = self.superblock_writer.is_idle() && self.truncation.is_none();
+        let is_open = self.state == LogState::Open;
+        self.update_due_at()
+            .filter(|_| is_open && is_update_possible)
+    }
+
+    /// Handles a completed disk request.
+    pub fn on_done(&mut self, now: Instant, done: IoDone) {
+        let Some(purpose) = self.requests.take(&done) else {
+            return;
+        };
+        let (sector, sectors) = (done.request.sector, done.request.sectors);
+        let (buffer, result) = (done.request.data, done.result);
+        let failed = result.err();
+        match purpose {
+            LogIoPurpose::Superblock(slot) => self.on_superblock(slot, buffer, result),
+            LogIoPurpose::Chunk(walker, index) => {
+                let recovery = self.recovery.as_ref();
+                let may_salvage = walker == Walker::Recovery
+                    && !self.is_strict
+                    && recovery.is_some_and(LogRecovery::may_salvage);
+                match self.walk_of(walker) {
+                    Some(walk) => walk.fetch_mut(index).on_done(buffer, result, may_salvage),
+                    None => self.maybe_release_buffer(buffer),
+                }
+            }
+            LogIoPurpose::Salvage(index) => {
+                let walk = self.walk_of(Walker::Recovery);
+                let is_read = walk.is_some_and(|walk| {
+                    walk.fetch_mut(index)
+                        .on_sector_read(buffer.as_ref(), result)
+                });
+                self.counters.unreadable_sectors += u64::from(!is_read);
+                self.block = buffer;
+            }
+            LogIoPurpose::Batch(number) => {
+                self.on_copy_written(number, sector, sectors, buffer, failed)
+            }
+            LogIoPurpose::Flush => match failed {
+                None => self.in_flight.on_flushed(),
+                Some(_) => self.fail_if(failed),
+            },
+            LogIoPurpose::SuperblockUpdate => {
+                self.block = buffer.or(self.block.take());
+                let error = self.superblock_writer.on_done(failed);
+                self.fail_if(error);
+            }
+        }
+        while let Some(cursor) = self.in_flight.pop_durable() {
+            self.synced = cursor;
+            self.progress_at = now;
+        }
+    }
+
+    /// A copy of a batch was written or has failed. One good copy is enough.
+    fn on_copy_written(
+        &mut self,
+        number: u64,
+        sector: u64,
+        sectors: u64,
+        buffer: Option<Buffer>,
+        failed: Option<IoError>,
+    ) {
+        let mut is_tolerable = |error: &IoError| {
+            self.area.copies > 1 && error.is_medium_error() && self.in_flight.lose_copy(number)
+        };
+        if let Some(error) = failed.filter(|error| !is_tolerable(error)) {
+            self.maybe_release_buffer(buffer);
+            self.fail(LogError::Disk(error));
+            return;
+        }
+        match (self.area.sector_of_next_copy(sector), buffer) {
+            (Some(sector), Some(buffer)) => {
+                let next = NextCopy {
+                    sector,
+                    sectors,
+                    buffer,
+                };
+                self.in_flight.send_next(number, next);
+            }
+            (_, buffer) => {
+                self.maybe_release_buffer(buffer);
+                self.in_flight.on_written(number, self.has_cache);
+            }
+        }
+    }
+
+    fn walk_of(&mut self, walker: Walker) -> Option<&mut ChainWalk> {
+        match walker {
+            Walker::Recovery => self.recovery.as_mut()?.walk.as_mut(),
+            Walker::Truncation => self.truncation.as_mut()?.walk_mut(),
+            Walker::Reader => Some(&mut self.reader.as_mut()?.walk),
+            Walker::Survey => self.survey.as_mut(),
+        }
+    }
+
+    /// Releases the log's buffers. No I/O may be in flight (`is_idle`). Unwritten records, which were never
+    /// acknowledged, are lost.
+    pub fn close(mut self, release: &mut dyn FnMut(Buffer)) {
+        invariant!(self.is_idle(), "a log is closed while a disk writes it");
+        self.reclaim_buffers();
+        while let Some(buffer) = self.buffers.pop() {
+            release(buffer);
+        }
+        self.block.take().into_iter().for_each(release);
+    }
+
+    /// Whether the log has failed, possibly only temporarily.
+    pub const fn has_failed(&self) -> bool {
+        matches!(self.state, LogState::Failed(_))
+    }
+
+    /// Whether reopening could help. An active reader must see the failure first.
+    pub fn may_reopen(&self) -> bool {
+        let is_recoverable = match self.state {
+            LogState::Failed(LogError::Disk(_)) => true,
+            // A truncation found damage; the next recovery determines what is lost.
+            LogState::Failed(LogError::Damaged) => {
+                self.superblock_writer.is_idle() && !self.needs_seal
+            }
+            _ => false,
+        };
+        is_recoverable && self.is_idle() && self.reader.is_none()
+    }
+
+    /// Runs recovery again, reusing the buffers. Records that were not durable are lost; durable ones must be found
+    /// again. With `is_strict`, an unreadable sector fails the log instead of counting as empty.
+    pub fn reopen(&mut self, is_strict: bool) {
+        if !self.may_reopen() {
+            return;
+        }
+        if self.recovery.is_none() {
+            self.known_durable = Some((self.superblock.identity, self.synced.number));
+        }
+        self.reclaim_buffers();
+        let blank = Superblock::fresh(0, &self.area);
+        self.superblock = blank;
+        self.persisted = blank;
+        self.next = LogCursor::FIRST;
+        self.synced = LogCursor::FIRST;
+        self.in_flight = InFlightBatches::default();
+        self.superblock_writer = SuperblockWriter::new();
+        self.truncate_after = None;
+        self.index.clear();
+        self.needs_seal = false;
+        self.is_strict = is_strict;
+        self.counters.reopened += 1;
+        self.recovery = Some(LogRecovery::new());
+        self.state = LogState::Recovering;
+    }
+
+    /// Reclaims all buffers that are not in flight.
+    fn reclaim_buffers(&mut self) {
+        if let Some(walk) = self.recovery.take().and_then(|it| it.walk) {
+            self.release_walk(walk);
+        }
+        if let Some(walk) = self.truncation.take().and_then(Truncation::into_walk) {
+            self.release_walk(walk);
+        }
+        if let Some(reader) = self.reader.take() {
+            self.release_walk(reader.walk);
+        }
+        if let Some(walk) = self.survey.take() {
+            self.release_walk(walk);
+        }
+        while let Some((_, copy)) = self.in_flight.take_next_copy() {
+            self.release_buffer(copy.buffer);
+        }
+        let filling = self.filling.take();
+        self.maybe_release_buffer(filling.map(|batch| batch.buffer));
+    }
+
+    /// Like `append`, but a full log evicts its oldest records, and is `Busy` until their space is free.
+    pub fn append_evicting(&mut self, record: &[u8]) -> Result<Lsn, LogError> {
+        let appended = self.append(record);
+        if appended != Err(LogError::Full) {
+            return appended;
+        }
+        let (first, next) = (self.first_lsn().0, self.next_lsn().0);
+        let count = (next - first).div_ceil(EVICTION_DIVISOR);
+        self.checkpoint(Lsn(first + count))?;
+        self.counters.given_up += count;
+        Err(LogError::Busy)
+    }
+
+    /// Whether all appended records are durable.
+    pub fn is_flushed(&self) -> bool {
+        self.durable().through().0 + 1 >= self.next_lsn().0
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum LogError {
+    /// The record exceeds the size limit.
+    #[error("the record has {bytes} bytes; the limit is {bytes_max}")]
+    TooLong { bytes: usize, bytes_max: usize },
+    /// All of the area holds records that are still needed.
+    #[error("the log is full")]
+    Full,
+    /// All buffers are in flight.
+    #[error("the log is busy; try again")]
+    Busy,
+    /// Old records are still being read.
+    #[error("the log is still being read; try again")]
+    Recovering,
+    /// Acknowledged records are lost.
+    #[error("the log is damaged; see storage logs")]
+    Damaged,
+    /// There is no loss to accept.
+    #[error("the log is not damaged")]
+    NotDamaged,
+    /// The record is not in the log any more, or not yet.
+    #[error("no such record in the log")]
+    OutOfRange,
+    /// Another read is in progress.
+    #[error("the log is already being read; try again")]
+    Reading,
+    #[error("the log partition is too small; use a larger disk")]
+    RegionTooSmall,
+    #[error("not enough memory for the log; give the machine more")]
+    NoMemory,
+    /// There is no log in the region.
+    #[error("the disk has no log; see storage format")]
+    NotFormatted,
+    /// The log was formatted with different sizes.
+    #[error("the log does not fit its partition; see storage format")]
+    GeometryMismatch,
+    /// The disk cannot write a batch in one transfer.
+    #[error("the disk's transfers are too small for the log")]
+    TransferTooSmall,
+    /// A disk request failed.
+    #[error("disk error: {0}")]
+    Disk(IoError),
 }

@@ -37,28 +37,25 @@ mod connections;
 mod context;
 mod descriptor;
 mod errno;
-mod exchange;
 mod files;
 mod guest;
 mod mounts;
 mod names;
-pub mod pages;
 mod path;
 mod poll;
 mod process;
-mod saved;
 mod sockets;
 mod streams;
 pub mod transit;
 mod tree;
 
 pub use connections::{DialState, HostLookup, WasiConnection, WasiConnections};
+pub use context::SavedWasiContext;
 pub use context::{WasiConfig, WasiContext, WasiResult, WasiStop};
 pub use descriptor::DescriptorTable;
 pub use errno::Errno;
 pub use guest::LinearMemory;
 pub use mounts::{Mount, MountTable};
-pub use saved::SavedWasiContext;
 pub use tree::{FileTree, InodeContent, InodeId, WritebackState};
 
 /// The module under which programs import these functions.

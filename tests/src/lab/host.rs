@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Shutdown, SocketAddr, SocketAddrV4, TcpStream, 
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use rayos_kernel::config::service::TestService;
+use rayos_kernel::config::values::TestService;
 use rayos_kernel::net::services::{Pattern, StreamSum};
 use rayos_socket::checksum::checksum;
 use rustix::io::Errno;

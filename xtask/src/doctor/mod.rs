@@ -2,7 +2,6 @@
 
 mod install;
 mod needs;
-mod probe;
 mod remedy;
 
 use std::io::{self, IsTerminal};
@@ -13,7 +12,7 @@ use clap::ValueEnum;
 use serde_json::{Value, json};
 
 pub use needs::Purpose;
-pub use probe::postgres_home;
+pub use needs::postgres_home;
 
 use crate::outcome::{Outcome, Unusable};
 use crate::table::Table;

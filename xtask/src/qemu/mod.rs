@@ -4,7 +4,6 @@ pub mod devices;
 pub mod forward;
 mod machine;
 mod media;
-pub mod model;
 pub mod persistent_disk;
 mod qmp;
 mod shape;

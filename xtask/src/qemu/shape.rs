@@ -228,7 +228,7 @@ impl Shape {
         if self.cores == 0 {
             return Some("a machine needs at least one core".into());
         }
-        super::model::Model::problem()
+        super::devices::Model::problem()
     }
 
     /// The processor, memory and board arguments, which benchmarks use for both RayOS and its peer.

@@ -1,10 +1,8 @@
 //! `run`: boots a machine and connects the terminal to its serial line.
 
 mod app;
-mod keys;
 mod proxy;
 mod ssh;
-mod terminal_mode;
 
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
@@ -15,15 +13,12 @@ use anyhow::{Context, bail};
 
 use crate::deadline::Deadline;
 use crate::doctor::{self, Purpose};
-use crate::guest;
 use crate::kernel::{self, Build};
 use crate::outcome::Unusable;
-use crate::process;
 use crate::qemu::devices::Role;
-use crate::qemu::{self, Display, Machine, Payload, Platform, Shape};
-use crate::qemu::{forward, persistent_disk};
+use crate::qemu::{self, Display, Machine, Payload, Platform, Shape, forward, persistent_disk};
 use crate::shape_options::ShapeOptions;
-use crate::workspace;
+use crate::{guest, process, workspace};
 
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);

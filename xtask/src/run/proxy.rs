@@ -5,23 +5,19 @@
 //! sent at startup and on every resize. At the end of input, `poweroff` is sent, and QEMU is stopped if the kernel does
 //! not power off in time.
 
-use std::io::{self, Read, Write};
+use crate::deadline::Deadline;
+use crate::outcome::Outcome;
+use crate::qemu::{Exit, Machine, is_retryable};
+use crate::session::PROMPT;
+use anyhow::{Context, anyhow};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
+use std::io::{self, IsTerminal, Read, Stdin, Write};
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-
-use anyhow::{Context, anyhow};
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::termios::tcgetwinsize;
-
-use super::keys::{Key, Keys};
-use super::terminal_mode::RawMode;
-use crate::deadline::Deadline;
-use crate::outcome::Outcome;
-use crate::qemu::{Exit, Machine, is_retryable};
-use crate::session::PROMPT;
 
 /// After this long without a prompt, input is sent anyway.
 const PROMPT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -33,6 +29,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 const END_TIMEOUT: Duration = Duration::from_secs(10);
 const CAN: u8 = 0x18;
 const CTRL_C: u8 = 0x03;
+const CTRL_A: u8 = 0x01;
 
 /// Proxy state, derived from the bytes passing in both directions.
 #[derive(Default)]
@@ -341,6 +338,69 @@ fn resizes() -> anyhow::Result<Arc<AtomicBool>> {
     Ok(resized)
 }
 
+/// The action for a typed byte.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Key {
+    /// A byte for the kernel.
+    Send(u8),
+    Quit,
+    /// A byte that belongs to the escape and not to the kernel.
+    Swallowed,
+}
+
+#[derive(Debug, Default)]
+pub struct Keys {
+    is_escaped: bool,
+}
+
+impl Keys {
+    pub fn push(&mut self, byte: u8) -> Key {
+        if !std::mem::take(&mut self.is_escaped) {
+            self.is_escaped = byte == CTRL_A;
+            return if self.is_escaped {
+                Key::Swallowed
+            } else {
+                Key::Send(byte)
+            };
+        }
+        match byte {
+            b'x' => Key::Quit,
+            b'a' => Key::Send(CTRL_A),
+            _ => Key::Swallowed,
+        }
+    }
+}
+
+/// Keeps the terminal in raw mode until dropped, so all keys pass through, including Ctrl-C.
+pub struct RawMode<'a> {
+    stdin: &'a Stdin,
+    before: Termios,
+}
+
+impl<'a> RawMode<'a> {
+    /// `None` when the input is no terminal.
+    pub fn enter(stdin: &'a Stdin) -> anyhow::Result<Option<Self>> {
+        if !stdin.is_terminal() {
+            return Ok(None);
+        }
+        let before = tcgetattr(stdin).context("cannot read the terminal's mode")?;
+        let mut raw = before.clone();
+        raw.make_raw();
+        let mode = RawMode { stdin, before };
+        tcsetattr(stdin, OptionalActions::Now, &raw).context("cannot set the terminal's mode")?;
+        Ok(Some(mode))
+    }
+}
+
+impl Drop for RawMode<'_> {
+    fn drop(&mut self) {
+        // Turn off bracketed paste, which the kernel's shell enables. These calls fail only if the terminal is gone.
+        let _ = std::io::stdout().write_all(b"\x1b[?2004l");
+        let _ = std::io::stdout().flush();
+        let _ = tcsetattr(self.stdin, OptionalActions::Now, &self.before);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -459,5 +519,34 @@ mod tests {
         assert!(!traffic.has_panicked);
         traffic.on_output(b"\x18panic: x");
         assert!(traffic.has_panicked);
+    }
+
+    fn keys(bytes: &[u8]) -> Vec<Key> {
+        let mut keys = Keys::default();
+        bytes
+            .iter()
+            .map(|byte| keys.push(*byte))
+            .filter(|key| *key != Key::Swallowed)
+            .collect()
+    }
+
+    #[test]
+    fn control_a_x_quits_and_x_alone_does_not() {
+        assert_eq!(keys(b"x\x01x"), [Key::Send(b'x'), Key::Quit]);
+    }
+
+    #[test]
+    fn control_a_a_sends_control_a_once() {
+        assert_eq!(keys(b"\x01aa"), [Key::Send(1), Key::Send(b'a')]);
+    }
+
+    #[test]
+    fn control_c_goes_to_the_kernel() {
+        assert_eq!(keys(b"\x03"), [Key::Send(3)]);
+    }
+
+    #[test]
+    fn an_unknown_escape_sends_nothing_and_is_over() {
+        assert_eq!(keys(b"\x01qx"), [Key::Send(b'x')]);
     }
 }

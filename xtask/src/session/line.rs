@@ -8,11 +8,10 @@ use std::time::Duration;
 
 use anyhow::Context;
 
-use super::failure::Failure;
+use super::client::Failure;
 use crate::deadline::Deadline;
-use crate::kernel;
 use crate::qemu::{Ending, Exit, Machine, Payload, Shape, is_retryable};
-use crate::workspace;
+use crate::{kernel, workspace};
 
 /// Time allowed for QEMU to exit after the serial line closes.
 const END_TIMEOUT: Duration = Duration::from_secs(10);

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use super::failure::Failure;
+use super::client::Failure;
 use super::line::{Line, Received};
 use crate::deadline::Deadline;
 use crate::qemu::{Ending, Machine, Shape};

@@ -1,14 +1,28 @@
-//! The full capability check, which finds the right that allows an operation.
+//! Capability checks: the full one, its denials, and the cache before it.
+//!
+//! One word per subject: the low 16 bits are the capabilities that it holds without
+//! constraints and that the security policy allows; the next 16 are those that it holds
+//! only under constraints. A check is one load, one mask and one compare.
+//!
+//! The cache is never stale. There is one copy, which only `Grants` writes: every call that
+//! changes rights recomputes the words before it returns. Rights that expire are ended by
+//! `Grants::on_time`, which the loop calls at the start of a tick, and which every timed
+//! check calls again; `next_deadline` makes that tick happen. Capabilities after the first
+//! eight (ADMIN) have no bit and always need a full check.
 
-use super::active_constraint::ResourceDemand;
-use super::denial::CapabilityDenial;
-use super::grants::Grants;
-use super::right::Right;
+use super::constraint::ResourceDemand;
+use super::grants::{Grants, Right};
 use super::{Capability, CapabilitySet};
 use crate::fixed::{Handle, Vec};
-use crate::limits::DELEGATION_HOPS_MAX;
+use crate::limits::{DELEGATION_HOPS_MAX, SUBJECTS_MAX};
 use crate::subject::Subject;
 use crate::time::Instant;
+use core::fmt;
+use core::sync::atomic::{AtomicU64, Ordering};
+
+/// The capabilities that have a bit in the cache: the first eight.
+const CACHED: CapabilitySet = CapabilitySet::from_bits(0xff);
+const CONSTRAINED_SHIFT: u32 = 16;
 
 /// An operation to check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -218,5 +232,113 @@ impl Grants {
             }
         }
         (!slots.is_empty()).then_some(ConcurrencyTicket { slots })
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum CapabilityDenial {
+    /// The subject does not hold the capability.
+    NotHeld,
+    /// The security policy denies it, whatever the subject holds.
+    Policy,
+    /// Held, but not for this port.
+    Port,
+    /// Held, but too many operations are in flight.
+    Concurrency,
+    /// Held, but the bandwidth is used up. `None`: the operation exceeds the burst size, so it
+    /// can never pass.
+    Bandwidth { ready_at: Option<Instant> },
+}
+
+impl CapabilityDenial {
+    /// Returns the denial that came closer to success.
+    pub(crate) fn nearer(self, other: Self) -> Self {
+        match (self, other) {
+            (Self::Bandwidth { ready_at: own }, Self::Bandwidth { ready_at: others }) => {
+                let ready_at = match (own, others) {
+                    (Some(own), Some(others)) => Some(own.min(others)),
+                    (own, others) => own.or(others),
+                };
+                Self::Bandwidth { ready_at }
+            }
+            _ if self.rank() >= other.rank() => self,
+            _ => other,
+        }
+    }
+
+    const fn rank(self) -> u8 {
+        match self {
+            Self::NotHeld => 0,
+            Self::Policy => 1,
+            Self::Port => 2,
+            Self::Concurrency => 3,
+            Self::Bandwidth { .. } => 4,
+        }
+    }
+
+    pub const fn reason(self) -> &'static str {
+        match self {
+            Self::NotHeld => "not held",
+            Self::Policy => "denied by the security policy",
+            Self::Port => "held for other ports only",
+            Self::Concurrency => "too many operations in flight",
+            Self::Bandwidth { ready_at: Some(_) } => "bandwidth limit reached for now",
+            Self::Bandwidth { ready_at: None } => {
+                "larger than its bandwidth limit ever allows at once"
+            }
+        }
+    }
+}
+
+impl fmt::Display for CapabilityDenial {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.reason())
+    }
+}
+
+pub(crate) struct CapabilityCache {
+    words: [AtomicU64; SUBJECTS_MAX],
+}
+
+impl CapabilityCache {
+    pub(crate) const fn new() -> Self {
+        Self {
+            words: [const { AtomicU64::new(0) }; SUBJECTS_MAX],
+        }
+    }
+
+    /// Whether the subject holds all of `needed` without constraints.
+    #[inline]
+    pub(crate) fn allows(&self, subject: Subject, needed: CapabilitySet) -> bool {
+        let word = self.words[subject.index()].load(Ordering::Acquire);
+        word & needed.bits() as u64 == needed.bits() as u64
+    }
+
+    /// Whether a full check could succeed. False if the subject does not hold the capability at all, so that a flood of
+    /// denied operations causes no searches.
+    pub(crate) fn may_hold(&self, subject: Subject, capability: Capability) -> bool {
+        let word = self.words[subject.index()].load(Ordering::Acquire);
+        let either = CapabilitySet::from_bits((word | word >> CONSTRAINED_SHIFT) as u16);
+        !CACHED.contains(capability) || either.contains(capability)
+    }
+
+    pub(super) fn write(
+        &self,
+        index: usize,
+        unconstrained: CapabilitySet,
+        constrained: CapabilitySet,
+    ) {
+        self.words[index].store(Self::word(unconstrained, constrained), Ordering::Release);
+    }
+
+    pub(super) fn word(unconstrained: CapabilitySet, constrained: CapabilitySet) -> u64 {
+        let unconstrained = unconstrained.intersection(CACHED);
+        let constrained = constrained.intersection(CACHED).without(unconstrained);
+        u64::from(unconstrained.bits()) | u64::from(constrained.bits()) << CONSTRAINED_SHIFT
+    }
+
+    #[cfg(test)]
+    pub(super) fn read(&self, index: usize) -> u64 {
+        self.words[index].load(Ordering::Acquire)
     }
 }

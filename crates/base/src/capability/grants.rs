@@ -8,22 +8,24 @@
 //! delegation never has more capabilities, a longer time to live or looser constraints than
 //! its source; when a call returns, the cache agrees with the rights; every change has a
 //! version.
+//!
+//! Limits: `GRANTS_MAX`, `DELEGATIONS_MAX`, `DELEGATION_HOPS_MAX` delegations in a chain.
+//! Invariants: numbers grow and are never reused, so both lists are sorted by number; a
+//! source has a smaller number than its delegations, and ends no earlier.
 
-use super::active_constraint::ActiveConstraints;
-use super::cache::CapabilityCache;
-use super::change::{GrantChange, GrantRequest};
-use super::constraint::Constraints;
-use super::error::GrantError;
+use super::check::CapabilityCache;
+use super::constraint::{ActiveConstraints, ConstraintHandles, Constraints};
 use super::events::{CapabilityEvent, CapabilityEventKind, CapabilityEventLog};
-use super::right::{Right, Rights};
 use super::{Capability, CapabilitySet};
-use crate::limits::{DELEGATION_HOPS_MAX, SUBJECTS_MAX};
+use crate::fixed::{Full, Table};
+use crate::limits::{DELEGATION_HOPS_MAX, DELEGATIONS_MAX, GRANTS_MAX, SUBJECTS_MAX};
 use crate::metric::Usage;
 use crate::sparse::Sparse;
 use crate::subject::Subject;
 use crate::time::{Duration, Instant};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use core::fmt;
 
 const TIME_TO_LIVE_MIN: Duration = Duration::from_secs(1);
 const TIME_TO_LIVE_MAX: Duration = Duration::from_secs(30 * 86_400);
@@ -449,5 +451,235 @@ fn check_request(request: &GrantRequest) -> Result<(), GrantError> {
         Err(GrantError::PortsWithoutNet)
     } else {
         Ok(())
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum GrantChange {
+    Grant(GrantRequest),
+    /// Delegates a part of the right `source` on behalf of its holder.
+    Delegate {
+        source: u64,
+        request: GrantRequest,
+    },
+    /// Ends a right and everything delegated from it.
+    Revoke {
+        number: u64,
+    },
+    /// Replaces the standing capabilities of a subject.
+    SetStanding {
+        subject: Subject,
+        capabilities: CapabilitySet,
+    },
+}
+
+/// A right to create, with its time to live.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct GrantRequest {
+    pub to: Subject,
+    pub capabilities: CapabilitySet,
+    pub time_to_live: Duration,
+    pub constraints: Constraints,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum GrantError {
+    NoCapabilities,
+    InvalidTimeToLive,
+    PortsWithoutNet,
+    NoSuchRight,
+    NotTheHolder,
+    NotInSource,
+    TooManyHops,
+    Cycle,
+    OutlivesSource,
+    LooserConstraint,
+    LastAdministrator,
+    GrantsFull,
+    DelegationsFull,
+    ConstraintsFull,
+}
+
+impl GrantError {
+    pub const ALL: [Self; 14] = [
+        Self::NoCapabilities,
+        Self::InvalidTimeToLive,
+        Self::PortsWithoutNet,
+        Self::NoSuchRight,
+        Self::NotTheHolder,
+        Self::NotInSource,
+        Self::TooManyHops,
+        Self::Cycle,
+        Self::OutlivesSource,
+        Self::LooserConstraint,
+        Self::LastAdministrator,
+        Self::GrantsFull,
+        Self::DelegationsFull,
+        Self::ConstraintsFull,
+    ];
+
+    pub const fn reason(self) -> &'static str {
+        match self {
+            Self::NoCapabilities => "no capability given; name at least one, such as NET",
+            Self::InvalidTimeToLive => {
+                "the time to live must be between 1 second and 30 days, such as 10min or 2h"
+            }
+            Self::PortsWithoutNet => "ports= applies only to NET; add NET or remove the constraint",
+            Self::NoSuchRight => "no grant or delegation with that number; see cap list",
+            Self::NotTheHolder => {
+                "only its holder, its grantor or an administrator can do that; see cap list"
+            }
+            Self::NotInSource => {
+                "cannot delegate a capability that the source does not have; see cap list"
+            }
+            Self::TooManyHops => {
+                "the delegation chain is full (3 delegations at most); delegate from an earlier link"
+            }
+            Self::Cycle => "that subject is already in the delegation chain; choose another one",
+            Self::OutlivesSource => {
+                "a delegation cannot outlive its source; use a shorter time to live"
+            }
+            Self::LooserConstraint => {
+                "a constraint cannot be looser than the source's; see cap list"
+            }
+            Self::LastAdministrator => {
+                "cannot revoke the last ADMIN of the consoles and the API; grant it to another one first"
+            }
+            Self::GrantsFull => "too many grants; revoke one first",
+            Self::DelegationsFull => "too many delegations; revoke one first",
+            Self::ConstraintsFull => "too many constraints; revoke a right that has some first",
+        }
+    }
+}
+
+impl fmt::Display for GrantError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.reason())
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct Right {
+    /// The sequence number among all grants and delegations since boot.
+    pub number: u64,
+    pub to: Subject,
+    pub capabilities: CapabilitySet,
+    pub expires_at: Instant,
+    pub by: Subject,
+    /// The version of the change that created it.
+    pub version: u64,
+    /// The right it was delegated from; `None` for a grant.
+    pub source: Option<u64>,
+    /// The number of delegations between this right and the grant.
+    pub hops: usize,
+    /// The constraints set on this right itself.
+    pub constraints: Constraints,
+    /// The effective constraints: the tightest of each kind in the chain.
+    pub effective: Constraints,
+    pub(super) conditions: ConstraintHandles,
+}
+
+impl Right {
+    /// The capabilities that constraints apply to.
+    pub(crate) fn constrained(&self) -> CapabilitySet {
+        self.effective.constrained(self.capabilities)
+    }
+
+    pub(crate) fn covers(&self, subject: Subject, capability: Capability) -> bool {
+        self.to == subject && self.capabilities.contains(capability)
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Rights {
+    grants: Table<Right, GRANTS_MAX>,
+    delegations: Table<Right, DELEGATIONS_MAX>,
+}
+
+fn position(rights: &[Right], number: u64) -> Option<usize> {
+    let found = rights.binary_search_by_key(&number, |right| right.number);
+    found.ok()
+}
+
+impl Rights {
+    /// Checks the capacity for a grant (`None`) or a delegation; a failure is counted.
+    pub(crate) fn check_capacity(&mut self, source: Option<u64>) -> Result<(), Full> {
+        match source {
+            None => self.grants.check_capacity(),
+            Some(_) => self.delegations.check_capacity(),
+        }
+    }
+
+    /// Appends a right. The caller has checked the capacity, and the number is the largest so far.
+    pub(crate) fn push(&mut self, right: Right) {
+        let pushed = match right.source {
+            None => self.grants.push(right),
+            Some(_) => self.delegations.push(right),
+        };
+        crate::invariant!(
+            pushed.is_ok(),
+            "nobody asked whether there is room for a right"
+        );
+    }
+
+    pub(crate) fn find(&self, number: u64) -> Option<&Right> {
+        match position(&self.grants, number) {
+            Some(position) => self.grants.get(position),
+            None => self.delegations.get(position(&self.delegations, number)?),
+        }
+    }
+
+    fn remove(&mut self, number: u64) -> Option<Right> {
+        match position(&self.grants, number) {
+            Some(position) => self.grants.remove(position),
+            None => self
+                .delegations
+                .remove(position(&self.delegations, number)?),
+        }
+    }
+
+    /// The right, its source, and so on up to the grant.
+    pub(crate) fn chain(&self, number: u64) -> impl Iterator<Item = &Right> {
+        let first = self.find(number);
+        core::iter::successors(first, |right| self.find(right.source?))
+    }
+
+    /// Grants, then delegations, each oldest first.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Right> {
+        self.grants.iter().chain(self.delegations.iter())
+    }
+
+    /// Removes a right and everything delegated from it, sources first.
+    pub(crate) fn remove_tree(&mut self, number: u64, on_removed: &mut dyn FnMut(&Right)) {
+        if let Some(right) = self.remove(number) {
+            on_removed(&right);
+        }
+        // A source comes before its delegations, so one pass is enough.
+        let mut position = 0;
+        while let Some(right) = self.delegations.get(position) {
+            if right.source.and_then(|source| self.find(source)).is_some() {
+                position += 1;
+            } else if let Some(right) = self.delegations.remove(position) {
+                on_removed(&right);
+            }
+        }
+    }
+
+    /// The number of an expired right, if any; a source comes before its delegations.
+    pub(crate) fn find_expired(&self, now: Instant) -> Option<u64> {
+        let mut rights = self.iter();
+        let right = rights.find(|right| right.expires_at <= now)?;
+        Some(right.number)
+    }
+
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        self.iter().map(|right| right.expires_at).min()
+    }
+
+    pub(crate) fn usages(&self) -> [Usage; 2] {
+        [
+            self.grants.usage("GRANTS_MAX"),
+            self.delegations.usage("DELEGATIONS_MAX"),
+        ]
     }
 }

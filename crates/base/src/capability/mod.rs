@@ -2,27 +2,21 @@
 //!
 //! This is in L0 because the device handlers in L2 check capabilities at every operation.
 
-mod active_constraint;
-mod cache;
-mod change;
 mod check;
 mod constraint;
-mod denial;
-mod error;
 mod events;
 mod grants;
-mod right;
 #[cfg(test)]
 mod tests;
 
-pub use change::{GrantChange, GrantRequest};
+pub use check::CapabilityDenial;
 pub use check::{AccessBasis, CapabilityPermit, CapabilityRequest, ConcurrencyTicket};
 pub use constraint::{Constraints, PortRange};
-pub use denial::CapabilityDenial;
-pub use error::GrantError;
 pub use events::{CapabilityEvent, CapabilityEventKind};
+pub use grants::GrantError;
 pub use grants::Grants;
-pub use right::Right;
+pub use grants::Right;
+pub use grants::{GrantChange, GrantRequest};
 
 use core::fmt;
 use core::ops::BitOr;

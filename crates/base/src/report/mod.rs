@@ -4,12 +4,9 @@
 //! Invariants: a row is added completely or not at all; any omission sets `is_truncated`. Nothing is allocated after
 //! `new`.
 
-mod block;
 mod bytes;
-mod rows;
 mod value;
 
-pub use block::{BlockKind, BlockView};
 pub use bytes::{ByteCount, dump_from};
 pub use value::{LazyLines, Line, Value};
 
@@ -23,7 +20,7 @@ use crate::metric::Usage;
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
-use block::{Block, Cell, Span};
+use core::cmp::Ordering;
 use core::fmt;
 
 /// The cells of a row.
@@ -400,6 +397,101 @@ impl Report {
             }
         }
     }
+
+    /// Keeps the rows of block `index` for which `keep` is true, in their order.
+    pub fn retain_rows(
+        &mut self,
+        index: usize,
+        mut keep: impl FnMut(&BlockView<'_>, usize) -> bool,
+    ) {
+        let Some(count) = self.block(index).map(|block| block.row_count()) else {
+            return;
+        };
+        let first = self.blocks[index].first_row;
+        let mut retained = 0;
+        for row in 0..count {
+            let block = BlockView {
+                report: self,
+                block: &self.blocks[index],
+            };
+            if keep(&block, row) {
+                // `retained` is at most `row`, so no unvisited row moves.
+                self.rows.swap(first + retained, first + row);
+                retained += 1;
+            }
+        }
+        self.blocks[index].row_count = retained;
+    }
+
+    /// Sorts the rows of block `index` by one column; the sort is stable.
+    pub fn sort_rows(&mut self, index: usize, column: usize, is_descending: bool) {
+        let Some(block) = self.blocks.get(index).copied() else {
+            return;
+        };
+        let mut rows = core::mem::take(&mut self.rows);
+        let rows_of_block = &mut rows[block.first_row..block.first_row + block.row_count];
+        sort_in_place(rows_of_block, |left, right| {
+            let cell = |row: u32| self.resolve(self.cells[row as usize + column]);
+            let order = cell(left).total_cmp(&cell(right));
+            if is_descending {
+                order.reverse()
+            } else {
+                order
+            }
+        });
+        self.rows = rows;
+    }
+
+    /// Keeps the first `count` rows of block `index`.
+    pub fn limit_rows(&mut self, index: usize, count: usize) {
+        if let Some(block) = self.blocks.get_mut(index) {
+            block.row_count = block.row_count.min(count);
+        }
+    }
+
+    /// Compacts the cells and text of the remaining rows, restoring their insertion order.
+    fn compact(&mut self) {
+        let mut bytes = core::mem::take(&mut self.text).into_bytes();
+        let (mut rows, mut cells, mut text) = (0, 0, 0);
+        for block in &mut self.blocks {
+            let old = block.first_row..block.first_row + block.row_count;
+            self.rows[old.clone()].sort_unstable();
+            block.first_row = rows;
+            for row in old {
+                let first = self.rows[row] as usize;
+                self.rows[rows] = cells as u32;
+                rows += 1;
+                for cell in first..first + block.columns.len() {
+                    let mut retained = self.cells[cell];
+                    if let Cell::Text(span) = &mut retained {
+                        let start = span.start as usize;
+                        bytes.copy_within(start..start + span.length as usize, text);
+                        span.start = text as u32;
+                        text += span.length as usize;
+                    }
+                    self.cells[cells] = retained;
+                    cells += 1;
+                }
+            }
+        }
+        bytes.truncate(text);
+        self.rows.truncate(rows);
+        self.cells.truncate(cells);
+        // Only whole strings were moved, so the text is still valid UTF-8.
+        self.text = String::from_utf8(bytes).unwrap_or_default();
+    }
+
+    /// Keeps the blocks for which `keep` is true.
+    pub fn retain_blocks(&mut self, mut keep: impl FnMut(&BlockView<'_>) -> bool) {
+        let mut blocks = core::mem::take(&mut self.blocks);
+        blocks.retain(|block| {
+            keep(&BlockView {
+                report: self,
+                block,
+            })
+        });
+        self.blocks = blocks;
+    }
 }
 
 impl Default for Report {
@@ -496,6 +588,118 @@ impl Lines<'_> {
             self.report.add_row(None, &[text.into()]);
         }
         self
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum BlockKind {
+    /// Key and value; two columns.
+    Fields,
+    Table,
+    /// Lines; one column.
+    Text,
+    /// A table shown only in machine-readable output.
+    Data,
+}
+
+impl BlockKind {
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Fields => "fields",
+            Self::Table | Self::Data => "table",
+            Self::Text => "text",
+        }
+    }
+}
+
+/// A range of the report's text.
+#[derive(Clone, Copy, Debug)]
+struct Span {
+    pub start: u32,
+    pub length: u32,
+}
+
+/// The stored form of a value.
+#[derive(Clone, Copy, Debug)]
+enum Cell {
+    Unknown,
+    Bool(bool),
+    Count(u64),
+    Signed(i64),
+    Ratio {
+        of: u64,
+        to: u64,
+    },
+    Text(Span),
+    Name(&'static str),
+    /// An index into the report's lazy lines.
+    Line(u32),
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Block {
+    pub kind: BlockKind,
+    pub title: &'static str,
+    pub columns: &'static [&'static str],
+    /// The block's rows are `rows[first_row..first_row + row_count]` of the report.
+    pub first_row: usize,
+    pub row_count: usize,
+}
+
+/// A read-only view of a block.
+#[derive(Clone, Copy)]
+pub struct BlockView<'a> {
+    report: &'a Report,
+    block: &'a Block,
+}
+
+impl<'a> BlockView<'a> {
+    pub fn kind(&self) -> BlockKind {
+        self.block.kind
+    }
+
+    pub fn title(&self) -> &'static str {
+        self.block.title
+    }
+
+    pub fn columns(&self) -> &'static [&'static str] {
+        self.block.columns
+    }
+
+    pub fn row_count(&self) -> usize {
+        self.block.row_count
+    }
+
+    /// The cell, `Unknown` outside the block.
+    pub fn value(&self, row: usize, column: usize) -> Value<'a> {
+        if row >= self.block.row_count || column >= self.block.columns.len() {
+            return Value::Unknown;
+        }
+        let first_cell = self.report.rows[self.block.first_row + row] as usize;
+        self.report.resolve(self.report.cells[first_cell + column])
+    }
+
+    /// The field or column name of this cell; its suffix gives the unit.
+    pub fn key(&self, row: usize, column: usize) -> &'static str {
+        if self.block.kind != BlockKind::Fields {
+            return self.block.columns.get(column).copied().unwrap_or_default();
+        }
+        if column != 1 || row >= self.block.row_count {
+            return "";
+        }
+        match self.report.cells[self.report.rows[self.block.first_row + row] as usize] {
+            Cell::Name(name) => name,
+            _ => "",
+        }
+    }
+}
+
+/// Binary insertion: stable, and without the memory that `sort_by` would allocate.
+fn sort_in_place(rows: &mut [u32], order: impl Fn(u32, u32) -> Ordering) {
+    for end in 1..rows.len() {
+        let row = rows[end];
+        let position = rows[..end].partition_point(|&other| order(other, row) != Ordering::Greater);
+        rows[position..=end].rotate_right(1);
     }
 }
 

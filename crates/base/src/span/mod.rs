@@ -3,18 +3,15 @@
 //! A trace has the same ID on all nodes. Its spans form a tree, in which each names its parent.
 
 mod context;
-mod latency;
-mod pool;
 mod recorder;
-mod sampler;
 
 #[cfg(test)]
 mod tests;
 
 pub use context::{SpanId, TraceContext, TraceId};
-pub use latency::SpanLatency;
+pub use recorder::SpanLatency;
+pub use recorder::TraceSampler;
 pub use recorder::{Counts, OpenSpan, SpanRecorder};
-pub use sampler::TraceSampler;
 
 use crate::fixed::{Text, Vec};
 use crate::time::{Duration, Instant};

@@ -3,18 +3,20 @@
 //! Beginning a span returns an `OpenSpan`, which the caller passes back to end it. The handle holds all state of an
 //! unsampled request, which therefore needs no slot in the pool.
 //! Invariant: beginning and ending a span allocates nothing.
+//!
+//! A span is over half a kilobyte, most of it unused. It is therefore never copied, and only the used fields are
+//! written.
 
-use super::latency::SpanLatency;
-use super::pool::{NO_SLOT, SpanPool};
-use super::sampler::TraceSampler;
 use super::{
-    AttributeValue, RetentionReason, Span, SpanEvent, SpanId, SpanKind, TraceContext, TraceId,
+    AttributeValue, RetentionReason, SPAN_NAMES_MAX, SPANS_KEPT_MAX, SPANS_MAX, Span, SpanEvent,
+    SpanId, SpanKind, TRACE_STATE_BYTES, TRACE_STATES_MAX, TraceContext, TraceId,
 };
-use super::{SPAN_NAMES_MAX, TRACE_STATE_BYTES, TRACE_STATES_MAX};
 use crate::fixed::{Text, Vec as FixedVec};
+use crate::histogram::Histogram;
 use crate::metric::Usage;
 use crate::prng::Prng;
 use crate::time::{Duration, Instant};
+use crate::token_bucket::TokenBucket;
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
@@ -26,6 +28,22 @@ const LOST_AFTER: Duration = Duration::from_secs(60);
 /// The minimum interval between scans for lost spans.
 const LOST_SCAN_INTERVAL: Duration = Duration::from_secs(1);
 const LOST_PER_SCAN: usize = 32;
+
+const SLOTS: usize = SPANS_MAX + SPANS_KEPT_MAX;
+
+/// The slot of a span that is not recorded.
+pub(crate) const NO_SLOT: u32 = u32::MAX;
+
+const PERCENT: u8 = 10;
+/// At this rate and about ten spans per trace, a busy node retains roughly the last 30 seconds of traces.
+const TRACES_PER_SECOND: u64 = 8;
+/// Large enough that a manual experiment is traced completely.
+const BURST: u64 = 64;
+
+/// Number of samples between updates of the slow threshold.
+const SAMPLES: u64 = 128;
+/// The quantile above which a span is slow.
+const SLOW_PER_MILLE: u64 = 990;
 
 /// The handle of a live span, used to end it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -411,5 +429,200 @@ impl OpenSpan {
         span.error = None;
         span.retention = retention;
         span.is_request = self.is_request;
+    }
+}
+
+pub(crate) struct SpanPool {
+    spans: Vec<(Span, bool)>,
+    free: Vec<u32>,
+    /// Oldest first.
+    ended: VecDeque<u32>,
+    live: usize,
+    high_water: usize,
+    refused: u64,
+}
+
+impl Default for SpanPool {
+    /// Allocates the full capacity up front.
+    fn default() -> Self {
+        Self {
+            spans: Vec::with_capacity(SLOTS),
+            free: Vec::with_capacity(SLOTS),
+            ended: VecDeque::with_capacity(SPANS_KEPT_MAX),
+            live: 0,
+            high_water: 0,
+            refused: 0,
+        }
+    }
+}
+
+impl SpanPool {
+    /// Stores a live span and returns its slot, or `NO_SLOT` if the pool is full.
+    pub(crate) fn begin(&mut self, open: &OpenSpan) -> u32 {
+        if self.is_full() {
+            self.refused += 1;
+            return NO_SLOT;
+        }
+        let slot = self.allocate(open, RetentionReason::Sampled);
+        self.spans[slot as usize].1 = true;
+        self.live += 1;
+        self.high_water = self.high_water.max(self.live);
+        slot
+    }
+
+    fn allocate(&mut self, open: &OpenSpan, retention: RetentionReason) -> u32 {
+        let free = self.free.pop();
+        if free.is_none() && self.spans.len() < SLOTS {
+            self.spans.push((open.span(retention), false));
+            return self.spans.len() as u32 - 1;
+        }
+        let slot = free.or_else(|| self.ended.pop_front()).unwrap_or_default();
+        open.write(retention, &mut self.spans[slot as usize].0);
+        slot
+    }
+
+    pub(crate) const fn is_full(&self) -> bool {
+        self.live == SPANS_MAX
+    }
+
+    /// Returns the span if it is still live.
+    pub(crate) fn get_mut(&mut self, open: &OpenSpan) -> Option<&mut Span> {
+        let (span, is_live) = self.spans.get_mut(open.slot as usize)?;
+        (*is_live && span.context.span == open.context.span).then_some(span)
+    }
+
+    /// Ends a span and appends it to the ended spans.
+    pub(crate) fn end(&mut self, open: &OpenSpan) -> Option<&mut Span> {
+        self.get_mut(open)?;
+        Some(self.end_at(open.slot))
+    }
+
+    /// Ends the first live span that matches; for spans whose handle was lost.
+    pub(crate) fn end_matching(&mut self, predicate: impl Fn(&Span) -> bool) -> Option<&mut Span> {
+        let mut spans = self.spans.iter();
+        let slot = spans.position(|(span, is_live)| *is_live && predicate(span))?;
+        Some(self.end_at(slot as u32))
+    }
+
+    fn end_at(&mut self, slot: u32) -> &mut Span {
+        self.spans[slot as usize].1 = false;
+        self.live -= 1;
+        self.push_ended(slot)
+    }
+
+    /// Adds an ended span that was not recorded while it was live.
+    pub(crate) fn add(&mut self, open: &OpenSpan, retention: RetentionReason) -> &mut Span {
+        let slot = self.allocate(open, retention);
+        self.push_ended(slot)
+    }
+
+    fn push_ended(&mut self, slot: u32) -> &mut Span {
+        if self.ended.len() == SPANS_KEPT_MAX {
+            self.free.extend(self.ended.pop_front());
+        }
+        self.ended.push_back(slot);
+        &mut self.spans[slot as usize].0
+    }
+
+    pub(crate) fn live(&self) -> impl Iterator<Item = &Span> {
+        let live = self.spans.iter().filter(|(_, is_live)| *is_live);
+        live.map(|(span, _)| span)
+    }
+
+    pub(crate) fn ended(&self) -> impl DoubleEndedIterator<Item = &Span> + ExactSizeIterator {
+        let slots = self.ended.iter();
+        slots.map(|slot| &self.spans[*slot as usize].0)
+    }
+
+    pub(crate) fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
+        let live = Usage::of("SPANS_MAX", SPANS_MAX).used(self.live as u64);
+        visit(
+            &live
+                .high_water(self.high_water as u64)
+                .refused(self.refused),
+        );
+        visit(&usage!(SPANS_KEPT_MAX, used: self.ended.len()).ring());
+    }
+}
+
+pub struct TraceSampler {
+    percent: u8,
+    bucket: TokenBucket,
+}
+
+impl Default for TraceSampler {
+    fn default() -> Self {
+        Self {
+            percent: PERCENT,
+            bucket: TokenBucket::new(TRACES_PER_SECOND, BURST),
+        }
+    }
+}
+
+impl TraceSampler {
+    pub const fn percent(&self) -> u8 {
+        self.percent
+    }
+
+    pub fn set_percent(&mut self, percent: u8) {
+        self.percent = percent.min(100);
+    }
+
+    /// The sustained rate of recorded traces, after the initial burst.
+    pub const fn traces_per_second(&self) -> u64 {
+        self.bucket.rate_per_s()
+    }
+
+    pub(super) fn should_sample(&self, prng: &mut Prng) -> bool {
+        prng.below(100) < self.percent.into()
+    }
+
+    pub(super) fn try_acquire(&mut self, now: Instant) -> bool {
+        self.bucket.take(now, 1).is_ok()
+    }
+}
+
+pub struct SpanLatency {
+    pub name: &'static str,
+    pub times: Histogram,
+    count: u64,
+    slow_threshold: Option<Duration>,
+}
+
+impl SpanLatency {
+    pub(crate) fn new(name: &'static str) -> Self {
+        Self {
+            name,
+            times: Histogram::default(),
+            count: 0,
+            slow_threshold: None,
+        }
+    }
+
+    /// Records a duration; returns whether it is slow compared with earlier ones.
+    pub(crate) fn add(&mut self, duration: Duration) -> bool {
+        let is_slow = self
+            .slow_threshold
+            .is_some_and(|threshold| duration > threshold);
+        self.times.add(duration);
+        self.count += 1;
+        if self.count.is_multiple_of(SAMPLES) {
+            self.slow_threshold = self.times.per_mille(SLOW_PER_MILLE);
+        }
+        is_slow
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_outliers_are_slow() {
+        let mut latency = SpanLatency::new("GET");
+        let fast = Duration::from_micros(10);
+        assert!(!latency.add(Duration::from_secs(1)), "nothing is known yet");
+        (0..10 * SAMPLES).for_each(|_| assert!(!latency.add(fast)));
+        assert!(latency.add(Duration::from_millis(1)));
     }
 }

@@ -3,10 +3,9 @@
 use super::BlockQueue;
 use super::slots::IoStage;
 use super::transfer::BlockTransfer;
-use super::writers::WriterSet;
-use crate::IoError;
 use crate::limits::IO_REQUESTS_MAX;
 use crate::schedulers::SlotIndex;
+use crate::{IoError, IoOwner, IoTag};
 use rayos_base::disk::{Disk, DiskError, DiskOperation};
 use rayos_base::time::Instant;
 
@@ -77,5 +76,57 @@ impl BlockQueue {
         if result.is_err() {
             self.suspect.add(others);
         }
+    }
+}
+
+/// A set of writers. All logs share one owner, but each must see errors separately; the top byte of the tag number
+/// identifies the log.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub(crate) struct WriterSet {
+    /// One bit for each owner other than the logs.
+    owners: u64,
+    /// A bit for each log.
+    logs: [u64; 4],
+}
+
+impl WriterSet {
+    pub(crate) const NONE: Self = Self {
+        owners: 0,
+        logs: [0; 4],
+    };
+
+    pub(crate) const fn of(tag: IoTag) -> Self {
+        let mut it = Self::NONE;
+        match tag.owner {
+            IoOwner::Log => {
+                let log = (tag.number >> 56) as usize;
+                it.logs[log / 64] = 1 << (log % 64);
+            }
+            owner => it.owners = 1 << owner.index(),
+        }
+        it
+    }
+
+    pub(crate) fn add(&mut self, others: Self) {
+        self.owners |= others.owners;
+        let logs = self.logs.iter_mut().zip(others.logs);
+        logs.for_each(|(own, others)| *own |= others);
+    }
+
+    pub(crate) fn remove(&mut self, others: Self) {
+        self.owners &= !others.owners;
+        let logs = self.logs.iter_mut().zip(others.logs);
+        logs.for_each(|(own, others)| *own &= !others);
+    }
+
+    pub(crate) fn has(&self, tag: IoTag) -> bool {
+        let mut both = Self::of(tag);
+        both.remove(*self);
+        both == Self::NONE
+    }
+
+    /// Returns the set and leaves it empty.
+    pub(crate) const fn take(&mut self) -> Self {
+        core::mem::replace(self, Self::NONE)
     }
 }

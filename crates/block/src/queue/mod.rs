@@ -9,33 +9,27 @@
 //! if an earlier write of the same writer may be lost, because the disk was reset after the write completed or because
 //! another writer's flush that covered it failed.
 
-mod completion;
-mod counts;
 mod flush;
 mod limits;
 mod slots;
-#[cfg(test)]
-mod tests;
 mod transfer;
-mod writers;
 
-pub use counts::BlockQueueView;
+pub use limits::IoThrottle;
 
 use crate::limits::{IO_MERGES_MAX, IO_REQUESTS_MAX};
-use crate::schedulers::{DispatchState, IoKind, IoScheduler, SlotIndex};
+use crate::schedulers::{DispatchState, FinishedIo, IoKind, IoScheduler, SlotIndex};
 use crate::{IoDone, IoError, IoPriority, IoRequest};
 use alloc::boxed::Box;
-use counts::Counts;
-pub use limits::IoThrottle;
-use rayos_base::disk::{Disk, DiskCompletion, DiskError, DiskInfo, DiskOperation};
+use flush::WriterSet;
+use rayos_base::disk::{Disk, DiskCompletion, DiskError, DiskInfo, DiskOperation, SECTOR_BYTES};
 use rayos_base::fixed::Queue;
+use rayos_base::histogram::Histogram;
 use rayos_base::limits::BLOCK_REQUESTS_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use slots::{IoSlots, IoStage, QueuedIo};
-use transfer::{BlockTransfer, SpareLists};
-use writers::WriterSet;
+use transfer::{BlockTransfer, SpareLists, is_permanent};
 
 /// A request that has waited this long goes before all others.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(5);
@@ -399,4 +393,232 @@ impl BlockQueue {
             }
         }
     }
+
+    /// Handles a rejected transfer; returns whether the disk may accept another. A disk that is being reset accepts
+    /// none until it is up again, and is removed if that fails.
+    fn on_rejected(&mut self, now: Instant, transfer: BlockTransfer, error: DiskError) -> bool {
+        if matches!(error, DiskError::Busy | DiskError::Gone) {
+            self.stalled = Some(transfer);
+            if self.in_flight == 0 {
+                self.retry_at = Some(now + RETRY_DELAY);
+            }
+            return false;
+        }
+        if transfer.operation == DiskOperation::Flush {
+            self.on_flushed(Err(error));
+        }
+        self.on_results(now, &transfer, Err(error));
+        true
+    }
+
+    fn on_results(
+        &mut self,
+        now: Instant,
+        transfer: &BlockTransfer,
+        result: Result<(), DiskError>,
+    ) {
+        let mut next = Some(transfer.first);
+        while let Some(slot) = next {
+            next = self.slots.occupied(slot).next.take();
+            self.on_result(now, slot, transfer, result);
+        }
+    }
+
+    /// Applies a transfer's result to one of its requests.
+    fn on_result(
+        &mut self,
+        now: Instant,
+        slot: SlotIndex,
+        transfer: &BlockTransfer,
+        result: Result<(), DiskError>,
+    ) {
+        let queued = self.slots.occupied(slot);
+        let is_flush = transfer.operation == DiskOperation::Flush;
+        let finished = finished(now, queued, transfer);
+        // The scheduler never sees flushes.
+        if !is_flush {
+            self.scheduler.on_done(now, &finished);
+        }
+        let error = match result {
+            Ok(()) => {
+                if !is_flush && transfer.operation != DiskOperation::Read && self.has_write_cache {
+                    self.unflushed.add(WriterSet::of(queued.request.tag));
+                }
+                let latency = now.since(queued.arrived);
+                let sectors = queued.request.sectors;
+                if queued.request.priority == IoPriority::REAL_TIME {
+                    self.counts.real_time_latency.add(latency);
+                }
+                self.counts
+                    .on_completed(transfer.operation, sectors, latency);
+                self.complete(slot, Ok(()));
+                return;
+            }
+            Err(error) => error,
+        };
+        queued.tries += 1;
+        queued.no_merge = true;
+        // A flush that failed may have lost writes; trying again would hide that.
+        if is_permanent(error, transfer.members)
+            || is_flush
+            || (queued.tries >= TRIES_MAX && transfer.members == 1)
+        {
+            self.complete(slot, Err(IoError::Disk(error)));
+            return;
+        }
+        if transfer.members > 1 {
+            // The disk does not report which of the merged requests failed.
+            queued.tries = 0;
+        }
+        self.counts.retried += 1;
+        self.schedule(now, slot);
+    }
+
+    fn complete(&mut self, slot: SlotIndex, result: Result<(), IoError>) {
+        self.slots.occupied(slot).stage = IoStage::Completed(result);
+        match result {
+            Ok(()) => self.counts.done += 1,
+            Err(_) => self.counts.errors += 1,
+        }
+        let pushed = self.completed.push(slot);
+        invariant!(pushed.is_ok(), "more requests have ended than there are");
+    }
+
+    /// Fails all requests that are not in flight.
+    fn fail_waiting(&mut self, error: IoError) {
+        let mut next = self.stalled.take().map(|transfer| transfer.first);
+        while let Some(slot) = next {
+            next = self.slots.occupied(slot).next.take();
+            self.complete(slot, Err(error));
+        }
+        for index in 0..IO_REQUESTS_MAX as u16 {
+            let slot = SlotIndex(index);
+            let Some(queued) = self.slots.get(slot) else {
+                continue;
+            };
+            let sector = queued.request.sector;
+            match queued.stage {
+                IoStage::Scheduled => {
+                    self.scheduler.take(Instant::ZERO, slot);
+                    self.slots.remove_from_index(sector, slot);
+                    self.complete(slot, Err(error));
+                }
+                IoStage::Throttled => {
+                    self.limits.release(queued.request.tenant);
+                    self.complete(slot, Err(error));
+                }
+                IoStage::AwaitingFlush => self.complete(slot, Err(error)),
+                IoStage::Sent | IoStage::Completed(_) => {}
+            }
+        }
+        self.limits.disarm();
+        self.retry_at = None;
+        // The next disk starts with no lost writes.
+        self.unflushed = WriterSet::NONE;
+        self.also_flushing = WriterSet::NONE;
+        self.suspect = WriterSet::NONE;
+        self.starts = None;
+    }
 }
+
+counters! {
+    /// Request counters of a disk queue.
+    pub struct Counts: "disk" {
+        /// Requests accepted by the disk queue.
+        submitted,
+        /// Requests that completed successfully.
+        done,
+        /// Requests that completed with an error, after any retries.
+        errors,
+        /// Requests rejected because the queue was full.
+        refused,
+        /// Requests merged with an adjacent request.
+        merged,
+        /// Transfers submitted to the disk.
+        transfers,
+        /// Requests retried after a disk error.
+        retried,
+        /// Requests sent before others because they had waited too long.
+        overdue,
+        /// Disk completions ignored because they matched no transfer in flight.
+        answers_ignored,
+        /// Completed reads.
+        reads,
+        /// Completed writes, including discard and write-zeroes requests.
+        writes,
+        /// Bytes read.
+        read_bytes,
+        /// Bytes written.
+        written_bytes,
+        /// Peak number of requests in the queue.
+        high_water: usize,
+        /// Peak number of transfers in flight.
+        in_flight_high_water: usize,
+        /// Latency of reads, from arrival to completion.
+        read_latency: Histogram,
+        /// Latency of writes, from arrival to completion.
+        write_latency: Histogram,
+        /// Latency of flushes, from arrival to completion.
+        flush_latency: Histogram,
+        /// Latency of real-time requests, from arrival to completion.
+        real_time_latency: Histogram,
+    }
+}
+
+impl Counts {
+    pub(crate) fn on_completed(
+        &mut self,
+        operation: DiskOperation,
+        sectors: u64,
+        latency: Duration,
+    ) {
+        let bytes = sectors * SECTOR_BYTES as u64;
+        match operation {
+            DiskOperation::Read => {
+                self.reads += 1;
+                self.read_bytes += bytes;
+                self.read_latency.add(latency);
+            }
+            DiskOperation::Flush => self.flush_latency.add(latency),
+            _ => {
+                self.writes += 1;
+                self.written_bytes += bytes * u64::from(operation == DiskOperation::Write);
+                self.write_latency.add(latency);
+            }
+        }
+    }
+
+    /// The latency of all requests.
+    pub(crate) fn latency(&self) -> Histogram {
+        let transfers = self.read_latency.clone().merged(&self.write_latency);
+        transfers.merged(&self.flush_latency)
+    }
+}
+
+pub struct BlockQueueView<'a> {
+    pub counts: &'a Counts,
+    /// Requests in the scheduler.
+    pub waiting: usize,
+    /// `waiting` by priority class, in the order of `IoPriority::CLASSES`.
+    pub waiting_by_class: [usize; IoPriority::CLASSES.len()],
+    /// Flushes that wait for the one in flight.
+    pub waiting_to_flush: usize,
+    /// Requests delayed by their tenant's bandwidth limit.
+    pub throttled: usize,
+    pub in_flight: usize,
+    pub depth: usize,
+}
+
+fn finished(now: Instant, queued: &QueuedIo, transfer: &BlockTransfer) -> FinishedIo {
+    FinishedIo {
+        operation: transfer.operation,
+        sectors: queued.request.sectors,
+        priority: queued.request.priority,
+        tenant: queued.request.tenant,
+        waited: transfer.sent_at.since(queued.waits_since),
+        served: now.since(transfer.sent_at),
+    }
+}
+
+#[cfg(test)]
+mod tests;

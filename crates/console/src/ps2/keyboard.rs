@@ -3,16 +3,15 @@
 //! `pc-keyboard` decodes scan codes to keys. What they type is decided here, because its
 //! layouts have no dead keys, and no keypad without Num Lock. Invalid input does no lasting
 //! harm; at worst a modifier seems to be held.
+//!
+//! Key codes equal scan codes up to F12; later keys are looked up in a table.
 
-use super::accents::compose;
-use super::layout::{Layout, Shifts};
+use super::layout::{Layout, Shifts, compose};
 use super::lights::Lights;
-use super::sequences::{EscapeForm, escape_form, keypad_character, keypad_movement};
 use core::fmt;
 use pc_keyboard::{KeyCode, KeyState, ScancodeSet as Decode, ScancodeSet1, ScancodeSet2};
-use rayos_base::fixed;
-use rayos_base::input::KeyboardLeds;
-use rayos_base::input::Keymap;
+use rayos_base::fixed::{self, Vec};
+use rayos_base::input::{KeyboardLeds, Keymap};
 
 /// Answers of the keyboard to a command; no key has these codes in either set.
 const ACKNOWLEDGE: u8 = 0xfa;
@@ -330,4 +329,177 @@ fn bytes(text: &str) -> Key {
     let taken = bytes.extend_from_slice(text.as_bytes());
     invariant!(taken.is_ok(), "a key of {} bytes", text.len());
     Key::Bytes(bytes)
+}
+
+/// The form of an escape sequence.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum EscapeForm {
+    /// ESC [ letter, and with modifiers ESC [ 1 ; n letter.
+    Letter(char),
+    /// ESC O letter, and with modifiers ESC [ 1 ; n letter.
+    Function(char),
+    /// ESC [ number ~, and with modifiers ESC [ number ; n ~.
+    Number(u8),
+}
+
+pub(crate) fn escape_form(key: KeyCode) -> Option<EscapeForm> {
+    use EscapeForm::{Function, Letter, Number};
+    Some(match key {
+        KeyCode::ArrowUp => Letter('A'),
+        KeyCode::ArrowDown => Letter('B'),
+        KeyCode::ArrowRight => Letter('C'),
+        KeyCode::ArrowLeft => Letter('D'),
+        KeyCode::Home => Letter('H'),
+        KeyCode::End => Letter('F'),
+        KeyCode::Insert => Number(2),
+        KeyCode::Delete => Number(3),
+        KeyCode::PageUp => Number(5),
+        KeyCode::PageDown => Number(6),
+        KeyCode::F1 => Function('P'),
+        KeyCode::F2 => Function('Q'),
+        KeyCode::F3 => Function('R'),
+        KeyCode::F4 => Function('S'),
+        KeyCode::F5 => Number(15),
+        KeyCode::F6 => Number(17),
+        KeyCode::F7 => Number(18),
+        KeyCode::F8 => Number(19),
+        KeyCode::F9 => Number(20),
+        KeyCode::F10 => Number(21),
+        KeyCode::F11 => Number(23),
+        KeyCode::F12 => Number(24),
+        _ => return None,
+    })
+}
+
+/// The keypad with Num Lock off.
+pub(crate) fn keypad_movement(key: KeyCode) -> Option<KeyCode> {
+    Some(match key {
+        KeyCode::Numpad0 => KeyCode::Insert,
+        KeyCode::Numpad1 => KeyCode::End,
+        KeyCode::Numpad2 => KeyCode::ArrowDown,
+        KeyCode::Numpad3 => KeyCode::PageDown,
+        KeyCode::Numpad4 => KeyCode::ArrowLeft,
+        KeyCode::Numpad6 => KeyCode::ArrowRight,
+        KeyCode::Numpad7 => KeyCode::Home,
+        KeyCode::Numpad8 => KeyCode::ArrowUp,
+        KeyCode::Numpad9 => KeyCode::PageUp,
+        KeyCode::NumpadPeriod => KeyCode::Delete,
+        _ => return None,
+    })
+}
+
+/// The keypad with Num Lock on.
+pub(crate) fn keypad_character(key: KeyCode, decimal: char) -> Option<char> {
+    Some(match key {
+        KeyCode::Numpad0 => '0',
+        KeyCode::Numpad1 => '1',
+        KeyCode::Numpad2 => '2',
+        KeyCode::Numpad3 => '3',
+        KeyCode::Numpad4 => '4',
+        KeyCode::Numpad5 => '5',
+        KeyCode::Numpad6 => '6',
+        KeyCode::Numpad7 => '7',
+        KeyCode::Numpad8 => '8',
+        KeyCode::Numpad9 => '9',
+        KeyCode::NumpadPeriod => decimal,
+        _ => return None,
+    })
+}
+
+/// The scan codes of one event.
+pub(crate) type Scancodes = Vec<u8, 2>;
+
+/// The last key whose Linux key code equals its scan code.
+const LAST_SAME: u16 = 88;
+/// 84 is unused, 85 is a key of Japanese keyboards.
+const UNMAPPED_KEYS: [u16; 3] = [0, 84, 85];
+const EXTENDED: u8 = 0xe0;
+const RELEASED: u8 = 0x80;
+
+/// Keys with the prefix 0xe0 in set 1.
+const EXTENDED_KEYS: [(u16, u8); 17] = [
+    (96, 0x1c),  // Enter of the keypad
+    (97, 0x1d),  // right Control
+    (98, 0x35),  // slash of the keypad
+    (100, 0x38), // right Alt
+    (102, 0x47), // Home
+    (103, 0x48), // up
+    (104, 0x49), // Page Up
+    (105, 0x4b), // left
+    (106, 0x4d), // right
+    (107, 0x4f), // End
+    (108, 0x50), // down
+    (109, 0x51), // Page Down
+    (110, 0x52), // Insert
+    (111, 0x53), // Delete
+    (125, 0x5b), // left logo
+    (126, 0x5c), // right logo
+    (127, 0x5d), // menu
+];
+
+/// The scan codes of a key; empty for keys that an AT keyboard does not have.
+pub(crate) fn scancodes(key: u16, is_down: bool) -> Scancodes {
+    let released = if is_down { 0 } else { RELEASED };
+    let mut codes = Scancodes::new();
+    let found = EXTENDED_KEYS.iter().find(|(code, _)| *code == key);
+    let bytes: &[u8] = match (key, found) {
+        (_, Some((_, code))) => &[EXTENDED, code | released],
+        (..=LAST_SAME, None) if !UNMAPPED_KEYS.contains(&key) => &[key as u8 | released],
+        _ => &[],
+    };
+    // Cannot fail: there are at most two bytes.
+    let _ = codes.extend_from_slice(bytes);
+    codes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ps2::{Key, Keyboard, ScancodeSet};
+    use rayos_base::input::Keymap;
+
+    fn typed(keys: &[(u16, bool)]) -> std::string::String {
+        let mut keyboard = Keyboard::new(ScancodeSet::One, Keymap::Us);
+        let mut text = std::vec::Vec::new();
+        for &(key, is_down) in keys {
+            for &code in &scancodes(key, is_down) {
+                if let Some(Key::Bytes(bytes)) = keyboard.feed(code) {
+                    text.extend_from_slice(&bytes);
+                }
+            }
+        }
+        std::string::String::from_utf8(text).unwrap()
+    }
+
+    #[test]
+    fn keys_type_their_labels() {
+        // KEY_LEFTSHIFT 42, KEY_H 35, KEY_I 23, KEY_ENTER 28, KEY_UP 103, KEY_DELETE 111.
+        let keys = [
+            (42, true),
+            (35, true),
+            (35, false),
+            (42, false),
+            (23, true),
+            (28, true),
+        ];
+        assert_eq!(typed(&keys), "Hi\r");
+        assert_eq!(typed(&[(103, true), (111, true)]), "\x1b[A\x1b[3~");
+        assert_eq!(
+            typed(&[(97, true), (46, true), (97, false), (46, true)]),
+            "\x03c"
+        );
+    }
+
+    #[test]
+    fn no_key_code_disturbs_the_keyboard() {
+        let mut keyboard = Keyboard::new(ScancodeSet::One, Keymap::Us);
+        for key in 0..=u16::MAX {
+            for is_down in [true, false] {
+                for &code in &scancodes(key, is_down) {
+                    keyboard.feed(code);
+                }
+            }
+        }
+        assert_eq!(keyboard.scancodes_ignored(), 0);
+    }
 }

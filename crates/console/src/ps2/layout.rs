@@ -10,6 +10,13 @@ use rayos_base::input::Keymap;
 const PLAIN: usize = 0;
 const SHIFT: usize = 1;
 const ALT_GR: usize = 2;
+/// Each entry holds a dead key's accent, the base letters it combines with, and the resulting accented letters.
+const ACCENTS: [(char, &str, &str); 4] = [
+    ('^', "aeiouAEIOU", "âêîôûÂÊÎÔÛ"),
+    ('´', "aeiouyAEIOUY", "áéíóúýÁÉÍÓÚÝ"),
+    ('`', "aeiouAEIOU", "àèìòùÀÈÌÒÙ"),
+    ('¨', "aeiouyAEIOU", "äëïöüÿÄËÏÖÜ"),
+];
 
 /// The modifiers that choose a character.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
@@ -177,6 +184,12 @@ static FR: Layout = Layout {
     keypad_decimal: '.',
 };
 
+pub(crate) fn compose(accent: char, letter: char) -> Option<char> {
+    let (_, letters, results) = ACCENTS.iter().find(|(sign, _, _)| *sign == accent)?;
+    let index = letters.chars().position(|plain| plain == letter)?;
+    results.chars().nth(index)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -217,5 +230,15 @@ mod tests {
         assert_eq!(symbol(&FR, KeyCode::Key2, false), Some('É'));
         assert_eq!(symbol(&FR, KeyCode::Key2, true), Some('2'));
         assert_eq!(symbol(&US, KeyCode::Key1, false), Some('1'));
+    }
+
+    #[test]
+    fn every_letter_of_the_table_has_its_result() {
+        for (accent, letters, results) in ACCENTS {
+            assert_eq!(letters.chars().count(), results.chars().count(), "{accent}");
+        }
+        assert_eq!(compose('¨', 'U'), Some('Ü'));
+        assert_eq!(compose('^', 'x'), None);
+        assert_eq!(compose('x', 'a'), None);
     }
 }

@@ -1,13 +1,15 @@
-//! The screen with its keyboard as a console.
+//! Text consoles: a terminal and a keyboard, with or without a screen.
 
 use super::framebuffer::Framebuffer;
 use super::painter::Painter;
 use super::panic::PanicWriter;
-use super::text_console::TextConsole;
-use crate::ps2::ScancodeSet;
+use super::terminal::Terminal;
+use crate::limits::{KEYBOARD_INPUT_BYTES, SCREEN_WRITE_BYTES};
+use crate::ps2::keyboard::scancodes;
+use crate::ps2::{Key, Keyboard, ScancodeSet};
 use rayos_base::console::{Console, ConsoleView};
-use rayos_base::input::InputEvent;
-use rayos_base::input::Keymap;
+use rayos_base::fixed::Queue;
+use rayos_base::input::{InputEvent, KeyboardLeds, Keymap};
 
 /// The console on the screen.
 ///
@@ -85,5 +87,136 @@ impl<M: AsMut<[u8]>> Console for ScreenConsole<M> {
 
     fn view(&self) -> ConsoleView {
         self.text.view()
+    }
+}
+
+/// The part of a console that is independent of the display.
+pub struct TextConsole {
+    name: &'static str,
+    pub(super) terminal: Terminal,
+    keyboard: Keyboard,
+    input: Queue<u8, KEYBOARD_INPUT_BYTES>,
+    received_bytes: u64,
+    received_dropped_bytes: u64,
+    sent_bytes: u64,
+}
+
+impl TextConsole {
+    /// Assumes scan code set 1 unless the controller says otherwise.
+    pub fn new(name: &'static str, columns: usize, rows: usize, keymap: Keymap) -> Self {
+        Self {
+            name,
+            terminal: Terminal::new(columns, rows),
+            keyboard: Keyboard::new(ScancodeSet::One, keymap),
+            input: Queue::new(),
+            received_bytes: 0,
+            received_dropped_bytes: 0,
+            sent_bytes: 0,
+        }
+    }
+
+    pub(crate) fn set_scancode_set(&mut self, set: ScancodeSet) {
+        self.keyboard.set_scancode_set(set);
+    }
+
+    pub fn set_keymap(&mut self, keymap: Keymap) {
+        self.keyboard.set_keymap(keymap);
+    }
+
+    /// Reflows the text for another size.
+    pub fn resize(&mut self, columns: usize, rows: usize) {
+        self.terminal.resize(columns, rows);
+    }
+
+    pub const fn terminal_mut(&mut self) -> &mut Terminal {
+        &mut self.terminal
+    }
+
+    /// Handles a byte from the keyboard.
+    pub(crate) fn feed_scancode(&mut self, byte: u8) {
+        match self.keyboard.feed(byte) {
+            Some(Key::Bytes(bytes)) => {
+                self.terminal.grid_mut().view_to_bottom();
+                // Either the whole sequence of a key is queued or nothing: a part of it would
+                // be another key.
+                if bytes.len() <= self.input.space() {
+                    self.input.push_some(&bytes);
+                    self.received_bytes += bytes.len() as u64;
+                } else {
+                    self.received_dropped_bytes += bytes.len() as u64;
+                }
+            }
+            Some(Key::ScrollBack) => self.move_view(1),
+            Some(Key::ScrollForward) => self.move_view(-1),
+            None => {}
+        }
+    }
+
+    /// Handles a key event with a Linux key code.
+    pub fn feed_key(&mut self, event: &InputEvent) {
+        for &code in &scancodes(event.code, event.value != 0) {
+            self.feed_scancode(code);
+        }
+    }
+
+    /// The keyboard LEDs, if they have changed.
+    pub fn take_lights(&mut self) -> Option<KeyboardLeds> {
+        self.keyboard.take_lights()
+    }
+
+    fn move_view(&mut self, pages: isize) {
+        let page = self.terminal.grid().rows().div_ceil(2) as isize;
+        self.terminal.grid_mut().move_view(pages * page);
+    }
+
+    /// The next byte to send to a PS/2 keyboard, when the controller accepts one.
+    pub(crate) fn take_keyboard_command(&mut self) -> Option<u8> {
+        self.keyboard.take_command()
+    }
+}
+
+impl Console for TextConsole {
+    fn name(&self) -> &'static str {
+        self.name
+    }
+
+    fn read(&mut self, buffer: &mut [u8]) -> usize {
+        let mut count = 0;
+        while let Some(slot) = buffer.get_mut(count)
+            && let Some(byte) = self.input.pop()
+        {
+            *slot = byte;
+            count += 1;
+        }
+        count
+    }
+
+    fn write_space(&self) -> usize {
+        SCREEN_WRITE_BYTES
+    }
+
+    fn write(&mut self, bytes: &[u8]) -> usize {
+        let count = bytes.len().min(SCREEN_WRITE_BYTES);
+        self.terminal.write(&bytes[..count]);
+        self.sent_bytes += count as u64;
+        count
+    }
+
+    fn columns(&self) -> Option<u16> {
+        u16::try_from(self.terminal.grid().columns()).ok()
+    }
+
+    fn rows(&self) -> Option<u16> {
+        u16::try_from(self.terminal.grid().rows()).ok()
+    }
+
+    fn view(&self) -> ConsoleView {
+        ConsoleView {
+            name: self.name,
+            received_bytes: self.received_bytes,
+            sent_bytes: self.sent_bytes,
+            receive_dropped_bytes: self.received_dropped_bytes,
+            line_errors: 0,
+        }
     }
 }

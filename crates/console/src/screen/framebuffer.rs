@@ -1,12 +1,13 @@
 //! The frame buffer. Write-only: reading it is very slow on real hardware.
 
-use super::palette::Rgb;
-use super::pixel::{PIXEL_BYTES_MAX, Pixel, PixelFormat};
+use super::painter::Rgb;
 use core::fmt;
 
 /// The smallest usable size.
 const WIDTH_MIN: usize = 160;
 const HEIGHT_MIN: usize = 100;
+
+pub(crate) const PIXEL_BYTES_MAX: usize = 4;
 
 /// The geometry that the boot loader reports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -151,6 +152,144 @@ impl Framebuffer<alloc::vec::Vec<u8>> {
     }
 }
 
+/// The layout of a pixel.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum PixelFormat {
+    /// Red in the lowest byte, then green, then blue.
+    Rgb,
+    /// Blue in the lowest byte, then green, then red.
+    Bgr,
+    /// Greyscale.
+    U8,
+    /// The position of the lowest bit of each colour.
+    Unknown {
+        red_position: u8,
+        green_position: u8,
+        blue_position: u8,
+    },
+}
+
+/// A pixel's bytes in memory order; those beyond the format's size are unused.
+pub(crate) type Pixel = [u8; PIXEL_BYTES_MAX];
+
+impl PixelFormat {
+    pub(crate) fn encode(self, bytes_per_pixel: usize, colour: Rgb) -> Pixel {
+        match (self, bytes_per_pixel) {
+            (Self::U8, _) | (_, 1) => [colour.grey(); PIXEL_BYTES_MAX],
+            (Self::Rgb, 2) => sixteen_bits(colour, 0, 5, 11),
+            (Self::Bgr, 2) => sixteen_bits(colour, 11, 5, 0),
+            (Self::Rgb, _) => [colour.0, colour.1, colour.2, 0],
+            (Self::Bgr, _) => [colour.2, colour.1, colour.0, 0],
+            (
+                Self::Unknown {
+                    red_position,
+                    green_position,
+                    blue_position,
+                },
+                2,
+            ) => sixteen_bits(colour, red_position, green_position, blue_position),
+            (
+                Self::Unknown {
+                    red_position,
+                    green_position,
+                    blue_position,
+                },
+                _,
+            ) => (at(colour.0, red_position)
+                | at(colour.1, green_position)
+                | at(colour.2, blue_position))
+            .to_le_bytes(),
+        }
+    }
+}
+
+/// 16-bit pixels: five bits per colour, and six for green if they fit.
+fn sixteen_bits(colour: Rgb, red: u8, green: u8, blue: u8) -> Pixel {
+    let next_above_green = [red, blue, 16].into_iter().filter(|&bit| bit > green).min();
+    let green_bits = match next_above_green {
+        Some(next) if next - green < 6 => 5,
+        _ => 6,
+    };
+    let value =
+        at(colour.0 >> 3, red) | at(colour.1 >> (8 - green_bits), green) | at(colour.2 >> 3, blue);
+    value.to_le_bytes()
+}
+
+/// Shifts a value to its position; ignored outside of the pixel.
+fn at(value: u8, position: u8) -> u32 {
+    u32::from(value)
+        .checked_shl(u32::from(position))
+        .unwrap_or(0)
+}
+
+/// A rectangle inside of the display.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Rectangle {
+    pub x: usize,
+    pub y: usize,
+    pub width: usize,
+    pub height: usize,
+}
+
+/// The bounding boxes of the changes in the panel and in the text.
+///
+/// There are two because they change independently: a ticking clock in the panel would
+/// otherwise enlarge the box of every typed character to the whole screen.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct DirtyRectangles {
+    panel: Option<Rectangle>,
+    text: Option<Rectangle>,
+}
+
+impl Rectangle {
+    /// The bounding box of both.
+    fn joined(self, other: Self) -> Self {
+        let (x, y) = (self.x.min(other.x), self.y.min(other.y));
+        let right = (self.x + self.width).max(other.x + other.width);
+        let bottom = (self.y + self.height).max(other.y + other.height);
+        Self {
+            x,
+            y,
+            width: right - x,
+            height: bottom - y,
+        }
+    }
+}
+
+impl DirtyRectangles {
+    pub(crate) fn add(&mut self, is_panel: bool, rectangle: Rectangle) {
+        if rectangle.width == 0 || rectangle.height == 0 {
+            return;
+        }
+        let bounds = match is_panel {
+            true => &mut self.panel,
+            false => &mut self.text,
+        };
+        *bounds = Some(match *bounds {
+            Some(before) => before.joined(rectangle),
+            None => rectangle,
+        });
+    }
+
+    pub(crate) fn add_all(&mut self, width: usize, height: usize) {
+        let all = Rectangle {
+            x: 0,
+            y: 0,
+            width,
+            height,
+        };
+        self.add(false, all);
+    }
+
+    pub const fn is_empty(&self) -> bool {
+        self.panel.is_none() && self.text.is_none()
+    }
+
+    pub fn rectangles(&self) -> impl Iterator<Item = Rectangle> {
+        [self.panel, self.text].into_iter().flatten()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -163,6 +302,8 @@ mod tests {
         bytes_per_pixel: 3,
         format: PixelFormat::Rgb,
     };
+
+    const ORANGE: Rgb = Rgb(0xff, 0x80, 0x08);
 
     fn error(geometry: Geometry, bytes: usize) -> Option<FramebufferError> {
         Framebuffer::new(geometry, vec![0; bytes]).err()
@@ -223,5 +364,64 @@ mod tests {
             let expected = if is_inside { [1, 2, 3] } else { [0xa5; 3] };
             assert_eq!(bytes, expected, "at {x}, {y}");
         }
+    }
+
+    #[test]
+    fn each_format_encodes_each_colour_at_its_position() {
+        assert_eq!(PixelFormat::Rgb.encode(4, ORANGE), [0xff, 0x80, 0x08, 0]);
+        assert_eq!(PixelFormat::Bgr.encode(3, ORANGE), [0x08, 0x80, 0xff, 0]);
+        assert_eq!(PixelFormat::U8.encode(1, Rgb(255, 255, 255))[0], 255);
+        let swapped = PixelFormat::Unknown {
+            red_position: 8,
+            green_position: 16,
+            blue_position: 24,
+        };
+        assert_eq!(swapped.encode(4, ORANGE), [0, 0xff, 0x80, 0x08]);
+    }
+
+    #[test]
+    fn two_bytes_hold_565_or_555() {
+        let value = |pixel: Pixel| u16::from_le_bytes([pixel[0], pixel[1]]);
+        let sixteen = PixelFormat::Bgr.encode(2, ORANGE);
+        assert_eq!(value(sixteen), 31 << 11 | 32 << 5 | 1);
+        let fifteen = PixelFormat::Unknown {
+            red_position: 10,
+            green_position: 5,
+            blue_position: 0,
+        };
+        assert_eq!(value(fifteen.encode(2, ORANGE)), 31 << 10 | 16 << 5 | 1);
+    }
+
+    #[test]
+    fn a_position_outside_the_pixel_does_no_harm() {
+        let absurd = PixelFormat::Unknown {
+            red_position: 200,
+            green_position: 255,
+            blue_position: 0,
+        };
+        for bytes_per_pixel in 1..=4 {
+            absurd.encode(bytes_per_pixel, ORANGE);
+        }
+    }
+
+    const fn rectangle(x: usize, y: usize, width: usize, height: usize) -> Rectangle {
+        Rectangle {
+            x,
+            y,
+            width,
+            height,
+        }
+    }
+
+    #[test]
+    fn the_panel_and_the_text_are_tracked_separately() {
+        let mut dirty = DirtyRectangles::default();
+        assert!(dirty.is_empty());
+        dirty.add(true, rectangle(0, 0, 10, 5));
+        dirty.add(false, rectangle(5, 50, 10, 10));
+        dirty.add(false, rectangle(1, 70, 2, 10));
+        dirty.add(false, rectangle(1, 900, 0, 10));
+        let all: std::vec::Vec<_> = dirty.rectangles().collect();
+        assert_eq!(all, [rectangle(0, 0, 10, 5), rectangle(1, 50, 14, 30)]);
     }
 }

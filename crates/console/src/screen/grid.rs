@@ -4,10 +4,9 @@
 //! Invariants: the view starts at most `history` lines above the screen; rows of the view
 //! that may have changed are marked until they are painted.
 
-use super::cell::Cell;
+use super::painter::{BACKGROUND, Colour, FOREGROUND};
 use crate::limits::SCREEN_SCROLL_BACK_LINES;
-use alloc::vec;
-use alloc::vec::Vec;
+use alloc::{vec, vec::Vec};
 use core::ops::Range;
 
 pub(crate) struct Grid {
@@ -165,10 +164,206 @@ impl Grid {
     }
 }
 
+/// The style of the characters written next.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Style {
+    pub foreground: Colour,
+    pub background: Colour,
+    pub is_bold: bool,
+    pub is_underlined: bool,
+    pub is_inverse: bool,
+}
+
+impl Style {
+    pub(crate) const PLAIN: Self = Self {
+        foreground: FOREGROUND,
+        background: BACKGROUND,
+        is_bold: false,
+        is_underlined: false,
+        is_inverse: false,
+    };
+}
+
+/// Bits 0-20 the character, 21-24 foreground, 25-28 background, 29 bold, 30 underlined, 31 under the cursor.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Cell(u32);
+
+const CHARACTER: u32 = (1 << 21) - 1;
+const FOREGROUND_SHIFT: u32 = 21;
+const BACKGROUND_SHIFT: u32 = 25;
+const BOLD: u32 = 1 << 29;
+const UNDERLINED: u32 = 1 << 30;
+const CURSOR: u32 = 1 << 31;
+
+impl Cell {
+    /// Differs from every real cell, so it is always painted.
+    pub(crate) const UNPAINTED: Self = Self(u32::MAX);
+
+    pub(crate) fn new(character: char, style: Style) -> Self {
+        let (foreground, background) = if style.is_inverse {
+            (style.background, style.foreground)
+        } else {
+            (style.foreground, style.background)
+        };
+        let mut bits = character as u32
+            | u32::from(foreground & 15) << FOREGROUND_SHIFT
+            | u32::from(background & 15) << BACKGROUND_SHIFT;
+        if style.is_bold {
+            bits |= BOLD;
+        }
+        if style.is_underlined {
+            bits |= UNDERLINED;
+        }
+        Self(bits)
+    }
+
+    /// An erased cell: a blank with the current background.
+    pub(crate) fn blank(style: Style) -> Self {
+        Self::new(
+            ' ',
+            Style {
+                foreground: FOREGROUND,
+                is_bold: false,
+                is_underlined: false,
+                is_inverse: false,
+                ..style
+            },
+        )
+    }
+
+    /// Whether the cell is invisible.
+    pub(crate) const fn is_blank(self) -> bool {
+        let is_plain = self.0 & (UNDERLINED | CURSOR) == 0;
+        let background = (self.0 >> BACKGROUND_SHIFT) as Colour & 15;
+        is_plain && background == BACKGROUND && self.0 & CHARACTER == ' ' as u32
+    }
+
+    pub(crate) fn under_cursor(self) -> Self {
+        Self(self.0 | CURSOR)
+    }
+
+    pub(crate) fn character(self) -> char {
+        char::from_u32(self.0 & CHARACTER).unwrap_or(char::REPLACEMENT_CHARACTER)
+    }
+
+    pub(crate) fn foreground(self) -> Colour {
+        (self.0 >> FOREGROUND_SHIFT) as Colour & 15
+    }
+
+    pub(crate) fn background(self) -> Colour {
+        (self.0 >> BACKGROUND_SHIFT) as Colour & 15
+    }
+
+    pub(crate) fn is_bold(self) -> bool {
+        self.0 & BOLD != 0
+    }
+
+    pub(crate) fn is_underlined(self) -> bool {
+        self.0 & UNDERLINED != 0
+    }
+
+    pub(crate) fn is_under_cursor(self) -> bool {
+        self.0 & CURSOR != 0
+    }
+}
+
+/// Creates a grid of the new size with the text and scroll-back of `old`; also returns the
+/// new position of the cursor.
+///
+/// Lines that are too long are wrapped. Lines that were wrapped before stay so, because the
+/// wrapping is not recorded.
+pub(crate) fn reflow(
+    old: &Grid,
+    cursor: (usize, usize),
+    columns: usize,
+    rows: usize,
+) -> (Grid, (usize, usize)) {
+    let mut pen = Pen {
+        grid: Grid::new(columns, rows, blank()),
+        row: 0,
+        column: 0,
+        scrolled: 0,
+    };
+    let (cursor_row, cursor_column) = (cursor.0 as isize, cursor.1);
+    // The cursor's line, counted from the oldest.
+    let mut cursor_line = 0;
+    let mut new_column = 0;
+    let oldest = -(old.history() as isize);
+    for down in oldest..=last_used_row(old, cursor.0) {
+        if down > oldest {
+            pen.end_line();
+        }
+        let cells = old.line_cells(down);
+        let mut length = used_length(cells);
+        if down == cursor_row {
+            // The cursor's cell counts as used.
+            length = length.max(cursor_column + 1).min(cells.len());
+        }
+        for (column, cell) in cells[..length].iter().enumerate() {
+            pen.put(*cell);
+            if down == cursor_row && column == cursor_column {
+                cursor_line = pen.row + pen.scrolled;
+                new_column = pen.column - 1;
+            }
+        }
+    }
+    let row = cursor_line.saturating_sub(pen.scrolled);
+    (pen.grid, (row, new_column))
+}
+
+const fn used_length(cells: &[Cell]) -> usize {
+    let mut length = cells.len();
+    while length > 0 && cells[length - 1].is_blank() {
+        length -= 1;
+    }
+    length
+}
+
+/// The last row with text or the cursor.
+fn last_used_row(grid: &Grid, cursor_row: usize) -> isize {
+    let is_used = |row: &usize| used_length(grid.line_cells(*row as isize)) > 0;
+    let used = (cursor_row..grid.rows()).rev().find(is_used);
+    used.unwrap_or(cursor_row) as isize
+}
+
+fn blank() -> Cell {
+    Cell::blank(Style::PLAIN)
+}
+
+struct Pen {
+    grid: Grid,
+    row: usize,
+    /// The next column; the line is full when it is past the last one.
+    column: usize,
+    /// Lines scrolled off the top.
+    scrolled: usize,
+}
+
+impl Pen {
+    fn put(&mut self, cell: Cell) {
+        if self.column == self.grid.columns() {
+            self.end_line();
+        }
+        self.grid.set(self.row, self.column, cell);
+        self.column += 1;
+    }
+
+    fn end_line(&mut self) {
+        self.column = 0;
+        if self.row + 1 < self.grid.rows() {
+            self.row += 1;
+        } else {
+            self.grid.scroll_up(blank());
+            self.scrolled += 1;
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use super::super::cell::Style;
+    use super::Style;
     use super::*;
+    use crate::screen::terminal::Terminal;
     use alloc::string::String;
 
     const BLANK: char = '.';
@@ -260,5 +455,76 @@ mod tests {
             view(&grid),
             [number(0), BLANK].into_iter().collect::<String>()
         );
+    }
+
+    #[test]
+    fn a_cell_preserves_its_character_and_style() {
+        let style = Style {
+            foreground: 9,
+            background: 4,
+            is_bold: true,
+            is_underlined: false,
+            is_inverse: true,
+        };
+        let cell = Cell::new(char::MAX, style).under_cursor();
+        assert_eq!(cell.character(), char::MAX);
+        assert_eq!((cell.foreground(), cell.background()), (4, 9));
+        assert!(cell.is_bold() && cell.is_under_cursor() && !cell.is_underlined());
+        assert_ne!(cell, Cell::UNPAINTED);
+    }
+
+    fn text(terminal: &Terminal) -> String {
+        let grid = terminal.grid();
+        let rows = (0..grid.rows()).map(|row| {
+            let cells = grid.visible_row(row).iter();
+            let line: String = cells.map(|cell| cell.character()).collect();
+            String::from(line.trim_end())
+        });
+        rows.collect::<std::vec::Vec<_>>().join("|")
+    }
+
+    fn written(columns: usize, rows: usize, bytes: &[u8]) -> Terminal {
+        let mut terminal = Terminal::new(columns, rows);
+        terminal.write(bytes);
+        terminal
+    }
+
+    #[test]
+    fn a_narrower_screen_wraps_its_lines_and_keeps_the_end_in_view() {
+        let mut terminal = written(10, 3, b"0123456789\nab\nprompt> x");
+        terminal.resize(6, 3);
+        assert_eq!(text(&terminal), "ab|prompt|> x");
+        assert_eq!(terminal.cursor(), (2, 3));
+        terminal.grid_mut().move_view(9);
+        assert_eq!(text(&terminal), "012345|6789|ab");
+        terminal.write(b"y");
+        assert_eq!(text(&terminal), "012345|6789|ab");
+        terminal.grid_mut().view_to_bottom();
+        assert_eq!(text(&terminal), "ab|prompt|> xy");
+    }
+
+    #[test]
+    fn a_larger_screen_has_the_old_text_at_its_top() {
+        let mut terminal = written(4, 2, b"1\n2\n3\n4");
+        terminal.resize(8, 6);
+        assert_eq!(text(&terminal), "1|2|3|4||");
+        assert_eq!(terminal.cursor(), (3, 1));
+        terminal.write(b" more\n5");
+        assert_eq!(text(&terminal), "1|2|3|4 more|5|");
+    }
+
+    #[test]
+    fn any_size_after_any_other_leaves_the_cursor_on_the_screen() {
+        let mut prng = rayos_base::prng::Prng::new(5);
+        let mut terminal = Terminal::new(20, 5);
+        for _ in 0..500 {
+            let mut bytes = [0; 60];
+            prng.fill(&mut bytes);
+            terminal.write(&bytes);
+            let (columns, rows) = (1 + prng.below(40) as usize, 1 + prng.below(12) as usize);
+            terminal.resize(columns, rows);
+            let (row, column) = terminal.cursor();
+            assert!(row < rows && column < columns);
+        }
     }
 }

@@ -1,11 +1,10 @@
 //! The status panel above the text: a row of names with their values below.
 
-use super::cell::{Cell, Style};
-use super::painter::Painter;
-use super::palette::Rgb;
+use super::grid::{Cell, Style};
+use super::painter::{Painter, Rgb};
 use alloc::vec;
 use alloc::vec::Vec;
-use rayos_base::panel::{PANEL_ITEMS, PanelItems};
+use rayos_base::display::{PANEL_ITEMS, PanelItems};
 
 /// Rows of text in the panel.
 pub const PANEL_ROWS: usize = 2;

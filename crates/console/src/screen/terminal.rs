@@ -6,11 +6,9 @@
 //!
 //! Invariant: the cursor is inside the grid.
 
-use super::cell::{Cell, Style};
-use super::grid::Grid;
-use super::palette::{BACKGROUND, FOREGROUND};
+use super::grid::{Cell, Grid, Style, reflow};
+use super::painter::{BACKGROUND, FOREGROUND};
 use super::parser::{Action, Parser, Sequence};
-use super::reflow::reflow;
 use core::ops::Range;
 use rayos_base::width::char_cells;
 

@@ -1,5 +1,4 @@
 //! Tests of the resolver against simulated servers.
 
-mod hostile;
 mod lookups;
 mod messages;

@@ -6,7 +6,7 @@
 use super::{Error, Host, Result, invalid};
 use crate::limits::{NETWORK_SEND_FRAMES_MAX, NETWORK_SEND_SEGMENTS_MAX};
 use crate::virtio::network::frames::{BufferPlan, ETHERNET_BYTES, FramePools};
-use crate::virtio::protocol_error::ProtocolError;
+use crate::virtio::transport::ProtocolError;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::rc::Rc;

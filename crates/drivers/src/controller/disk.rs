@@ -5,7 +5,7 @@
 //! disabled.
 
 use super::{PAGE_BYTES, Result, invalid};
-use crate::virtio::protocol_error::ProtocolError;
+use crate::virtio::transport::ProtocolError;
 use alloc::collections::VecDeque;
 use alloc::rc::Rc;
 use alloc::string::String;

@@ -15,7 +15,7 @@ use crate::limits::USB_KEY_EVENTS_MAX;
 use crate::pci::config::SharedRegisters;
 use crate::pci::function::PciFunction;
 use crate::virtio::pci::PciTransport;
-use crate::virtio::protocol_error::ProtocolError;
+use crate::virtio::transport::ProtocolError;
 use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;

@@ -4,7 +4,7 @@
 
 use super::disk::{DiskRequests, Geometry};
 use super::{Error, Host, Result};
-use crate::devices::view::UnitView;
+use crate::devices::entry::UnitView;
 use crate::limits::DEVICE_ERRORS_MAX;
 use alloc::format;
 use alloc::rc::Rc;

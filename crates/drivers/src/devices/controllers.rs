@@ -1,15 +1,15 @@
 //! The life cycle of controllers, and the names of their disks and cards.
 
-use super::entry::{DeviceState, connect_line};
+use super::entry::{DeviceState, DeviceView, UnitView, connect_line};
 use super::platform::{Signal, Signals};
-use super::view::{DeviceView, UnitView};
 use super::{Devices, POLL_INTERVAL};
 use crate::controller::card::Card;
 use crate::controller::disk::SharedDisk;
 use crate::controller::{ControllerKind, Error, Host, Result, Task};
-use crate::pci::capabilities::Capabilities;
 use crate::pci::enumerate::BusRange;
-use crate::pci::function::{COMMAND_INTX_DISABLE, COMMAND_MASTER, COMMAND_MEMORY, Header};
+use crate::pci::function::{
+    COMMAND_INTX_DISABLE, COMMAND_MASTER, COMMAND_MEMORY, Capabilities, Header,
+};
 use crate::pci::msi::{MsiMessage, MsixTable, enable_msi};
 use crate::virtio::pci::{PciTransport, QUEUES_MESSAGE};
 use crate::virtio::{block, network};

@@ -1,28 +1,89 @@
 //! The life cycle of a device: discovery, start, reset and removal.
 
-use super::entry::{DeviceState, Entry, Interrupts};
-use super::platform::Signals;
-use super::slots::SlotEntry;
-use super::{Devices, DriverSlot};
-use super::{kinds, undriven};
+use super::entry::{DeviceLink, DeviceState, Entry, Interrupts};
+use super::platform::{Platform, Signal, Signals};
+use super::{Devices, DriverSlot, driver, undriven};
 use crate::devices::driver::DeviceEvent;
 use crate::limits::{DEVICE_ERRORS_MAX, DRIVERS_MAX, PCI_FUNCTIONS_MAX};
 use crate::pci::assign::{BridgeWindows, assign, windows_of};
-use crate::pci::bars;
-use crate::pci::capabilities::Capabilities;
-use crate::pci::class;
-use crate::pci::enumerate::BusRange;
-use crate::pci::function::{Header, PciFunction};
-use crate::virtio::features::{STATUS_GONE, STATUS_NEEDS_RESET};
-use crate::virtio::protocol_error::ProtocolError;
-use crate::virtio::transport::StartError;
+use crate::pci::config::ConfigSpace;
+use crate::pci::enumerate::{BusRange, visit_bus};
+use crate::pci::function::{COMMAND_MASTER, COMMAND_MEMORY, Capabilities, Header, PciFunction};
+use crate::pci::hot_plug::{HotPlugSlot, SlotEvent};
+use crate::pci::msi::{MsiMessage, MsixTable, enable_msi};
+use crate::pci::{bars, class};
+use crate::virtio::mmio::MmioTransport;
+use crate::virtio::transport::{
+    ProtocolError, STATUS_GONE, STATUS_NEEDS_RESET, StartError, Transport,
+};
 use alloc::boxed::Box;
+use alloc::vec::Vec;
 use core::fmt;
+use rayos_base::fixed;
 use rayos_base::log::Level;
 use rayos_base::time::{Duration, Instant};
 
 /// All devices seen so far reset in less than a millisecond.
 const RESET_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(crate) struct SlotEntry {
+    pub slot: HotPlugSlot,
+    /// `None` if the port has no interrupt; it is then polled once a second.
+    pub message: Option<MsiMessage>,
+}
+
+impl SlotEntry {
+    /// `None` if the function has no hot-plug slot.
+    pub(crate) fn find(
+        config: &dyn ConfigSpace,
+        platform: &mut dyn Platform,
+        function: &PciFunction,
+        number: usize,
+    ) -> Option<Self> {
+        let capabilities = Capabilities::read(config, function);
+        let slot = HotPlugSlot::find(config, function, &capabilities)?;
+        let message = platform
+            .allocate_message("pcie slot", Signal::Slot(number))
+            .and_then(|message| {
+                match connect(config, platform, function, &capabilities, &message) {
+                    true => Some(message),
+                    false => {
+                        platform.release_message(message);
+                        None
+                    }
+                }
+            });
+        slot.enable_events(config);
+        Some(Self { slot, message })
+    }
+
+    /// How the port signals events.
+    pub(crate) const fn interrupts(&self) -> &'static str {
+        match self.message {
+            Some(_) => "message",
+            None => "polled",
+        }
+    }
+}
+
+/// Sets up the port's interrupt, with MSI-X or MSI.
+fn connect(
+    config: &dyn ConfigSpace,
+    platform: &dyn Platform,
+    function: &PciFunction,
+    capabilities: &Capabilities,
+    message: &MsiMessage,
+) -> bool {
+    let bars = bars::assigned(config, function);
+    let map = &mut |physical, bytes| platform.map(physical, bytes);
+    function.command(config, COMMAND_MEMORY | COMMAND_MASTER, 0);
+    if let Some(table) = MsixTable::find(function, capabilities, &bars, map) {
+        table.set(0, message);
+        table.set_enabled(config, true);
+        return true;
+    }
+    enable_msi(config, function, capabilities, message)
+}
 
 impl Devices {
     /// Adds a function to the table, and starts it if it has a driver.
@@ -48,7 +109,7 @@ impl Devices {
             }
             return self.watch_slot(&function);
         }
-        if kinds::controller_for(&function).is_some() {
+        if driver::controller_for(&function).is_some() {
             return match impact {
                 Some(_) => self.start(index, now),
                 // Every chipset has a SATA controller; skip it if nothing is attached, to save time and memory.
@@ -90,7 +151,7 @@ impl Devices {
 
     /// Starts a device, if there is a driver for it.
     pub(super) fn start(&mut self, index: usize, now: Instant) {
-        if let Some(kind) = kinds::controller_for(&self.entries[index].function) {
+        if let Some(kind) = driver::controller_for(&self.entries[index].function) {
             let started = self.start_controller(index, kind, now);
             return started.unwrap_or_else(|error| self.fail_start(index, &error, now));
         }
@@ -421,6 +482,100 @@ impl Devices {
             let (config, platform) = (&self.setup.config, &mut self.setup.platform);
             let found = SlotEntry::find(config.as_ref(), platform.as_mut(), function, number);
             self.slots.extend(found);
+        }
+    }
+
+    fn transport_of(&self, number: u8) -> Result<MmioTransport, StartError> {
+        let region = self.setup.mapped[usize::from(number)];
+        let registers = self.setup.platform.map(region.address, region.bytes)?;
+        MmioTransport::find(registers).ok_or(StartError::Gone)
+    }
+
+    pub(super) fn find_mmio(&self, now: Instant) -> Vec<PciFunction> {
+        let regions = (0..).zip(&self.setup.mapped);
+        let found = regions.filter_map(|(number, region)| {
+            let transport = self.transport_of(number).inspect_err(|_| {
+                let text = format_args!("no virtio device at {:#x}", region.address);
+                self.setup.platform.log(now, Level::Warn, text);
+            });
+            Some(PciFunction::mmio(number, transport.ok()?.kind()))
+        });
+        found.collect()
+    }
+
+    pub(super) fn link_mmio(
+        &mut self,
+        index: usize,
+        number: u8,
+        source: &'static str,
+    ) -> Result<(), StartError> {
+        let transport = self.transport_of(number)?;
+        transport.check_version()?;
+        let line = self.setup.mapped[usize::from(number)].line;
+        let platform = self.setup.platform.as_mut();
+        let edge = platform.connect_edge(source, line, Signal::Queues(index));
+        self.entries[index].link = Some(DeviceLink {
+            transport: Box::new(transport),
+            interrupts: edge.map_or(Interrupts::Polled, |it| Interrupts::Edge(line, it)),
+        });
+        Ok(())
+    }
+
+    /// Handles events of slots that have signalled, or checks all slots.
+    pub(super) fn poll_slots(&mut self, now: Instant, signalled: u64, is_check_due: bool) {
+        for index in 0..self.slots.len() {
+            let is_powering_up = self.slots[index].slot.next_deadline().is_some();
+            if signalled & 1 << index == 0 && !is_check_due && !is_powering_up {
+                continue;
+            }
+            let config = self.setup.config.as_ref();
+            match self.slots[index].slot.poll(config, now) {
+                Some(SlotEvent::Plugged) => self.on_plugged(index, now),
+                Some(SlotEvent::UnplugRequested) => {
+                    self.remove_downstream(index, "was unplugged", true, now);
+                    let config = self.setup.config.as_ref();
+                    self.slots[index].slot.release(config);
+                }
+                Some(SlotEvent::Removed) => {
+                    self.remove_downstream(index, "was removed without warning", false, now)
+                }
+                Some(SlotEvent::Unresponsive) => {
+                    let port = self.slots[index].slot.bridge.address;
+                    let text =
+                        format_args!("the card behind port {port} does not respond; unplug it");
+                    self.setup.platform.log(now, Level::Warn, text);
+                }
+                None => {}
+            }
+        }
+    }
+
+    fn on_plugged(&mut self, index: usize, now: Instant) {
+        let bus = self.slots[index].slot.buses.first;
+        let mut found: fixed::Vec<PciFunction, PCI_FUNCTIONS_MAX> = fixed::Vec::new();
+        let mut unlisted = 0;
+        visit_bus(self.setup.config.as_ref(), bus, 1, &mut |function| {
+            unlisted += u64::from(found.push(function).is_err());
+        });
+        self.unlisted += unlisted;
+        for function in &found {
+            let (address, description) = (function.address, super::description(function));
+            let text = format_args!("{description} {address} was plugged in");
+            self.setup.platform.log(now, Level::Info, text);
+            self.add(*function, now);
+        }
+    }
+
+    /// Removes every device downstream of a slot; `is_present` if they still respond.
+    fn remove_downstream(&mut self, index: usize, reason: &str, is_present: bool, now: Instant) {
+        let buses = self.slots[index].slot.buses;
+        for entry in 0..self.entries.len() {
+            let function = self.entries[entry].function;
+            let is_downstream = buses.contains(function.address.bus());
+            if !is_downstream || self.entries[entry].state == DeviceState::Gone {
+                continue;
+            }
+            self.on_removed(entry, reason, is_present, now);
         }
     }
 }

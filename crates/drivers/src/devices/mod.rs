@@ -4,40 +4,37 @@
 //! Drivers outlive their devices: a device that is plugged in again gets its previous
 //! driver, name and memory.
 
-mod access;
 mod controllers;
-pub(crate) mod driver;
-mod entry;
-pub mod kinds;
+pub mod driver;
+pub mod entry;
 mod lifecycle;
-mod mmio;
 pub mod platform;
-mod slots;
-#[cfg(test)]
-mod tests;
 mod undriven;
-pub mod view;
 
 use crate::controller::card::Card;
 use crate::controller::disk::SharedDisk;
 use crate::limits::{
-    DEVICE_LINES_MAX, DRIVERS_MAX, HOT_PLUG_SLOTS_MAX, NETWORK_PORTS_MAX, PCI_FUNCTIONS_MAX,
-    USB_DEVICES_MAX,
+    DEVICE_LINES_MAX, DRIVERS_MAX, ENTROPY_SOURCES_MAX, HOT_PLUG_SLOTS_MAX, INPUT_DEVICES_MAX,
+    NETWORK_PORTS_MAX, PCI_FUNCTIONS_MAX, USB_DEVICES_MAX,
 };
-use crate::pci::address::PciAddress;
 use crate::pci::assign::BridgeWindows;
 use crate::pci::class;
-use crate::pci::config::ConfigSpace;
+use crate::pci::config::{ConfigSpace, PciAddress};
 use crate::pci::enumerate::visit_all;
 use crate::pci::function::{Header, PciFunction};
-use crate::virtio::network;
+use crate::virtio::{block, console, entropy, gpu, input, network};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use controllers::Controller;
 use driver::{Driver, VirtioKind};
-use entry::{DeviceState, Entry, Interrupts};
+use entry::{DeviceState, DeviceView, DevicesView, Entry, Interrupts};
+use lifecycle::SlotEntry;
 use platform::Platform;
+use rayos_base::console::Console;
+use rayos_base::disk::Disk;
+use rayos_base::display::Display;
 use rayos_base::fixed;
+use rayos_base::input::{InputClass, InputEvent, Keymap};
 use rayos_base::limits::DISKS_MAX;
 use rayos_base::log::Level;
 use rayos_base::metric::Usage;
@@ -45,8 +42,6 @@ use rayos_base::mmio_location::MmioLocation;
 use rayos_base::network_port::NetworkPort;
 use rayos_base::pause::Pause;
 use rayos_base::time::{Duration, Instant};
-use slots::SlotEntry;
-use view::{DeviceView, DevicesView};
 
 /// The polling interval of devices without an interrupt.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -303,7 +298,9 @@ impl Devices {
         let index = self.find(address).ok_or(ResetError::NoSuchDevice)?;
         match self.entries[index].state {
             DeviceState::Gone => Err(ResetError::Gone),
-            DeviceState::Idle if kinds::controller_for(&self.entries[index].function).is_none() => {
+            DeviceState::Idle
+                if driver::controller_for(&self.entries[index].function).is_none() =>
+            {
                 Err(ResetError::NoDriver)
             }
             DeviceState::Resetting { .. } => Ok(()),
@@ -430,6 +427,73 @@ impl Devices {
             _ => "",
         }
     }
+
+    /// Disk `index`; `None` while it is unplugged.
+    pub fn disk(&mut self, index: usize) -> Option<&mut dyn Disk> {
+        if self.disks.get(index)?.is_some() {
+            return Some(self.disks[index].as_mut()?);
+        }
+        self.of_kind(block::KIND, index)?.disk()
+    }
+
+    /// The virtio console (port 0).
+    pub fn console(&mut self) -> Option<&mut dyn Console> {
+        self.of_kind(console::KIND, 0)?.console()
+    }
+
+    /// The guest agent's port of the virtio console.
+    pub fn agent_port(&mut self) -> Option<&mut dyn Console> {
+        self.of_kind(console::KIND, 0)?.agent_port()
+    }
+
+    /// The virtual display, once it can show something.
+    pub fn display(&mut self) -> Option<&mut dyn Display> {
+        self.of_kind(gpu::KIND, 0)?.display()
+    }
+
+    /// Fills `bytes` with random data; false if no device has enough ready.
+    pub fn entropy(&mut self, bytes: &mut [u8]) -> bool {
+        (0..ENTROPY_SOURCES_MAX).any(|instance| {
+            let driver = self.of_kind(entropy::KIND, instance);
+            let source = driver.and_then(|driver| driver.entropy());
+            source.is_some_and(|source| source.take(bytes))
+        })
+    }
+
+    /// Passes key events to the display, if there is one, and all other events to `other`.
+    pub fn route_input(&mut self, keymap: Keymap, other: &mut dyn FnMut(&InputEvent)) {
+        if let Some(display) = self.display() {
+            display.set_keymap(keymap);
+        }
+        for instance in 0..INPUT_DEVICES_MAX + self.controllers.len() {
+            while let Some(event) = self.next_input(instance) {
+                match self.display() {
+                    Some(display) if event.class() == InputClass::Keyboard => {
+                        display.on_key(&event)
+                    }
+                    _ => other(&event),
+                }
+            }
+        }
+        let leds = self.display().and_then(|display| display.take_leds());
+        let Some(leds) = leds else {
+            return;
+        };
+        for instance in 0..INPUT_DEVICES_MAX {
+            let driver = self.of_kind(input::KIND, instance);
+            if let Some(device) = driver.and_then(Driver::input) {
+                device.set_leds(leds);
+            }
+        }
+    }
+
+    /// The next event of an input source. Controllers are indexed after the virtio devices.
+    fn next_input(&mut self, instance: usize) -> Option<InputEvent> {
+        match instance.checked_sub(INPUT_DEVICES_MAX) {
+            Some(index) => self.controllers[index].host.keys.borrow_mut().pop(),
+            None => self.of_kind(input::KIND, instance)?.input()?.next_event(),
+        }
+    }
 }
 
 fn description(function: &PciFunction) -> &'static str {
@@ -438,3 +502,6 @@ fn description(function: &PciFunction) -> &'static str {
         None => class::name(function.class, function.subclass),
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,7 +1,6 @@
 //! Enumerates all functions, following bridges; each bus is visited once.
 
-use super::address::PciAddress;
-use super::config::ConfigSpace;
+use super::config::{ConfigSpace, PciAddress};
 use super::function::{Header, PciFunction};
 use super::hot_plug::is_point_to_point;
 use rayos_base::fixed::Queue;

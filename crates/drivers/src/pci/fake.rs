@@ -1,7 +1,6 @@
 //! A fake configuration space for tests, with valid and invalid functions.
 
-use super::address::PciAddress;
-use super::config::ConfigSpace;
+use super::config::{ConfigSpace, PciAddress};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::vec::Vec;

@@ -3,11 +3,9 @@
 //! The attention button requests an orderly removal. A card removed without warning is
 //! noticed by its absence.
 
-use super::address::PciAddress;
-use super::capabilities::{Capabilities, EXPRESS};
-use super::config::ConfigSpace;
+use super::config::{ConfigSpace, PciAddress};
 use super::enumerate::BusRange;
-use super::function::{Header, PciFunction};
+use super::function::{Capabilities, EXPRESS, Header, PciFunction};
 use rayos_base::time::{Duration, Instant};
 
 const SLOT_CAPABILITIES: u8 = 0x14;

@@ -1,7 +1,6 @@
 //! Configuration space through I/O ports, for machines without ECAM.
 
-use super::address::PciAddress;
-use super::config::ConfigSpace;
+use super::config::{ConfigSpace, PciAddress};
 use rayos_base::sync::IrqLock;
 use rayos_platform::arch::port;
 

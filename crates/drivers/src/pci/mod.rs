@@ -3,10 +3,8 @@
 //! Configuration space is only accessed when a function is found, started or removed, never
 //! in the data path. It is not trusted: every offset, count and list is bounds-checked.
 
-pub mod address;
 pub mod assign;
 pub mod bars;
-pub mod capabilities;
 pub(crate) mod class;
 pub mod config;
 pub mod enumerate;

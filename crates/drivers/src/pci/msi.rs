@@ -1,9 +1,8 @@
 //! Message-signalled interrupts (MSI and MSI-X).
 
 use super::bars::Bars;
-use super::capabilities::{Capabilities, MSI, MSIX};
 use super::config::{ConfigSpace, SharedRegisters};
-use super::function::PciFunction;
+use super::function::{Capabilities, MSI, MSIX, PciFunction};
 use rayos_platform::memory::MemoryError;
 
 /// The address and data that a function writes to raise an interrupt.

@@ -1,13 +1,11 @@
 //! PCI tests with valid, malformed and random configuration spaces.
 
-use super::address::PciAddress;
 use super::assign::{BridgeWindow, BridgeWindows, assign, windows_of};
 use super::bars;
-use super::capabilities::{Capabilities, EXPRESS, VENDOR};
-use super::config::ConfigSpace;
+use super::config::{ConfigSpace, PciAddress};
 use super::enumerate::visit_all;
 use super::fake::{FakeConfig, FakeFunction};
-use super::function::{Header, PciFunction};
+use super::function::{Capabilities, EXPRESS, Header, PciFunction, VENDOR};
 use super::hot_plug::{HotPlugSlot, SlotEvent};
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};

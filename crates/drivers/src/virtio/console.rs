@@ -9,11 +9,9 @@
 mod ports;
 
 use self::ports::ConsolePorts;
-use super::features::EVENT_INDEX;
-use super::negotiation;
-use super::protocol_error::ProtocolError;
 use super::queue::{DmaRegion, QueueView, Virtqueue};
-use super::transport::{StartError, Transport, read_config};
+use super::transport;
+use super::transport::{EVENT_INDEX, ProtocolError, StartError, Transport, read_config};
 use crate::devices::driver::{DeviceEvent, Driver};
 use crate::limits::{
     VIRTIO_CONSOLE_BUFFERS, VIRTIO_CONSOLE_RECEIVE_BYTES, VIRTIO_CONSOLE_TRANSMIT_BYTES,
@@ -170,7 +168,7 @@ impl Driver for ConsoleDriver {
     fn attach(&mut self, mut transport: Box<dyn Transport>, _: Instant) -> Result<(), StartError> {
         let required = self.is_for_agent.then_some((MULTIPORT, "named ports"));
         let features =
-            negotiation::negotiate(transport.as_mut(), SIZE | EVENT_INDEX, required.as_slice())?;
+            transport::negotiate(transport.as_mut(), SIZE | EVENT_INDEX, required.as_slice())?;
         let memory = SharedMemory::allocate(MEMORY_BYTES)?;
         let has_event_index = features & EVENT_INDEX != 0;
         let mut queue = |index| {
@@ -182,7 +180,7 @@ impl Driver for ConsoleDriver {
             .is_for_agent
             .then(|| ConsolePorts::new(transport.as_mut(), has_event_index));
         let ports = ports.transpose()?;
-        negotiation::finish(transport.as_mut());
+        transport::finish(transport.as_mut());
         let mut session = Session {
             transport,
             ports,

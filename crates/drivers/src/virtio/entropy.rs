@@ -2,11 +2,9 @@
 //!
 //! Invariant: each byte is handed out once and then erased here.
 
-use super::features::EVENT_INDEX;
-use super::negotiation;
-use super::protocol_error::ProtocolError;
 use super::queue::{DmaRegion, QueueView, Virtqueue};
-use super::transport::{StartError, Transport};
+use super::transport;
+use super::transport::{EVENT_INDEX, ProtocolError, StartError, Transport};
 use crate::devices::driver::{DeviceEvent, Driver};
 use crate::limits::ENTROPY_BYTES;
 use alloc::boxed::Box;
@@ -102,11 +100,11 @@ impl Driver for EntropyDriver {
     }
 
     fn attach(&mut self, mut transport: Box<dyn Transport>, _: Instant) -> Result<(), StartError> {
-        let features = negotiation::negotiate(transport.as_mut(), EVENT_INDEX, &[])?;
+        let features = transport::negotiate(transport.as_mut(), EVENT_INDEX, &[])?;
         let memory = SharedMemory::allocate(ENTROPY_BYTES)?;
         let has_event_index = features & EVENT_INDEX != 0;
         let queue = Virtqueue::start(transport.as_mut(), 0, QUEUE_ENTRIES, has_event_index)?;
-        negotiation::finish(transport.as_mut());
+        transport::finish(transport.as_mut());
         self.session = Some(Session {
             transport,
             queue,

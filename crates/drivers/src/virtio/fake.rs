@@ -1,7 +1,7 @@
 //! A fake virtio device for tests, which can also violate the protocol.
 
-use super::features::*;
 use super::queue::{DmaRegion, UsedElement};
+use super::transport::*;
 use super::transport::{QueueLayout, StartError, Transport};
 use rayos_platform::memory::{read_as_device, write_as_device};
 use std::boxed::Box;

@@ -1,8 +1,7 @@
 //! Fuzzes every virtio driver with devices that violate the protocol.
 
 use super::fake::FakeDevice;
-use crate::devices::driver::{DeviceEvent, Driver, VirtioKind};
-use crate::devices::kinds::KINDS;
+use crate::devices::driver::{DeviceEvent, Driver, KINDS, VirtioKind};
 use crate::virtio::network;
 use rayos_base::disk::{DiskOperation, DiskRequest};
 use rayos_base::input::KeyboardLeds;

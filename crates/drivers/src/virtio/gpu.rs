@@ -7,30 +7,24 @@
 //! cannot access memory any more; no command is sent while another is pending.
 
 mod command;
-mod picture;
 mod scanout;
 #[cfg(test)]
 mod tests;
 
-use super::features::EVENT_INDEX;
-use super::negotiation;
-use super::protocol_error::ProtocolError;
 use super::queue::{QueueView, Virtqueue};
-use super::transport::{StartError, Transport};
+use super::transport;
+use super::transport::{EVENT_INDEX, ProtocolError, StartError, Transport};
 use crate::devices::driver::{DeviceEvent, Driver};
 use crate::limits::{GPU_COMMANDS_MAX, VIRTIO_INPUT_EVENTS_MAX};
 use alloc::boxed::Box;
 use command::{GpuCommand, Size};
-use picture::Picture;
 use rayos_base::console::Console;
-use rayos_base::display::{Display, DisplayView, SWITCH_KEY};
+use rayos_base::display::{Display, DisplayView, PanelItems, SWITCH_KEY};
 use rayos_base::fixed::Queue as FixedQueue;
-use rayos_base::input::Keymap;
-use rayos_base::input::{InputEvent, KeyboardLeds};
-use rayos_base::panel::PanelItems;
+use rayos_base::input::{InputEvent, KeyboardLeds, Keymap};
 use rayos_base::time::{Duration, Instant};
 use rayos_console::screen::TextConsole;
-use scanout::{Scanout, ScanoutStep};
+use scanout::{Picture, Scanout, ScanoutStep};
 
 pub(crate) const KIND: u16 = 16;
 
@@ -192,7 +186,7 @@ impl Driver for GpuDriver {
         mut transport: Box<dyn Transport>,
         now: Instant,
     ) -> Result<(), StartError> {
-        let features = negotiation::negotiate(transport.as_mut(), EVENT_INDEX, &[])?;
+        let features = transport::negotiate(transport.as_mut(), EVENT_INDEX, &[])?;
         scanout::check_config(transport.as_mut())?;
         let has_event_index = features & EVENT_INDEX != 0;
         let queue = Virtqueue::start(

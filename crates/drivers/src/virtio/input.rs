@@ -3,11 +3,9 @@
 //! Limits: `VIRTIO_INPUT_EVENTS_MAX` pending events.
 //! Invariant: the driver loses no event; when the buffers are full, the device drops its oldest.
 
-use super::features::EVENT_INDEX;
-use super::negotiation;
-use super::protocol_error::ProtocolError;
 use super::queue::{DmaRegion, QueueView, Virtqueue};
-use super::transport::{StartError, Transport};
+use super::transport;
+use super::transport::{EVENT_INDEX, ProtocolError, StartError, Transport};
 use crate::devices::driver::{DeviceEvent, Driver};
 use crate::limits::{INPUT_DEVICES_MAX, VIRTIO_INPUT_EVENTS_MAX};
 use alloc::boxed::Box;
@@ -152,7 +150,7 @@ impl Driver for InputDriver {
         now: Instant,
     ) -> Result<(), StartError> {
         self.now = now;
-        let features = negotiation::negotiate(transport.as_mut(), EVENT_INDEX, &[])?;
+        let features = transport::negotiate(transport.as_mut(), EVENT_INDEX, &[])?;
         let memory = SharedMemory::allocate(MEMORY_BYTES)?;
         let has_event_index = features & EVENT_INDEX != 0;
         let size = VIRTIO_INPUT_EVENTS_MAX as u16;
@@ -168,7 +166,7 @@ impl Driver for InputDriver {
         };
         // QEMU reports read bytes as written; the length is not used here.
         status.iter_mut().for_each(Virtqueue::tolerate_lengths);
-        negotiation::finish(transport.as_mut());
+        transport::finish(transport.as_mut());
         let mut session = Session {
             transport,
             queue,

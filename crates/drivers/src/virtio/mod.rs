@@ -8,16 +8,13 @@ pub(crate) mod console;
 pub(crate) mod entropy;
 #[cfg(test)]
 pub(crate) mod fake;
-pub(crate) mod features;
 #[cfg(test)]
 mod fuzz;
 pub(crate) mod gpu;
 pub(crate) mod input;
 pub(crate) mod mmio;
-pub(crate) mod negotiation;
 pub(crate) mod network;
 pub mod pci;
-pub(crate) mod protocol_error;
 pub mod queue;
 pub(crate) mod scsi;
 #[cfg(test)]

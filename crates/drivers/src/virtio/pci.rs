@@ -1,11 +1,9 @@
 //! Virtio over PCI (virtio 1.2, 4.1): registers are located by capabilities.
 
-use super::protocol_error::ProtocolError;
-use super::transport::{InterruptTransport, QueueLayout, StartError, Transport};
+use super::transport::{InterruptTransport, ProtocolError, QueueLayout, StartError, Transport};
 use crate::pci::bars::Bars;
-use crate::pci::capabilities::{Capabilities, VENDOR};
 use crate::pci::config::SharedRegisters;
-use crate::pci::function::PciFunction;
+use crate::pci::function::{Capabilities, PciFunction, VENDOR};
 use crate::pci::msi::Map;
 use alloc::boxed::Box;
 use rayos_base::fixed::Vec;

@@ -4,8 +4,7 @@
 //! descriptors in flight, their chains and their lengths.
 //! Invariant: a chain is in flight from `add` until `pop` or `drain` returns its token.
 
-use super::protocol_error::ProtocolError;
-use super::transport::{QueueLayout, StartError, Transport};
+use super::transport::{ProtocolError, QueueLayout, StartError, Transport};
 use crate::limits::VIRTIO_QUEUE_ENTRIES_MAX;
 use alloc::boxed::Box;
 use alloc::vec;

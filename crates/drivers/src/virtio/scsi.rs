@@ -3,11 +3,10 @@
 //! Units are scanned when the controller starts. When one reports a change, the controller is reset, so that the unit
 //! is identified again.
 
-use super::features::EVENT_INDEX;
-use super::negotiation;
 use super::pci::PciTransport;
 use super::queue::{DmaRegion, Virtqueue};
-use super::transport::Transport;
+use super::transport;
+use super::transport::{EVENT_INDEX, Transport};
 use crate::controller::disk::{COMMAND_TIMEOUT_MILLIS, DiskRequests, Geometry, ScatterList};
 use crate::controller::{ControllerKind, Error, Host, Result, invalid, printable};
 use crate::limits::VIRTIO_QUEUE_ENTRIES_MAX;
@@ -63,7 +62,7 @@ async fn run(host: &Host) -> Result {
         .await?;
     host.enable_dma().await;
     let has_event_index =
-        negotiation::negotiate(&mut transport, EVENT_INDEX, &[])? & EVENT_INDEX != 0;
+        transport::negotiate(&mut transport, EVENT_INDEX, &[])? & EVENT_INDEX != 0;
     let mut start = |index, size: usize| -> Result<Virtqueue> {
         let queue = Virtqueue::start(&mut transport, index, size as u16, has_event_index)?;
         host.memory.borrow_mut().push(queue.memory().clone());
@@ -80,7 +79,7 @@ async fn run(host: &Host) -> Result {
     {
         return Err(Error::Lacks("a queue of 256 entries"));
     }
-    negotiation::finish(&mut transport);
+    transport::finish(&mut transport);
     let memory = host.allocate(DISKS_MAX * SLOTS * SLOT_BYTES)?;
     let mut adapter = Adapter {
         host,

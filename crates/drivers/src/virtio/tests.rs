@@ -1,10 +1,8 @@
 //! Virtqueue tests: ordering, notifications, and faulty devices.
 
 use super::fake::{FakeDevice, used};
-use super::features::EVENT_INDEX;
-use super::protocol_error::ProtocolError;
 use super::queue::{DmaRegion, Virtqueue};
-use super::transport::Transport;
+use super::transport::{EVENT_INDEX, ProtocolError, Transport};
 use rayos_base::fixed::Full;
 use rayos_base::prng::Prng;
 use rayos_platform::memory::SharedMemory;

@@ -1,8 +1,22 @@
 //! The virtio transport: how a driver accesses its device on any bus.
+//!
+//! Device initialisation and feature negotiation (virtio 1.2, 3.1.1).
 
-use super::protocol_error::ProtocolError;
 use alloc::boxed::Box;
 use rayos_platform::memory::MemoryError;
+
+/// Event index: each side names the index at which it wants to be notified.
+pub(crate) const EVENT_INDEX: u64 = 1 << 29;
+/// Virtio 1.x; legacy devices are not supported.
+pub(crate) const VERSION_1: u64 = 1 << 32;
+
+pub(crate) const STATUS_ACKNOWLEDGE: u8 = 1;
+pub(crate) const STATUS_DRIVER: u8 = 2;
+pub(crate) const STATUS_DRIVER_OK: u8 = 4;
+pub(crate) const STATUS_FEATURES_OK: u8 = 8;
+pub(crate) const STATUS_NEEDS_RESET: u8 = 64;
+/// The value read when the device is gone.
+pub(crate) const STATUS_GONE: u8 = 0xff;
 
 /// The addresses of the three parts of a queue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -102,4 +116,92 @@ pub(crate) fn read_config<T>(
         name: "config generation",
         value: TORN_READS_MAX as u64,
     })
+}
+
+/// The device is reset after any of these.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum ProtocolError {
+    /// The used index went back, or beyond the available requests.
+    #[error("queue {queue}: used index went from {last} to {index} with {in_flight} in flight")]
+    UsedIndex {
+        queue: u16,
+        index: u16,
+        last: u16,
+        in_flight: u16,
+    },
+    /// A used element has a descriptor ID outside of the table.
+    #[error("queue {queue}: used id {id} is out of range")]
+    UsedId { queue: u16, id: u32 },
+    /// A used element has a descriptor ID that is not in flight.
+    #[error("queue {queue}: used id {id} was not in flight")]
+    UsedIdle { queue: u16, id: u32 },
+    /// The device claims to have written more than the buffer holds.
+    #[error("queue {queue}: used length {bytes} exceeds the buffer of {offered}")]
+    UsedLength {
+        queue: u16,
+        bytes: u32,
+        offered: u32,
+    },
+    /// A field of its configuration or of a response has an invalid value.
+    #[error("{name} is {value}")]
+    Field { name: &'static str, value: u64 },
+    /// An operation of the device timed out.
+    #[error("{name} timed out")]
+    Timeout { name: &'static str },
+}
+
+impl ProtocolError {
+    /// The name of the invalid field.
+    pub const fn field(&self) -> &'static str {
+        match self {
+            Self::UsedIndex { .. } => "used index",
+            Self::UsedId { .. } | Self::UsedIdle { .. } => "used id",
+            Self::UsedLength { .. } => "used length",
+            Self::Field { name, .. } | Self::Timeout { name } => name,
+        }
+    }
+}
+
+/// Negotiates the features of a device that has just been reset.
+///
+/// Returns the features that both sides support, out of `wanted` and all of `required`. The
+/// caller sets up the queues next, then calls `finish`.
+pub(crate) fn negotiate(
+    transport: &mut dyn Transport,
+    wanted: u64,
+    required: &[(u64, &'static str)],
+) -> Result<u64, StartError> {
+    match transport.status() {
+        STATUS_GONE => return Err(StartError::Gone),
+        0 => {}
+        _ => return Err(StartError::ResetTimeout),
+    }
+    transport.set_status(STATUS_ACKNOWLEDGE);
+    transport.set_status(STATUS_ACKNOWLEDGE | STATUS_DRIVER);
+    let offered = transport.offered_features();
+    if offered & VERSION_1 == 0 {
+        return Err(StartError::Lacks(
+            "virtio 1 support; attach it with disable-legacy=on",
+        ));
+    }
+    let mut accepted = offered & (wanted | VERSION_1);
+    for (feature, name) in required {
+        if offered & feature == 0 {
+            return Err(StartError::Lacks(name));
+        }
+        accepted |= feature;
+    }
+    transport.accept_features(accepted);
+    transport.set_status(STATUS_ACKNOWLEDGE | STATUS_DRIVER | STATUS_FEATURES_OK);
+    match transport.status() {
+        STATUS_GONE => Err(StartError::Gone),
+        status if status & STATUS_FEATURES_OK == 0 => Err(StartError::FeaturesRefused),
+        _ => Ok(accepted),
+    }
+}
+
+/// Sets DRIVER_OK.
+pub(crate) fn finish(transport: &mut dyn Transport) {
+    transport
+        .set_status(STATUS_ACKNOWLEDGE | STATUS_DRIVER | STATUS_FEATURES_OK | STATUS_DRIVER_OK);
 }

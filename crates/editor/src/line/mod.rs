@@ -4,44 +4,42 @@
 //! Invariants: the terminal row matches the prompt, `line()` and `cursor()`, provided the session leaves output space
 //! for a step and calls `hide` before writing. Pasted text never runs before Enter, and a line that lost input never
 //! runs.
+//!
+//! The last line of a paste stays in the editor and can be changed. Earlier lines are displayed above it and queued
+//! here.
+//!
+//! Limits: `PASTE_BYTES_MAX` in total; a larger paste is rejected entirely.
 
-mod bindings;
 mod buffer;
-mod candidates;
 mod completion;
 mod display;
-mod pasted;
-mod recall;
 mod search;
 mod size;
-mod terminal_writer;
-#[cfg(test)]
-mod tests;
 
-pub use candidates::Candidates;
+pub use completion::Candidates;
 pub use completion::Complete;
+pub use display::{Output, TerminalWriter};
 pub use size::TerminalSize;
-pub use terminal_writer::{Output, TerminalWriter};
 
 use crate::history::History;
 use crate::keys::{Key, KeyDecoder, KeysView};
 use crate::limits::{PASTE_BYTES_MAX, PROMPT_MAX, SESSION_OUTPUT_BYTES};
+use alloc::string::String;
 use buffer::{EditDirection, EditUnit, LineBuffer};
+use completion::Completion;
 use display::LineDisplay;
-use pasted::PasteQueue;
 use rayos_base::fixed::{Text, Vec};
 use rayos_base::limits::LINE_MAX;
 use rayos_base::time::{Duration, Instant};
-use recall::Recall;
-use search::HistorySearch;
+use search::{HistorySearch, Recall};
 use size::SizeDetector;
 
 /// Maximum output of one call: two keys, each with a bell, a candidate list and two rows.
 pub const STEP_OUTPUT_MAX: usize = 2
     * (2 * display::SHOW_BYTES_MAX
         + size::QUERY_BYTES
-        + candidates::LIST_BYTES_MAX
-        + terminal_writer::MOVE_BYTES_MAX
+        + completion::LIST_BYTES_MAX
+        + display::MOVE_BYTES_MAX
         + "\x07^C\r\n".len());
 const _: () = assert!(STEP_OUTPUT_MAX <= SESSION_OUTPUT_BYTES);
 
@@ -347,4 +345,313 @@ impl LineEditor {
             self.display.invalidate();
         }
     }
+
+    fn on_key(
+        &mut self,
+        key: Key,
+        complete: &dyn Complete,
+        writer: &mut TerminalWriter<'_>,
+    ) -> Option<EditorEvent> {
+        if !self.is_editing {
+            self.begin_line();
+        }
+        let had_rung = core::mem::take(&mut self.has_rung);
+        let old_len = self.buffer.text().len();
+        let old_refused = self.view.refused_characters;
+        let event = match key {
+            Key::Control('c') => Some(self.interrupt(writer)),
+            _ if self.paste.is_some() => self.on_pasted_key(key, writer),
+            _ => self.on_typed_key(key, complete, writer),
+        };
+        if self.has_rung && !had_rung {
+            writer.bell();
+        }
+        if self.buffer.text().len() < old_len {
+            self.is_overlong = false;
+        }
+        // Dropped characters change nothing; a megabyte of them must not cost a redraw per byte.
+        let is_unchanged =
+            self.view.refused_characters > old_refused && self.buffer.text().len() == old_len;
+        if event.is_none() && !is_unchanged {
+            self.show(writer);
+        }
+        event
+    }
+
+    fn on_typed_key(
+        &mut self,
+        key: Key,
+        complete: &dyn Complete,
+        writer: &mut TerminalWriter<'_>,
+    ) -> Option<EditorEvent> {
+        let is_list_next = core::mem::take(&mut self.is_list_next);
+        if self.search.is_some() && !self.on_search_key(key) {
+            return None;
+        }
+        match key {
+            Key::Char(character) => self.insert(character),
+            Key::Enter => return Some(self.end_line(writer)),
+            Key::Control('d') if self.buffer.is_empty() => {
+                self.leave_row(writer);
+                return Some(EditorEvent::EndOfInput);
+            }
+            Key::Control('l') => {
+                self.size.retry();
+                self.size.query(writer);
+                return Some(EditorEvent::ClearScreen);
+            }
+            Key::Tab if is_list_next => self.list(complete, writer),
+            Key::Tab => self.complete(complete),
+            Key::Up | Key::Control('p') => self.recall_older(),
+            Key::Down | Key::Control('n') => self.recall_newer(),
+            Key::Control('r') => self.begin_search(),
+            Key::PasteStart => self.begin_paste(),
+            _ => self.edit(key),
+        }
+        None
+    }
+
+    /// Handles the cursor movement and editing keys.
+    fn edit(&mut self, key: Key) {
+        use EditDirection::{End, Start};
+        use EditUnit::{All, Chunk, Cluster, Word};
+        let buffer = &mut self.buffer;
+        let has_changed = match key {
+            Key::Left | Key::Control('b') => return self.move_cursor(Start, Cluster),
+            Key::Right | Key::Control('f') => return self.move_cursor(End, Cluster),
+            Key::WordLeft | Key::Alt('b') => return self.move_cursor(Start, Word),
+            Key::WordRight | Key::Alt('f') => return self.move_cursor(End, Word),
+            Key::Home | Key::Control('a') => return self.move_cursor(Start, All),
+            Key::End | Key::Control('e') => return self.move_cursor(End, All),
+            Key::Backspace => buffer.remove(Start, Cluster),
+            Key::Delete | Key::Control('d') => buffer.remove(End, Cluster),
+            Key::Control('k') => buffer.cut(End, All),
+            Key::Control('u') => buffer.cut(Start, All),
+            Key::Control('w') => buffer.cut(Start, Chunk),
+            Key::Alt('\x7f') => buffer.cut(Start, Word),
+            Key::Alt('d') => buffer.cut(End, Word),
+            Key::Control('y') => buffer.paste().is_ok(),
+            Key::Control('t') => buffer.swap(),
+            _ => {
+                self.view.ignored_keys += 1;
+                return;
+            }
+        };
+        if has_changed {
+            self.recall = None;
+        } else {
+            self.has_rung = true;
+        }
+    }
+
+    fn move_cursor(&mut self, direction: EditDirection, unit: EditUnit) {
+        let has_moved = self.buffer.move_cursor(direction, unit);
+        // No bell for Home or End if the cursor is already there.
+        self.has_rung |= !has_moved && unit != EditUnit::All;
+    }
+
+    fn insert(&mut self, character: char) {
+        let fits = self.buffer.text().len() + character.len_utf8() <= LINE_MAX;
+        self.is_overlong |= !fits;
+        if !self.is_overlong && self.buffer.insert_char(character).is_ok() {
+            self.recall = None;
+        } else {
+            self.view.refused_characters += 1;
+            self.has_rung = true;
+        }
+    }
+
+    const fn begin_paste(&mut self) {
+        self.paste = Some(Paste {
+            has_line_end: false,
+            deadline: Instant::FAR_FUTURE,
+        });
+    }
+
+    /// Pasted text never runs directly: lines are queued and tabs become spaces.
+    fn on_pasted_key(&mut self, key: Key, writer: &mut TerminalWriter<'_>) -> Option<EditorEvent> {
+        let character = match key {
+            Key::Char(character) => character,
+            Key::Tab => ' ',
+            Key::Enter => {
+                let has_text = !self.buffer.before_cursor().is_empty();
+                if let Some(paste) = &mut self.paste {
+                    paste.has_line_end |= has_text;
+                }
+                return None;
+            }
+            Key::PasteEnd => {
+                self.paste = None;
+                return None;
+            }
+            _ => {
+                self.view.ignored_keys += 1;
+                return None;
+            }
+        };
+        let paste = self.paste.as_mut();
+        if paste.is_some_and(|paste| core::mem::take(&mut paste.has_line_end)) {
+            self.queue_line(writer);
+        }
+        self.insert(character);
+        None
+    }
+
+    /// Queues the text before the cursor as a line, displayed above until Enter is pressed.
+    fn queue_line(&mut self, writer: &mut TerminalWriter<'_>) {
+        let rest: Text<LINE_MAX> = Text::truncated(self.buffer.after_cursor());
+        self.buffer.remove(EditDirection::End, EditUnit::All);
+        self.show(writer);
+        writer.new_row();
+        self.display.on_new_row();
+        let is_whole = !core::mem::take(&mut self.is_overlong);
+        self.pasted.push(self.buffer.text(), is_whole);
+        self.buffer.set(&rest);
+        self.buffer.set_cursor(0);
+    }
+
+    fn complete(&mut self, complete: &dyn Complete) {
+        match completion::extend(&mut self.buffer, complete) {
+            Completion::Extended => self.recall = None,
+            Completion::Ambiguous => {
+                self.is_list_next = true;
+                self.has_rung = true;
+            }
+            Completion::Nothing => self.has_rung = true,
+            Completion::Waiting => {}
+        }
+    }
+
+    fn list(&mut self, complete: &dyn Complete, writer: &mut TerminalWriter<'_>) {
+        self.is_list_next = true;
+        let display = &mut self.display;
+        completion::with_candidates(self.buffer.before_cursor(), complete, |candidates| {
+            writer.new_row();
+            candidates.list(display.columns(), writer);
+            display.on_new_row();
+        });
+    }
+
+    fn interrupt(&mut self, writer: &mut TerminalWriter<'_>) -> EditorEvent {
+        self.paste = None;
+        self.pasted.clear();
+        self.display.move_to_end(writer);
+        writer.text("^C");
+        self.leave_row(writer);
+        self.buffer.set("");
+        EditorEvent::Interrupt
+    }
+
+    fn end_line(&mut self, writer: &mut TerminalWriter<'_>) -> EditorEvent {
+        self.show(writer);
+        self.leave_row(writer);
+        if let Some(line_error) = self.line_error() {
+            self.is_overlong = false;
+            self.view.refused_lines += 1;
+            if line_error == LineError::Damaged {
+                // Add the line to the history, so that the user can recall and correct it.
+                self.history.add(self.buffer.text());
+            }
+            self.pasted.clear();
+            self.buffer.set("");
+            return EditorEvent::Rejected(line_error);
+        }
+        if self.pasted.held() > 0 {
+            self.pasted.push(self.buffer.text(), true);
+            self.pasted.run();
+            return EditorEvent::Pasted;
+        }
+        self.view.lines += 1;
+        self.history.add(self.buffer.text());
+        EditorEvent::Line
+    }
+
+    fn line_error(&self) -> Option<LineError> {
+        let is_damaged = |text: &str| text.contains(char::REPLACEMENT_CHARACTER);
+        let is_paste = self.pasted.held() > 0;
+        if is_paste && (self.pasted.is_overlong() || self.is_overlong) {
+            Some(LineError::PasteTooLong)
+        } else if self.is_overlong {
+            Some(LineError::TooLong)
+        } else if is_damaged(self.buffer.text()) || is_paste && is_damaged(self.pasted.text()) {
+            Some(LineError::Damaged)
+        } else {
+            None
+        }
+    }
+
+    fn leave_row(&mut self, writer: &mut TerminalWriter<'_>) {
+        writer.new_row();
+        self.display.on_new_row();
+        self.is_editing = false;
+    }
 }
+
+#[derive(Debug, Default)]
+pub(crate) struct PasteQueue {
+    /// Each line ends in a line feed.
+    text: String,
+    /// Number of queued lines.
+    count: usize,
+    /// Offset of the next line to run.
+    at: usize,
+    is_running: bool,
+    /// Part of the paste did not fit.
+    is_overlong: bool,
+}
+
+impl PasteQueue {
+    /// Number of lines waiting for Enter.
+    pub(crate) const fn held(&self) -> usize {
+        if self.is_running { 0 } else { self.count }
+    }
+
+    /// Whether a line is ready to run.
+    pub(crate) const fn has_next(&self) -> bool {
+        self.is_running && self.at < self.text.len()
+    }
+
+    pub(crate) const fn is_overlong(&self) -> bool {
+        self.is_overlong
+    }
+
+    pub(crate) fn text(&self) -> &str {
+        &self.text
+    }
+
+    /// Queues a line; `is_whole` is false if it was truncated.
+    pub(crate) fn push(&mut self, line: &str, is_whole: bool) {
+        if self.is_running {
+            // The previous paste has finished running.
+            self.clear();
+        }
+        let bytes = line.len() + 1;
+        let fits = self.text.len() + bytes <= PASTE_BYTES_MAX;
+        self.count += 1;
+        if is_whole && fits && self.text.try_reserve(bytes).is_ok() {
+            self.text.push_str(line);
+            self.text.push('\n');
+        } else {
+            self.is_overlong = true;
+        }
+    }
+
+    pub(crate) const fn run(&mut self) {
+        self.is_running = true;
+    }
+
+    /// Takes the next line to run.
+    pub(crate) fn next_line(&mut self) -> Option<&str> {
+        let rest = self.text.get(self.at..).filter(|_| self.is_running)?;
+        let end = self.at + rest.find('\n')?;
+        let start = core::mem::replace(&mut self.at, end + 1);
+        Some(&self.text[start..end])
+    }
+
+    pub(crate) fn clear(&mut self) {
+        *self = Self::default();
+    }
+}
+
+#[cfg(test)]
+mod tests;

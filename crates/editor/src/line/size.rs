@@ -4,7 +4,7 @@
 //! recognised by sending a carriage return or an escape sequence. Querying stops after `QUERIES_MAX` unanswered
 //! queries.
 
-use super::terminal_writer::TerminalWriter;
+use super::display::TerminalWriter;
 use core::ops::RangeInclusive;
 
 /// Moves the cursor to the far corner, requests its position, and restores it.

@@ -1,12 +1,52 @@
 //! The interface for starting operations and collecting their output.
 
 use super::operation::FileOperation;
-use super::{FileError, FileRequest, Files, State, report};
+use super::{Files, State, report};
 use crate::limits::FILE_WORKS_MAX;
+use crate::{FatError, path_components};
 use alloc::boxed::Box;
-use rayos_base::file_sink::FileId;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use rayos_base::file_sink::{FileId, FileSink, SinkError};
+use rayos_base::heap::TryGrow;
 use rayos_base::oneshot::Sender;
 use rayos_base::report::Report;
+use rayos_base::time::Duration;
+use rayos_block::IoError;
+
+/// Command timeout; long enough for a large file on a slow disk.
+pub const TIMEOUT: Duration = Duration::from_secs(60);
+
+impl FileSink for Files {
+    fn write_space(&mut self, id: FileId) -> usize {
+        self.operation(id)
+            .map_or(0, |operation| operation.free_space())
+    }
+
+    fn write(&mut self, id: FileId, bytes: &[u8]) -> usize {
+        let taken = self
+            .operation(id)
+            .map_or(0, |operation| operation.push_input(bytes));
+        self.has_more |= taken > 0;
+        taken
+    }
+
+    fn end(&mut self, id: FileId) {
+        if let Some(operation) = self.operation(id) {
+            operation.end_input();
+            self.has_more = true;
+        }
+    }
+
+    fn abort(&mut self, id: FileId) {
+        self.cancel(id);
+    }
+
+    fn outcome(&mut self, id: FileId) -> Option<Result<u64, SinkError>> {
+        let result = self.write_result(id)?;
+        Some(result.map_err(|error| SinkError::format(format_args!("{error}"))))
+    }
+}
 
 impl Files {
     /// Whether another command can start.
@@ -129,5 +169,256 @@ impl Files {
             self.has_more = true;
         }
         self.drop_ended();
+    }
+
+    /// Returns the file's size once it is durable, or the error; `None` while pending.
+    pub fn write_result(&mut self, id: FileId) -> Option<Result<u64, FileError>> {
+        let operation = self
+            .operation(id)
+            .filter(|operation| !operation.streams_output());
+        let Some(operation) = operation else {
+            return Some(Err(FileError::NotOpen));
+        };
+        if !operation.is_ended() {
+            return None;
+        }
+        let outcome = operation.result.map(|()| operation.size);
+        operation.abandon();
+        self.drop_ended();
+        Some(outcome)
+    }
+
+    /// Returns the bytes read since the last call, possibly none; `None` at the end of the file. The caller is notified
+    /// when there are more.
+    pub fn read(&mut self, id: FileId) -> Option<Result<Vec<u8>, FileError>> {
+        let Some(operation) = self.operation(id) else {
+            return Some(Err(FileError::NotOpen));
+        };
+        if operation.take_stale() {
+            return Some(Err(FileError::Changed));
+        }
+        if let Err(error) = operation.result {
+            return Some(Err(error));
+        }
+        if !operation.needs_caller() {
+            return Some(Ok(Vec::new()));
+        }
+        let bytes = operation.buffer.bytes()[..operation.filled].to_vec();
+        if bytes.is_empty() && operation.is_ended() {
+            return None;
+        }
+        operation.consume_output(bytes.len());
+        self.has_more = true;
+        Some(Ok(bytes))
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct FileRequest {
+    pub path: Box<str>,
+    pub action: FileAction,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum FileAction {
+    List,
+    Show,
+    /// Computes the file's SHA-256.
+    Sum,
+    /// Reads a script to run; fails unless all of it fits.
+    Script,
+    /// Reads the text verbatim; a missing file counts as empty.
+    Edit,
+    Put {
+        text: Box<str>,
+    },
+    Append {
+        text: Box<str>,
+    },
+    /// Writes contents that the caller streams in.
+    Receive,
+    /// Streams the contents to the caller.
+    Send,
+    Copy {
+        to: Box<str>,
+    },
+    Move {
+        to: Box<str>,
+    },
+    Remove,
+    MakeDirectory,
+    /// Counts the free clusters.
+    CountFree,
+    /// Internal: frees clusters that belong to no file.
+    Reclaim,
+}
+
+impl FileRequest {
+    pub fn new(path: &str, action: FileAction) -> Result<Self, FileError> {
+        let needs_name = !matches!(
+            action,
+            FileAction::List | FileAction::CountFree | FileAction::Reclaim
+        );
+        if needs_name && path_components(path).next().is_none() {
+            return Err(FileError::Root);
+        }
+        let path = path.into();
+        Ok(Self { path, action })
+    }
+
+    /// The text to write, if it is part of the request.
+    pub fn text(&self) -> Option<&str> {
+        match &self.action {
+            FileAction::Put { text } | FileAction::Append { text } => Some(text),
+            _ => None,
+        }
+    }
+
+    /// Where a copy or a moved file goes.
+    pub(crate) fn destination(&self) -> Option<&str> {
+        match &self.action {
+            FileAction::Copy { to } | FileAction::Move { to } => Some(to),
+            _ => None,
+        }
+    }
+
+    /// Whether the request only reads files and directories.
+    pub(crate) const fn is_read_only(&self) -> bool {
+        matches!(
+            self.action,
+            FileAction::List
+                | FileAction::Show
+                | FileAction::Sum
+                | FileAction::Script
+                | FileAction::Send
+        )
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum FileError {
+    #[error("{0}")]
+    Fat(#[from] FatError),
+    #[error("{0}")]
+    Disk(IoError),
+    /// The path is that of the root directory.
+    #[error("is the root directory")]
+    Root,
+    /// The exchange partition cannot be used, and why.
+    #[error("cannot use the exchange partition: {0}")]
+    NotMounted(FatMountError),
+    /// The disk was unplugged or reformatted meanwhile.
+    #[error("the disk was unplugged; see disk list")]
+    DiskGone,
+    /// The caller cancelled the operation.
+    #[error("cancelled")]
+    Cancelled,
+    #[error("no disk is formatted for RayOS; see storage format")]
+    NoDisk,
+    #[error("too many file commands are running; try again later")]
+    Busy,
+    /// The data read so far is stale.
+    #[error("the file was changed meanwhile")]
+    Changed,
+    /// The `FileId` refers to no suitable operation.
+    #[error("the file was given up")]
+    NotOpen,
+    /// The contents exceed the reader's limit or the free memory.
+    #[error("the file is too large")]
+    TooLarge,
+}
+
+impl From<FileError> for String {
+    fn from(error: FileError) -> Self {
+        error.to_string()
+    }
+}
+
+/// Why an exchange partition cannot be used.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum FatMountError {
+    #[error("{0}")]
+    Fat(FatError),
+    #[error("{0}")]
+    Disk(IoError),
+    #[error("no memory for files; give the machine more")]
+    NoMemory,
+}
+
+pub struct FileTask {
+    id: FileId,
+    kind: Kind,
+}
+
+enum Kind {
+    /// The data read so far, and the maximum size.
+    Read(Vec<u8>, usize),
+    /// The data to write, and the number of bytes accepted so far.
+    Write(Vec<u8>, usize),
+}
+
+impl FileTask {
+    /// Reads a whole file or directory listing of at most `max` bytes.
+    pub fn read(
+        files: &mut Files,
+        path: &str,
+        action: FileAction,
+        max: usize,
+    ) -> Result<Self, FileError> {
+        Self::start(files, path, action, Kind::Read(Vec::new(), max))
+    }
+
+    /// Replaces a file, or runs an action that needs no data.
+    pub fn write(
+        files: &mut Files,
+        path: &str,
+        action: FileAction,
+        bytes: Vec<u8>,
+    ) -> Result<Self, FileError> {
+        Self::start(files, path, action, Kind::Write(bytes, 0))
+    }
+
+    fn start(
+        files: &mut Files,
+        path: &str,
+        action: FileAction,
+        kind: Kind,
+    ) -> Result<Self, FileError> {
+        let request = FileRequest::new(path, action)?;
+        let id = files.start(request, None)?;
+        Ok(Self { id, kind })
+    }
+
+    pub fn abort(self, files: &mut Files) {
+        files.cancel(self.id);
+    }
+
+    /// Returns the contents once a read is complete, or an empty vector once a write is durable.
+    pub fn step(&mut self, files: &mut Files) -> Option<Result<Vec<u8>, FileError>> {
+        let result = match &mut self.kind {
+            Kind::Read(contents, max) => loop {
+                match files.read(self.id) {
+                    None => break Ok(core::mem::take(contents)),
+                    Some(Err(error)) => break Err(error),
+                    Some(Ok(chunk)) if chunk.is_empty() => return None,
+                    Some(Ok(chunk)) => {
+                        let fits = contents.len() + chunk.len() <= *max;
+                        if !fits || contents.try_grow(chunk.len()).is_err() {
+                            break Err(FileError::TooLarge);
+                        }
+                        contents.extend_from_slice(&chunk);
+                    }
+                }
+            },
+            Kind::Write(bytes, taken) => {
+                *taken += files.write(self.id, &bytes[*taken..]);
+                if *taken == bytes.len() {
+                    files.end(self.id);
+                }
+                return Some(files.write_result(self.id)?.map(|_| Vec::new()));
+            }
+        };
+        files.cancel(self.id);
+        Some(result)
     }
 }

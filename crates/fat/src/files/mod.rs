@@ -6,55 +6,55 @@
 //! Limits: `FILE_WORKS_MAX` commands at a time, plus the kernel's reclaim operation.
 //! Invariants: an operation sees the volume as of the last complete transaction; there is one transaction at a time; a
 //! power cut leaves the volume as before or after it, apart from lost clusters, which `reclaiming` frees.
+//!
+//! Reclaiming is an ordinary operation, except that no other may change the volume or hold unpublished clusters
+//! meanwhile. After a mount it has priority for at most a second; later it yields to every command that changes files.
 
 mod cache;
 mod client;
 mod commit;
-mod error;
-mod file_task;
 mod image;
 pub mod listing;
 mod locate;
 mod operation;
-mod overlay;
 mod partition;
-mod reclaiming;
 mod report;
-mod request;
-mod sink;
-mod tag;
-#[cfg(test)]
-mod tests;
-mod view;
 
-pub use error::{FatMountError, FileError};
-pub use file_task::FileTask;
+pub use client::{FatMountError, FileAction, FileError, FileRequest, FileTask, TIMEOUT};
 pub use image::EmptyFatImage;
-pub use request::{FileAction, FileRequest, TIMEOUT};
 
-use crate::limits::{FILE_LINE_BYTES, FILE_WORKS_MAX, FILE_WRITE_BYTES};
-use crate::{ClusterSearch, CommitStage, FatAbort, FatGeometry, FatTimestamp, Sectors};
+use crate::limits::{
+    FILE_LINE_BYTES, FILE_LINES_MAX, FILE_WORKS_MAX, FILE_WRITE_BYTES, FILE_WRITES_MAX,
+};
+use crate::{
+    ClusterSearch, CommitStage, FatAbort, FatGeometry, FatTimestamp, FatType, ReclaimedClusters,
+    Sectors,
+};
 use alloc::boxed::Box;
 use cache::{LINE_SECTORS, SectorCache};
-use commit::{CommitContext, FatCommit, WriteBuffers};
+use commit::{CommitContext, FatCommit, OVERLAY_BYTES, OverlayView, SectorOverlay, WriteBuffers};
 use operation::{FatContext, FileOperation};
-use overlay::{OVERLAY_BYTES, OverlayView, SectorOverlay};
-use partition::FatPartition;
+use partition::{FatPartition, FileIoTag};
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::SECTOR_BYTES;
-use rayos_base::fixed::Vec;
+use rayos_base::fixed::{Text, Vec};
 use rayos_base::limits::FILE_WORK_BYTES;
-use rayos_base::time::Instant;
+use rayos_base::measurement::{Value, Visit, emit};
+use rayos_base::metric::Usage;
+use rayos_base::time::{Duration, Instant};
 use rayos_base::wall_clock::WallClock;
 use rayos_block::region::DiskRegion;
 use rayos_block::{IoDone, IoError, IoMemory, SubmitIo};
-use reclaiming::ReclaimSchedule;
-use tag::FileIoTag;
 
 /// Operation steps per call to `Files::step`, in total.
 const STEP_BUDGET: usize = 8;
 /// One slot per command, followed by one for reclaiming.
 const SLOTS: usize = FILE_WORKS_MAX + 1;
+
+/// The slot of the reclaim operation.
+pub(crate) const SLOT: usize = FILE_WORKS_MAX;
+/// How long commands wait for reclaiming after a mount.
+const PRIORITY_PERIOD: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 enum State {
@@ -116,6 +116,64 @@ counters! {
         failures,
         /// Disk completions ignored because no operation was waiting for them.
         answers_ignored,
+    }
+}
+
+/// Size and usage of a mounted volume.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct FatStats {
+    pub region: DiskRegion,
+    pub kind: FatType,
+    pub label: [u8; 11],
+    pub cluster_bytes: u32,
+    pub clusters: u32,
+    /// The number of free clusters, once counted.
+    pub free: Option<u32>,
+    /// The number of lost clusters freed; `None` until reclaiming has finished.
+    pub reclaimed: Option<u32>,
+}
+
+impl FatStats {
+    pub(crate) fn label(&self) -> Text<11> {
+        let label = core::str::from_utf8(&self.label).unwrap_or_default();
+        Text::truncated(label.trim_end())
+    }
+
+    pub fn total_bytes(&self) -> u64 {
+        u64::from(self.clusters) * u64::from(self.cluster_bytes)
+    }
+
+    pub fn free_bytes(&self) -> Option<u64> {
+        Some(u64::from(self.free?) * u64::from(self.cluster_bytes))
+    }
+
+    pub(crate) fn reclaimed_bytes(&self) -> Option<u64> {
+        Some(u64::from(self.reclaimed?) * u64::from(self.cluster_bytes))
+    }
+}
+
+pub(crate) struct ReclaimSchedule {
+    is_due: bool,
+    /// No command has run yet, so reclaiming need not wait for any to finish.
+    is_fresh: bool,
+    /// Commands that write wait for reclaiming until this time.
+    priority_until: Instant,
+    /// The result of the last completed run, if any.
+    pub last_result: Option<ReclaimedClusters>,
+}
+
+impl ReclaimSchedule {
+    pub(crate) fn new(now: Instant) -> Self {
+        Self {
+            is_due: true,
+            is_fresh: true,
+            priority_until: now + PRIORITY_PERIOD,
+            last_result: None,
+        }
+    }
+
+    pub(crate) const fn reschedule(&mut self) {
+        self.is_due = true;
     }
 }
 
@@ -381,7 +439,7 @@ impl Files {
             self.counts.failures += 1;
             self.cache.clear();
             mounted.free = None;
-            if operation != reclaiming::SLOT {
+            if operation != SLOT {
                 mounted.reclaiming.reschedule();
             }
         }
@@ -390,7 +448,7 @@ impl Files {
 
     /// Steps one operation; returns whether there may be more to do.
     fn step_operations(&mut self, now: Instant, io: &mut dyn SubmitIo) -> bool {
-        let is_reclaiming = self.operations[reclaiming::SLOT].is_some();
+        let is_reclaiming = self.operations[SLOT].is_some();
         for offset in 0..SLOTS {
             let State::Mounted(mounted) = &mut self.state else {
                 return false;
@@ -402,8 +460,7 @@ impl Files {
             let Some(operation) = &mut self.operations[index] else {
                 continue;
             };
-            let is_held =
-                is_reclaiming && index != reclaiming::SLOT && !operation.request.is_read_only();
+            let is_held = is_reclaiming && index != SLOT && !operation.request.is_read_only();
             let is_loading = |sector| self.cache.is_loading_sector(sector);
             if is_held
                 || operation.is_ended()
@@ -478,4 +535,104 @@ impl Files {
             }
         }
     }
+
+    pub fn stats(&self) -> Option<FatStats> {
+        let State::Mounted(mounted) = &self.state else {
+            return None;
+        };
+        let geometry = &mounted.geometry;
+        Some(FatStats {
+            region: mounted.volume.region,
+            kind: geometry.kind,
+            label: geometry.label,
+            cluster_bytes: geometry.sectors_per_cluster * SECTOR_BYTES as u32,
+            clusters: geometry.clusters,
+            free: mounted.free,
+            reclaimed: mounted.reclaiming.last_result.map(|found| found.clusters),
+        })
+    }
+
+    pub fn visit_measurements(&self, visit: &mut Visit<'_>) {
+        self.counts.visit(&[], visit);
+        let Some((total, free)) = self
+            .stats()
+            .and_then(|it| Some((it.total_bytes(), it.free_bytes()?)))
+        else {
+            return;
+        };
+        let stats = [
+            (
+                "files_total_bytes",
+                "Size of the file system.",
+                Value::Gauge(total),
+            ),
+            (
+                "files_free_bytes",
+                "Room for more files.",
+                Value::Gauge(free),
+            ),
+        ];
+        emit(&[], visit, &stats);
+    }
+
+    pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
+        let counts = &self.counts;
+        let operations = self.operations[..FILE_WORKS_MAX].iter().flatten().count();
+        visit(&usage!(
+            FILE_WORKS_MAX, used: operations, high_water: counts.works_high_water,
+            refused: counts.works_refused
+        ));
+        visit(&usage!(FILE_LINES_MAX, used: self.cache.used()).ring());
+        visit(&self.overlay.usage());
+        // Large writes use every slot, so a full table is normal.
+        visit(&usage!(FILE_WRITES_MAX, used: self.writes.in_use()).ring());
+    }
+
+    /// Whether a command that is not read-only is waiting or running.
+    fn has_writers(&self) -> bool {
+        let mut commands = self.operations[..SLOT].iter().flatten();
+        commands.any(|operation| !operation.request.is_read_only())
+    }
+
+    /// Whether reclaiming can start now.
+    fn may_reclaim(&self) -> bool {
+        let State::Mounted(mounted) = &self.state else {
+            return false;
+        };
+        let Mounted {
+            reclaiming, commit, ..
+        } = &**mounted;
+        let is_quiet = reclaiming.is_fresh || !self.has_writers();
+        reclaiming.is_due && is_quiet && commit.is_none() && self.operations[SLOT].is_none()
+    }
+
+    /// Starts reclaiming when it is due, or aborts it when commands have waited long enough.
+    fn maybe_reclaim(&mut self, now: Instant) {
+        let (may_begin, has_writers) = (self.may_reclaim(), self.has_writers());
+        let State::Mounted(mounted) = &mut self.state else {
+            return;
+        };
+        let reclaiming = &mut mounted.reclaiming;
+        reclaiming.is_fresh = false;
+        if may_begin && let Some(buffer) = self.spare.pop() {
+            reclaiming.is_due = false;
+            let request = FileRequest {
+                path: Box::default(),
+                action: FileAction::Reclaim,
+            };
+            let operation = FileOperation::new(None, request, buffer, mounted.generation);
+            self.operations[SLOT] = Some(Box::new(operation));
+        } else if let Some(operation) = &mut self.operations[SLOT]
+            && has_writers
+            && now >= reclaiming.priority_until
+            && !operation.is_committing
+        {
+            reclaiming.is_due |= !operation.is_ended();
+            operation.abort();
+            self.drop_ended();
+        }
+    }
 }
+
+#[cfg(test)]
+mod tests;

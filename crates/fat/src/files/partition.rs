@@ -1,12 +1,15 @@
 //! The disk region of a mounted file system, and requests to it.
 
-use super::tag::FileIoTag;
 use core::ops::Range;
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::{DiskError, DiskOperation};
 use rayos_base::time::Instant;
 use rayos_block::region::DiskRegion;
 use rayos_block::{IoError, IoOwner, IoRequest, SubmitIo};
+
+/// From the low bits up, a tag holds the slot, the kind and the mount number.
+const SLOT_BITS: u32 = 16;
+const MOUNT_SHIFT: u32 = 24;
 
 /// The mounted partition and the properties of its disk.
 #[derive(Clone, Copy, Debug)]
@@ -45,5 +48,38 @@ impl FatPartition {
         request.data = data;
         io.submit(now, request)
             .map_err(|(error, request)| (error, request.data))
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum FileIoTag {
+    /// A line of the cache.
+    Line(usize),
+    /// A write buffer.
+    Write(usize),
+    Flush,
+}
+
+impl FileIoTag {
+    /// `mount` distinguishes requests of earlier mounts.
+    pub(crate) const fn number(self, mount: u32) -> u64 {
+        let (kind, slot) = match self {
+            Self::Line(slot) => (0, slot),
+            Self::Write(slot) => (1, slot),
+            Self::Flush => (2, 0),
+        };
+        (mount as u64) << MOUNT_SHIFT | kind << SLOT_BITS | slot as u64 & 0xffff
+    }
+
+    /// Decodes the tag and its mount number; `None` if invalid.
+    pub(crate) const fn parse(number: u64) -> Option<(Self, u32)> {
+        let slot = (number & 0xffff) as usize;
+        let tag = match number >> SLOT_BITS & 0xff {
+            0 => Self::Line(slot),
+            1 => Self::Write(slot),
+            2 => Self::Flush,
+            _ => return None,
+        };
+        Some((tag, (number >> MOUNT_SHIFT) as u32))
     }
 }

@@ -1,13 +1,10 @@
 //! The output of file commands.
 
-use super::error::FileError;
-use super::listing;
+use super::client::{FileAction, FileError};
 use super::operation::FileOperation;
-use super::request::FileAction;
-use super::view::FatStats;
+use super::{FatStats, listing};
 use rayos_base::digest::Hex;
-use rayos_base::report::{ByteCount, dump_from};
-use rayos_base::report::{Report, Value};
+use rayos_base::report::{ByteCount, Report, Value, dump_from};
 
 /// Bytes of a binary file that are shown.
 const DUMPED_BYTES: usize = 256;

@@ -1,7 +1,7 @@
 //! A new flow always gets a slot, at the expense of the heaviest user.
 
-use super::rig::*;
-use crate::flow::{ACK, SYN};
+use super::*;
+use crate::conntrack::{ACK, SYN};
 use crate::limits::FLOWS_TENANT_MAX;
 use crate::parser::RemoteFilter;
 use crate::{Firewall, FlowState};

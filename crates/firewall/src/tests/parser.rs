@@ -1,6 +1,6 @@
 //! Tests of rule parsing, display and error messages.
 
-use super::rig::any_rule;
+use super::any_rule;
 use crate::parser::{RuleSyntax, complete, parse_packet, parse_rule};
 use rayos_base::prng::Prng;
 use std::string::{String, ToString};

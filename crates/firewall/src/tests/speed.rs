@@ -1,7 +1,7 @@
 //! Measures the fast path hit rate and the time per decision.
 
-use super::rig::*;
-use crate::flow::{ACK, SYN};
+use super::*;
+use crate::conntrack::{ACK, SYN};
 use crate::rules::Rules;
 use crate::{Tuple, Verdict, workload};
 use rayos_base::seeds::short_or_long;

@@ -4,11 +4,10 @@ use crate::{Harness, accepted, messages, text};
 use rayos_base::time::{Duration, Instant};
 use rayos_kernel::cluster::{kv, notary, overlays, traces};
 use rayos_kernel::workloads::containers::migration::{saved::SavedContainer, wire};
-use rayos_kernel::workloads::schedule::{images, records};
+use rayos_kernel::workloads::schedule::{images, state};
 use rayos_objects::catalog;
-use rayos_peer::bulk;
-use rayos_peer::datagram;
-use rayos_peer::payload::SessionPayload;
+use rayos_peer::session::SessionPayload;
+use rayos_peer::{bulk, datagram};
 use rayos_proxy::gateway::message::MeshRequest;
 use rayos_proxy::gateway::registry::MeshRegistry;
 use rayos_raft::{Member, NodeId, Raft, RaftRecovery, RaftStartup};
@@ -33,10 +32,8 @@ pub const HARNESSES: &[(&str, Harness)] = &[
         accepted(kv::shards::ShardMessage::take(&mut it))
     }),
     ("diststore", diststore_peer),
-    ("traces", |it| {
-        accepted(traces::message::TraceMessage::parse(2, it))
-    }),
-    ("bulk", |it| accepted(bulk::stream::BulkHeader::parse(it))),
+    ("traces", |it| accepted(traces::TraceMessage::parse(2, it))),
+    ("bulk", |it| accepted(bulk::BulkHeader::parse(it))),
     ("notary", |it| {
         accepted(notary::bootstrap::KeyAnnouncement::parse(it))
     }),
@@ -46,7 +43,7 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("migration", migration),
     ("schedule", schedule),
     ("schedule-image", |it| {
-        accepted(records::decode::<images::Message>(it))
+        accepted(state::decode::<images::Message>(it))
     }),
     ("mesh", mesh),
     ("diststore-catalog", diststore_catalog),
@@ -141,7 +138,7 @@ fn table(input: &[u8], prefix: &str) -> Hash {
 fn schedule(input: &[u8]) -> Option<()> {
     let tables = ["wishes", "plans", "reports"].map(|name| (name, table(input, name)));
     let find = |name: &str| Some((1, Some(&tables.iter().find(|it| name.ends_with(it.0))?.1)));
-    let (mut reader, mut state, mut leases) = <(records::ScheduleReader, _, _)>::default();
+    let (mut reader, mut state, mut leases) = <(state::ScheduleReader, _, _)>::default();
     reader.read(Instant::ZERO, find, &mut state, &mut leases)?;
     accepted(reader.garbage(&state));
     Some(())

@@ -7,12 +7,12 @@ use rayos_fat::{CommitStage, FatAbort, FatGeometry, FatTimestamp, Sector, Sector
 use rayos_kernel::boot::cloud;
 use rayos_kernel::persist::log;
 use rayos_kernel::security::audit;
-use rayos_kernel::update::package::UpdatePackage;
-use rayos_kernel::update::state::BootState;
+use rayos_kernel::update::UpdatePackage;
+use rayos_kernel::update::area::BootState;
 use rayos_partition::gpt;
-use rayos_volumes::pointer::BlockPointer;
+use rayos_volumes::page::BlockPointer;
 use rayos_volumes::{BLOCK_BYTES, directory, page, row};
-use rayos_wal::header::BatchHeader;
+use rayos_wal::batch::BatchHeader;
 use rayos_wal::superblock::Superblock;
 use std::collections::BTreeMap;
 

@@ -8,7 +8,7 @@ use rayos_drivers::acpi::Acpi;
 use rayos_drivers::usb::descriptors::parse_interfaces;
 use rayos_drivers::virtio::queue::{DmaRegion, Virtqueue};
 use rayos_kernel::boot::{firmware_log, hand_over::HandOver, pvh};
-use rayos_tpm::codec::{attest, capability, key, nv, packet, pcr, session};
+use rayos_tpm::codec::{attest, capability, nv, packet, pcr, session};
 
 pub const HARNESSES: &[(&str, Harness)] = &[
     ("acpi", acpi),
@@ -54,7 +54,7 @@ fn tpm_parameters(input: &[u8]) -> Option<()> {
         .or(accepted(attest::Attest::parse(input)))
         .or(accepted(capability::TpmIdentity::parse(input)))
         .or(accepted(capability::ActiveBanks::parse(input)))
-        .or(accepted(key::QuoteKey::parse(Some(0x8000_0000), input)))
+        .or(accepted(attest::QuoteKey::parse(Some(0x8000_0000), input)))
         .or(accepted(nv::parse_public(input)))
         .or(accepted(pcr::PcrValues::parse(input)))
         .or(accepted(session::Session::parse(Some(0x0200_0000), input)))

@@ -72,7 +72,7 @@ fn assert_crlf(head: &[u8]) {
 
 fn s3_request(input: &[u8]) -> Option<()> {
     const START_OF_2027: u64 = 1_798_761_600;
-    let request = s3::request::S3Request::parse(input).ok()?;
+    let request = s3::exchange::S3Request::parse(input).ok()?;
     std::hint::black_box((request.stored_headers(), request.limit("max-keys")));
     accepted(request.matches("if-match", Some("tag")));
     let signed = s3::signature::SigV4::of(&request, START_OF_2027).ok()?;

@@ -2,20 +2,21 @@
 
 use crate::{Harness, accepted, messages, text};
 use rayos_base::virtual_processor::VcpuState;
-use rayos_kernel::workloads::containers::{login, program::Program, registry};
+use rayos_kernel::workloads::containers::program::Program;
+use rayos_kernel::workloads::containers::pull;
 use rayos_kernel::workloads::vm::linux::LinuxLoader;
 use rayos_kernel::workloads::vm::mmio;
 use rayos_platform::memory::guest::GuestMemory;
 
 pub const HARNESSES: &[(&str, Harness)] = &[
     ("wasm", |it| accepted(Program::check(it, 16 << 20))),
-    ("oci-manifest", |it| accepted(registry::parse_manifest(it))),
+    ("oci-manifest", |it| accepted(pull::parse_manifest(it))),
     ("oci-reference", |it| {
-        accepted(registry::ImageReference::parse(text(it)?))
+        accepted(pull::ImageReference::parse(text(it)?))
     }),
     ("bzimage", bzimage),
     ("instruction", instruction),
-    ("oci-challenge", |it| accepted(login::token_url(text(it)?))),
+    ("oci-challenge", |it| accepted(pull::token_url(text(it)?))),
 ];
 
 fn bzimage(input: &[u8]) -> Option<()> {

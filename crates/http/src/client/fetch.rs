@@ -4,7 +4,6 @@
 //! retained; the rest is counted and dropped.
 
 use super::FetchContext;
-use super::fetch_error::FetchError;
 use super::request::{OutgoingRequest, PostBody};
 use super::response::{self, FetchSummary};
 use super::url::{Host, Url};
@@ -16,10 +15,9 @@ use core::net::IpAddr;
 use rayos_base::file_sink::{FileId, SinkError};
 use rayos_base::fixed::{Text, Vec};
 use rayos_base::time::{Duration, Instant};
-use rayos_dns::HostLookup;
+use rayos_dns::{DnsError, HostLookup};
 use rayos_socket::packet::Endpoint;
-use rayos_socket::stream::Alpn;
-use rayos_socket::stream::{ConnectError, StreamId, StreamState};
+use rayos_socket::stream::{Alpn, ConnectError, StreamId, StreamState};
 
 const NO_ROUTE: &str = "network is unreachable";
 const CONNECT_TIMED_OUT: &str = "connection timed out";
@@ -462,4 +460,34 @@ impl Fetch {
 fn broken(stream: StreamId, cx: &FetchContext<'_>) -> FetchError {
     let reason = cx.streams.failure(stream);
     FetchError::Broken(reason.unwrap_or("empty reply from server"))
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum FetchError {
+    /// The host's name was not resolved.
+    #[error("could not resolve host: {0}")]
+    Name(DnsError),
+    /// Connecting failed for the given reason.
+    #[error("could not connect: {0}")]
+    NotConnected(&'static str),
+    #[error("all connections are in use; try again")]
+    ConnectionsFull,
+    /// The connection ended prematurely.
+    #[error("{0}")]
+    Broken(&'static str),
+    /// The server sent nothing for too long.
+    #[error("operation timed out: the server sent nothing for 15 s")]
+    TimedOut,
+    #[error("the server's answer is not valid HTTP/1.x")]
+    NotHttp,
+    #[error("too many redirects: 5 were followed")]
+    TooManyRedirects,
+    #[error("bad redirect: {0}")]
+    BadRedirect(&'static str),
+    /// The server returned this non-2xx status, so there is nothing to save.
+    #[error("the server answered {0}; nothing was saved")]
+    BadStatus(u16),
+    /// The file cannot be written; see `Fetch::file_error`.
+    #[error("the file could not be written")]
+    NotSaved,
 }

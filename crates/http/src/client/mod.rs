@@ -1,7 +1,6 @@
 //! The HTTP client: fetches a URL, or posts to it, and measures each step.
 
 mod fetch;
-mod fetch_error;
 mod request;
 pub mod response;
 #[cfg(test)]
@@ -9,7 +8,7 @@ mod tests;
 mod url;
 
 pub use fetch::Fetch;
-pub use fetch_error::FetchError;
+pub use fetch::FetchError;
 pub use request::PostBody;
 pub use response::FetchSummary;
 pub use url::{Host, Url};

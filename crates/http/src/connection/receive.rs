@@ -2,13 +2,11 @@
 
 use super::{Connection, ConnectionContext, Exchange, Phase, Transition};
 use crate::AltSvc;
-use crate::chunked::ChunkedDecoder;
-use crate::head::{self, HttpError};
+use crate::body::ChunkedDecoder;
+use crate::head::{self, Framing, HttpError, HttpRequest, Method, RequestHead};
 use crate::limits::{HTTP_BODY_BYTES_MAX, HTTP_HEADER_BYTES_MAX};
-use crate::request::{Framing, HttpRequest, Method, RequestHead};
-use crate::response::HttpResponse;
-use crate::service::{HttpAction, HttpJobId, HttpService};
-use crate::status::StatusCode;
+use crate::response::{HttpResponse, StatusCode};
+use crate::server::{HttpAction, HttpJobId, HttpService};
 use core::net::IpAddr;
 use rayos_base::span::{SpanRecorder, TraceContext};
 use rayos_base::time::Instant;

@@ -9,24 +9,28 @@ mod frame;
 pub(crate) mod head;
 pub(crate) mod hpack;
 mod huffman;
-pub(crate) mod incoming;
 pub(crate) mod memory;
-pub(crate) mod outgoing;
+pub(crate) mod message;
 mod receive;
-mod send;
-mod streams;
-#[cfg(test)]
-mod tests;
 
 use self::connection::Connection;
 use self::memory::HttpMemory;
-use self::streams::Http2Streams;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use connection::{CONNECTION_BYTES, Role, STREAM_BYTES, Stream, WINDOW_INITIAL};
+use core::net::IpAddr;
+use memory::{PeerAccount, ReservePurpose};
 use rayos_base::metric::Usage;
-use rayos_base::time::Instant;
+use rayos_base::time::{Duration, Instant};
+use rayos_socket::fairness::ClientKey;
 use rayos_socket::packet::Endpoint;
-use rayos_socket::stream::{StreamId, Streams};
+use rayos_socket::stream::{Alpn, ConnectError, Protection, StreamId, StreamState, Streams};
+
+/// The slot in a stream's id is the serial number of its connection. No layer below has slots in this range.
+const SERIALS: core::ops::Range<u32> = 1 << 30..1 << 31;
+/// The reserved method that starts the preface. Clients do not split it across segments.
+const PREFACE_METHOD: &[u8] = b"PRI ";
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 limits! {
     /// Concurrent streams per HTTP/2 connection; clients assume this value until they receive SETTINGS.
@@ -152,3 +156,378 @@ impl Http2 {
         self.unread.extend(self.connections.keys());
     }
 }
+
+pub(crate) struct Http2Streams<'a> {
+    http2: &'a mut Http2,
+    below: &'a mut dyn Streams,
+    /// `accept` alternates between streams and plain connections.
+    prefers_stream: bool,
+}
+
+fn is_plain(id: StreamId) -> bool {
+    !SERIALS.contains(&(id.slot() as u32))
+}
+
+impl<'a> Http2Streams<'a> {
+    pub(crate) fn new(http2: &'a mut Http2, below: &'a mut dyn Streams) -> Self {
+        let mut streams = Self {
+            http2,
+            below,
+            prefers_stream: false,
+        };
+        if streams.http2.next_deadline().is_some() {
+            streams.catch_up();
+        }
+        streams
+    }
+
+    /// Reads before the layer above runs, so that it accepts new requests in the same step.
+    fn catch_up(&mut self) {
+        while let Some(id) = self.next_plain_event() {
+            self.http2.shared.events.push_back(id);
+        }
+        for serial in core::mem::take(&mut self.http2.unread) {
+            self.serve(serial, true);
+        }
+        let (now, http2) = (self.http2.shared.now, &mut *self.http2);
+        if now >= http2.sweep_at {
+            http2.sweep_at = now + SWEEP_INTERVAL;
+            let all = http2.connections.iter();
+            let due = all.filter(|(_, it)| it.is_expired(now) || !it.out.is_empty());
+            http2.dirty.extend(due.map(|(serial, _)| serial));
+        }
+    }
+
+    fn next_plain_event(&mut self) -> Option<StreamId> {
+        loop {
+            let id = self.below.next_event()?;
+            match self.http2.by_transport.get(&id) {
+                Some(serial) => self.http2.unread.insert(*serial),
+                None => return Some(id),
+            };
+        }
+    }
+
+    /// Polls a connection, and removes it once it is closed and has no streams.
+    fn serve(&mut self, serial: u32, reads: bool) {
+        let http2 = &mut *self.http2;
+        let Some(connection) = http2.connections.get_mut(&serial) else {
+            return;
+        };
+        let transport = connection.transport;
+        if reads && connection.receive(self.below, &mut http2.shared) {
+            http2.unread.insert(serial);
+        }
+        connection.end_step(self.below, &mut http2.shared);
+        if connection.transport.is_some() {
+            return;
+        }
+        if let Some(transport) = transport {
+            http2.by_transport.remove(&transport);
+            http2.to_servers.remove(&serial);
+        }
+        if connection.streams.is_empty() {
+            http2.connections.remove(&serial);
+        }
+    }
+
+    fn reserve(&mut self, account: PeerAccount, bytes: usize) -> Result<(), ConnectError> {
+        let shared = &mut self.http2.shared;
+        let is_granted = shared
+            .memory
+            .try_reserve(account, bytes, ReservePurpose::Start);
+        shared.counters.out_of_memory += u64::from(!is_granted);
+        is_granted.then_some(()).ok_or(ConnectError::Full)
+    }
+
+    /// Takes over a transport, or drops it if there is no memory.
+    fn add_connection(
+        &mut self,
+        role: Role,
+        account: PeerAccount,
+        transport: StreamId,
+    ) -> Result<u32, ConnectError> {
+        if let Err(full) = self.reserve(account, CONNECTION_BYTES) {
+            self.below.abort(transport);
+            self.below.release(transport);
+            return Err(full);
+        }
+        self.below.set_no_delay(transport);
+        let http2 = &mut *self.http2;
+        let serial = loop {
+            let next = Some(http2.last_serial + 1).filter(|it| SERIALS.contains(it));
+            http2.last_serial = next.unwrap_or(SERIALS.start);
+            if !http2.connections.contains_key(&http2.last_serial) {
+                break http2.last_serial;
+            }
+        };
+        let connection = Connection::new(http2.shared.now, serial, role, account, transport);
+        http2.connections.insert(serial, Box::new(connection));
+        http2.by_transport.insert(transport, serial);
+        http2.unread.insert(serial);
+        Ok(serial)
+    }
+
+    fn accept_plain(&mut self, port: u16) -> Option<StreamId> {
+        loop {
+            let id = self.below.accept(port)?;
+            if !self.below.readable(id).starts_with(PREFACE_METHOD) {
+                return Some(id);
+            }
+            let Some(remote) = self.below.remote(id) else {
+                return Some(id);
+            };
+            let account = PeerAccount::Client(ClientKey::of(remote.address));
+            let added = self.add_connection(Role::Server { port }, account, id);
+            self.http2.shared.counters.connections_accepted += u64::from(added.is_ok());
+        }
+    }
+
+    /// Requests that were cancelled in the meantime never reach the layer above.
+    fn accept_stream(&mut self, port: u16) -> Option<StreamId> {
+        loop {
+            let requests = &mut self.http2.shared.requests;
+            let (_, id) = requests.remove(requests.iter().position(|(at, _)| *at == port)?)?;
+            match self.state(id) {
+                StreamState::Closed => self.release(id),
+                _ => return Some(id),
+            }
+        }
+    }
+
+    /// Finds or opens a connection to the server that accepts another request.
+    fn connection_to(
+        &mut self,
+        remote: Endpoint,
+        tls_mode: &Protection,
+        account: PeerAccount,
+    ) -> Result<u32, ConnectError> {
+        let http2 = &*self.http2;
+        let is_usable = |serial| {
+            http2
+                .connections
+                .get(serial)
+                .filter(|it| it.accepts_requests())
+                .and_then(|it| it.transport)
+                .is_some_and(|it| self.below.has_tls_mode(it, tls_mode))
+        };
+        let mut known = http2.to_servers.iter();
+        if let Some((serial, _)) = known.find(|(serial, to)| **to == remote && is_usable(*serial)) {
+            return Ok(*serial);
+        }
+        let transport = self.below.connect_with(remote, tls_mode, Alpn::Http2)?;
+        let serial = self.add_connection(Role::Client, account, transport)?;
+        self.http2.to_servers.insert(serial, remote);
+        self.http2.shared.counters.connections_opened += 1;
+        Ok(serial)
+    }
+
+    fn streams_to(&self, remote: Endpoint) -> usize {
+        let own = self
+            .http2
+            .to_servers
+            .iter()
+            .filter(|(_, to)| **to == remote);
+        let connections = own.filter_map(|(serial, _)| self.http2.connections.get(serial));
+        connections.map(|it| it.streams.len()).sum()
+    }
+
+    fn find(&self, id: StreamId) -> Option<(&Connection, &Stream)> {
+        let connection = self.http2.connections.get(&(id.slot() as u32))?;
+        Some((connection, connection.streams.get(&id.generation())?))
+    }
+
+    /// The underlying connection of a stream.
+    fn transport(&self, id: StreamId) -> Option<StreamId> {
+        match is_plain(id) {
+            true => Some(id),
+            false => self.find(id)?.0.transport,
+        }
+    }
+
+    /// Calls `act` with the stream's connection and key. Not inlined, so that plain connections pay only for a jump.
+    #[inline(never)]
+    fn with_stream<T: Default>(
+        &mut self,
+        id: StreamId,
+        act: impl FnOnce(&mut Connection, u32, &mut dyn Streams, &mut Shared) -> T,
+    ) -> T {
+        let (serial, http2) = (id.slot() as u32, &mut *self.http2);
+        let Some(connection) = http2.connections.get_mut(&serial) else {
+            return T::default();
+        };
+        http2.dirty.insert(serial);
+        act(connection, id.generation(), self.below, &mut http2.shared)
+    }
+}
+
+impl Drop for Http2Streams<'_> {
+    fn drop(&mut self) {
+        while let Some(serial) = self.http2.dirty.pop_first() {
+            self.serve(serial, false);
+        }
+    }
+}
+
+impl Streams for Http2Streams<'_> {
+    fn accept(&mut self, port: u16) -> Option<StreamId> {
+        self.prefers_stream = !self.prefers_stream && !self.http2.shared.requests.is_empty();
+        match self.prefers_stream {
+            true => self.accept_stream(port).or_else(|| self.accept_plain(port)),
+            false => self.accept_plain(port).or_else(|| self.accept_stream(port)),
+        }
+    }
+
+    fn park(&mut self, id: StreamId, port: u16) {
+        match is_plain(id) {
+            true => self.below.park(id, port),
+            false => self.release(id),
+        }
+    }
+
+    fn next_event(&mut self) -> Option<StreamId> {
+        let known = self.http2.shared.events.pop_front();
+        known.or_else(|| self.next_plain_event())
+    }
+
+    fn connect(&mut self, remote: Endpoint) -> Result<StreamId, ConnectError> {
+        self.below.connect(remote)
+    }
+
+    fn connect_with(
+        &mut self,
+        remote: Endpoint,
+        tls_mode: &Protection,
+        alpn: Alpn,
+    ) -> Result<StreamId, ConnectError> {
+        self.below.connect_with(remote, tls_mode, alpn)
+    }
+
+    fn has_tls_mode(&self, id: StreamId, tls_mode: &Protection) -> bool {
+        self.below
+            .has_tls_mode(self.transport(id).unwrap_or(id), tls_mode)
+    }
+
+    fn connect_http2(
+        &mut self,
+        remote: Endpoint,
+        tls_mode: &Protection,
+        client: Option<IpAddr>,
+    ) -> Result<StreamId, ConnectError> {
+        const BYTES: usize = STREAM_BYTES + WINDOW_INITIAL;
+        let account = PeerAccount::Server(ClientKey::of(remote.address), remote.port);
+        // Streams to an unresponsive server must not exhaust the memory, however many clients use that server.
+        if self.streams_to(remote) * BYTES > 3 * self.http2.shared.memory.free() {
+            self.http2.shared.counters.out_of_memory += 1;
+            return Err(ConnectError::Full);
+        }
+        let serial = self.connection_to(remote, tls_mode, account)?;
+        let account = client.map_or(account, |it| PeerAccount::Client(ClientKey::of(it)));
+        self.reserve(account, BYTES)?;
+        self.http2.shared.counters.streams_opened += 1;
+        let connection = self.http2.connections.get_mut(&serial);
+        let (key, stream) = connection
+            .ok_or(ConnectError::Full)?
+            .add_stream(account, BYTES);
+        stream.request.is_https = matches!(tls_mode, Protection::Tls(_));
+        Ok(StreamId::new(serial, key))
+    }
+
+    fn charge_to(&mut self, id: StreamId, client: IpAddr) {
+        if is_plain(id) {
+            self.below.charge_to(id, client);
+        }
+    }
+
+    fn set_no_delay(&mut self, id: StreamId) {
+        if is_plain(id) {
+            self.below.set_no_delay(id);
+        }
+    }
+
+    fn state(&self, id: StreamId) -> StreamState {
+        match is_plain(id) {
+            true => self.below.state(id),
+            false => self
+                .find(id)
+                .map_or(StreamState::Closed, |(it, stream)| it.state(stream)),
+        }
+    }
+
+    fn failure(&self, id: StreamId) -> Option<&'static str> {
+        match is_plain(id) {
+            true => self.below.failure(id),
+            false => self.find(id)?.1.failure,
+        }
+    }
+
+    fn local(&self, id: StreamId) -> Option<Endpoint> {
+        self.below.local(self.transport(id)?)
+    }
+
+    fn remote(&self, id: StreamId) -> Option<Endpoint> {
+        self.below.remote(self.transport(id)?)
+    }
+
+    fn readable(&self, id: StreamId) -> &[u8] {
+        match is_plain(id) {
+            true => self.below.readable(id),
+            false => self.find(id).map_or(&[], |(_, it)| it.incoming.readable()),
+        }
+    }
+
+    fn consume(&mut self, id: StreamId, count: usize) {
+        match is_plain(id) {
+            true => self.below.consume(id, count),
+            false => self.with_stream(id, |it, key, _, shared| it.consume(key, count, shared)),
+        }
+    }
+
+    fn write_space(&self, id: StreamId) -> usize {
+        match is_plain(id) {
+            true => self.below.write_space(id),
+            false => self
+                .find(id)
+                .map_or(0, |(it, stream)| it.write_space(stream, self.below)),
+        }
+    }
+
+    /// For an HTTP/2 stream, the count covers its whole connection.
+    fn unacknowledged(&self, id: StreamId) -> usize {
+        self.transport(id)
+            .map_or(0, |it| self.below.unacknowledged(it))
+    }
+
+    fn write(&mut self, id: StreamId, bytes: &[u8]) -> usize {
+        match is_plain(id) {
+            true => self.below.write(id, bytes),
+            false => self.with_stream(id, |it, key, below, shared| {
+                it.write(key, bytes, below, shared)
+            }),
+        }
+    }
+
+    fn finish(&mut self, id: StreamId) {
+        match is_plain(id) {
+            true => self.below.finish(id),
+            false => self.with_stream(id, |it, key, _, _| it.finish(key)),
+        }
+    }
+
+    fn abort(&mut self, id: StreamId) {
+        match is_plain(id) {
+            true => self.below.abort(id),
+            false => self.with_stream(id, |it, key, _, shared| it.abort(key, shared)),
+        }
+    }
+
+    fn release(&mut self, id: StreamId) {
+        match is_plain(id) {
+            true => self.below.release(id),
+            false => self.with_stream(id, |it, key, _, shared| it.release(key, shared)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

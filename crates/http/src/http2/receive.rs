@@ -7,8 +7,8 @@ use super::frame::{
     self, Http2Frame, Http2Reason, WINDOW_DEFAULT, WINDOW_MAX, emit, read_u31, require,
 };
 use super::hpack::{HeaderFields, HpackDecoder};
-use super::incoming::IncomingMessage;
 use super::memory::ReservePurpose;
+use super::message::IncomingMessage;
 use super::{HTTP2_HEADER_BYTES_MAX, HTTP2_STREAMS_MAX, Shared, UNPROCESSED, head};
 use alloc::vec::Vec;
 use rayos_base::token_bucket::TokenBucket;

@@ -3,13 +3,11 @@
 use super::frame::{self, FramePart, Http3FrameReader};
 use super::{HTTP3_HEADER_BYTES_MAX, qpack};
 use crate::http2::head::{self, RequestTraits};
-use crate::http2::incoming::IncomingMessage;
-use crate::http2::outgoing::{MessagePart, OutgoingMessage};
+use crate::http2::message::{IncomingMessage, MessagePart, OutgoingMessage};
 use crate::quic::wire::put_varints;
 use crate::quic::{QuicConnection, QuicError, QuicShared, READER_BYTES};
 use alloc::vec::Vec;
-use rayos_socket::stream::SocketOwner;
-use rayos_socket::stream::StreamState;
+use rayos_socket::stream::{SocketOwner, StreamState};
 
 /// Body bytes that are read ahead from the transport.
 const BODY_BYTES: usize = 8 * 1024;

@@ -1,6 +1,6 @@
 //! Fuzzes the server with 100,000 mutated requests.
 
-use super::rig::Rig;
+use super::Rig;
 use rayos_base::prng::Prng;
 use rayos_socket::stream::{StreamId, Streams};
 use std::vec::Vec;

@@ -1,6 +1,6 @@
 //! Tests of the protocol behaviour that clients rely on.
 
-use super::rig::Rig;
+use super::Rig;
 use crate::limits::{
     HTTP_BODY_BYTES_MAX, HTTP_HEADER_BYTES_MAX, HTTP_HEADERS_MAX, HTTP_REQUEST_LINE_MAX,
 };

@@ -17,7 +17,6 @@ pub mod ssh;
 mod terminal;
 #[cfg(test)]
 mod tests;
-mod upload;
 pub mod web;
 mod worker;
 

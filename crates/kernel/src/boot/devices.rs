@@ -6,13 +6,14 @@ use crate::config::Config;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use core::fmt;
-use core::sync::atomic::{AtomicU64, Ordering::*};
+use core::sync::atomic::AtomicU64;
+use core::sync::atomic::Ordering::*;
 use rayos_base::fixed::Vec;
 use rayos_base::log::Level;
 use rayos_base::time::Instant;
 use rayos_drivers::acpi::{Acpi, IrqOverride};
 use rayos_drivers::devices::DevicesSetup;
-use rayos_drivers::devices::kinds::{KINDS, KINDS_WITH_AGENT};
+use rayos_drivers::devices::driver::{KINDS, KINDS_WITH_AGENT};
 use rayos_drivers::devices::platform::{Platform, Signal, Signals};
 use rayos_drivers::limits::DEVICE_LINES_MAX;
 use rayos_drivers::pci::assign::BridgeWindows;
@@ -211,5 +212,32 @@ impl Platform for MetalPlatform {
     #[track_caller]
     fn log(&self, now: Instant, level: Level, text: fmt::Arguments<'_>) {
         LOG.write(now, level, "devices", text);
+    }
+}
+
+/// Routes a legacy interrupt to the boot core.
+pub(super) fn route(
+    acpi: &Acpi,
+    irq: u8,
+    source: &'static str,
+    run: fn(usize),
+) -> Result<(), &'static str> {
+    route_line(acpi.line_of(irq), source, run)
+}
+
+pub(super) fn route_line(
+    line: IrqOverride,
+    source: &'static str,
+    run: fn(usize),
+) -> Result<(), &'static str> {
+    let vector = interrupts::allocate(source, Some(line.line), 0, run, 0)
+        .ok_or("no free interrupt vector")?;
+    let signal = io_apic::LineMode {
+        is_active_low: line.is_active_low,
+        is_level: line.is_level,
+    };
+    match io_apic::route(line.line, vector, apic::id(), signal) {
+        true => Ok(()),
+        false => Err("no I/O APIC handles its interrupt"),
     }
 }

@@ -2,7 +2,7 @@
 
 use super::notes::{CRASH_GUARD, LOG, TRACE, note_missing};
 use super::screen::{self, ScreenHandle};
-use super::{cloud, power, power_button};
+use super::{cloud, power};
 use crate::config::BootView;
 use crate::sched;
 use crate::sched::view::ThreadsView;
@@ -13,10 +13,9 @@ use rayos_base::boot_inputs::{BootInputs, SizedDigest};
 use rayos_base::buffer::Buffer;
 use rayos_base::console::Console;
 use rayos_base::crash_guard::CrashGuard;
-use rayos_base::csprng::Seed;
 use rayos_base::disk::Disk;
 use rayos_base::display::Display;
-use rayos_base::entropy::SeedSource;
+use rayos_base::entropy::{Seed, SeedSource};
 use rayos_base::fixed::{Full, Vec};
 use rayos_base::input::{InputClass, InputEvent};
 use rayos_base::jitter;
@@ -33,9 +32,9 @@ use rayos_base::token::{self, Token};
 use rayos_base::tpm::TpmPort;
 use rayos_base::trace::TraceRing;
 use rayos_base::virtual_processor::VirtualProcessor;
-use rayos_drivers::devices::view::DevicesView;
+use rayos_drivers::devices::entry::DevicesView;
 use rayos_drivers::devices::{Devices, DevicesSetup, ResetError};
-use rayos_drivers::pci::address::PciAddress;
+use rayos_drivers::pci::config::PciAddress;
 use rayos_drivers::serial::{self, SerialConsole};
 use rayos_platform::arch::view::{CoreView, CpuView, InterruptsView};
 use rayos_platform::arch::{apic, clock, core_local, cpu, interrupts};
@@ -339,7 +338,7 @@ impl Machine for Metal {
     }
 
     fn take_power_button(&mut self) -> bool {
-        power_button::take_press()
+        power::take_press()
     }
 
     fn power(&mut self, action: PowerAction) {

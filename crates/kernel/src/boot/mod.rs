@@ -15,8 +15,6 @@ mod cores;
 #[cfg(target_os = "none")]
 mod devices;
 #[cfg(target_os = "none")]
-mod interrupt_lines;
-#[cfg(target_os = "none")]
 pub mod loader;
 #[cfg(target_os = "none")]
 mod machine;
@@ -24,8 +22,6 @@ mod machine;
 mod notes;
 #[cfg(target_os = "none")]
 mod power;
-#[cfg(target_os = "none")]
-mod power_button;
 #[cfg(target_os = "none")]
 mod screen;
 #[cfg(target_os = "none")]

@@ -2,13 +2,12 @@
 
 use super::control;
 use super::description::FirmwareScreen;
-use super::interrupt_lines::route;
+use super::devices::route;
 use super::notes::{Missing, note_missing};
 use core::fmt::Write;
 use rayos_base::console::{Console, ConsoleView};
 use rayos_base::fixed::Queue;
-use rayos_base::input::InputEvent;
-use rayos_base::input::Keymap;
+use rayos_base::input::{InputEvent, Keymap};
 use rayos_base::late::Late;
 use rayos_base::metric::Usage;
 use rayos_base::sync::IrqLock;

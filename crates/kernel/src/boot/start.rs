@@ -1,13 +1,12 @@
 //! The steps of boot on the first core.
 
 use super::description::{BootDescription, BootError};
+use super::devices::route;
 use super::firmware_log::{self, FirmwareLog};
-use super::interrupt_lines::route;
 use super::machine::Metal;
 use super::notes::{CRASH_GUARD, LOG, Missing, TRACE, log, note_missing};
 use super::{control, cores, devices, loader, power, pvh, screen, tpm, watchdog};
-use crate::config::BootView;
-use crate::config::Config;
+use crate::config::{BootView, Config};
 use crate::{failure, sched};
 use bootloader_api::BootInfo;
 use core::sync::atomic::Ordering::{Relaxed, Release};
@@ -142,7 +141,7 @@ extern "C" fn on_own_stack(_: usize) -> ! {
     memory::set_topology(&acpi.topology, apic_ids);
     step("cores");
     power::init(&acpi);
-    super::power_button::start(&acpi, &mut state.missing);
+    super::power::start(&acpi, &mut state.missing);
     connect_serial(&acpi, &mut state.missing);
     let screen = screen::start(
         state.description.screen,

@@ -1,7 +1,6 @@
 //! `tls`: connections, certificates and the authority.
 
-use super::Certificates;
-use super::bundle::CertificateBundle;
+use super::{CertificateBundle, Certificates};
 use crate::net::network::Network;
 use crate::subsystem::*;
 use alloc::format;

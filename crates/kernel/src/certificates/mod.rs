@@ -6,9 +6,7 @@
 //! Limits: `TLS_FILES_MAX`, `TLS_FILES_BYTES_MAX`.
 //! Invariant: a file that cannot be used never replaces one that could.
 
-mod bundle;
 mod commands;
-mod reader;
 
 use crate::cluster::Cluster;
 use crate::net::network::Network;
@@ -16,18 +14,32 @@ use crate::net::tls::{NODE_TLS_PORT, TlsPort};
 use crate::storage::Storage;
 use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use bundle::{BundleSources, CertificateBundle};
+use rayos_base::digest::{Hex, parse_hex};
 use rayos_base::job::JobOptions;
 use rayos_base::log::Level;
 use rayos_base::measurement::{Value, Visit, emit};
 use rayos_base::oneshot::{Receiver, Sender};
 use rayos_base::time::{Duration, Instant};
-use rayos_tls::{Provider, TlsError, is_server_name};
-use reader::{TlsDirectory, TlsDirectoryReader};
+use rayos_fat::FatError;
+use rayos_fat::files::{FileAction, FileError, FileTask, Files, listing};
+use rayos_tls::{Authority, Certificate, Config, Provider, Roots, TlsError, is_server_name};
+
+pub const DIRECTORY: &str = "tls";
+pub const SECRET_FILE: &str = "authority.secret";
+const EXTENSIONS: [&str; 3] = [".pem", ".crt", ".key"];
+/// Retry interval while the disk or its files are busy.
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
+/// Short, because handshakes wait for the read and a node with a stuck disk must stay reachable.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+const ROOTS_FILE: &str = "roots.pem";
+/// Used when the client sends no server name, or an unknown one.
+const DEFAULT_FILES: [&str; 2] = ["default.pem", "default.crt"];
 
 limits! {
     /// Certificate and key files that are loaded.
@@ -259,4 +271,269 @@ impl Subsystem for Certificates {
 
 fn unix_secs(cx: &KernelContext) -> Option<u64> {
     cx.clock.at(cx.now()).map(|time| time.as_secs())
+}
+
+/// File contents by lower-case name, with errors per file or for the whole directory.
+pub type TlsDirectory = Result<BTreeMap<String, Result<Vec<u8>, String>>, String>;
+
+pub struct TlsDirectoryReader {
+    steps: VecDeque<Step>,
+    work: Option<FileTask>,
+    found: BTreeMap<String, Result<Vec<u8>, String>>,
+    /// The secret to save if the directory has none.
+    secret: Option<Vec<u8>>,
+    bytes_left: usize,
+    began: Instant,
+    next_at: Instant,
+}
+
+enum Step {
+    List,
+    Read(String),
+    MakeDirectory,
+    Save(Vec<u8>),
+}
+
+impl TlsDirectoryReader {
+    pub fn new(now: Instant, secret: Option<[u8; 32]>) -> Self {
+        Self {
+            steps: [Step::List].into(),
+            work: None,
+            found: BTreeMap::new(),
+            secret: secret.map(|it| format!("{}\n", Hex(&it)).into_bytes()),
+            bytes_left: TLS_FILES_BYTES_MAX,
+            began: now,
+            next_at: now,
+        }
+    }
+
+    pub const fn next_deadline(&self) -> Instant {
+        self.next_at
+    }
+
+    /// Returns the directory once it has been read completely.
+    pub fn step(&mut self, now: Instant, storage: &mut Storage) -> Option<TlsDirectory> {
+        self.next_at = now + RETRY_INTERVAL;
+        if now.since(self.began) >= TIMEOUT {
+            if let Some(work) = self.work.take() {
+                work.abort(&mut storage.files);
+            }
+            return Some(Err("the disk does not answer".into()));
+        }
+        if !storage.files.is_mounted() && self.work.is_none() {
+            return (!storage.is_preparing()).then(|| Err(FileError::NoDisk.into()));
+        }
+        while let Some(step) = self.steps.front() {
+            let work = self
+                .work
+                .take()
+                .map_or_else(|| self.start(step, &mut storage.files), Ok);
+            let result = match work {
+                Ok(work) => self.work.insert(work).step(&mut storage.files)?,
+                Err(FileError::Busy) => return None,
+                Err(why) => Err(why),
+            };
+            self.work = None;
+            if let Err(why) = self.on_done(result) {
+                return Some(Err(why));
+            }
+        }
+        Some(Ok(core::mem::take(&mut self.found)))
+    }
+
+    fn start(&self, step: &Step, files: &mut Files) -> Result<FileTask, FileError> {
+        let path = |name: &str| format!("{DIRECTORY}/{name}");
+        match step {
+            Step::List => FileTask::read(files, DIRECTORY, FileAction::List, self.bytes_left),
+            Step::Read(name) => {
+                FileTask::read(files, &path(name), FileAction::Send, self.bytes_left)
+            }
+            Step::MakeDirectory => {
+                FileTask::write(files, DIRECTORY, FileAction::MakeDirectory, Vec::new())
+            }
+            Step::Save(secret) => FileTask::write(
+                files,
+                &path(SECRET_FILE),
+                FileAction::Receive,
+                secret.clone(),
+            ),
+        }
+    }
+
+    fn on_done(&mut self, result: Result<Vec<u8>, FileError>) -> Result<(), String> {
+        match self.steps.pop_front() {
+            Some(Step::List) if result == Err(FatError::NotFound.into()) => {
+                if let Some(secret) = self.secret.take() {
+                    self.steps.extend([Step::MakeDirectory, Step::Save(secret)]);
+                }
+            }
+            Some(Step::List) => self.plan(&result?)?,
+            Some(Step::Read(name)) => {
+                self.bytes_left -= result.as_ref().map_or(0, Vec::len);
+                self.found.insert(name, result.map_err(String::from));
+            }
+            Some(Step::Save(secret)) => {
+                self.found.insert(
+                    SECRET_FILE.into(),
+                    result.map(|_| secret).map_err(String::from),
+                );
+            }
+            Some(Step::MakeDirectory) | None => drop(result?),
+        }
+        Ok(())
+    }
+
+    fn plan(&mut self, rows: &[u8]) -> Result<(), String> {
+        for row in listing::rows(rows).filter(|row| !row.is_directory) {
+            let name = row.name.to_ascii_lowercase();
+            if name == SECRET_FILE && self.secret.take().is_some() {
+                self.steps.push_front(Step::Read(name));
+            } else if EXTENSIONS.iter().any(|extension| name.ends_with(extension)) {
+                self.steps.push_back(Step::Read(name));
+            }
+            if self.steps.len() > TLS_FILES_MAX {
+                return Err(format!("more than {TLS_FILES_MAX} files; remove some"));
+            }
+        }
+        self.steps.extend(self.secret.take().map(Step::Save));
+        Ok(())
+    }
+}
+
+pub struct BundleSources {
+    pub provider: Provider,
+    pub inputs: IssueInputs,
+    pub unix_secs: u64,
+    /// The authority's secret, if neither the cluster nor the disk has one.
+    pub secret: [u8; 32],
+    pub previous: Option<Arc<CertificateBundle>>,
+}
+
+/// The result of one load.
+pub struct CertificateBundle {
+    pub config: Arc<Config>,
+    pub authority: Authority,
+    /// Where the authority's secret comes from.
+    pub origin: &'static str,
+    pub secret: [u8; 32],
+    pub files: BTreeMap<String, Certificate>,
+    pub roots: Roots,
+    pub problems: Vec<String>,
+    pub inputs: IssueInputs,
+    pub issued_unix_secs: u64,
+}
+
+/// The parsed contents of the directory.
+#[derive(Default)]
+struct Contents {
+    secret: Option<[u8; 32]>,
+    files: BTreeMap<String, Certificate>,
+    roots: Option<Roots>,
+    problems: Vec<String>,
+}
+
+impl CertificateBundle {
+    pub fn new(sources: BundleSources, directory: TlsDirectory) -> Result<Self, TlsError> {
+        let Contents {
+            secret,
+            files,
+            roots,
+            problems,
+        } = Contents::parse(&directory, &sources);
+        let (secret, origin) = match (sources.inputs.cluster_secret, secret) {
+            (Some(secret), _) => (secret, "the cluster key"),
+            (None, Some(secret)) => (secret, "tls/authority.secret"),
+            (None, None) => (sources.secret, "memory; lost at reboot"),
+        };
+        let authority = match sources.previous.filter(|it| it.secret == secret) {
+            Some(previous) => previous.authority.clone(),
+            None => Authority::new(&secret)?,
+        };
+        let roots = roots.unwrap_or_else(Roots::public);
+        let fallback = DEFAULT_FILES.iter().find_map(|name| files.get(*name));
+        let config = Config::new(
+            &sources.provider,
+            &authority,
+            &sources.inputs.names,
+            files.values().cloned().collect(),
+            fallback,
+            roots.clone(),
+        )?;
+        Ok(Self {
+            config: Arc::new(config),
+            authority,
+            origin,
+            secret,
+            files,
+            roots,
+            problems,
+            inputs: sources.inputs,
+            issued_unix_secs: sources.unix_secs,
+        })
+    }
+}
+
+impl Contents {
+    fn parse(directory: &TlsDirectory, sources: &BundleSources) -> Self {
+        let (mut own, previous) = (Self::default(), sources.previous.as_deref());
+        if let Some(previous) = previous {
+            (own.files, own.roots) = (previous.files.clone(), Some(previous.roots.clone()));
+        }
+        let found = match directory {
+            Ok(found) => found,
+            Err(why) => {
+                own.problems.extend(
+                    sources
+                        .inputs
+                        .has_disk
+                        .then(|| format!("{DIRECTORY}: {why}")),
+                );
+                return own;
+            }
+        };
+        own.files.retain(|name, _| found.contains_key(name));
+        own.roots.take_if(|_| !found.contains_key(ROOTS_FILE));
+        for (name, bytes) in found {
+            let stem = name.rsplit_once('.').map_or("", |(stem, _)| stem);
+            let key = found
+                .get(&format!("{stem}.key"))
+                .and_then(|it| it.as_deref().ok());
+            let added = match bytes {
+                Ok(bytes) => own.add_file(name, bytes, key.unwrap_or_default(), &sources.provider),
+                Err(why) => Err(why.as_str()),
+            };
+            own.problems
+                .extend(added.err().map(|why| format!("{DIRECTORY}/{name}: {why}")));
+        }
+        own
+    }
+
+    fn add_file(
+        &mut self,
+        name: &str,
+        bytes: &[u8],
+        key: &[u8],
+        provider: &Provider,
+    ) -> Result<(), &'static str> {
+        match name {
+            SECRET_FILE => {
+                self.secret = Some(secret(bytes).ok_or("expected 64 hexadecimal digits")?)
+            }
+            ROOTS_FILE => {
+                self.roots = Some(Roots::public().with_pem(bytes).map_err(TlsError::text)?)
+            }
+            _ if name.ends_with(".key") => {}
+            _ => {
+                let certificate = Certificate::from_pem(&[bytes, b"\n", key].concat(), provider);
+                self.files
+                    .insert(name.into(), certificate.map_err(TlsError::text)?);
+            }
+        }
+        Ok(())
+    }
+}
+
+fn secret(file: &[u8]) -> Option<[u8; 32]> {
+    let digits = core::str::from_utf8(file).ok()?.trim();
+    parse_hex(digits, &mut [0; 32])?.try_into().ok()
 }

@@ -19,7 +19,7 @@ use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::digest::sha256;
 use rayos_base::time::{Duration, Instant};
 use rayos_peer::cipher::{self, Key, TAG_BYTES};
-use rayos_peer::window::ReplayWindow;
+use rayos_peer::session::ReplayWindow;
 use rayos_peer::{ClusterChannel, PeerState};
 use serde::{Deserialize, Serialize};
 

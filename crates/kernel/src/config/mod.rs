@@ -26,17 +26,14 @@ use rayos_dhcp::limits::LEASE_ADDRESSES_MAX;
 use rayos_dns::limits::DNS_NAME_MAX;
 use rayos_socket::address::is_host_address;
 use rayos_ssh::Fingerprint;
-use service::TestServiceSet;
-use time_key::NtpKey;
+use values::{NtpKey, TestServiceSet};
 
 pub mod alert_rule;
 pub mod foresight;
 pub mod limits;
-pub mod service;
 #[cfg(test)]
 mod tests;
-pub mod time_key;
-mod values;
+pub mod values;
 
 use values::*;
 

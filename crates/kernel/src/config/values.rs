@@ -1,6 +1,9 @@
-//! Parsers for the values of settings.
+//! The values of settings, and their parsers.
 
 use super::*;
+use core::fmt;
+use rayos_base::digest::parse_hex;
+use rayos_base::token::HIDDEN;
 
 pub(super) fn parse_switch(value: &str) -> Result<bool, &'static str> {
     match value {
@@ -202,4 +205,100 @@ fn parse_list<T, const N: usize>(
         items.push(parse(word).ok_or(reason)?).map_err(|_| reason)?;
     }
     Ok(items)
+}
+
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum TestService {
+        Echo => "echo",
+        Discard => "discard",
+        Chargen => "chargen",
+    }
+}
+
+impl TestService {
+    pub const fn port(self) -> u16 {
+        match self {
+            Self::Echo => 7,
+            Self::Discard => 9,
+            Self::Chargen => 19,
+        }
+    }
+}
+
+/// The set of enabled services.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct TestServiceSet([bool; TestService::ALL.len()]);
+
+impl TestServiceSet {
+    pub const NONE: Self = Self([false; TestService::ALL.len()]);
+
+    pub const fn contains(self, service: TestService) -> bool {
+        self.0[service as usize]
+    }
+
+    pub const fn with(mut self, service: TestService, is_enabled: bool) -> Self {
+        self.0[service as usize] = is_enabled;
+        self
+    }
+
+    /// Parses `off` or a comma-separated list of names.
+    pub fn parse(text: &str) -> Result<Self, &'static str> {
+        let mut set = Self::NONE;
+        if text == "off" {
+            return Ok(set);
+        }
+        for name in text.split(',') {
+            let service = TestService::parse(name);
+            let service = service
+                .ok_or("must be off, or a comma-separated list of echo, discard and chargen")?;
+            set = set.with(service, true);
+        }
+        Ok(set)
+    }
+}
+
+/// An AES-128-CMAC key for NTP authentication.
+#[derive(Clone)]
+pub struct NtpKey {
+    /// The key ID in the server's key file.
+    pub id: u32,
+    pub bytes: [u8; 16],
+}
+
+impl NtpKey {
+    pub fn parse(text: &str) -> Result<Self, &'static str> {
+        let reason = "must be the key's number, a colon and 32 hexadecimal digits";
+        let (id, digits) = text.split_once(':').ok_or(reason)?;
+        let id = id.parse().ok().filter(|id| *id > 0).ok_or(reason)?;
+        let mut bytes = [0; 16];
+        let count = parse_hex(digits, &mut bytes).map_or(0, |it| it.len());
+        (count == bytes.len())
+            .then_some(Self { id, bytes })
+            .ok_or(reason)
+    }
+}
+
+impl fmt::Debug for NtpKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(HIDDEN)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_of_names_is_a_set() {
+        let set = TestServiceSet::parse("chargen,echo").unwrap();
+        assert!(
+            set.contains(TestService::Echo)
+                && set.contains(TestService::Chargen)
+                && !set.contains(TestService::Discard)
+        );
+        for text in ["", "echo,", "daytime", "echo discard"] {
+            assert!(TestServiceSet::parse(text).is_err(), "{text}");
+        }
+    }
 }

@@ -10,9 +10,7 @@ pub mod predict;
 pub mod recover;
 
 use self::health::Health;
-use self::health::inject::Injection;
 use self::predict::Predictor;
-use self::predict::resources::{CONNECTIONS, CONTAINER_CPU, MEMORY, Totals};
 use self::recover::Recovery;
 use crate::config::foresight::ReservePolicy;
 use crate::mesh::gateway::Mesh;
@@ -20,6 +18,8 @@ use crate::net::network::Network;
 use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
 use crate::workloads::containers::Containers;
 use alloc::boxed::Box;
+use health::commands::Injection;
+use predict::{CONNECTIONS, CONTAINER_CPU, MEMORY, Totals};
 use rayos_base::failure::Failure;
 use rayos_base::log::Level;
 use rayos_base::measurement::Visit;
@@ -53,7 +53,7 @@ pub struct Foresight {
     /// The due sample is deferred to the next tick: together with the samples of `observe` it would exceed the tick
     /// budget.
     is_deferred: bool,
-    sampler: health::sampler::SignalSampler,
+    sampler: health::signals::SignalSampler,
     /// The running recovery action.
     action: Option<RunningTask>,
     injection: Injection,
@@ -72,7 +72,7 @@ impl Foresight {
                 false => Instant::FAR_FUTURE,
             },
             is_deferred: false,
-            sampler: health::sampler::SignalSampler::default(),
+            sampler: health::signals::SignalSampler::default(),
             action: None,
             injection: Injection::default(),
         }
@@ -94,7 +94,7 @@ impl Foresight {
         self.due = (now + Duration::from_nanos(PERIOD.as_nanos() / 2)).next_multiple(PERIOD);
         self.injection.step(cx);
         let mut totals = Totals::of_machine(cx);
-        let mut gauges = health::sampler::Gauges::default();
+        let mut gauges = health::signals::Gauges::default();
         cx.visit_without_limits(&mut |measurement| {
             totals.add(measurement);
             gauges.record(measurement);

@@ -3,8 +3,8 @@
 //! Repeated denials are merged into one record per second for each tenant and quota or
 //! capability, so a tenant cannot push the records of others out of the ring.
 
-use super::admit_error::{AdmitError, CapabilityError, QuotaError};
 use super::resource::Resource;
+use super::{AdmitError, CapabilityError, QuotaError};
 use crate::handlers::limits::{DEVICE_AUDIT_MAX, DEVICE_AUDIT_TEXT_MAX};
 use alloc::collections::VecDeque;
 use rayos_base::capability::{Capability, CapabilityDenial};

@@ -1,8 +1,8 @@
 //! Neighbour discovery: hosts and routers on a link (RFC 4861).
 
-use super::advertisement::{RouterAdvertisement, link_layer_address, visit_options};
 use super::ip::IpHeader;
 use super::neighbours::NeighbourClaim;
+use super::routers::{RouterAdvertisement, link_layer_address, visit_options};
 use super::rx::{Ingress, Rx};
 use super::tx::{Hop, IpParameters, Tx, TxPath};
 use core::net::{IpAddr, Ipv6Addr};

@@ -15,12 +15,9 @@
 //!   ARP packets; its outputs are payloads to send and addresses to probe, use or drop.
 //! - `rayos_firewall`: `check` returns a verdict for each complete IP packet.
 
-pub mod advertisement;
-mod arp;
+pub mod arp;
 mod commands;
-pub mod conflict;
 pub mod counters;
-mod datagrams;
 mod dhcp;
 pub mod directory;
 mod discovery;
@@ -31,40 +28,31 @@ mod icmp;
 pub mod interface;
 pub mod ip;
 pub mod limits;
-mod links;
 pub mod mdns;
 pub mod neighbours;
 pub mod network;
-pub mod nics;
 pub mod ntp;
-pub mod path_mtu;
 mod persist;
 pub mod ping;
-mod ping_operation;
 mod quic_sockets;
 pub mod reassembly;
-mod reject;
 pub mod routers;
 pub mod routes;
 pub mod rx;
-mod scatter_gather;
 mod segmentation;
 pub mod service_sockets;
 pub mod services;
 pub mod slaac;
 pub mod stack;
 mod subsystem;
-mod timers;
 pub mod tls;
 pub mod transport;
 pub mod tx;
 pub mod udp;
-pub mod unreachable;
-pub mod view;
 pub mod vm_nics;
 
 #[cfg(test)]
 mod tests;
 
-pub use ping_operation::report as report_ping;
+pub use ping::report as report_ping;
 pub use subsystem::ENTRY;

@@ -8,7 +8,7 @@ use super::ip::{Fragment, IpError, IpHeader};
 use super::reassembly::FragmentOutcome;
 use super::stack::ETHERNET_HEADER_BYTES;
 use super::transport::{self, TransportHeader};
-use super::tx::Tx;
+use super::tx::{IpParameters, Tx};
 use super::udp::{Datagram, UdpSocket};
 use crate::handlers::Operation;
 use core::net::IpAddr;
@@ -19,10 +19,11 @@ use rayos_firewall::Verdict;
 use rayos_socket::address::is_valid_source;
 use rayos_socket::packet::{Direction, Endpoint, protocol};
 use rayos_socket::packet_buffer::PacketBuffer;
-use rayos_tcp::Flow;
-use rayos_tcp::Tcp;
 use rayos_tcp::segment::IncomingSegment;
-use smoltcp::wire::{EthernetAddress, EthernetFrame, EthernetProtocol};
+use rayos_tcp::{Flow, Tcp};
+use smoltcp::wire::{EthernetAddress, EthernetFrame, EthernetProtocol, TcpPacket, TcpSeqNumber};
+
+const TCP_HEADER_BYTES: usize = 20;
 
 /// Where and how a packet arrived.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -526,5 +527,57 @@ impl Rx<'_> {
             }
             None => self.drop_at(ingress.interface, DropReason::QueueFull),
         }
+    }
+
+    /// A reset for TCP, an ICMP error for others.
+    pub(super) fn reject(
+        &mut self,
+        ingress: &Ingress,
+        header: &IpHeader,
+        packet: &[u8],
+        parsed: &TransportHeader,
+    ) {
+        if header.protocol != protocol::TCP {
+            self.tx
+                .send_icmp_error(ingress, packet, IcmpError::Prohibited);
+            return;
+        }
+        let payload = packet.get(header.payload_start..).unwrap_or_default();
+        let Ok(segment) = TcpPacket::new_checked(payload) else {
+            return;
+        };
+        if segment.rst() || ingress.is_multicast {
+            return;
+        }
+        let now = self.tx.now;
+        if self.tx.stack.icmp_error_limit.take(now, 1).is_err() {
+            self.tx.stack.icmp_errors_withheld += 1;
+            return;
+        }
+        let Some(path) = self
+            .tx
+            .reply_path(ingress, header.destination, header.source)
+        else {
+            return;
+        };
+        let content = IpParameters::new(protocol::TCP, TCP_HEADER_BYTES);
+        let (from, to) = (parsed.destination_port, parsed.source_port);
+        self.tx.send_best_effort(&path, content, &mut |bytes| {
+            bytes.fill(0);
+            let mut reset = TcpPacket::new_unchecked(bytes);
+            reset.set_header_len(TCP_HEADER_BYTES as u8);
+            reset.set_src_port(from);
+            reset.set_dst_port(to);
+            reset.set_rst(true);
+            // As for a port that is closed (RFC 9293 3.10.7.1).
+            if segment.ack() {
+                reset.set_seq_number(segment.ack_number());
+            } else {
+                let length = segment.segment_len();
+                reset.set_seq_number(TcpSeqNumber(0));
+                reset.set_ack_number(segment.seq_number() + length);
+                reset.set_ack(true);
+            }
+        });
     }
 }

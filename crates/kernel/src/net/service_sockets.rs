@@ -1,7 +1,6 @@
 //! The network as the kernel's services see it: streams and datagrams.
 
-use super::network::Network;
-use super::nics::Nics;
+use super::network::{Network, Nics};
 use super::stack::Stack;
 use super::tls::{TlsPort, TlsStreams};
 use super::tx::{Hop, Tx};

@@ -3,8 +3,9 @@
 //! Invariants: an address is used only after duplicate address detection (DAD) has passed; preferred lifetimes are at
 //! most valid lifetimes.
 
-use super::advertisement::{AdvertisedPrefix, RouterAdvertisement, SLAAC_PREFIX_LENGTH};
-use super::routers::{Router, RouterList, remove, until};
+use super::routers::{
+    AdvertisedPrefix, Router, RouterAdvertisement, RouterList, SLAAC_PREFIX_LENGTH, remove, until,
+};
 use crate::net::limits::IPV6_ADDRESSES_MAX;
 use core::net::Ipv6Addr;
 use rayos_base::fixed::Vec;

@@ -1,7 +1,6 @@
 //! The network's `Subsystem` implementation and registry entry.
 
-use super::network::{Network, NetworkConfig};
-use super::nics::Nics;
+use super::network::{Network, NetworkConfig, Nics};
 use crate::subsystem::{KernelContext, Machine, SavedSettings, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use rayos_base::log::Level;

@@ -3,8 +3,7 @@
 //! Limits: `STATIONS_MAX` VM NICs, with `STATION_FRAMES_MAX` queued frames each; further frames are dropped and
 //! counted.
 
-use super::network::Network;
-use super::nics::Nics;
+use super::network::{Network, Nics};
 use crate::handlers::DeviceHandlers;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;

@@ -3,8 +3,8 @@
 use crate::net::network::Network;
 use crate::subsystem::KernelContext;
 use core::fmt;
+use rayos_base::display::{PanelItem, PanelItems};
 use rayos_base::fixed::Text;
-use rayos_base::panel::{PanelItem, PanelItems};
 use rayos_base::time::{Duration, Instant};
 use rayos_platform::arch::view::CpuView;
 

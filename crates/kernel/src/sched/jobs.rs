@@ -5,8 +5,7 @@
 //! A panicking job terminates its worker, which is then replaced.
 //! A tenant with real-time tasks uses only their threads as workers.
 
-use super::spawn::{SpawnError, SpawnOptions, end, prepare};
-use super::table::{ThreadId, current};
+use super::table::{SpawnError, SpawnOptions, ThreadId, current, end, prepare};
 use super::threads::{PRIORITY_LOW, enable_programs, park, unpark};
 use rayos_base::fixed::{Full, Vec};
 use rayos_base::job::{FinishedJob, Job, JobOptions, JobQueue};

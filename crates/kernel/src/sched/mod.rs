@@ -26,13 +26,11 @@ pub mod selftest;
 #[cfg(target_os = "none")]
 mod semaphore;
 #[cfg(target_os = "none")]
-mod spawn;
-#[cfg(target_os = "none")]
 mod table;
 #[cfg(target_os = "none")]
 mod threads;
 #[cfg(target_os = "none")]
-pub use spawn::{SpawnError, SpawnOptions, become_idle_thread, spawn};
+pub use table::{SpawnError, SpawnOptions, become_idle_thread, spawn};
 #[cfg(target_os = "none")]
 pub use table::{ThreadId, ThreadLocation, current, current_name, locate, view};
 #[cfg(target_os = "none")]

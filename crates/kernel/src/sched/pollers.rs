@@ -2,7 +2,7 @@
 //!
 //! Jobs are not scheduled on a poller's core unless no other core is available.
 
-use super::spawn::{SpawnOptions, spawn};
+use super::table::{SpawnOptions, spawn};
 use super::threads::{PRIORITY_LOW, yield_now};
 use alloc::vec::Vec;
 use core::sync::atomic::{AtomicU8, Ordering::Relaxed};

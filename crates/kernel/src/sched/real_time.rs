@@ -2,9 +2,9 @@
 //!
 //! The thread of a deleted task becomes an ordinary one, notices that, and ends.
 
+use super::table::{SpawnOptions, prepare, spawn};
 use super::thread_metric;
 use crate::sched::hierarchy::CorePolicy;
-use crate::sched::spawn::{SpawnOptions, prepare, spawn};
 use crate::sched::table::{CURRENT, THREADS, ThreadState};
 use crate::sched::threads::{CORES, PRIORITY_LOW, enqueue, notify, reschedule, unpark};
 use crate::sched::{isolation, jobs};

@@ -2,8 +2,7 @@
 //!
 //! One test at a time. Its threads write their results into the statics below.
 
-use super::spawn::{SpawnOptions, spawn};
-use super::table::ThreadId;
+use super::table::{SpawnOptions, ThreadId, spawn};
 use super::threads::{
     PRIORITY_HIGH, PRIORITY_LOW, PRIORITY_NORMAL, park, park_until, sleep_until, unpark,
 };
@@ -17,8 +16,7 @@ use rayos_base::prng::Prng;
 use rayos_base::sync::IrqLock;
 use rayos_base::time::{Duration, Instant};
 use rayos_platform::arch::{clock, core_local, selftest};
-use rayos_platform::limits::STACK_BYTES;
-use rayos_platform::limits::THREAD_NAME_MAX;
+use rayos_platform::limits::{STACK_BYTES, THREAD_NAME_MAX};
 
 const NO_FAILURE: u64 = u64::MAX;
 const PLAYERS_MAX: usize = 16;

@@ -1,15 +1,13 @@
 //! The gate, the security policy, the audit trail and the measured boot.
 
-mod access;
 pub mod audit;
 mod commands;
 mod facts;
 pub mod gate;
-mod launch;
-mod leases;
 pub mod limits;
 pub mod measured;
 mod subsystem;
+mod workloads;
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;

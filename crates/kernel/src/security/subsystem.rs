@@ -3,8 +3,7 @@
 use super::audit::compliance::SecretFacts;
 use super::audit::{AnchorError, AnchoredIn, Kind, TrailEvent};
 use super::gate::GateRequest;
-use super::measured::boot::RootOfTrust;
-use super::measured::phase::MeasuredPhase;
+use super::measured::boot::{MeasuredPhase, RootOfTrust};
 use super::measured::request::{TpmExchange, TpmRequest};
 use super::measured::{MeasureError, Measurement};
 use super::{Security, SecuritySetup};

@@ -7,14 +7,13 @@ pub mod benchmark;
 mod buffer_pool;
 pub mod commands;
 pub mod limits;
-mod logs;
 pub mod pool;
 pub mod raw_runner;
 mod state;
 mod subsystem;
 mod system_disk;
 
-pub use logs::SubsystemLogs;
 pub use state::Storage;
 pub use subsystem::ENTRY;
+pub use system_disk::SubsystemLogs;
 pub use system_disk::SystemDisk;

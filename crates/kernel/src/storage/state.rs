@@ -5,10 +5,9 @@
 
 use super::benchmark::DiskBenchmark;
 use super::buffer_pool::DmaBufferPool;
-use super::logs::SubsystemLogs;
 use super::pool::DiskPool;
 use super::raw_runner::RawDiskRunner;
-use super::system_disk::{SystemDisk, SystemDiskChange};
+use super::system_disk::{SubsystemLogs, SystemDisk, SystemDiskChange};
 use crate::storage::limits::LOAD_BUFFERS_MAX;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -18,13 +17,11 @@ use rayos_base::limits::DISKS_MAX;
 use rayos_base::log::LogFn;
 use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
-use rayos_block::queues;
-use rayos_block::{BlockQueues, IoDone, IoMemory, IoOwner};
+use rayos_block::{BlockQueues, IoDone, IoMemory, IoOwner, queues};
 use rayos_fat::files::Files;
 use rayos_partition::{DiskLayouts, DiskState};
 use rayos_volumes::Volumes;
-use rayos_wal::LogArea;
-use rayos_wal::{Log, LogId, Lsn};
+use rayos_wal::{Log, LogArea, LogId, Lsn};
 
 pub struct Storage {
     pub queues: BlockQueues,

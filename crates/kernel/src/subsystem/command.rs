@@ -1,13 +1,13 @@
 //! Command definitions, used by the shell, help, completion and the book.
 
-use super::call::Call;
 use super::context::KernelContext;
-use super::permit::Permit;
 use super::task::CommandOutcome;
 use core::fmt;
 use rayos_base::capability::{Capability, CapabilitySet};
-use rayos_base::failure::Failure;
+use rayos_base::failure::{Excerpt, Failure, shown};
 use rayos_base::report::Report;
+use rayos_base::subject::Subject;
+use rayos_base::tenant::Tenant;
 
 /// A handler that only reads state.
 pub type ReadOnlyFn = fn(&Call, &KernelContext, &mut Report) -> Result<(), Failure>;
@@ -384,5 +384,96 @@ pub const fn any_number_of(name: &'static str, kind: ArgumentKind) -> Argument {
     Argument {
         is_repeated: true,
         ..optional(name, kind)
+    }
+}
+
+/// The input of a handler. The arguments match the kinds that the action declares.
+pub struct Call<'a> {
+    pub command: &'static Command,
+    pub action: &'static Action,
+    pub arguments: &'a [&'a str],
+    /// The caller.
+    pub subject: Subject,
+}
+
+impl<'a> Call<'a> {
+    /// The argument at `index`, if given.
+    pub fn text(&self, index: usize) -> Option<&'a str> {
+        self.arguments.get(index).copied()
+    }
+
+    /// The number at `index`, if given.
+    pub fn number(&self, index: usize) -> Option<u64> {
+        self.text(index)?.parse().ok()
+    }
+
+    /// The tenant at `index`, if given.
+    pub fn tenant(&self, index: usize) -> Option<Tenant> {
+        Tenant::parse(self.text(index)?)
+    }
+
+    /// The argument at `index`, shortened for an error message; empty if absent.
+    pub fn excerpt(&self, index: usize) -> Excerpt {
+        shown(self.text(index).unwrap_or_default())
+    }
+
+    /// The error for a missing optional argument that the other arguments make necessary.
+    pub fn missing_argument(&self, index: usize) -> Failure {
+        let (command, action) = (self.command, self.action);
+        let name = action
+            .arguments
+            .get(index)
+            .map_or("", |it| it.display_name());
+        let usage = UsageLine { command, action };
+        Failure::malformed(format_args!("missing {name}; usage: {usage}"))
+    }
+}
+
+/// A command that is to be authorised.
+pub struct CommandRequest<'a> {
+    pub subject: Subject,
+    pub command: &'static Command,
+    pub action: &'static Action,
+    pub arguments: &'a [&'a str],
+    /// The command line as typed.
+    pub line: &'a str,
+}
+
+/// Proof that all subsystems have authorised a command. Every change requires one.
+#[derive(Debug)]
+pub struct Permit {
+    subject: Subject,
+    command: &'static Command,
+    action: &'static Action,
+}
+
+impl Permit {
+    /// The authorised subject.
+    pub const fn subject(&self) -> Subject {
+        self.subject
+    }
+
+    /// The authorised command.
+    pub const fn name(&self) -> FullName<'static> {
+        FullName {
+            command: self.command,
+            action: self.action,
+        }
+    }
+}
+
+impl KernelContext {
+    pub fn authorize(&mut self, request: &CommandRequest<'_>) -> Result<Permit, Failure> {
+        let mut decision = Ok(());
+        self.each(|subsystem, cx| {
+            if decision.is_ok() {
+                decision = subsystem.authorize(cx, request);
+            }
+        });
+        decision.map(|()| Permit {
+            subject: request.subject,
+            command: request.command,
+            action: request.action,
+        })
     }
 }

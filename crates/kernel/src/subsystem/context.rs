@@ -4,9 +4,8 @@
 //! meanwhile panics; the registry order prevents that.
 
 use super::jobs::Jobs;
-use super::machine::Machine;
+use super::machine::{Machine, MachineSnapshot};
 use super::measurements::CollectionStats;
-use super::snapshot::MachineSnapshot;
 use super::tick::TickView;
 use super::wake_set::WakeSet;
 use super::{CommandRoute, Login, SavedSettings, Subsystem, SubsystemEntry, Task};
@@ -31,7 +30,7 @@ use rayos_base::span::SpanRecorder;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::trace::TraceRing;
 use rayos_base::wall_clock::WallClock;
-use rayos_drivers::devices::view::DevicesView;
+use rayos_drivers::devices::entry::DevicesView;
 use rayos_platform::arch::view::{CpuView, InterruptsView};
 use rayos_platform::memory::view::MemoryView;
 use rayos_wal::LogArea;

@@ -1,20 +1,21 @@
 //! The machine as subsystems see it: bare metal, or a simulated one.
 
-use crate::config::BootView;
+use crate::config::{BootView, ShellMode};
 use crate::sched::view::ThreadsView;
 use alloc::boxed::Box;
+use alloc::vec::Vec;
 use core::any::Any;
 use rayos_base::boot_inputs::BootInputs;
 use rayos_base::buffer::Buffer;
-use rayos_base::console::Console;
+use rayos_base::console::{Console, ConsoleView};
 use rayos_base::crash_guard::CrashGuard;
-use rayos_base::csprng::Seed;
-use rayos_base::disk::{Disk, Disks};
-use rayos_base::display::Display;
-use rayos_base::entropy::SeedSource;
+use rayos_base::disk::{Disk, DiskInfo, DiskView, Disks};
+use rayos_base::display::{Display, DisplayView};
+use rayos_base::entropy::{Seed, SeedSource};
 use rayos_base::fixed::Full;
 use rayos_base::input::InputEvent;
 use rayos_base::job::{FinishedJob, Job, PollFn};
+use rayos_base::limits::{CONSOLES_MAX, DISKS_MAX};
 use rayos_base::log::Log;
 use rayos_base::machine::{DebugAction, PowerAction, SelfTest, SelfTestError, SelfTestView};
 use rayos_base::metric::Usage;
@@ -27,8 +28,8 @@ use rayos_base::tpm::TpmPort;
 use rayos_base::trace::TraceRing;
 use rayos_base::virtual_processor::VirtualProcessor;
 use rayos_drivers::devices::ResetError;
-use rayos_drivers::devices::view::DevicesView;
-use rayos_drivers::pci::address::PciAddress;
+use rayos_drivers::devices::entry::DevicesView;
+use rayos_drivers::pci::config::PciAddress;
 use rayos_platform::arch::view::{CpuView, InterruptsView};
 use rayos_platform::memory::guest::GuestMemory;
 use rayos_platform::memory::view::MemoryView;
@@ -160,5 +161,45 @@ pub trait Machine: Any {
 impl Disks for Box<dyn Machine> {
     fn disk(&mut self, index: usize) -> Option<&mut dyn Disk> {
         (**self).disk(index)
+    }
+}
+
+/// State that needs mutable access to read, captured when a command starts.
+#[derive(Default)]
+pub struct MachineSnapshot {
+    /// By console index; `None` if unplugged.
+    pub consoles: Vec<Option<ConsoleView>>,
+    pub disks: Vec<DiskSummary>,
+    pub display: Option<DisplayView>,
+    /// The shell mode of each session, by session index.
+    pub modes: Vec<ShellMode>,
+    /// The resource usage of the sessions.
+    pub usages: Vec<Usage>,
+}
+
+pub struct DiskSummary {
+    /// The disk's index in the machine.
+    pub index: usize,
+    pub info: DiskInfo,
+    pub view: DiskView,
+}
+
+impl MachineSnapshot {
+    pub fn refresh(&mut self, machine: &mut dyn Machine) {
+        let consoles = (0..CONSOLES_MAX).map(|index| Some(machine.console(index)?.view()));
+        self.consoles.clear();
+        self.consoles.extend(consoles);
+        self.disks.clear();
+        for index in 0..DISKS_MAX {
+            if let Some(disk) = machine.disk(index) {
+                let (info, view) = (disk.info(), disk.view());
+                self.disks.push(DiskSummary { index, info, view });
+            }
+        }
+        self.display = machine.display().map(|display| display.view());
+    }
+
+    pub fn disk(&self, index: usize) -> Option<&DiskSummary> {
+        self.disks.iter().find(|disk| disk.index == index)
     }
 }

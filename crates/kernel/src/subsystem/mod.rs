@@ -3,33 +3,29 @@
 //! A subsystem is a self-contained folder plus one line in the registry. The kernel knows only its `SubsystemEntry` and
 //! this trait. Each tick runs `receive`, then `step`, then commands, then `send`.
 
-mod background;
-mod call;
 mod command;
 mod context;
 mod jobs;
 mod login;
 mod machine;
 mod measurements;
-mod permit;
 mod saved;
-mod snapshot;
 mod task;
 mod tick;
 mod usages;
 mod wake_set;
 
-pub use call::Call;
+pub use command::Call;
 pub use command::*;
+pub use command::{CommandRequest, Permit};
 pub use context::KernelContext;
 pub use jobs::{JobSite, Jobs};
 pub use login::{Login, Pipe, SharedPipe};
 pub use machine::Machine;
+pub use machine::{DiskSummary, MachineSnapshot};
 pub use measurements::CollectionStats;
-pub use permit::{CommandRequest, Permit};
 pub use rayos_base::failure::{Failure, shown};
 pub use saved::SavedSettings;
-pub use snapshot::{DiskSummary, MachineSnapshot};
 pub use task::{
     CommandOutcome, ContextOwner, DeferredAction, Task, TaskContext, TaskPurpose, Terminal,
     TerminalOutput,

@@ -1,9 +1,11 @@
-//! Asynchronous command handlers, which a session runs to completion.
+//! Asynchronous tasks: command handlers, and background work of subsystems.
 //!
 //! A task is polled only after it has been woken. During a poll, the session lends it the kernel context and the
 //! report; between polls it holds no kernel state.
 //!
 //! Limits: one task per session, each with a timeout.
+//!
+//! Limits: callers must bound the number of their tasks. The tasks' reports are discarded.
 
 use super::context::KernelContext;
 use alloc::boxed::Box;
@@ -14,7 +16,8 @@ use alloc::vec::Vec;
 use core::cell::{Cell, RefCell};
 use core::fmt;
 use core::ops::{Deref, DerefMut};
-use core::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use core::sync::atomic::AtomicBool;
+use core::sync::atomic::Ordering::Relaxed;
 use core::task::{Context, Poll};
 use rayos_base::failure::Failure;
 use rayos_base::machine::PowerAction;
@@ -254,12 +257,44 @@ impl TaskContext {
     }
 }
 
+impl KernelContext {
+    /// Starts a background task. Dropping the receiver cancels it.
+    pub fn start_task<W>(&mut self, timeout: Duration, work: W) -> Receiver<Result<(), Failure>>
+    where
+        W: AsyncFnOnce(TaskContext) -> Result<(), Failure> + 'static,
+    {
+        let (sender, receiver) = channel();
+        self.background
+            .push((Task::new(timeout, TaskPurpose::Show, work), sender));
+        receiver
+    }
+
+    pub fn background_deadline(&self, now: Instant) -> Option<Instant> {
+        self.background
+            .iter()
+            .filter_map(|(task, _)| task.next_deadline(now))
+            .min()
+    }
+}
+
 /// Owns the kernel context, and lends it to a task while that is polled.
 pub struct ContextOwner(Option<Box<KernelContext>>);
 
 impl ContextOwner {
     pub const fn new(cx: Box<KernelContext>) -> Self {
         Self(Some(cx))
+    }
+
+    pub fn step_background(&mut self) {
+        for (mut task, sender) in core::mem::take(&mut self.background) {
+            if sender.is_closed() {
+                continue;
+            }
+            match task.advance(self, &mut Box::new(Report::placeholder())) {
+                Some(result) => sender.send(result),
+                None => self.background.push((task, sender)),
+            }
+        }
     }
 }
 

@@ -1,11 +1,10 @@
 //! `device`: lists devices with their drivers and counters, and resets them.
 
 use crate::subsystem::*;
-use rayos_base::report::Report;
-use rayos_base::report::Value;
+use rayos_base::report::{Report, Value};
 use rayos_drivers::devices::ResetError;
-use rayos_drivers::devices::view::DeviceView;
-use rayos_drivers::pci::address::PciAddress;
+use rayos_drivers::devices::entry::DeviceView;
+use rayos_drivers::pci::config::PciAddress;
 
 pub const ROWS: CommandTable = &[command(
     Group::Machine,

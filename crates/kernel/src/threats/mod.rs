@@ -6,18 +6,15 @@
 //! Invariant: evidence that can be forged leads to no action.
 
 mod actions;
-mod baseline;
 mod commands;
 mod sampling;
 mod signs;
-mod tally;
 
 pub use signs::{Sign, ThreatResponse};
 
 use self::actions::{ThreatAction, ThreatRequest};
 use self::sampling::{PERIOD, ThreatWatch};
 use self::signs::DetectionMethod;
-use self::tally::{THREAT_TALLIES_MAX, Tallies, ThreatAttempt};
 use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -30,6 +27,7 @@ use rayos_base::metric::Usage;
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::token_bucket::TokenBucket;
+use signs::{THREAT_TALLIES_MAX, Tallies, ThreatAttempt};
 
 limits! {
     /// Threats and responses retained for `threat events`; older ones remain in the audit trail.
@@ -43,7 +41,7 @@ limits! {
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Security", "Network", "Cluster", "Containers", "Guests"],
     commands: &[commands::ROWS],
-    limits: &[LIMITS, tally::LIMITS, evidence::LIMITS],
+    limits: &[LIMITS, signs::LIMITS, evidence::LIMITS],
     ..SubsystemEntry::of(|cx| Box::new(Threats::new(cx)))
 };
 

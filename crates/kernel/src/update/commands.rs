@@ -1,9 +1,7 @@
 //! `update`: installs a signed kernel beside the running one.
 
-use super::Updates;
-use super::area::UpdateArea;
-use super::package::{NO_UPDATE, UpdatePackage};
-use super::state::{BootState, KernelSlot, UpdateTrial};
+use super::area::{BootState, KernelSlot, UpdateArea, UpdateTrial};
+use super::{NO_UPDATE, UpdatePackage, Updates};
 use crate::storage::commands::files::{is_ready, stream_chunks};
 use crate::storage::limits::DISK_ERRAND_BYTES;
 use crate::subsystem::*;

@@ -2,18 +2,19 @@
 //!
 //! Invariant: after any power cut, the disk either boots a complete, confirmed kernel or tries a signed one.
 
-mod area;
+pub mod area;
 mod commands;
-pub mod package;
-pub mod state;
 
 use self::area::UpdateArea;
-use self::state::UpdateTrial;
 use crate::net::network::Network;
 use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry, TaskContext};
 use alloc::boxed::Box;
 use alloc::rc::Weak;
+use alloc::string::String;
+use area::UpdateTrial;
+use ed25519_dalek::{Signature, VerifyingKey};
 use rayos_base::boot_inputs::SizedDigest;
+use rayos_base::digest::Digest;
 use rayos_base::failure::Failure;
 use rayos_base::job::JobOptions;
 use rayos_base::log::Level;
@@ -21,6 +22,7 @@ use rayos_base::machine::PowerAction;
 use rayos_base::measurement::Visit;
 use rayos_base::oneshot::Receiver;
 use rayos_base::time::Duration;
+use rayos_drivers::controller::printable;
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Storage", "Network"],
@@ -31,6 +33,10 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 /// Minimum run time of a kernel on trial, and its deadline for becoming ready.
 const TRIAL_WINDOW: [Duration; 2] = [Duration::from_secs(10), Duration::from_secs(120)];
 const TRIAL_TASK_TIMEOUT: Duration = Duration::from_secs(600);
+
+const MAGIC: &[u8; 16] = b"RAYOS PACKAGE 1\0";
+const SIGNED_BYTES: usize = MAGIC.len() + 8 + 32 + 32 + UpdatePackage::NAME_BYTES;
+pub const NO_UPDATE: &str = "the file is not an update; make one with cargo xtask update";
 
 counters! {
     /// Update statistics since boot.
@@ -151,5 +157,47 @@ impl Subsystem for Updates {
 
     fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
         self.counters.visit(&[], visit);
+    }
+}
+
+pub struct UpdatePackage {
+    /// The length and the SHA-256 of the kernel's file.
+    pub bytes: u64,
+    pub digest: Digest,
+    /// Digest of the kernel's code, as in the event log.
+    pub code: Digest,
+    pub name: String,
+}
+
+impl UpdatePackage {
+    pub const NAME_BYTES: usize = 32;
+    pub const HEADER_BYTES: usize = SIGNED_BYTES + 64;
+
+    pub fn open(header: &[u8; Self::HEADER_BYTES], key: &[u8; 32]) -> Result<Self, &'static str> {
+        let (signed, signature) = header.split_at(SIGNED_BYTES);
+        let package = Self::parse(signed).ok_or(NO_UPDATE)?;
+        let key =
+            VerifyingKey::from_bytes(key).map_err(|_| "update-key is not a valid Ed25519 key")?;
+        let verified =
+            Signature::from_slice(signature).and_then(|it| key.verify_strict(signed, &it));
+        verified
+            .map(|()| package)
+            .map_err(|_| "the update is not signed with the key in update-key")
+    }
+
+    fn parse(signed: &[u8]) -> Option<Self> {
+        let (bytes, rest) = signed.strip_prefix(MAGIC)?.split_first_chunk()?;
+        let (digest, rest) = rest.split_first_chunk()?;
+        let (code, rest) = rest.split_first_chunk()?;
+        Some(Self {
+            bytes: u64::from_le_bytes(*bytes),
+            digest: *digest,
+            code: *code,
+            name: Self::name_of(rest.first_chunk()?),
+        })
+    }
+
+    pub fn name_of(padded: &[u8; Self::NAME_BYTES]) -> String {
+        printable(padded.iter().copied())
     }
 }

@@ -1,6 +1,6 @@
 //! S3 requests on buckets.
 
-use super::request::{S3Request, decode as unescape, encode};
+use super::exchange::{S3Request, decode as unescape, encode};
 use super::xml::{XmlWriter, elements, text_of};
 use crate::catalog::{Catalog, CatalogEdit, decode};
 use crate::error::ObjectStoreResult;

@@ -4,9 +4,8 @@
 //! headers. The web server buffers requests in memory and knows only a fixed set of headers.
 
 mod buckets;
-mod exchange;
+pub mod exchange;
 mod objects;
-pub mod request;
 mod server;
 pub mod signature;
 mod uploads;

@@ -1,7 +1,6 @@
 //! S3 requests on objects.
 
-use super::exchange::S3Exchange;
-use super::request::{S3Request, decode};
+use super::exchange::{S3Exchange, S3Request, decode};
 use super::xml::XmlWriter;
 use super::{S3Error, S3Result};
 use crate::catalog::CatalogEdit;

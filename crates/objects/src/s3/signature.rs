@@ -1,6 +1,6 @@
 //! AWS Signature Version 4, in a header or in a presigned URL.
 
-use super::request::{S3Request, encode};
+use super::exchange::{S3Request, encode};
 use super::{S3Error, S3Result};
 use alloc::collections::BTreeMap;
 use alloc::format;

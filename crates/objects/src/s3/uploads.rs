@@ -1,7 +1,7 @@
 //! Multipart uploads. Completing one joins the extents and moves no data.
 
+use super::exchange::S3Request;
 use super::objects;
-use super::request::S3Request;
 use super::xml::{XmlWriter, elements, text_of};
 use crate::catalog::{self, Catalog, CatalogEdit, decode};
 use crate::error::{ObjectStoreError, ObjectStoreResult};

@@ -2,23 +2,16 @@
 //!
 //! A disk has two copies of the table: the primary at its start and the backup at its end. A copy is trusted only if
 //! its checksums match and its partitions are disjoint and within the disk.
-
-mod emit;
-mod guid;
-mod header;
-#[cfg(test)]
-mod tests;
-
-pub use emit::emit;
-pub(crate) use emit::{copy_sectors, is_protective};
-pub use guid::Guid;
-pub use header::GptHeader;
+//!
+//! The header of a partition table (UEFI 2.10, 5.3.2).
 
 use crate::limits::PARTITIONS_MAX;
 use alloc::vec::Vec;
+use core::fmt;
 use rayos_base::crc32::crc32;
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::fixed::Text;
+use rayos_base::prng::Prng;
 
 /// The entry size in tables that RayOS writes.
 const ENTRY_BYTES: usize = 128;
@@ -32,6 +25,19 @@ pub(crate) const PRIMARY_SECTORS: u64 = 2 + ENTRY_SECTORS;
 pub(crate) const BACKUP_SECTORS: u64 = 1 + ENTRY_SECTORS;
 /// Bytes of a name in UTF-8; 36 UTF-16 units on the disk.
 const NAME_BYTES: usize = 72;
+
+pub(crate) const SIGNATURE: &[u8; 8] = b"EFI PART";
+pub(crate) const REVISION: u32 = 0x0001_0000;
+/// The bytes that the header checksum covers.
+pub(crate) const HEADER_BYTES: usize = 92;
+pub(crate) const CRC_AT: usize = 16;
+/// Sanity limits; tables smaller than usual are allowed.
+const ENTRIES_MAX: u32 = 1024;
+const ENTRY_BYTES_MAX: u32 = 1024;
+
+/// The type of the protective MBR's partition, which covers the disk.
+const PROTECTIVE: u8 = 0xee;
+const PARTITION_AT: usize = 446;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct GptPartition {
@@ -152,3 +158,237 @@ fn read_u64(bytes: &[u8], at: usize) -> u64 {
         .first_chunk()
         .map_or(0, |bytes| u64::from_le_bytes(*bytes))
 }
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub struct Guid([u8; 16]);
+
+impl Guid {
+    pub(crate) const ZERO: Self = Self([0; 16]);
+
+    /// Builds a GUID from the five groups of its text form.
+    pub(crate) const fn new(a: u32, b: u16, c: u16, d: u16, e: u64) -> Self {
+        let (a, b, c) = (a.to_le_bytes(), b.to_le_bytes(), c.to_le_bytes());
+        let (d, e) = (d.to_be_bytes(), e.to_be_bytes());
+        Self([
+            a[0], a[1], a[2], a[3], b[0], b[1], c[0], c[1], d[0], d[1], e[2], e[3], e[4], e[5],
+            e[6], e[7],
+        ])
+    }
+
+    /// Generates a random GUID.
+    pub(crate) fn generate(prng: &mut Prng) -> Self {
+        let mut bytes = [0; 16];
+        bytes[..8].copy_from_slice(&prng.next_u64().to_le_bytes());
+        bytes[8..].copy_from_slice(&prng.next_u64().to_le_bytes());
+        Self::random(bytes)
+    }
+
+    /// Builds a version 4 GUID (RFC 9562) from 16 random bytes.
+    pub(crate) const fn random(mut bytes: [u8; 16]) -> Self {
+        bytes[7] = bytes[7] & 0x0f | 0x40;
+        bytes[8] = bytes[8] & 0x3f | 0x80;
+        Self(bytes)
+    }
+
+    pub fn read(bytes: &[u8], at: usize) -> Self {
+        Self(bytes[at..].first_chunk().copied().unwrap_or_default())
+    }
+
+    pub const fn bytes(&self) -> &[u8; 16] {
+        &self.0
+    }
+}
+
+impl fmt::Display for Guid {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [a0, a1, a2, a3, b0, b1, c0, c1, rest @ ..] = self.0;
+        let a = u32::from_le_bytes([a0, a1, a2, a3]);
+        let (b, c) = (u16::from_le_bytes([b0, b1]), u16::from_le_bytes([c0, c1]));
+        write!(f, "{a:08x}-{b:04x}-{c:04x}-{:02x}{:02x}-", rest[0], rest[1])?;
+        rest[2..]
+            .iter()
+            .try_for_each(|byte| write!(f, "{byte:02x}"))
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct GptHeader {
+    /// The sectors of this header and of the other copy.
+    pub my_lba: u64,
+    pub alternate_lba: u64,
+    pub first_usable: u64,
+    pub last_usable: u64,
+    pub disk: Guid,
+    pub entries_at: u64,
+    pub entries: usize,
+    pub entry_bytes: usize,
+    pub entries_crc: u32,
+}
+
+impl GptHeader {
+    /// Parses the header read from sector `at` of a disk of `sectors`.
+    pub fn parse(sector: &[u8; SECTOR_BYTES], at: u64, sectors: u64) -> Result<Self, GptError> {
+        let field = |name, value| Err(GptError::Field { name, value });
+        if &sector[..8] != SIGNATURE {
+            return Err(GptError::Absent);
+        }
+        let length = read_u32(sector, 12);
+        if !(HEADER_BYTES as u32..=SECTOR_BYTES as u32).contains(&length) {
+            return field("header length", u64::from(length));
+        }
+        let mut covered = *sector;
+        covered[CRC_AT..CRC_AT + 4].fill(0);
+        if crc32(&covered[..length as usize]) != read_u32(sector, CRC_AT) {
+            return Err(GptError::Checksum { of: "header" });
+        }
+        let revision = read_u32(sector, 8);
+        if revision >> 16 != REVISION >> 16 {
+            return field("revision", u64::from(revision));
+        }
+        let (entries, entry_bytes) = (read_u32(sector, 80), read_u32(sector, 84));
+        if !(1..=ENTRIES_MAX).contains(&entries) {
+            return field("number of entries", u64::from(entries));
+        }
+        let is_usual = (ENTRY_BYTES as u32..=ENTRY_BYTES_MAX).contains(&entry_bytes);
+        if !is_usual || !entry_bytes.is_power_of_two() {
+            return field("entry length", u64::from(entry_bytes));
+        }
+        let header = Self {
+            my_lba: read_u64(sector, 24),
+            alternate_lba: read_u64(sector, 32),
+            first_usable: read_u64(sector, 40),
+            last_usable: read_u64(sector, 48),
+            disk: Guid::read(sector, 56),
+            entries_at: read_u64(sector, 72),
+            entries: entries as usize,
+            entry_bytes: entry_bytes as usize,
+            entries_crc: read_u32(sector, 88),
+        };
+        header.check(at, sectors)?;
+        Ok(header)
+    }
+
+    fn check(&self, at: u64, sectors: u64) -> Result<(), GptError> {
+        let field = |name, value| Err(GptError::Field { name, value });
+        if self.my_lba != at {
+            return field("own sector", self.my_lba);
+        }
+        if self.first_usable > self.last_usable || self.last_usable >= sectors {
+            return field("last usable sector", self.last_usable);
+        }
+        let end = self.entries_at.saturating_add(self.entry_sectors());
+        let is_free = end <= self.first_usable || self.entries_at > self.last_usable;
+        if self.entries_at < 2 || end > sectors || !is_free {
+            return field("first sector of entries", self.entries_at);
+        }
+        Ok(())
+    }
+
+    pub const fn entries_bytes(&self) -> usize {
+        self.entries * self.entry_bytes
+    }
+
+    pub(crate) const fn entry_sectors(&self) -> u64 {
+        self.entries_bytes().div_ceil(SECTOR_BYTES) as u64
+    }
+}
+
+/// The first sector and the length of the primary or backup copy.
+pub(crate) const fn copy_sectors(sectors: u64, is_primary: bool) -> (u64, u64) {
+    match is_primary {
+        true => (0, PRIMARY_SECTORS),
+        false => (sectors - BACKUP_SECTORS, BACKUP_SECTORS),
+    }
+}
+
+/// Fills `bytes` with one copy of the table for a disk of `sectors`.
+pub fn emit(table: &PartitionTable, sectors: u64, is_primary: bool, bytes: &mut [u8]) {
+    let (_, length) = copy_sectors(sectors, is_primary);
+    let bytes = &mut bytes[..length as usize * SECTOR_BYTES];
+    bytes.fill(0);
+    let entries_length = ENTRY_SECTORS as usize * SECTOR_BYTES;
+    let (entries_start, header_start) = match is_primary {
+        true => (2 * SECTOR_BYTES, SECTOR_BYTES),
+        false => (0, entries_length),
+    };
+    if is_primary {
+        emit_protective(sectors, &mut bytes[..SECTOR_BYTES]);
+    }
+    let entries = &mut bytes[entries_start..entries_start + entries_length];
+    for (partition, entry) in table
+        .partitions
+        .iter()
+        .zip(entries.chunks_exact_mut(ENTRY_BYTES))
+    {
+        emit_entry(partition, entry);
+    }
+    let entries_crc = crc32(entries);
+    let header = &mut bytes[header_start..header_start + SECTOR_BYTES];
+    emit_header(table, sectors, is_primary, entries_crc, header);
+}
+
+fn emit_header(
+    table: &PartitionTable,
+    sectors: u64,
+    is_primary: bool,
+    entries_crc: u32,
+    header: &mut [u8],
+) {
+    let (primary, backup) = (1, sectors - 1);
+    let (own, other, entries_at) = match is_primary {
+        true => (primary, backup, 2),
+        false => (backup, primary, sectors - BACKUP_SECTORS),
+    };
+    header[..8].copy_from_slice(SIGNATURE);
+    write_u32(header, 8, REVISION);
+    write_u32(header, 12, HEADER_BYTES as u32);
+    write_u64(header, 24, own);
+    write_u64(header, 32, other);
+    write_u64(header, 40, PRIMARY_SECTORS);
+    write_u64(header, 48, sectors - BACKUP_SECTORS - 1);
+    header[56..72].copy_from_slice(table.disk.bytes());
+    write_u64(header, 72, entries_at);
+    write_u32(header, 80, ENTRIES as u32);
+    write_u32(header, 84, ENTRY_BYTES as u32);
+    write_u32(header, 88, entries_crc);
+    let crc = crc32(&header[..HEADER_BYTES]);
+    write_u32(header, CRC_AT, crc);
+}
+
+fn emit_entry(partition: &GptPartition, entry: &mut [u8]) {
+    entry[..16].copy_from_slice(partition.kind.bytes());
+    entry[16..32].copy_from_slice(partition.id.bytes());
+    write_u64(entry, 32, partition.first);
+    write_u64(entry, 40, partition.first + partition.sectors - 1);
+    let name = partition.name.as_str().encode_utf16();
+    for (unit, target) in name.zip(entry[56..128].chunks_exact_mut(2)) {
+        target.copy_from_slice(&unit.to_le_bytes());
+    }
+}
+
+/// Whether the disk starts with a protective MBR.
+pub(crate) fn is_protective(disk: &[u8]) -> bool {
+    disk.get(SECTOR_BYTES - 2..SECTOR_BYTES) == Some(&[0x55, 0xaa])
+        && (0..4).any(|entry| disk[PARTITION_AT + 16 * entry + 4] == PROTECTIVE)
+}
+
+/// Writes the protective MBR, which marks the disk as used for legacy tools (5.2.3).
+fn emit_protective(sectors: u64, record: &mut [u8]) {
+    let covered = u32::try_from(sectors - 1).unwrap_or(u32::MAX);
+    let entry = &mut record[PARTITION_AT..PARTITION_AT + 16];
+    entry[..8].copy_from_slice(&[0, 0, 2, 0, PROTECTIVE, 0xff, 0xff, 0xff]);
+    write_u32(entry, 8, 1);
+    write_u32(entry, 12, covered);
+    record[SECTOR_BYTES - 2..].copy_from_slice(&[0x55, 0xaa]);
+}
+
+fn write_u32(bytes: &mut [u8], at: usize, value: u32) {
+    bytes[at..at + 4].copy_from_slice(&value.to_le_bytes());
+}
+
+fn write_u64(bytes: &mut [u8], at: usize, value: u64) {
+    bytes[at..at + 8].copy_from_slice(&value.to_le_bytes());
+}
+
+#[cfg(test)]
+mod tests;

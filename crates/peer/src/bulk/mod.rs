@@ -4,17 +4,26 @@
 //!
 //! Limits: see below. A stream uses at most half of the queue to its node.
 //! Invariant: the bytes read are a prefix of the bytes written. Callers mark the end themselves.
+//!
+//! Invariant: `Open` is sent once and arrives at most once, so no stream is accepted twice.
 
-pub mod stream;
-#[cfg(test)]
-mod tests;
-
-use crate::{CLUSTER_PEER_MESSAGES_MAX, ClusterChannel, ClusterTransport};
+use crate::{CLUSTER_PEER_MESSAGES_MAX, ClusterChannel, ClusterTransport, FRAGMENT_BYTES};
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use rayos_base::metric::Usage;
 use rayos_base::pause::Pause;
-use rayos_base::time::Instant;
-use stream::{BulkHeader, BulkMessageKind, BulkStream};
+use rayos_base::time::{Duration, Instant};
+
+const HEADER_BYTES: usize = 1 + 4 * 8;
+/// Payload per message. Each message fits in one datagram, leaving the few long-message buffers to the replicated log.
+const DATA_BYTES: usize = FRAGMENT_BYTES - HEADER_BYTES;
+const WINDOW: u64 = BULK_WINDOW_BYTES as u64;
+/// Maximum number of buffered out-of-order messages.
+const OUT_OF_ORDER_MAX: usize = 128;
+const ACK_INTERVAL: Duration = Duration::from_millis(250);
+/// Until then, the transport itself retransmits lost messages.
+const RESEND_TIMEOUT: Duration = Duration::from_secs(1);
+const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 
 limits! {
     /// Bulk streams to and from other nodes; limited to leave short message buffers for other traffic.
@@ -206,3 +215,270 @@ impl BulkStreams {
         usage.used(self.streams.len() as u64).refused(self.refused)
     }
 }
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum BulkMessageKind {
+    Data,
+    Closed,
+    /// Holds the service number.
+    Open(u8),
+}
+
+pub struct BulkHeader {
+    pub kind: BulkMessageKind,
+    pub number: u64,
+    /// Stream offset of the payload.
+    offset: u64,
+    /// Bytes that the sender has received in the other direction, and how many of them were read.
+    received: u64,
+    read: u64,
+}
+
+impl BulkHeader {
+    pub(crate) const fn closed(id: BulkId) -> Self {
+        Self {
+            kind: BulkMessageKind::Closed,
+            number: id.number,
+            offset: 0,
+            received: 0,
+            read: 0,
+        }
+    }
+
+    pub fn parse(message: &[u8]) -> Option<(Self, &[u8])> {
+        let ([kind, words @ ..], bytes) = message.split_first_chunk::<HEADER_BYTES>()?;
+        let words: [[u8; 8]; 4] = words.as_chunks().0.try_into().ok()?;
+        let [number, offset, received, read] = words.map(u64::from_le_bytes);
+        let kind = match kind {
+            0 => BulkMessageKind::Data,
+            1 => BulkMessageKind::Closed,
+            _ => BulkMessageKind::Open(kind - 2),
+        };
+        let header = Self {
+            kind,
+            number,
+            offset,
+            received,
+            read,
+        };
+        (bytes.len() <= DATA_BYTES).then_some((header, bytes))
+    }
+
+    pub fn bytes(&self) -> [u8; HEADER_BYTES] {
+        let mut bytes = [0; HEADER_BYTES];
+        bytes[0] = match self.kind {
+            BulkMessageKind::Data => 0,
+            BulkMessageKind::Closed => 1,
+            BulkMessageKind::Open(service) => service + 2,
+        };
+        let words = [self.number, self.offset, self.received, self.read];
+        bytes[1..].copy_from_slice(words.map(u64::to_le_bytes).as_flattened());
+        bytes
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    MustOpen(u8),
+    Opening,
+    Open,
+    Failed(BulkError),
+}
+
+pub struct BulkStream {
+    pub id: BulkId,
+    /// The service that has yet to accept it.
+    pub offered_to: Option<u8>,
+    state: State,
+    is_closed: bool,
+    /// Starts at offset `acked`.
+    outgoing: VecDeque<u8>,
+    acked: u64,
+    sent: u64,
+    /// End of the peer's receive window.
+    send_limit: u64,
+    /// Starts at offset `read`.
+    incoming: VecDeque<u8>,
+    read: u64,
+    out_of_order: BTreeMap<u64, Vec<u8>>,
+    must_ack: bool,
+    ack_at: Instant,
+    resend_at: Instant,
+    last_seen: Instant,
+}
+
+impl BulkStream {
+    pub(crate) fn opening(now: Instant, id: BulkId, service: u8) -> Self {
+        Self {
+            offered_to: None,
+            state: State::MustOpen(service),
+            ..Self::offered(now, id, service)
+        }
+    }
+
+    pub(crate) const fn offered(now: Instant, id: BulkId, service: u8) -> Self {
+        Self {
+            id,
+            offered_to: Some(service),
+            state: State::Open,
+            is_closed: false,
+            outgoing: VecDeque::new(),
+            acked: 0,
+            sent: 0,
+            send_limit: WINDOW,
+            incoming: VecDeque::new(),
+            read: 0,
+            out_of_order: BTreeMap::new(),
+            must_ack: true,
+            ack_at: now,
+            resend_at: now,
+            last_seen: now,
+        }
+    }
+
+    pub fn write(&mut self, bytes: &[u8]) -> Result<usize, BulkError> {
+        if let State::Failed(error) = self.state {
+            return Err(error);
+        }
+        let count = bytes.len().min(BULK_WINDOW_BYTES - self.outgoing.len());
+        self.outgoing.extend(&bytes[..count]);
+        Ok(count)
+    }
+
+    pub(crate) fn unacked(&self) -> usize {
+        self.outgoing.len()
+    }
+
+    pub fn read(&mut self, into: &mut [u8]) -> Result<usize, BulkError> {
+        if let (State::Failed(error), true) = (self.state, self.incoming.is_empty()) {
+            return Err(error);
+        }
+        let count = into.len().min(self.incoming.len());
+        copy_from(&self.incoming, 0, &mut into[..count]);
+        self.discard(count);
+        Ok(count)
+    }
+
+    fn discard(&mut self, count: usize) {
+        self.incoming.drain(..count);
+        self.read += count as u64;
+        self.must_ack |= count > 0;
+    }
+
+    pub(crate) const fn close(&mut self) {
+        self.is_closed = true;
+    }
+
+    pub(crate) fn is_finished(&self) -> bool {
+        let is_done = self.outgoing.is_empty() || matches!(self.state, State::Failed(_));
+        self.offered_to.is_some() || self.is_closed && is_done
+    }
+
+    fn received(&self) -> u64 {
+        self.read + self.incoming.len() as u64
+    }
+
+    pub(crate) fn on_message(&mut self, now: Instant, header: &BulkHeader, bytes: &[u8]) {
+        match (self.state, header.kind) {
+            (State::Failed(_), _) => return,
+            (_, BulkMessageKind::Closed) => return self.state = State::Failed(BulkError::Closed),
+            _ => (self.state, self.last_seen) = (State::Open, now),
+        }
+        let newly_acked = header.received.saturating_sub(self.acked);
+        if (1..=self.outgoing.len() as u64).contains(&newly_acked) {
+            self.outgoing.drain(..newly_acked as usize);
+            (self.acked, self.resend_at) = (header.received, now + RESEND_TIMEOUT);
+            self.sent = self.sent.max(self.acked);
+        }
+        self.send_limit = self.send_limit.max(header.read.saturating_add(WINDOW));
+        if bytes.is_empty() || header.offset > self.read + WINDOW - bytes.len() as u64 {
+            return;
+        }
+        self.must_ack = true;
+        if !self.maybe_append(header.offset, bytes) && self.out_of_order.len() < OUT_OF_ORDER_MAX {
+            self.out_of_order.insert(header.offset, bytes.to_vec());
+        }
+        while let Some((offset, bytes)) = self.out_of_order.pop_first() {
+            if !self.maybe_append(offset, &bytes) {
+                self.out_of_order.insert(offset, bytes);
+                break;
+            }
+        }
+    }
+
+    fn maybe_append(&mut self, offset: u64, bytes: &[u8]) -> bool {
+        let Some(known) = self.received().checked_sub(offset) else {
+            return false;
+        };
+        self.incoming
+            .extend(bytes.get(known as usize..).unwrap_or_default());
+        true
+    }
+
+    pub(crate) fn on_pause(&mut self, pause: Pause) {
+        pause.exclude(&mut self.last_seen);
+    }
+
+    pub(crate) fn step(&mut self, now: Instant) {
+        if now >= self.last_seen + PEER_TIMEOUT && !matches!(self.state, State::Failed(_)) {
+            self.state = State::Failed(BulkError::TimedOut);
+        }
+        if now >= self.ack_at {
+            (self.must_ack, self.ack_at) = (true, now + ACK_INTERVAL);
+        }
+        if now >= self.resend_at || self.sent == self.acked {
+            (self.sent, self.resend_at) = (self.acked, now + RESEND_TIMEOUT);
+        }
+        // Otherwise two closed ends with full windows would deadlock.
+        if self.is_closed {
+            self.discard(self.incoming.len());
+        }
+    }
+
+    pub(crate) fn transmit(&mut self, sink: &mut MessageSink<'_>) {
+        if let State::MustOpen(service) = self.state
+            && sink(self.id.node, &self.header(BulkMessageKind::Open(service)))
+        {
+            self.state = State::Opening;
+        }
+        let end = self.send_limit.min(self.acked + self.outgoing.len() as u64);
+        while self.state == State::Open && (self.must_ack || self.sent < end) {
+            let count = (end.saturating_sub(self.sent) as usize).min(DATA_BYTES);
+            let message = &mut [0; FRAGMENT_BYTES][..HEADER_BYTES + count];
+            message[..HEADER_BYTES].copy_from_slice(&self.header(BulkMessageKind::Data));
+            let start = (self.sent - self.acked) as usize;
+            copy_from(&self.outgoing, start, &mut message[HEADER_BYTES..]);
+            if !sink(self.id.node, message) {
+                return;
+            }
+            (self.sent, self.must_ack) = (self.sent + count as u64, false);
+        }
+    }
+
+    fn header(&self, kind: BulkMessageKind) -> [u8; HEADER_BYTES] {
+        BulkHeader {
+            kind,
+            number: self.id.number,
+            offset: self.sent,
+            received: self.received(),
+            read: self.read,
+        }
+        .bytes()
+    }
+
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        (!matches!(self.state, State::Failed(_))).then_some(self.ack_at)
+    }
+}
+
+fn copy_from(queue: &VecDeque<u8>, start: usize, into: &mut [u8]) {
+    let (front, back) = queue.as_slices();
+    let back = &back[start.saturating_sub(front.len())..];
+    let front = front.get(start..).unwrap_or_default();
+    let (first, second) = into.split_at_mut(front.len().min(into.len()));
+    first.copy_from_slice(&front[..first.len()]);
+    second.copy_from_slice(&back[..second.len()]);
+}
+
+#[cfg(test)]
+mod tests;

@@ -3,7 +3,7 @@
 use super::vector_registers;
 use super::view::FeatureView;
 use raw_cpuid::CpuId;
-use rayos_base::csprng::Seed;
+use rayos_base::entropy::Seed;
 use rayos_base::fixed::{Text, Vec};
 use spin::Once;
 use x86_64::instructions::random::RdRand;

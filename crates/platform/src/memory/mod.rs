@@ -25,8 +25,6 @@ pub mod cores;
 #[cfg(target_os = "none")]
 pub mod crash_record;
 #[cfg(target_os = "none")]
-pub mod devices;
-#[cfg(target_os = "none")]
 mod explain;
 #[cfg(target_os = "none")]
 pub mod heap;
@@ -47,7 +45,7 @@ pub mod physical;
 #[cfg(target_os = "none")]
 pub mod programs;
 #[cfg(target_os = "none")]
-mod registers;
+pub mod registers;
 #[cfg(target_os = "none")]
 pub mod stacks;
 #[cfg(target_os = "none")]

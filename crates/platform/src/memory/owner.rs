@@ -1,9 +1,9 @@
 //! The global memory state, and its interface for higher layers.
 
 use super::address_space::{AddressSpace, PageProtection};
-use super::devices::MmioMappings;
 use super::frames::{FRAME_BYTES, FrameAllocator, FramePurpose};
 use super::layout::{PAGE_BYTES, STACK_SLOT_BYTES, to_direct};
+use super::registers::MmioMappings;
 use super::stacks::{Stack, StackSlots};
 use super::{MemoryError, MemoryRange, physical};
 use crate::limits::MEMORY_RANGES_MAX;

@@ -1,10 +1,10 @@
 //! Takes over memory management from the boot loader.
 
 use super::address_space::{self, AddressSpace, PageProtection, translate};
-use super::devices::MmioMappings;
 use super::frames::{FrameAllocator, FramePurpose};
 use super::layout::{HUGE_PAGE_BYTES, PAGE_BYTES, to_direct};
 use super::owner::{MEMORY, Memory, with};
+use super::registers::MmioMappings;
 use super::stacks::StackSlots;
 use super::{MemoryError, MemoryRange, RangeKind, crash_record, heap, image, physical};
 use rayos_base::fixed::Vec;

@@ -1,6 +1,6 @@
 //! Tests of the built-in policy.
 
-use super::rig::{object, subject};
+use super::{object, subject};
 use crate::*;
 use rayos_base::capability::{Capability, CapabilitySet};
 use rayos_base::limits::TENANTS_MAX;

@@ -1,6 +1,6 @@
 //! Refused changes leave the policy unchanged.
 
-use super::rig::*;
+use super::*;
 use crate::limits::{
     POLICY_CONTEXTS_MAX, POLICY_LABELS_MAX, POLICY_RULES_MAX, POLICY_TRANSITIONS_MAX,
 };

@@ -1,6 +1,6 @@
 //! Equal policies have equal digests, and any change gives another one.
 
-use super::rig::*;
+use super::*;
 use crate::*;
 use SensitivityLevel::{Internal, Private, Public};
 use rayos_base::digest::Digest;

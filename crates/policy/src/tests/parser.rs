@@ -1,6 +1,6 @@
 //! Parses rules as typed; errors name the invalid word.
 
-use super::rig::*;
+use super::*;
 use crate::parser::{offer_next, parse_rule};
 use crate::*;
 use rayos_base::prng::Prng;

@@ -1,6 +1,6 @@
 //! A slow evaluator that reads rules as text; the fast one must agree.
 
-use super::rig::*;
+use super::*;
 use crate::*;
 use rayos_base::capability::Capability;
 use rayos_base::prng::Prng;

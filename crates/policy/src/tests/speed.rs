@@ -1,6 +1,6 @@
 //! Measures checks; run with `RAYOS_LONG=1`, `--release` and `--nocapture`.
 
-use super::rig::*;
+use super::*;
 use crate::limits::{POLICY_CONTEXTS_MAX, POLICY_RULES_MAX};
 use crate::*;
 use rayos_base::seeds::short_or_long;

@@ -1,6 +1,6 @@
 //! Which domain transitions are allowed, and who may use them.
 
-use super::rig::*;
+use super::*;
 use crate::*;
 use PolicyError::{
     ContextInUse, ContextIsBuiltin, ContextIsReferenced, NoSuchContext, TransitionChangesLevel,

@@ -1,10 +1,22 @@
-//! Retry budget: one retry per five requests, with a burst of ten.
+//! Budgets of the gateway: for retries and for buffered message heads.
 //!
 //! Retries thus add at most a fifth to the load of a failing service.
+//!
+//! The first `SHORT_BYTES` of each request are exempt, so clients with long heads cannot lock others out.
+
+use super::LONG_HEADS_BYTES_MAX;
+use super::session::{GatewayContext, Session};
+use crate::sessions::SessionPoll;
+use rayos_base::metric::Usage;
+use rayos_socket::stream::Streams;
 
 /// Cost of a retry, in requests.
 const COST: u32 = 5;
 const CREDIT_MAX: u32 = 10 * COST;
+
+const SHORT_BYTES: usize = 2048;
+/// The budget is at most the heap size divided by this.
+const HEAP_DIVISOR: usize = 32;
 
 pub struct RetryBudget {
     credit: u32,
@@ -28,6 +40,50 @@ impl RetryBudget {
             self.credit -= COST;
         }
         is_enough
+    }
+}
+
+pub(crate) struct HeadBudget {
+    bytes_max: usize,
+    bytes: usize,
+    high_water: usize,
+    refused: u64,
+}
+
+impl HeadBudget {
+    pub(crate) fn new(heap_bytes: usize) -> Self {
+        Self {
+            bytes_max: LONG_HEADS_BYTES_MAX.min(heap_bytes / HEAP_DIVISOR),
+            bytes: 0,
+            high_water: 0,
+            refused: 0,
+        }
+    }
+
+    /// Steps a session, and aborts it if it exceeds the remaining budget.
+    pub(crate) fn step(
+        &mut self,
+        session: &mut Session,
+        cx: &mut GatewayContext<'_>,
+        streams: &mut dyn Streams,
+    ) -> SessionPoll {
+        let excess = |session: &Session| session.head_bytes().saturating_sub(SHORT_BYTES);
+        self.bytes -= excess(session);
+        let next = session.step(cx, streams);
+        if next == SessionPoll::Done {
+            return next;
+        }
+        if self.bytes + excess(session) > self.bytes_max {
+            self.refused += 1;
+            return session.abort(cx, streams);
+        }
+        self.bytes += excess(session);
+        self.high_water = self.high_water.max(self.bytes);
+        next
+    }
+
+    pub(crate) fn usage(&self) -> Usage {
+        usage!(LONG_HEADS_BYTES_MAX, used: self.bytes, high_water: self.high_water, refused: self.refused)
     }
 }
 

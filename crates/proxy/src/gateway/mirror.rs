@@ -4,9 +4,8 @@
 //! Invariant: the original request never waits for its copy.
 
 use super::message::{MeshResponse, read_head};
-use super::pending_request::ProxiedRequest;
-use super::service::MeshService;
-use super::session::GatewayContext;
+use super::registry::MeshService;
+use super::session::{GatewayContext, ProxiedRequest};
 use super::{MIRROR_BYTES_MAX, MIRRORS_MAX};
 use crate::backend::BackendId;
 use alloc::rc::Rc;

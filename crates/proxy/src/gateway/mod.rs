@@ -4,28 +4,22 @@
 //! Limits: `SERVICES_MAX`, `INSTANCES_MAX`, `ROUTES_MAX`, and TCP's connections.
 
 mod budget;
-pub mod explain;
-mod heads;
 mod idle;
-pub mod instance;
 pub mod message;
 mod mirror;
-mod pending_request;
 pub mod registry;
-mod respond;
 pub mod routes;
-pub mod service;
 mod session;
 #[cfg(test)]
 mod tests;
 pub mod workload;
 
-use self::heads::HeadBudget;
 use self::idle::IdlePool;
 use self::mirror::Mirrors;
 use self::registry::MeshRegistry;
 use self::session::{GatewayContext, Session};
 use crate::sessions::ProxySessions;
+use budget::HeadBudget;
 use rayos_base::log::LogFn;
 use rayos_base::metric::Usage;
 use rayos_base::time::Instant;

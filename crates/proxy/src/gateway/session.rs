@@ -3,23 +3,20 @@
 //! Invariant: a request is retried only if no part of a response has reached the client, and it is idempotent or was
 //! never sent.
 
+use super::MESH_PORT;
 use super::idle::IdlePool;
 use super::message::{LONG_RESPONSE, MeshRejection, MeshRequest, MeshResponse, read_head};
-use super::pending_request::ProxiedRequest;
-use super::registry::MeshRegistry;
-use super::service::MeshService;
+use super::mirror::RequestCopy;
+use super::registry::{MeshRegistry, MeshService};
 use crate::backend::BackendId;
-use crate::pipe::Pipe;
+use crate::pipe::{Pipe, PipeState};
 use crate::sessions::{self, SessionPoll};
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::time::{Duration, Instant};
-use rayos_http::AltSvc;
-use rayos_http::BodyFraming;
-use rayos_http::StatusCode;
 use rayos_http::http2::UNPROCESSED;
-use rayos_socket::stream::Protection;
-use rayos_socket::stream::{ConnectError, StreamId, StreamState, Streams};
+use rayos_http::{AltSvc, BadChunk, BodyFraming, StatusCode};
+use rayos_socket::stream::{ConnectError, Protection, StreamId, StreamState, Streams};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time allowed for the head of a request.
@@ -500,9 +497,257 @@ impl Session {
         streams.release(self.client);
         SessionPoll::Done
     }
+
+    /// Handles a complete response head: forwards it, or retries the request.
+    pub(crate) fn on_head(
+        &mut self,
+        upstream: Upstream,
+        response: UpstreamResponse,
+        cx: &mut GatewayContext<'_>,
+        streams: &mut dyn Streams,
+    ) {
+        let now = cx.now;
+        let Some(pending) = &self.pending else { return };
+        let (latency, may_retry) = (now.since(pending.since), pending.may_retry());
+        match response.status {
+            101 => {
+                self.stage = GatewayStage::Upgraded(upstream, Pipe::default());
+                return;
+            }
+            // An interim response; the final one follows.
+            100..200 => return,
+            _ => {}
+        }
+        let has_failed = matches!(response.status, 502..=504);
+        // If there is no other instance to try, forward this instance's error: it is more informative than ours.
+        let has_others = || {
+            let tried = [&pending.tried[..], &[upstream.backend]].concat();
+            let service = cx
+                .registry
+                .services
+                .iter()
+                .find(|it| it.id == pending.service);
+            service.is_some_and(|it| it.group.has_others(now, &tried))
+        };
+        if has_failed && may_retry && has_others() {
+            self.out.clear();
+            drop_server(upstream, streams);
+            return self.retry(upstream.backend, "it answers with 502, 503 or 504", cx);
+        }
+        if let Some(service) = self.service(cx.registry) {
+            if let Some(backend) = service.group.get(upstream.backend) {
+                backend.counters.server_errors += u64::from(response.status >= 500);
+                service.counters.errors += u64::from(response.status >= 500);
+                backend.counters.requests += 1;
+                backend.counters.latency.add(latency);
+                backend.rate.add(now);
+            }
+            match has_failed {
+                true => service
+                    .group
+                    .on_failure(now, upstream.backend, "it answers with errors"),
+                false => service.group.on_success(now, upstream.backend),
+            }
+        }
+        self.active_at = now;
+        self.stage = GatewayStage::Responding(upstream, response);
+    }
+
+    /// Forwards the request and response bodies.
+    pub(crate) fn forward_response(
+        &mut self,
+        cx: &mut GatewayContext<'_>,
+        streams: &mut dyn Streams,
+    ) -> Option<SessionPoll> {
+        let (GatewayStage::Responding(upstream, response), Some(pending)) =
+            (&mut self.stage, &mut self.pending)
+        else {
+            return Some(SessionPoll::Done);
+        };
+        let upstream = *upstream;
+        let up = pending.forward(self.client, upstream, cx.registry, streams);
+        let down = response
+            .body
+            .forward(upstream.server, self.client, streams, &mut |_| ());
+        let (Ok(up), Ok(down)) = (up, down) else {
+            return Some(self.abort(cx, streams));
+        };
+        if up + down > 0 {
+            self.active_at = cx.now;
+        }
+        let is_over = matches!(
+            streams.state(upstream.server),
+            StreamState::Ended | StreamState::Closed
+        ) && streams.readable(upstream.server).is_empty();
+        let is_stream = matches!(response.body, BodyFraming::Stream);
+        let has_ended = is_over && is_stream && streams.failure(upstream.server).is_none();
+        if response.body.is_done() || has_ended {
+            let keeps_client = pending.keeps_alive && pending.body.is_done() && !is_stream;
+            // After an early response, the next request would be read as the rest of this one.
+            let is_sent = pending.sent == pending.head.len() && pending.body.is_done();
+            let keeps_server = response.keeps_alive && is_sent && !is_over;
+            let key = (pending.service, upstream.backend);
+            if let Some(service) = cx.registry.get(pending.service)
+                && let Some(backend) = service.group.get(upstream.backend)
+            {
+                backend.counters.received_bytes += down as u64;
+                backend.on_connection_closed();
+            }
+            match keeps_server {
+                true => cx.idle.put(cx.now, key, upstream.server, streams),
+                false => drop_server(upstream, streams),
+            }
+            if keeps_client {
+                streams.park(self.client, MESH_PORT);
+                return Some(SessionPoll::Done);
+            }
+            self.stage = GatewayStage::Closing;
+            return None;
+        }
+        // A long timeout also lets a gRPC stream stay silent for that long.
+        let timeout = cx
+            .registry
+            .get(pending.service)
+            .map(|it| it.settings.timeout);
+        let deadline = self.active_at + timeout.map_or(STALL_TIMEOUT, |it| it.max(STALL_TIMEOUT));
+        if is_over
+            && let Some(service) = cx.registry.get(pending.service)
+            && let Some(backend) = service.group.get(upstream.backend)
+        {
+            backend.counters.broken += 1;
+            service.counters.errors += 1;
+            let why = "the connection ended in the middle of an answer";
+            service.group.on_failure(cx.now, upstream.backend, why);
+        }
+        if is_over || cx.now >= deadline {
+            // A truncated response must not look complete.
+            return Some(self.abort(cx, streams));
+        }
+        if let Some(service) = cx.registry.get(pending.service)
+            && let Some(backend) = service.group.get(upstream.backend)
+        {
+            backend.counters.received_bytes += down as u64;
+        }
+        Some(match up + down > 0 {
+            true => SessionPoll::Again,
+            false => SessionPoll::Wait(deadline),
+        })
+    }
+
+    pub(crate) fn relay(
+        &mut self,
+        cx: &mut GatewayContext<'_>,
+        streams: &mut dyn Streams,
+    ) -> SessionPoll {
+        let GatewayStage::Upgraded(upstream, pipe) = &mut self.stage else {
+            return SessionPoll::Done;
+        };
+        let progress = pipe.step(cx.now, self.client, upstream.server, streams);
+        match progress.state {
+            PipeState::Open => SessionPoll::Wait(cx.now + Duration::from_secs(3600)),
+            PipeState::HasMore => SessionPoll::Again,
+            PipeState::Lingering(until) => SessionPoll::Wait(until),
+            PipeState::Ended | PipeState::Broken => self.abort(cx, streams),
+        }
+    }
 }
 
 pub(crate) fn drop_server(upstream: Upstream, streams: &mut dyn Streams) {
     streams.abort(upstream.server);
     streams.release(upstream.server);
+}
+
+pub struct ProxiedRequest {
+    pub service: u32,
+    /// The head, rewritten for the back end.
+    pub head: Vec<u8>,
+    pub sent: usize,
+    pub body: BodyFraming,
+    /// Part of the body has been consumed, so the request cannot be retried.
+    pub has_sent_body: bool,
+    pub is_head: bool,
+    pub is_idempotent: bool,
+    pub keeps_alive: bool,
+    pub is_version_1_1: bool,
+    pub upgrades: bool,
+    pub alt_svc: Option<AltSvc>,
+    /// Hash that identifies the client for balancing.
+    pub key: u64,
+    pub since: Instant,
+    pub tried: Vec<BackendId>,
+    /// Copy of the request for the mirror service, held until the body is complete.
+    pub copy: Option<RequestCopy>,
+}
+
+impl ProxiedRequest {
+    pub(crate) fn new(
+        now: Instant,
+        service: u32,
+        request: &MeshRequest<'_>,
+        head: Vec<u8>,
+        key: u64,
+    ) -> Self {
+        Self {
+            service,
+            head,
+            sent: 0,
+            body: request.body.clone(),
+            has_sent_body: false,
+            is_head: request.method == "HEAD",
+            is_idempotent: request.is_idempotent(),
+            keeps_alive: request.keeps_alive,
+            is_version_1_1: request.is_version_1_1,
+            upgrades: request.upgrades,
+            alt_svc: None,
+            key,
+            since: now,
+            tried: Vec::new(),
+            copy: None,
+        }
+    }
+
+    /// Sends the rest of the head, then what has arrived of the body. Returns the number of body bytes.
+    pub(crate) fn forward(
+        &mut self,
+        client: StreamId,
+        upstream: Upstream,
+        registry: &mut MeshRegistry,
+        streams: &mut dyn Streams,
+    ) -> Result<usize, BadChunk> {
+        let server = upstream.server;
+        if let Some(rest @ [_, ..]) = self.head.get(self.sent..) {
+            self.sent += streams.write(server, rest);
+        }
+        if self.sent < self.head.len() {
+            return Ok(0);
+        }
+        let mut mirror = |bytes: &[u8]| self.copy.iter_mut().for_each(|copy| copy.extend(bytes));
+        let passed = self.body.forward(client, server, streams, &mut mirror)?;
+        if passed > 0
+            && let Some(service) = registry.get(self.service)
+            && let Some(backend) = service.group.get(upstream.backend)
+        {
+            backend.counters.sent_bytes += passed as u64;
+        }
+        if self.body.is_done() {
+            registry.copies.complete.extend(self.copy.take());
+        }
+        Ok(passed)
+    }
+
+    /// Whether the request may be sent to another instance.
+    pub(crate) fn may_retry(&self) -> bool {
+        !self.has_sent_body && (self.is_idempotent || self.sent == 0)
+    }
+
+    /// The `Connection` header line for the client.
+    pub(crate) fn connection_header(&self, response: &BodyFraming) -> &'static str {
+        let keeps_client =
+            self.keeps_alive && self.body.is_done() && !matches!(response, BodyFraming::Stream);
+        match (keeps_client, self.is_version_1_1) {
+            (true, true) => "",
+            (true, false) => "Connection: keep-alive\r\n",
+            (false, _) => "Connection: close\r\n",
+        }
+    }
 }

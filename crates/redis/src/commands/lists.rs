@@ -5,12 +5,12 @@ use super::{
     positive, read, timeout, write,
 };
 use crate::arguments::Arguments;
-use crate::budget::VISIT_WORK;
+use crate::entry::VISIT_WORK;
 use crate::error::{RedisError, RedisResult};
 use crate::number::{integer, span};
 use crate::resp::RespWriter;
-use crate::state::list::List;
-use crate::state::list::ListEnd::{self, Left, Right};
+use crate::state::value::List;
+use crate::state::value::ListEnd::{self, Left, Right};
 use crate::state::{ReadContext, WriteContext};
 
 pub(crate) const ROWS: &[RedisCommand] = &[

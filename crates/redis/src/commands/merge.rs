@@ -5,7 +5,7 @@
 use super::sets::SetOperation::{self, Difference, Intersection, Union};
 use super::{KeySpec, RedisCommand, grow, is, read};
 use crate::arguments::Arguments;
-use crate::budget::TREE_WORK;
+use crate::entry::TREE_WORK;
 use crate::error::{RedisError, RedisResult};
 use crate::number::float;
 use crate::resp::RespWriter;

@@ -4,7 +4,7 @@
 
 use super::{KEY, RedisCommand, TWO_KEYS, grow, is, read, write};
 use crate::arguments::Arguments;
-use crate::budget::TREE_WORK;
+use crate::entry::TREE_WORK;
 use crate::error::{RedisError, RedisResult};
 use crate::number::{float, integer, span};
 use crate::resp::RespWriter;

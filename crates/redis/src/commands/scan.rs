@@ -2,7 +2,7 @@
 
 use super::is;
 use crate::arguments::Arguments;
-use crate::budget::VISIT_WORK;
+use crate::entry::VISIT_WORK;
 use crate::error::{RedisError, RedisResult};
 use crate::glob;
 use crate::number::integer;

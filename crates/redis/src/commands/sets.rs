@@ -5,7 +5,7 @@ use super::{
     ALL_KEYS, KEY, KeySpec, RedisCommand, TWO_KEYS, fitting, grow, len, positive, read, write,
 };
 use crate::arguments::Arguments;
-use crate::budget::TREE_WORK;
+use crate::entry::TREE_WORK;
 use crate::error::{RedisError, RedisResult};
 use crate::number::integer;
 use crate::resp::RespWriter;

@@ -2,15 +2,14 @@
 
 use super::expiry::{ExpiryUnit, MILLISECONDS, SECONDS};
 use super::{ALL_KEYS, KEY, KeySpec, RedisCommand, grow, is, read, write};
-use crate::STORE_STRING_BYTES_MAX;
 use crate::arguments::Arguments;
-use crate::budget::{BYTE_WORK, Budget};
-use crate::decimal;
+use crate::entry::{BYTE_WORK, Budget};
 use crate::error::{RedisError, RedisResult};
 use crate::number::{ShortestFloat, float, integer, span};
 use crate::resp::RespWriter;
 use crate::state::value::{Bytes, Item, Stored};
 use crate::state::{ReadContext, WriteContext};
+use crate::{STORE_STRING_BYTES_MAX, decimal};
 use alloc::vec::Vec;
 
 pub(crate) const OVERFLOW: RedisError =

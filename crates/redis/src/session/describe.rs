@@ -2,8 +2,8 @@
 
 use super::{RedisSession, SessionCall};
 use crate::arguments::Arguments;
-use crate::budget::VISIT_WORK;
 use crate::commands::{self, GROUPS, KeySpec, RedisCommand, RedisHandler, is};
+use crate::entry::VISIT_WORK;
 use crate::error::{RedisError, RedisResult};
 use crate::resp::RespWriter;
 use crate::{STORE_COMMAND_BYTES_MAX, STORE_DATABASES, glob};

@@ -7,8 +7,8 @@
 //! allowance, and the server limits their number.
 
 use super::{Phase, RedisSession, SessionContext};
-use crate::budget::{BYTE_WORK, Budget};
 use crate::clients::{GUARANTEED_BYTES, RedisClients};
+use crate::entry::{BYTE_WORK, Budget};
 use crate::error::RedisError;
 use crate::resp::{RespRequest, RespWriter};
 use crate::{STORE_COMMAND_BYTES_MAX, STORE_OUTPUT_BYTES_MAX, STORE_REPLY_BYTES_MAX};

@@ -4,11 +4,9 @@
 //! batch in flight; meanwhile further input stays in the socket.
 
 mod blocking;
-mod check;
 mod connection;
 mod describe;
 mod memory;
-mod output;
 mod routing;
 mod subscriptions;
 mod transaction;
@@ -21,21 +19,23 @@ pub(crate) use subscriptions::ROWS as SUBSCRIPTIONS;
 pub(crate) use transaction::ROWS as TRANSACTIONS;
 
 use crate::arguments::Arguments;
-use crate::budget::{BYTE_WORK, request_work};
 use crate::clients::{ClientId, RedisClients};
-use crate::commands::{RedisCommand, RedisHandler};
-use crate::entry::{EntryBuilder, EntryStamp, StoreEntry, WatchedKey};
+use crate::commands::{self, RedisCommand, RedisHandler};
+use crate::entry::{BYTE_WORK, EntryBuilder, EntryStamp, StoreEntry, WatchedKey, request_work};
 use crate::resp::{RespError, RespParser, RespRequest, RespVersion, RespWriter};
 use crate::state::{EntryOutcome, StoreState};
-use crate::{STORE_ENTRY_BYTES_MAX, STORE_OUTPUT_BYTES_MAX};
+use crate::{STORE_COMMAND_BYTES_MAX, STORE_ENTRY_BYTES_MAX, STORE_OUTPUT_BYTES_MAX};
 use alloc::boxed::Box;
+use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt::Display;
 use core::net::SocketAddr;
-use output::Output;
 use rayos_base::time::Instant;
 use rayos_base::token::Token;
 use subscriptions::Subscriptions;
+
+/// Buffer capacity that an idle connection retains.
+const IDLE_CAPACITY: usize = 64;
 
 /// A session's view of its node.
 pub struct SessionContext<'a> {
@@ -429,7 +429,7 @@ impl RedisSession {
     ) -> bool {
         let is_first = self.batch.is_none();
         let next = match next {
-            Ok(request) if check::is_http(request.args()) => &mut Err(RespError::Http),
+            Ok(request) if is_http(request.args()) => &mut Err(RespError::Http),
             next => next,
         };
         let request = match next {
@@ -528,5 +528,138 @@ impl RedisSession {
     fn reject(&mut self, text: &dyn Display, clients: &mut RedisClients) {
         clients.counters.refused += 1;
         self.reply().error(text);
+    }
+
+    /// Looks up the request's command, and checks that this client may use it now.
+    fn check(
+        &self,
+        request: &RespRequest,
+        node: &SessionContext<'_>,
+    ) -> Result<&'static RedisCommand, String> {
+        if request.is_too_long {
+            return Err(alloc::format!(
+                "ERR the command is too long; at most {} bytes are possible, less when clients hold much memory",
+                STORE_COMMAND_BYTES_MAX
+            ));
+        }
+        let args = request.args();
+        let command = commands::find(args.at(0)).ok_or_else(|| unknown(args))?;
+        if node.password.is_some()
+            && !self.is_authenticated
+            && !connection::is_allowed_before_auth(command)
+        {
+            return Err("NOAUTH Authentication required.".into());
+        }
+        // A client could otherwise interrupt an operator's restore.
+        if self.peer.is_some() && command.name.starts_with("rayos.") {
+            return Err("NOPERM this command is not available to clients".into());
+        }
+        command
+            .check_arity(args.len())
+            .map_err(|error| alloc::format!("{error}"))?;
+        if self.protocol == RespVersion::Resp2
+            && !self.subscriptions.is_empty()
+            && !subscriptions::is_allowed(command)
+        {
+            return Err(alloc::format!(
+                "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
+                command.name
+            ));
+        }
+        Ok(command)
+    }
+}
+
+/// Detects HTTP. A web page could make a browser send a request here whose body would run as commands.
+pub(crate) fn is_http(args: Arguments<'_>) -> bool {
+    let first = args.at(0);
+    [&b"POST"[..], b"HOST:"]
+        .iter()
+        .any(|it| first.eq_ignore_ascii_case(it))
+}
+
+fn unknown(args: Arguments<'_>) -> String {
+    /// Bytes of an unknown command that Redis echoes in its error.
+    const SHOWN_MAX: usize = 128;
+    let shown = |arg: &[u8]| {
+        let arg = &arg[..arg.len().min(SHOWN_MAX)];
+        String::from_utf8_lossy(arg).replace(['\r', '\n'], " ")
+    };
+    let mut text = alloc::format!(
+        "ERR unknown command '{}', with args beginning with: ",
+        shown(args.at(0))
+    );
+    let start = text.len();
+    for arg in args.after(1) {
+        if text.len() - start >= SHOWN_MAX {
+            break;
+        }
+        text += &alloc::format!("'{}' ", shown(arg));
+    }
+    text
+}
+
+#[derive(Default)]
+pub(crate) struct Output {
+    bytes: Vec<u8>,
+    sent: usize,
+    /// Where the latest reply begins.
+    start: usize,
+    has_progressed: bool,
+}
+
+impl Output {
+    pub(crate) fn len(&self) -> usize {
+        self.unsent().len()
+    }
+
+    pub(crate) fn unsent(&self) -> &[u8] {
+        self.bytes.get(self.sent..).unwrap_or_default()
+    }
+
+    /// Starts a new reply, and returns the buffer to append it to.
+    pub(crate) fn buffer(&mut self) -> &mut Vec<u8> {
+        self.start = self.bytes.len();
+        &mut self.bytes
+    }
+
+    /// Allocated bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes.capacity()
+    }
+
+    /// Whether output was sent since the last call, or none is pending.
+    pub(crate) fn has_progressed(&mut self) -> bool {
+        core::mem::take(&mut self.has_progressed) || self.len() == 0
+    }
+
+    pub(crate) fn clear(&mut self) {
+        *self = Self::default();
+    }
+
+    pub(crate) fn consume(&mut self, bytes: usize) {
+        self.has_progressed |= bytes > 0;
+        self.sent = self.bytes.len().min(self.sent + bytes);
+        if self.sent == self.bytes.len() {
+            self.sent = 0;
+            self.bytes.clear();
+            if self.bytes.capacity() > IDLE_CAPACITY {
+                self.bytes = Vec::new();
+            }
+        } else if self.sent > self.len() {
+            // The buffer of a client that never catches up would grow for ever.
+            self.bytes = self.unsent().into();
+            self.sent = 0;
+        }
+    }
+
+    /// Removes the latest reply if it is null.
+    pub(crate) fn pop_null(&mut self) -> bool {
+        let reply = self.bytes.get(self.start..).unwrap_or_default();
+        let is_null = [&b"*-1\r\n"[..], b"$-1\r\n", b"_\r\n"].contains(&reply);
+        if is_null {
+            self.bytes.truncate(self.start);
+        }
+        is_null
     }
 }

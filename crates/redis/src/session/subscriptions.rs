@@ -2,13 +2,12 @@
 
 use super::{Phase, RedisSession, SessionCall};
 use crate::arguments::Arguments;
-use crate::budget::Budget;
 use crate::clients::{RedisClientEvent, RedisClients, Subscribers};
 use crate::commands::{RedisCommand, local};
+use crate::entry::Budget;
 use crate::error::{RedisError, RedisResult};
-use crate::glob;
 use crate::resp::RespWriter;
-use crate::{STORE_OUTPUT_BYTES_MAX, STORE_SUBSCRIPTIONS_MAX};
+use crate::{STORE_OUTPUT_BYTES_MAX, STORE_SUBSCRIPTIONS_MAX, glob};
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;

@@ -6,9 +6,9 @@
 mod directory;
 mod operation;
 mod plan;
-mod replies;
-mod slots;
 
+pub(crate) use directory::block_of;
+pub use directory::{BLOCK_SLOTS, BLOCKS, SlotBlockSet, slot_of};
 pub use directory::{
     FIRST_SHARD, ShardDirectory, ShardId, ShardPlacement, ShardReplica, SlotTransfer,
 };
@@ -17,5 +17,3 @@ pub use operation::{
 };
 pub(crate) use plan::is_for_first;
 pub use plan::{TransactionPlan, is_global, keys_of, shard_of};
-pub(crate) use slots::block_of;
-pub use slots::{BLOCK_SLOTS, BLOCKS, SlotBlockSet, slot_of};

@@ -1,21 +1,21 @@
-//! Divides the commands of a transaction among the shards.
+//! Divides a transaction among the shards, and merges their replies.
 //!
 //! A command goes to the shard of its keys. `MGET` and similar commands are split into one command per key. If a
 //! command needs values of several shards at once (`RENAME`, `SUNION`), the coordinator gathers the locked values, runs
 //! the transaction on them, and sends back the changes.
 
-use super::replies::ReplyMerge;
 use super::{Blob, FIRST_SHARD, ShardDirectory, ShardId, ShardWork, block_of};
 use crate::arguments::Arguments;
 use crate::clients::RedisClients;
 use crate::commands::{self, KeySpec};
 use crate::entry::{EntryBuilder, EntryStamp, StoreEntry, WatchedKey, watched_version};
 use crate::error::RedisError;
-use crate::resp::{RespReplies, RespVersion};
+use crate::number::integer;
+use crate::resp::{RespReplies, RespVersion, RespWriter, head};
 use crate::state::StoreState;
+use crate::state::table::key_hash;
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::vec;
-use alloc::vec::Vec;
+use alloc::{vec, vec::Vec};
 
 /// Pseudo shard ID of the coordinator.
 const COORDINATOR: ShardId = ShardId::MAX;
@@ -260,4 +260,60 @@ impl<'a> TransactionPlan<'a> {
         }
         Some(out)
     }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ReplyMerge {
+    /// All replies are identical.
+    Same,
+    Sum,
+    Concatenate,
+    Scan,
+    Random,
+}
+
+impl ReplyMerge {
+    pub(crate) fn write(self, replies: &[&[u8]], seed: u64, out: &mut Vec<u8>) {
+        if let Some(error) = replies.iter().find(|reply| reply.starts_with(b"-")) {
+            return out.extend_from_slice(error);
+        }
+        let heads = || replies.iter().filter_map(|reply| head(reply));
+        let sum = || heads().map(|(_, number, _)| number).sum();
+        let first = replies.first().copied().unwrap_or_default();
+        // Both protocols write these replies in the same way.
+        let mut reply = RespWriter::new(RespVersion::Resp2, Some(out));
+        match self {
+            Self::Same => out.extend_from_slice(first),
+            Self::Sum => reply.count(sum()),
+            Self::Concatenate => {
+                reply.array(sum());
+                heads().for_each(|(.., rest)| out.extend_from_slice(rest));
+            }
+            Self::Scan => scan(replies, out),
+            Self::Random => {
+                let keys = replies.iter().filter(|it| RespReplies::text(it).is_some());
+                let chosen = seed as usize % keys.clone().count().max(1);
+                out.extend_from_slice(keys.copied().nth(chosen).unwrap_or(first));
+            }
+        }
+    }
+}
+
+/// All shards order their keys by the same hash. The scan resumes at the lowest cursor, so a cursor stays valid while
+/// keys move.
+fn scan(replies: &[&[u8]], out: &mut Vec<u8>) {
+    let cursor =
+        |reply: &&[u8]| integer(RespReplies::text(RespReplies::elements(reply).next()?)?).ok();
+    let next = replies.iter().filter_map(cursor).filter(|it| *it > 0).min();
+    let is_before = |key: &[u8]| next.is_none_or(|next| key_hash(key) < next as u64);
+    let lists = replies
+        .iter()
+        .filter_map(|it| RespReplies::elements(it).nth(1));
+    let keys = lists.flat_map(RespReplies::elements);
+    let keys = keys.filter(|key| RespReplies::text(key).is_some_and(is_before));
+    let mut reply = RespWriter::new(RespVersion::Resp2, Some(out));
+    reply.array(2);
+    reply.bulk_text(&next.unwrap_or(0));
+    reply.array(keys.clone().count());
+    keys.for_each(|key| out.extend_from_slice(key));
 }

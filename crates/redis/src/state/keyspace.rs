@@ -1,6 +1,6 @@
 //! One database: its keys, their expiry times, and snapshot state.
 
-use super::changes::ChangedKeys;
+use super::ChangedKeys;
 use super::snapshot::KeyspaceSnapshot;
 use super::table::{Table, key_hash};
 use super::value::{Item, Stored, Value};

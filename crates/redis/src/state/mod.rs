@@ -2,44 +2,39 @@
 //!
 //! Applying is deterministic: the time, the random seed and the quota come from the entries. So all nodes have the same
 //! data, and any of them can write the reply.
+//!
+//! This state is not replicated.
 
-mod access;
-mod changes;
 mod keyspace;
 pub(crate) mod legacy;
-pub(crate) mod list;
-mod participant;
-mod pending_restore;
 mod restore;
 mod shard;
 mod snapshot;
 pub(crate) mod sorted;
 pub mod system;
 pub(crate) mod table;
-mod transfer;
 pub mod value;
 
-pub use access::{ReadContext, WriteContext};
 pub use keyspace::Keyspace;
-pub use participant::ParticipantState;
 pub use restore::{RestoreError, SnapshotLoader};
+pub use shard::ParticipantState;
 
 use crate::arguments::Arguments;
-use crate::budget::{self, Budget};
 use crate::clients::RedisClients;
 use crate::commands::{self, RedisCommand, RedisHandler};
-use crate::entry::{self, EntryError, EntryStamp, StoreEntry};
+use crate::entry::{self, Budget, EntryError, EntryStamp, PartialEntries, StoreEntry, hard_quota};
 use crate::error::RedisError;
-use crate::parts::PartialEntries;
 use crate::resp::{RespVersion, RespWriter};
 use crate::{
     STORE_DATABASES, STORE_EXPIRED_AN_ENTRY, STORE_FREED_AN_ENTRY, STORE_OUTPUT_BYTES_MAX,
     STORE_REPLY_BYTES_MAX,
 };
 use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
-use pending_restore::PendingRestore;
+use restore::PendingRestore;
 use system::{SYSTEM, SystemResult};
+use value::{Item, Stored, Value};
 
 /// Limit on the replies and work of a transaction, which cannot be split. Commands beyond it are rejected.
 const TRANSACTION_WEIGHT_MAX: usize = 4 * STORE_REPLY_BYTES_MAX;
@@ -73,6 +68,18 @@ pub struct EntryOutcome {
     pub is_deferred: bool,
     /// Units of work spent.
     pub work: usize,
+}
+
+/// Called with a changed key and its new value, if any. A key of `None` means all keys.
+type ChangeVisitor<'a> = dyn FnMut(Option<&[u8]>, Option<&Item>) + 'a;
+
+/// The changes to a database since the last `drain_changes`.
+#[derive(Default)]
+pub(crate) struct ChangedKeys {
+    /// Each key's previous version; 0 if it was absent.
+    pub keys: BTreeMap<Box<[u8]>, u64>,
+    /// All keys were deleted or replaced.
+    pub is_cleared: bool,
 }
 
 impl StoreState {
@@ -205,7 +212,7 @@ impl StoreState {
             let elements = self.work(&entry, &command, args);
             reply.charge(elements);
             let mark = reply.begin();
-            budget.record(budget::request_work(args));
+            budget.record(entry::request_work(args));
             let read_context = self.read_context(entry.database, stamp, executed.commands, &budget);
             let result = command.and_then(|command| match command.run {
                 RedisHandler::Read(run) => {
@@ -291,7 +298,7 @@ impl StoreState {
         reply: &mut RespWriter<'_>,
     ) -> Result<(), RedisError> {
         let command = command_of(args)?;
-        budget.charge(budget::request_work(args))?;
+        budget.charge(entry::request_work(args))?;
         let before = self.bytes();
         let needed = before + args.size() as u64;
         if command.may_grow && needed > entry.stamp.quota {
@@ -315,7 +322,7 @@ impl StoreState {
                     budget,
                 };
                 if command.may_grow {
-                    write_context.check_hard_quota(budget::stored_bytes(args))?;
+                    write_context.check_hard_quota(entry::stored_bytes(args))?;
                 }
                 let result = run(&mut write_context, args, reply);
                 let after = self.bytes();
@@ -363,10 +370,165 @@ impl StoreState {
             seed: stamp.seed.wrapping_add(index as u64),
         }
     }
+
+    /// Turns change tracking for database 0 on or off.
+    pub fn track_changes(&mut self, is_enabled: bool) {
+        let changed = &mut self.databases[0].changed_keys;
+        if changed.is_some() != is_enabled {
+            *changed = is_enabled.then(ChangedKeys::default);
+        }
+    }
+
+    /// Reports the changes since the last call.
+    pub fn drain_changes(&mut self, visit: &mut ChangeVisitor<'_>) {
+        let keys = &mut self.databases[0];
+        let Some(changed) = keys.changed_keys.as_mut().map(core::mem::take) else {
+            return;
+        };
+        if changed.is_cleared {
+            visit(None, None);
+        }
+        for (key, version) in &changed.keys {
+            let item = keys.items().get(key);
+            if item.map_or(0, |item| item.version) != *version {
+                visit(Some(key), item);
+            }
+        }
+    }
 }
 
 fn command_of(args: Arguments<'_>) -> Result<&'static RedisCommand, RedisError> {
     let command = commands::find(args.at(0)).ok_or(RedisError::Other("ERR unknown command"))?;
     command.check_arity(args.len())?;
     Ok(command)
+}
+
+/// Read access to the client's database, at the time of the command.
+pub struct ReadContext<'a> {
+    pub keys: &'a Keyspace,
+    /// Milliseconds since 1970.
+    pub now: u64,
+    /// Seed for random choices.
+    pub seed: u64,
+    pub budget: &'a Budget,
+}
+
+impl<'a> ReadContext<'a> {
+    pub(crate) fn item(&self, key: &[u8]) -> Option<&'a Item> {
+        self.keys.get(key, self.now)
+    }
+
+    /// Whether `KEYS` and similar commands list `item`.
+    pub(crate) const fn is_listed(&self, item: &Item) -> bool {
+        item.expires > self.now
+    }
+
+    /// The value of a key; fails unless it has type `T`.
+    pub(crate) fn get<T: Stored>(&self, key: &[u8]) -> Result<Option<&'a T>, RedisError> {
+        let item = self.item(key);
+        item.map(|item| T::of(&item.value).ok_or(RedisError::WrongType))
+            .transpose()
+    }
+}
+
+pub struct WriteContext<'a> {
+    state: &'a mut StoreState,
+    pub clients: &'a mut RedisClients,
+    pub database: u8,
+    pub now: u64,
+    pub seed: u64,
+    pub budget: &'a Budget,
+    quota: u64,
+    /// The entry's format version.
+    version: u8,
+}
+
+impl WriteContext<'_> {
+    pub(crate) fn as_read(&self) -> ReadContext<'_> {
+        ReadContext {
+            keys: &self.state.databases[usize::from(self.database)],
+            now: self.now,
+            seed: self.seed,
+            budget: self.budget,
+        }
+    }
+
+    pub(crate) fn get<T: Stored>(&self, key: &[u8]) -> Result<Option<&T>, RedisError> {
+        self.as_read().get(key)
+    }
+
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
+        self.as_read().item(key).is_some()
+    }
+
+    /// Fails if `bytes` more would exceed the quota.
+    pub(crate) fn check_quota(&self, bytes: usize) -> Result<(), RedisError> {
+        let is_enough = self.state.bytes().saturating_add(bytes as u64) <= self.quota;
+        is_enough.then_some(()).ok_or(RedisError::Full)
+    }
+
+    /// Like `check_quota`, but allows the margin above the quota.
+    pub(crate) fn check_hard_quota(&self, bytes: u64) -> Result<(), RedisError> {
+        let fits = self.state.bytes() + bytes <= hard_quota(self.version, self.quota);
+        fits.then_some(()).ok_or(RedisError::Full)
+    }
+
+    /// See `Keyspace::change`.
+    pub(crate) fn change<T: Stored, R>(
+        &mut self,
+        key: &[u8],
+        act: impl FnOnce(&mut T) -> Result<R, RedisError>,
+    ) -> Result<R, RedisError> {
+        let now = self.now;
+        let result = self.keys().change(key, now, act);
+        self.wake(key);
+        result
+    }
+
+    /// Sets a value, replacing any existing one.
+    pub(crate) fn put(&mut self, key: &[u8], value: Value, expires: u64) {
+        self.keys().put(key, value, expires);
+        self.wake(key);
+    }
+
+    /// Removes a key. Returns `None` if it was absent or expired.
+    pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Item> {
+        let now = self.now;
+        self.keys().remove(key).filter(|item| item.expires > now)
+    }
+
+    pub(crate) fn set_expiry(&mut self, key: &[u8], expires: u64) {
+        self.keys().set_expiry(key, expires);
+    }
+
+    pub(crate) fn clear(&mut self) {
+        self.clear_database(self.database.into());
+    }
+
+    pub(crate) fn clear_all(&mut self) {
+        (0..SYSTEM).for_each(|number| self.clear_database(number));
+    }
+
+    fn clear_database(&mut self, number: usize) {
+        let keys = &mut self.state.databases[number];
+        match self.state.is_migrated {
+            true => keys.clear(),
+            false => legacy::clear(keys),
+        }
+    }
+
+    fn keys(&mut self) -> &mut Keyspace {
+        &mut self.state.databases[usize::from(self.database)]
+    }
+
+    /// Wakes the clients that are blocked on `key`.
+    fn wake(&mut self, key: &[u8]) {
+        if self.clients.has_blocked()
+            && let Some(item) = self.as_read().item(key)
+            && let Value::List(_) | Value::Sorted(_) = item.value
+        {
+            let elements = item.value.len();
+            self.clients.wake(self.database, key, elements);
+        }
+    }
 }

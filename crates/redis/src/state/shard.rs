@@ -1,25 +1,38 @@
-//! The state as one shard of several: block ownership and operations.
+//! The state as one shard: block ownership, two-phase commit and transfers.
 //!
 //! Invariant: a command runs only on keys that the shard owns, that are not moving, and that are not locked.
+//!
+//! Invariants: prepared work can always run. A decision to commit is kept until all participants have committed, so a
+//! transaction without one is aborted. A transaction that was once reported as aborted is never committed.
+//!
+//! Invariant: at most one shard serves a block. A step of a transfer that has ended here changes nothing.
 
-use super::StoreState;
-use super::participant::ParticipantState;
-use crate::STORE_REPLY_BYTES_MAX;
+use super::snapshot::write_item;
+use super::table::Weight;
+use super::{SnapshotLoader, StoreState};
 use crate::arguments::Arguments;
-use crate::budget::BOUNDED_VERSION;
 use crate::clients::RedisClients;
-use crate::commands;
-use crate::entry::{self, EntryError, EntryStamp, StoreEntry};
+use crate::entry::{
+    self, BOUNDED_VERSION, EntryError, EntryStamp, SYSTEM_VERSION, StoreEntry, hard_quota,
+    stored_bytes,
+};
 use crate::resp::RespReplies;
 use crate::sharding::{
-    BLOCKS, Blob, ShardDirectory, ShardOperation, ShardResponse, ShardWork, SlotBlockSet, block_of,
+    BLOCKS, Blob, ExportCursor, ShardDirectory, ShardId, ShardOperation, ShardResponse, ShardWork,
+    SlotBlockSet, SlotTransfer, TransactionId, TransferChunk, block_of, keys_of,
 };
+use crate::{STORE_DATABASES, STORE_GATHERED_BYTES_MAX, STORE_REPLY_BYTES_MAX, commands};
 use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 /// Maximum time between the parts of a long operation.
 const PART_TIMEOUT_MS: u64 = 5000;
+
+/// Chunk limits, chosen so that a chunk usually fits in one entry and is quick to collect.
+const CHUNK_BYTES: usize = 40 * 1024;
+const CHUNK_VISITS: usize = 8192;
 
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Shard {
@@ -34,6 +47,73 @@ pub(super) struct Shard {
     /// Only the first shard has these.
     directory: Option<ShardDirectory>,
     boots: u64,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub struct ParticipantState {
+    /// Prepared transactions, each with its primary shard and its work.
+    pub prepared: BTreeMap<TransactionId, (ShardId, ShardWork)>,
+    /// Transactions that were decided here, each with its other participants.
+    pub committed: BTreeMap<TransactionId, Vec<ShardId>>,
+    /// A lock covers the key in all databases.
+    locks: BTreeSet<Vec<u8>>,
+    is_all_locked: bool,
+    /// For each node, the newest transaction that can no longer commit. One number replaces a record for each abort.
+    fences: BTreeMap<u8, TransactionId>,
+}
+
+impl ParticipantState {
+    pub fn is_empty(&self) -> bool {
+        self.prepared.is_empty() && self.committed.is_empty()
+    }
+
+    pub(super) fn blocks(&self, entry: &StoreEntry<'_>) -> bool {
+        // In old logs, the kernel's keys (which belong to no block) were not locked by a prepared `FLUSHALL`.
+        let is_locked = |key| {
+            self.locks.contains(key)
+                || self.is_all_locked
+                    && (entry.version >= SYSTEM_VERSION || block_of(key).is_some())
+        };
+        !self.prepared.is_empty() && (entry.keys().any(is_locked) || entry.is_global())
+    }
+
+    pub(super) fn has_locks_in(&self, blocks: &SlotBlockSet) -> bool {
+        self.is_all_locked || self.locks.iter().any(|key| blocks.has_key(key))
+    }
+
+    pub(super) fn unlock(&mut self, id: TransactionId) -> Option<ShardWork> {
+        let (_, work) = self.prepared.remove(&id)?;
+        let entry = StoreEntry::parse(&work.entry.0).ok()?;
+        for key in entry.keys() {
+            self.locks.remove(key);
+        }
+        self.is_all_locked &= !entry.is_global();
+        Some(work)
+    }
+
+    pub(super) fn try_commit(&mut self, id: TransactionId, others: Vec<ShardId>) -> bool {
+        self.unlock(id);
+        let is_open = self.fences.get(&id.node).is_none_or(|fence| id > *fence);
+        if is_open {
+            self.committed.insert(id, others);
+        }
+        is_open
+    }
+
+    pub(super) fn resolve(&mut self, id: TransactionId) -> ShardResponse {
+        if self.committed.contains_key(&id) {
+            return ShardResponse::Committed;
+        }
+        let fence = self.fences.entry(id.node).or_insert(id);
+        *fence = id.max(*fence);
+        ShardResponse::Aborted
+    }
+
+    pub(super) fn forget(&mut self, finished: &[TransactionId]) {
+        for id in finished {
+            self.committed.remove(id);
+        }
+    }
 }
 
 impl StoreState {
@@ -320,6 +400,204 @@ impl StoreState {
             ShardOperation::IsIdle => ShardResponse::Busy,
             _ => return Err(EntryError::Malformed),
         })
+    }
+
+    /// Returns the rejection if the work can neither run nor be prepared.
+    pub(super) fn check(
+        &self,
+        id: Option<TransactionId>,
+        work: &ShardWork,
+        quota: u64,
+    ) -> Result<Option<ShardResponse>, EntryError> {
+        let entry = StoreEntry::parse(&work.entry.0)?;
+        let prepared = self.transactions().map(|it| &it.prepared);
+        let has_locks = id
+            .zip(prepared)
+            .is_some_and(|(id, all)| all.contains_key(&id));
+        let rejection = self.rejection(&entry, work.epoch).filter(|_| !has_locks);
+        if rejection.is_some() || !entry.is_transaction {
+            return Ok(rejection);
+        }
+        if !self.is_unchanged(entry.watched) {
+            return Ok(Some(ShardResponse::Conflict));
+        }
+        let growing = entry
+            .commands
+            .filter(|args| commands::find(args.at(0)).is_some_and(|it| it.may_grow));
+        let growth = growing.map(stored_bytes).sum::<u64>() + work.items.0.len() as u64;
+        let promised = prepared
+            .into_iter()
+            .flat_map(BTreeMap::values)
+            .map(|it| &it.1);
+        let bytes: usize = promised
+            .chain([work])
+            .map(|it| it.entry.0.len() + it.items.0.len())
+            .sum();
+        let is_full = self.bytes() + bytes as u64 > quota
+            || self.bytes() + growth > hard_quota(entry.version, quota);
+        Ok((growth > 0 && is_full).then_some(ShardResponse::Full))
+    }
+
+    pub(super) fn prepare_work(
+        &mut self,
+        id: TransactionId,
+        primary: ShardId,
+        work: ShardWork,
+        wants_items: bool,
+    ) -> Result<ShardResponse, EntryError> {
+        let (entry, mut items) = (StoreEntry::parse(&work.entry.0)?, Blob::default());
+        self.migrate_before(&entry);
+        if wants_items {
+            let keys = || entry.commands.flat_map(keys_of);
+            let values =
+                keys().filter_map(|key| self.database(entry.database)?.get(key, self.clock));
+            if values.map(Weight::weight).sum::<usize>() > STORE_GATHERED_BYTES_MAX {
+                return Ok(ShardResponse::TooLarge);
+            }
+            keys().for_each(|key| self.dump(entry.database, key, &mut items.0));
+        }
+        let (clock, transactions) = (self.clock, &mut self.shard().transactions);
+        transactions.locks.extend(entry.keys().map(Vec::from));
+        transactions.is_all_locked |= entry.is_global();
+        transactions.prepared.insert(id, (primary, work));
+        Ok(ShardResponse::Prepared { items, clock })
+    }
+
+    /// Appends a key with its value, if it has one.
+    pub(crate) fn dump(&self, database: u8, key: &[u8], out: &mut Vec<u8>) {
+        if let Some(item) = self
+            .database(database)
+            .and_then(|keys| keys.get(key, self.clock))
+        {
+            write_item(out, key, item);
+        }
+    }
+
+    /// Stores what `dump` has written, with new versions.
+    pub fn load(&mut self, database: u8, items: &[u8]) -> Result<(), EntryError> {
+        if items.is_empty() {
+            return Ok(());
+        }
+        let keys = self.databases[..STORE_DATABASES].get_mut(usize::from(database));
+        let (keys, items) = keys
+            .zip(SnapshotLoader::items(items))
+            .ok_or(EntryError::Malformed)?;
+        for (key, item) in items.into_entries() {
+            keys.put(&key, item.value, item.expires);
+        }
+        Ok(())
+    }
+
+    fn has_ended(&self, transfer: &SlotTransfer) -> bool {
+        self.shard
+            .as_ref()
+            .is_some_and(|shard| shard.epoch >= transfer.number)
+    }
+
+    /// Stops serving the blocks. They can still change until their prepared transactions have ended.
+    pub(super) fn freeze(&mut self, transfer: &SlotTransfer) -> ShardResponse {
+        if self.has_ended(transfer) {
+            return ShardResponse::Done;
+        }
+        let shard = self.shard();
+        shard.is_moving = true;
+        shard.owned = shard
+            .owned
+            .iter()
+            .filter(|it| !transfer.blocks.has(*it))
+            .collect();
+        match shard.transactions.has_locks_in(&transfer.blocks) {
+            true => ShardResponse::Busy,
+            false => ShardResponse::Done,
+        }
+    }
+
+    pub(super) fn export(
+        &self,
+        transfer: &SlotTransfer,
+        (database, from): ExportCursor,
+    ) -> ShardResponse {
+        let mut chunk = TransferChunk {
+            database,
+            version: self
+                .databases
+                .iter()
+                .map(|it| it.changes)
+                .max()
+                .unwrap_or(0),
+            clock: self.clock,
+            ..TransferChunk::default()
+        };
+        let entries = self
+            .database(database)
+            .into_iter()
+            .flat_map(|keys| keys.items.from(from));
+        let mut last = None;
+        for (visits, (hash, key, item)) in entries.enumerate() {
+            let is_full = visits >= CHUNK_VISITS || chunk.items.0.len() >= CHUNK_BYTES;
+            if last.replace(hash) != Some(hash) && is_full {
+                return ShardResponse::Exported(chunk, Some((database, hash)));
+            }
+            if transfer.blocks.has_key(key) {
+                write_item(&mut chunk.items.0, key, item);
+            }
+        }
+        let next =
+            (usize::from(database) + 1..STORE_DATABASES).find(|it| !self.databases[*it].is_empty());
+        ShardResponse::Exported(chunk, next.map(|next| (next as u8, 0)))
+    }
+
+    pub(super) fn import(
+        &mut self,
+        transfer: &SlotTransfer,
+        chunk: &TransferChunk,
+    ) -> Result<ShardResponse, EntryError> {
+        if self.has_ended(transfer) {
+            return Ok(ShardResponse::Done);
+        }
+        self.shard().is_moving = true;
+        // A prepared `FLUSHALL` must not delete keys that were written after it.
+        if self.shard().transactions.has_locks_in(&transfer.blocks) {
+            return Ok(ShardResponse::Busy);
+        }
+        self.clock = self.clock.max(chunk.clock);
+        for keys in &mut self.databases[..STORE_DATABASES] {
+            keys.changes = keys.changes.max(chunk.version);
+        }
+        self.load(chunk.database, &chunk.items.0)?;
+        Ok(ShardResponse::Done)
+    }
+
+    pub(super) fn adopt(&mut self, transfer: &SlotTransfer) -> ShardResponse {
+        if self.maybe_end(transfer) {
+            let shard = self.shard();
+            shard.owned = shard.owned.iter().chain(transfer.blocks.iter()).collect();
+        }
+        ShardResponse::Done
+    }
+
+    pub(super) fn release(&mut self, transfer: &SlotTransfer) -> ShardResponse {
+        if self.maybe_end(transfer) {
+            for keys in &mut self.databases[..STORE_DATABASES] {
+                let gone = keys
+                    .items
+                    .iter()
+                    .filter(|(key, _)| transfer.blocks.has_key(key));
+                for key in gone.map(|(key, _)| key.to_vec()).collect::<Vec<_>>() {
+                    keys.remove(&key);
+                }
+            }
+        }
+        ShardResponse::Done
+    }
+
+    fn maybe_end(&mut self, transfer: &SlotTransfer) -> bool {
+        let is_new = !self.has_ended(transfer);
+        if is_new {
+            let shard = self.shard();
+            (shard.epoch, shard.is_moving) = (transfer.number, false);
+        }
+        is_new
     }
 }
 

@@ -15,7 +15,7 @@
 //! Keys are written in table order. A key that changes before it is reached is written early, with its old value.
 
 use super::StoreState;
-use super::pending_restore::PendingRestore;
+use super::restore::PendingRestore;
 use super::table::{Table, key_hash};
 use super::value::{Item, Value};
 use crate::STORE_STRING_BYTES_MAX;

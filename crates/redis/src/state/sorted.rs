@@ -1,8 +1,8 @@
 //! A sorted set: members in the order of their scores, then of their bytes.
 
-use super::list::shrink;
 use super::table::{Table, Weight};
-use crate::budget::{Budget, TREE_WORK};
+use super::value::shrink;
+use crate::entry::{Budget, TREE_WORK};
 use crate::error::RedisError;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;

@@ -3,7 +3,7 @@
 //! This makes `SCAN` stateless: the cursor is the hash of the next entry, valid on every node and connection. An entry
 //! that exists throughout a scan is returned, whatever else is added or removed.
 
-use crate::budget::VISIT_WORK;
+use crate::entry::VISIT_WORK;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use core::borrow::Borrow;

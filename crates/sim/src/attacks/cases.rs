@@ -1,6 +1,6 @@
 //! Attacks and similar benign workloads, with seeded rates, pauses and sizes.
 
-use super::stage::{SYN, Stage, TCP, TOKEN, UDP, call, host, times};
+use super::{SYN, Stage, TCP, TOKEN, UDP, call, host, times};
 use crate::segment::Faults;
 use rayos_base::time::Duration;
 use rayos_kernel::threats::Sign;

@@ -4,13 +4,23 @@
 //! sign and occurs after the attack began. Any event in a benign run is a false positive.
 
 mod cases;
-pub mod stage;
 
 pub use cases::{ATTACKS, Case, HONEST};
-use rayos_base::time::Duration;
-use rayos_kernel::threats::ThreatResponse;
-use stage::Stage;
+
+use crate::peer::Peer;
+use crate::segment::{Segment, SegmentPort};
+use crate::{DiskSettings, Host, Settings, World};
+use rayos_base::invariant;
+use rayos_base::prng::Prng;
+use rayos_base::time::{Duration, Instant};
+use rayos_kernel::threats::{ThreatEvent, ThreatResponse, Threats};
+use rayos_socket::checksum::InternetChecksum;
+use smoltcp::iface::SocketHandle;
+use smoltcp::socket::tcp::{Socket, SocketBuffer};
+use smoltcp::wire::Ipv4Packet;
+use std::collections::BTreeMap;
 use std::fmt::Write;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::Range;
 
 /// First seed for tuning thresholds; scoring uses separate seeds.
@@ -18,6 +28,14 @@ const TRAINING_FROM: u64 = 1;
 const SCORED_FROM: u64 = 2001;
 const DETECTION_GOAL_PERCENT: usize = 95;
 const FALSE_GOAL_PERCENT: usize = 5;
+
+pub const TOKEN: &str = "correct-horse";
+pub const TCP: u8 = 6;
+pub const UDP: u8 = 17;
+pub const SYN: u8 = 0x02;
+/// MAC address of the first port on a segment.
+const NODE_MAC: [u8; 6] = [0x52, 0x54, 0x00, 0x77, 0x00, 1];
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The first event of a run.
 #[derive(Debug)]
@@ -148,4 +166,210 @@ fn total(
 ) -> String {
     let percent = count as f64 * 100.0 / all as f64;
     format!("{what}: {count} of {all}, {percent:.1} % (goal {side} {goal} %: {verdict})\n")
+}
+
+/// 1 is the gateway, 2 the node, 3 the machine that its containers talk to.
+pub const fn host(number: u8) -> Ipv4Addr {
+    Ipv4Addr::new(10, 77, 0, number)
+}
+
+pub struct Stage {
+    pub world: World,
+    pub segment: Segment,
+    pub prng: Prng,
+    /// When the attack began.
+    pub began: Instant,
+    /// By the last byte of their address.
+    hosts: BTreeMap<u8, Peer>,
+    /// Sends packets with spoofed sources; never receives.
+    forger: SegmentPort,
+}
+
+impl Stage {
+    pub fn new(seed: u64, settings: &str) -> Self {
+        let segment = Segment::new(seed);
+        let machine = |line: String| Settings {
+            seed,
+            command_line: format!("shell=framed observe=off {line}"),
+            segments: vec![segment.clone()],
+            disks: vec![DiskSettings::ssd(24)],
+            ..Settings::default()
+        };
+        let mut world = World::new(vec![
+            machine(format!(
+                "ip=10.77.0.2/24 gateway=10.77.0.1 token={TOKEN} store-password=battery-staple observe=on {settings}"
+            )),
+            machine("ip=10.77.0.3/24 services=discard".into()),
+        ]);
+        world.run_for(Duration::from_secs(3));
+        Self {
+            began: world.now(),
+            world,
+            prng: Prng::new(seed),
+            hosts: BTreeMap::new(),
+            forger: segment.join("forger"),
+            segment,
+        }
+    }
+
+    pub fn pick(&mut self, range: Range<u64>) -> u64 {
+        range.start + self.prng.below(range.end - range.start)
+    }
+
+    pub fn wait(&mut self, milliseconds: u64) {
+        let span = Duration::from_millis(milliseconds);
+        self.world.run_with(&mut self.hosts, span, |_, _| false);
+    }
+
+    pub fn pause(&mut self, milliseconds: Range<u64>) {
+        let milliseconds = self.pick(milliseconds);
+        self.wait(milliseconds);
+    }
+
+    pub fn events(&mut self) -> impl Iterator<Item = &ThreatEvent> {
+        self.world.kernel(0).cx().get::<Threats>().events()
+    }
+
+    /// Runs `step` up to `times` times, until the node reports a threat.
+    pub fn repeat(&mut self, times: u64, mut step: impl FnMut(&mut Self, u64)) {
+        for round in 0..times {
+            if self.events().next().is_none() {
+                step(self, round);
+            }
+        }
+    }
+
+    /// Waits up to `seconds`, until the node reports a threat.
+    pub fn watch(&mut self, seconds: u64) {
+        self.repeat(seconds, |stage, _| stage.wait(1000));
+    }
+
+    pub fn command(&mut self, line: &str) -> String {
+        self.world.ask(0, line).text
+    }
+
+    /// Sends a packet without payload; `flags` are those of TCP.
+    pub fn forge(&mut self, source: Ipv4Addr, (protocol, port): (u8, u16), flags: u8) {
+        let from = self.pick(1024..65_536) as u16;
+        let mut segment = [from.to_be_bytes(), port.to_be_bytes()].concat();
+        let sum_at = if protocol == TCP {
+            segment.extend((self.prng.next_u64() as u32).to_be_bytes());
+            segment.extend([0, 0, 0, 0, 5 << 4, flags, 0xff, 0xff, 0, 0, 0, 0]);
+            16
+        } else {
+            segment.extend([0, 8, 0, 0]);
+            6
+        };
+        let mut sum =
+            InternetChecksum::pseudo_header(source.into(), host(2).into(), protocol, segment.len());
+        sum.add(&segment);
+        segment[sum_at..][..2].copy_from_slice(&sum.checksum().to_be_bytes());
+        let mut header = vec![
+            0x45,
+            0,
+            0,
+            20 + segment.len() as u8,
+            0,
+            0,
+            0,
+            0,
+            64,
+            protocol,
+            0,
+            0,
+        ];
+        header.extend(source.octets().into_iter().chain(host(2).octets()));
+        Ipv4Packet::new_unchecked(&mut header).fill_checksum();
+        let own = self.forger.hardware_address();
+        self.forger.advance(self.world.now());
+        self.forger
+            .send(&[&NODE_MAC[..], &own, &[8, 0], &header, &segment].concat());
+    }
+
+    /// Begins a real connection from a host.
+    pub fn connect(&mut self, from: u8, port: u16) -> SocketHandle {
+        let seed = self.prng.next_u64();
+        let new = || Peer::on_lan(&self.segment, seed, from);
+        let peer = self.hosts.entry(from).or_insert_with(new);
+        peer.poll(self.world.now());
+        let buffer = |bytes| SocketBuffer::new(vec![0; bytes]);
+        let socket = Socket::new(buffer(1024), buffer(256));
+        peer.connect(socket, SocketAddr::new(host(2).into(), port))
+    }
+
+    /// Sends a request on a new connection; returns the first line of the response, if any.
+    pub fn request(&mut self, from: u8, port: u16, text: &str) -> Option<String> {
+        let handle = self.connect(from, port);
+        let (mut is_sent, mut answer) = (false, None);
+        self.world
+            .run_with(&mut self.hosts, RESPONSE_TIMEOUT, |_, hosts| {
+                let Some(socket) = hosts.get_mut(&from).map(|it| it.socket(handle)) else {
+                    return true;
+                };
+                is_sent = is_sent || socket.send_slice(text.as_bytes()).is_ok();
+                if socket.can_recv() {
+                    let read = |bytes: &mut [u8]| {
+                        (bytes.len(), String::from_utf8_lossy(bytes).into_owned())
+                    };
+                    answer = answer.take().or(socket.recv(read).ok());
+                }
+                answer.is_some() || !socket.is_open()
+            });
+        let peer = self.hosts.get_mut(&from)?;
+        peer.socket(handle).abort();
+        peer.poll(self.world.now());
+        peer.remove(handle);
+        Some(answer?.lines().next()?.to_string())
+    }
+
+    /// Sends a GET request, with `token` unless it is empty.
+    pub fn get(&mut self, from: u8, token: &str) -> Option<String> {
+        let text = match token {
+            "" => "GET /api/v1/version HTTP/1.1\r\nHost: 10.77.0.2\r\n\r\n".to_string(),
+            _ => format!(
+                "GET /api/v1/version HTTP/1.1\r\nHost: 10.77.0.2\r\nAuthorization: Bearer {token}\r\n\r\n"
+            ),
+        };
+        self.request(from, 80, &text)
+    }
+
+    pub fn guess(&mut self, from: u8) -> Option<String> {
+        let token = format!("{:x}", self.prng.next_u64());
+        self.get(from, &token)
+    }
+
+    /// The store and containers need a disk.
+    pub fn format_disk(&mut self) {
+        self.world.format_disk(0, "disk0");
+        self.wait(3000);
+        self.began = self.world.now();
+    }
+
+    /// Runs the container `actor`; `actor.wat` has the verbs of its script.
+    pub fn run(&mut self, script: &str, options: &str) {
+        self.format_disk();
+        let text = include_str!("actor.wat").replace("    SCRIPT", script);
+        let program = wat::parse_str(text).map_err(|error| error.to_string());
+        let stored = program.and_then(|bytes| self.world.put_file(0, "actor.wasm", &bytes));
+        invariant!(stored.is_ok(), "{stored:?}");
+        let line = format!(
+            "containers run actor.wasm --name actor -m 128K --connect 10.77.0.3:9 {options}"
+        );
+        self.world.answer_of(0, &line);
+        self.began = self.world.now();
+    }
+}
+
+/// One step of a script.
+pub fn call(verb: &str, number: u64) -> String {
+    format!("(call ${verb} (i32.const {number}))")
+}
+
+/// Steps of a script that are repeated; they cannot be nested.
+pub fn times(count: u64, steps: &[String]) -> String {
+    let again = "(br_if 0 (local.tee $round (i32.sub (local.get $round) (i32.const 1))))";
+    format!(
+        "(local.set $round (i32.const {count})) (loop {} {again})",
+        steps.concat()
+    )
 }

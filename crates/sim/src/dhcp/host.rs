@@ -1,9 +1,8 @@
 //! A host on a segment with a DHCP server, ARP, an NTP server and conflicting addresses.
 
 use super::server::{DhcpReply, DhcpServer};
-use crate::host::Host;
 use crate::segment::{Segment, SegmentPort};
-use crate::world::World;
+use crate::world::{Host, World};
 use rayos_base::time::{Duration, Instant};
 use rayos_base::wall_time::WallTime;
 use rayos_dhcp::{CLIENT_PORT, SERVER_PORT};

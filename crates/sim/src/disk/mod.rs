@@ -3,21 +3,16 @@
 //! Unflushed writes are in its cache. A power cut keeps, loses or tears each of them independently; flushed data
 //! survives.
 
-mod faults;
 mod model;
-mod settings;
-mod store;
 
-pub use faults::DiskFaults;
 pub use model::{DiskModel, ModelKind};
-pub use settings::DiskSettings;
 
-use faults::{FaultEffect, Faults};
 use rayos_base::disk::{
     Disk, DiskCompletion, DiskError, DiskInfo, DiskOperation, DiskRequest, DiskView, SECTOR_BYTES,
 };
-use rayos_base::time::Instant;
-use store::Store;
+use rayos_base::prng::Prng;
+use rayos_base::time::{Duration, Instant};
+use std::ops::Range;
 
 /// How the disk responds to requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -276,6 +271,276 @@ impl Disk for SimDisk {
         DiskView {
             in_flight: self.in_flight.len(),
             ..self.view
+        }
+    }
+}
+
+/// Fault rates; 0 in a `*_one_in` field means never.
+#[derive(Clone, Default, Debug)]
+pub struct DiskFaults {
+    /// Writes that are acknowledged but dropped.
+    pub lost_one_in: u64,
+    /// Writes that go to another sector.
+    pub misdirected_one_in: u64,
+    /// Writes with one flipped bit.
+    pub rotten_write_one_in: u64,
+    /// Requests that touch these sectors fail.
+    pub bad_sectors: Vec<u64>,
+    /// Requests that touch these sectors are delayed by `slower_by`.
+    pub slow_sectors: Vec<Range<u64>>,
+    pub slower_by: Duration,
+    /// Number of requests over which the failure rate rises to one half.
+    pub dying_after: u64,
+    /// Failures per thousand requests.
+    pub failing_per_mille: u64,
+}
+
+pub enum FaultEffect {
+    Normal,
+    Lost,
+    Misdirected { sector: u64 },
+    BitFlip { bit: u64 },
+    Fails { sector: u64 },
+}
+
+pub struct Faults {
+    faults: DiskFaults,
+    prng: Prng,
+    requests: u64,
+}
+
+impl Faults {
+    pub fn new(faults: DiskFaults, seed: u64) -> Self {
+        Self {
+            faults,
+            prng: Prng::new(seed),
+            requests: 0,
+        }
+    }
+
+    pub fn set(&mut self, faults: DiskFaults) {
+        self.faults = faults;
+        self.requests = 0;
+    }
+
+    pub const fn prng(&mut self) -> &mut Prng {
+        &mut self.prng
+    }
+
+    /// Chooses the fault, if any, for a request executed now.
+    pub fn effect(
+        &mut self,
+        operation: DiskOperation,
+        sectors: Range<u64>,
+        sectors_max: u64,
+    ) -> FaultEffect {
+        self.requests += 1;
+        let faults = &self.faults;
+        if operation != DiskOperation::Flush {
+            let mut bad = faults.bad_sectors.iter();
+            if let Some(sector) = bad.find(|bad| sectors.contains(bad)) {
+                return FaultEffect::Fails { sector: *sector };
+            }
+        }
+        let dying = faults.dying_after;
+        let failing = faults.failing_per_mille;
+        if dying > 0 && self.prng.below(2 * dying) < self.requests.min(dying)
+            || failing > 0 && self.prng.below(1000) < failing
+        {
+            return FaultEffect::Fails {
+                sector: sectors.start,
+            };
+        }
+        let count = sectors.end - sectors.start;
+        let bits = count * SECTOR_BYTES as u64 * 8;
+        let mut happens = |one_in: u64| one_in > 0 && self.prng.one_in(one_in);
+        match operation {
+            DiskOperation::Write if happens(faults.lost_one_in) => FaultEffect::Lost,
+            DiskOperation::Write if happens(faults.misdirected_one_in) => {
+                let sector = self.prng.below(sectors_max - count + 1);
+                FaultEffect::Misdirected { sector }
+            }
+            DiskOperation::Write if happens(faults.rotten_write_one_in) => {
+                let bit = self.prng.below(bits);
+                FaultEffect::BitFlip { bit }
+            }
+            _ => FaultEffect::Normal,
+        }
+    }
+
+    pub fn extra_delay(&self, sectors: Range<u64>) -> Duration {
+        let touches = |slow: &Range<u64>| slow.start < sectors.end && sectors.start < slow.end;
+        match self.faults.slow_sectors.iter().any(touches) {
+            true => self.faults.slower_by,
+            false => Duration::ZERO,
+        }
+    }
+
+    pub fn jitter(&mut self, max: Duration) -> Duration {
+        match max {
+            Duration::ZERO => Duration::ZERO,
+            max => Duration::from_nanos(self.prng.below(max.as_nanos())),
+        }
+    }
+}
+
+#[derive(Clone)]
+pub struct Store {
+    /// The contents that reads return.
+    visible: Vec<u8>,
+    /// The contents that survive a power cut.
+    durable: Vec<u8>,
+    /// Offset and data of each unflushed write, in order.
+    cached: Vec<(usize, Vec<u8>)>,
+}
+
+impl Store {
+    pub fn new(sectors: u64) -> Self {
+        let bytes = sectors as usize * SECTOR_BYTES;
+        Self {
+            visible: vec![0; bytes],
+            durable: vec![0; bytes],
+            cached: Vec::new(),
+        }
+    }
+
+    pub fn visible_mut(&mut self) -> &mut [u8] {
+        &mut self.visible
+    }
+
+    pub fn durable(&self) -> &[u8] {
+        &self.durable
+    }
+
+    pub fn change(&mut self, sector: u64, change: impl Fn(&mut [u8])) {
+        let range = sectors(sector, 1);
+        change(&mut self.visible[range.clone()]);
+        change(&mut self.durable[range]);
+    }
+
+    pub fn read(&self, request: &mut DiskRequest) {
+        let range = sectors(request.sector, request.sectors);
+        let mut rest = &self.visible[range.clone()];
+        request.data.visit_mut(range.len(), &mut |bytes| {
+            let (front, tail) = rest.split_at(bytes.len());
+            bytes.copy_from_slice(front);
+            rest = tail;
+        });
+    }
+
+    /// Writes, zeroes and discards.
+    pub fn write(&mut self, request: &DiskRequest) {
+        let range = sectors(request.sector, request.sectors);
+        let mut written = Vec::with_capacity(range.len());
+        request.data.visit(range.len(), &mut |buffer, bytes| {
+            written.extend_from_slice(&buffer.bytes()[..bytes]);
+        });
+        if request.operation != DiskOperation::Write {
+            written.clear();
+        }
+        written.resize(range.len(), 0);
+        self.visible[range.clone()].copy_from_slice(&written);
+        self.cached.push((range.start, written));
+    }
+
+    /// Flips a bit in the last write.
+    pub fn flip(&mut self, request: &DiskRequest, bit: u64) {
+        let at = (bit / 8) as usize;
+        let offset = sectors(request.sector, request.sectors).start + at;
+        self.visible[offset] ^= 1 << (bit % 8);
+        if let Some((_, bytes)) = self.cached.last_mut() {
+            bytes[at] ^= 1 << (bit % 8);
+        }
+    }
+
+    pub fn flush(&mut self) {
+        for (start, bytes) in self.cached.drain(..) {
+            self.durable[start..start + bytes.len()].copy_from_slice(&bytes);
+        }
+    }
+
+    /// Each unflushed write is kept, lost or torn; surviving writes are applied in random order.
+    pub fn cut_power(&mut self, prng: &mut Prng, tears_writes: bool) {
+        let mut cached = std::mem::take(&mut self.cached);
+        let touched: Vec<_> = cached
+            .iter()
+            .map(|(start, bytes)| *start..*start + bytes.len())
+            .collect();
+        while !cached.is_empty() {
+            let any = prng.below(cached.len() as u64) as usize;
+            let (start, bytes) = cached.swap_remove(any);
+            let outcome = prng.below(if tears_writes { 3 } else { 2 });
+            for (index, sector) in bytes.chunks(SECTOR_BYTES).enumerate() {
+                let survives = match outcome {
+                    0 => false,
+                    1 => true,
+                    _ => prng.one_in(2),
+                };
+                if survives {
+                    let at = start + index * SECTOR_BYTES;
+                    self.durable[at..at + sector.len()].copy_from_slice(sector);
+                }
+            }
+        }
+        for range in touched {
+            self.visible[range.clone()].copy_from_slice(&self.durable[range]);
+        }
+    }
+}
+
+fn sectors(first: u64, count: u64) -> Range<usize> {
+    first as usize * SECTOR_BYTES..(first + count) as usize * SECTOR_BYTES
+}
+
+#[derive(Clone, Debug)]
+pub struct DiskSettings {
+    pub sectors: u64,
+    pub model: DiskModel,
+    /// Whether a power cut can tear a write.
+    pub tears_writes: bool,
+    /// The queue depth.
+    pub requests_max: usize,
+    pub segments_max: usize,
+    pub transfer_bytes_max: usize,
+    /// Maximum random extra latency, which reorders completions.
+    pub jitter: Duration,
+    pub faults: DiskFaults,
+}
+
+impl Default for DiskSettings {
+    fn default() -> Self {
+        Self {
+            sectors: 64,
+            model: DiskModel::Fixed(Duration::from_millis(2)),
+            tears_writes: true,
+            requests_max: 8,
+            segments_max: 1,
+            transfer_bytes_max: 64 * 512,
+            jitter: Duration::ZERO,
+            faults: DiskFaults::default(),
+        }
+    }
+}
+
+impl DiskSettings {
+    /// An SSD with a typical queue depth.
+    pub fn ssd(mebibytes: u64) -> Self {
+        Self::of(ModelKind::Ssd, mebibytes)
+    }
+
+    /// A rotating hard disk.
+    pub fn hdd(mebibytes: u64) -> Self {
+        Self::of(ModelKind::Hdd, mebibytes)
+    }
+
+    fn of(kind: ModelKind, mebibytes: u64) -> Self {
+        Self {
+            sectors: mebibytes << 11,
+            model: kind.model(),
+            requests_max: kind.model().requests_max(),
+            segments_max: 126,
+            transfer_bytes_max: 1 << 20,
+            ..Self::default()
         }
     }
 }

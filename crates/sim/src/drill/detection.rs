@@ -1,12 +1,10 @@
 //! Scores failure prediction, and trains the models on separate seeds.
 
-use super::curve::Form;
-use super::fit::fit;
-use super::rig::{self, DrillFault, Plan, Record};
+use super::rig::{self, DrillFault, Form, Plan, Record};
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Duration;
 use rayos_kernel::foresight::health::signals::Family;
-use rayos_kernel::foresight::health::trend::MEANINGS;
+use rayos_kernel::foresight::health::watch::{FEATURES, Features, MEANINGS, ONE, Weights};
 use std::fmt::Write;
 use std::ops::Range;
 
@@ -27,6 +25,11 @@ const TRAINING_RUNS: Range<u64> = 30_000..30_000 + ROUND;
 const LEAD_SECONDS: Range<u64> = 30..600;
 /// The models predict whether a failure follows within this time.
 const HORIZON_SECONDS: u64 = 180;
+
+const SIZE: usize = FEATURES + 1;
+const ROUNDS: usize = 25;
+/// Keeps weights finite where the examples can be separated.
+const RIDGE: f64 = 0.05;
 
 /// Every other run fails.
 pub fn plan(fault: DrillFault, run: u64) -> Plan {
@@ -196,4 +199,66 @@ pub fn train() -> Result<String, String> {
         text.push_str("];\n");
     }
     Ok(text)
+}
+
+/// Each example says whether a failure followed.
+pub fn fit(examples: &[(Features, bool)]) -> Weights {
+    let mut weights = [0.0; SIZE];
+    for _ in 0..ROUNDS {
+        // The Hessian, with the gradient as its last column.
+        let mut system = [[0.0; SIZE + 1]; SIZE];
+        for (index, row) in system.iter_mut().enumerate() {
+            (row[index], row[SIZE]) = (RIDGE, -RIDGE * weights[index]);
+        }
+        for (features, has_failed) in examples {
+            let inputs: [f64; SIZE] = std::array::from_fn(|index| match index {
+                0 => 1.0,
+                _ => features[index - 1] as f64 / ONE as f64,
+            });
+            let logit: f64 = inputs.iter().zip(weights).map(|(x, w)| x * w).sum();
+            let chance = 1.0 / (1.0 + (-logit).exp());
+            for (row, input) in system.iter_mut().zip(inputs) {
+                for (cell, other) in row.iter_mut().zip(inputs) {
+                    *cell += chance * (1.0 - chance) * input * other;
+                }
+                row[SIZE] += (f64::from(*has_failed) - chance) * input;
+            }
+        }
+        for (weight, step) in weights.iter_mut().zip(solve(system)) {
+            *weight += step;
+        }
+    }
+    weights.map(|weight| (weight * 100.0).round() as i64)
+}
+
+/// Gauss-Jordan; the matrix is positive definite, so it needs no pivoting.
+fn solve(mut system: [[f64; SIZE + 1]; SIZE]) -> [f64; SIZE] {
+    for index in 0..SIZE {
+        let pivot = system[index].map(|cell| cell / system[index][index]);
+        for row in &mut system {
+            let factor = row[index];
+            for (cell, own) in row.iter_mut().zip(pivot) {
+                *cell -= factor * own;
+            }
+        }
+        system[index] = pivot;
+    }
+    system.map(|row| row[SIZE])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rayos_kernel::foresight::health::watch::confidence;
+
+    #[test]
+    fn the_kernels_confidence_is_the_share_of_examples_that_failed() {
+        let (low, high) = ([0; FEATURES], [ONE; FEATURES]);
+        let examples: Vec<_> = (0..1000)
+            .flat_map(|index| [(low, index % 10 == 0), (high, index % 5 != 0)])
+            .collect();
+        let weights = fit(&examples);
+        assert!((confidence(&weights, &low) - 1000).abs() < 100);
+        assert!((confidence(&weights, &high) - 8000).abs() < 100);
+    }
 }

@@ -1,13 +1,10 @@
 //! `cargo xtask drill` and `train`: failure prediction in simulated kernels.
 
-pub mod curve;
 pub mod detection;
-mod fit;
 pub mod programs;
 pub mod recovery;
 pub mod rig;
 pub mod series;
-mod traffic;
 
 use rayos_base::report::{Report, Value};
 

@@ -2,27 +2,40 @@
 //!
 //! Container memory and file space really run out. The other faults come from the simulated hardware, and count as
 //! failures where their curve ends.
+//!
+//! The benign curves are meant to be hard: some begin exactly like failures.
 
-use super::curve::{Curve, Form};
 use super::programs::{self, PAGES_MAX};
-use super::traffic::{EchoClients, Readers};
+use crate::peer::Peer;
 use crate::segment::{Faults, Segment};
 use crate::{DiskFaults, DiskMode, DiskSettings, Settings, World};
+use rayos_base::buffer::Buffer;
+use rayos_base::disk::{DiskOperation, SECTOR_BYTES};
 use rayos_base::measurement::Value;
 use rayos_base::prng::Prng;
+use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
+use rayos_block::{IoOwner, IoPriority, IoRequest, IoTag, SubmitIo};
 use rayos_kernel::foresight::Foresight;
-use rayos_kernel::foresight::health::sampler::{FAILED_PER_MILLE_LIMIT, HEAT_RANGE, LATENCY_LIMIT};
-use rayos_kernel::foresight::health::signals::{Family, Signal};
-use rayos_kernel::foresight::health::trend::Features;
+use rayos_kernel::foresight::health::signals::{
+    FAILED_PER_MILLE_LIMIT, Family, HEAT_RANGE, LATENCY_LIMIT, Signal,
+};
+use rayos_kernel::foresight::health::watch::Features;
 use rayos_kernel::storage::Storage;
 use rayos_kernel::workloads::containers::Containers;
+use smoltcp::iface::SocketHandle;
+use std::net::SocketAddr;
 
 const MEMORY_BYTES: u64 = 2 << 30;
 /// Time after which a hung disk counts as failed.
 const HANG_SECONDS: u64 = 60;
 /// Real exhaustion may occur slightly after the curve ends.
 const OVERTIME_SECONDS: u64 = 30;
+
+/// Delay before a curve begins, so that the node sees a baseline.
+const QUIET_SECONDS: u64 = 60;
+/// Time that a benign run continues after its curve.
+const AFTER_SECONDS: u64 = 300;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DrillFault {
@@ -319,5 +332,176 @@ impl Rig {
             Some(echo_clients) => echo_clients.send(&mut self.world, span),
             None => self.world.run_for(span),
         }
+    }
+}
+
+rayos_base::named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum Form {
+        Linear => "linear",
+        Accelerating => "accelerating",
+        /// Rises for a while, pauses, and rises again.
+        Stairs => "stairs",
+        Steady => "steady",
+        /// Short jumps up and back.
+        Bursts => "bursts",
+        /// Rises and is cleaned up, again and again.
+        Sawtooth => "sawtooth",
+        /// Approaches a level below the limit, like a cache warming up.
+        Saturating => "ramp that levels off",
+        /// Rises like `Linear`, and stops without notice.
+        Stopping => "ramp that stops",
+    }
+}
+
+impl Form {
+    pub const FAILING: [Self; 3] = [Self::Linear, Self::Accelerating, Self::Stairs];
+    pub const BENIGN: [Self; 5] = [
+        Self::Steady,
+        Self::Bursts,
+        Self::Sawtooth,
+        Self::Saturating,
+        Self::Stopping,
+    ];
+
+    pub fn is_failing(self) -> bool {
+        Self::FAILING.contains(&self)
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Curve {
+    pub form: Form,
+    base: f64,
+    /// The level at which a failing curve causes the failure.
+    top: f64,
+    /// Duration of the rise, in seconds.
+    span: f64,
+    /// Period of stairs, bursts and sawtooth, in seconds.
+    period: f64,
+}
+
+impl Curve {
+    /// Draws a random curve. With `is_hard`, the resource fails when full; otherwise the level starts near 0 and fails
+    /// at a random level of 60% or more.
+    pub fn draw(form: Form, is_hard: bool, prng: &mut Prng) -> Self {
+        let mut between =
+            |low: f64, high: f64| low + (high - low) * prng.below(1000) as f64 / 1000.0;
+        let (base, failing, benign) = match is_hard {
+            true => (between(0.05, 0.45), 1.0, between(0.5, 0.95)),
+            false => (between(0.0, 0.04), between(0.6, 1.2), between(0.15, 0.7)),
+        };
+        Self {
+            form,
+            base,
+            top: if form.is_failing() { failing } else { benign },
+            // Log-uniform between 2 and 30 minutes.
+            span: 120.0 * 15_f64.powf(between(0.0, 1.0)),
+            period: between(40.0, 160.0),
+        }
+    }
+
+    /// Time until the failure, or the length of a benign run.
+    pub fn seconds(&self) -> u64 {
+        let after = if self.form.is_failing() {
+            0
+        } else {
+            AFTER_SECONDS
+        };
+        QUIET_SECONDS + self.span.ceil() as u64 + after
+    }
+
+    pub fn level(&self, second: u64) -> f64 {
+        let time = second.saturating_sub(QUIET_SECONDS) as f64;
+        let (done, cycles) = ((time / self.span).min(1.0), time / self.period);
+        let share = match self.form {
+            Form::Linear | Form::Stopping => done,
+            Form::Accelerating => ((3.0 * done).exp() - 1.0) / (3_f64.exp() - 1.0),
+            Form::Stairs => {
+                let stairs = (self.span / self.period).ceil();
+                let at = done * stairs;
+                (at.floor() + (2.0 * at.fract() - 1.0).max(0.0)) / stairs
+            }
+            Form::Steady => 0.0,
+            Form::Bursts => f64::from(cycles.fract() > 0.8),
+            Form::Sawtooth => (cycles / 2.0).fract(),
+            Form::Saturating => 1.0 - (-4.0 * time / self.span).exp(),
+        };
+        self.base + (self.top - self.base) * share
+    }
+}
+
+/// Read sectors through the kernel's disk queue.
+pub struct Readers {
+    count: u64,
+    buffers: Vec<Buffer>,
+}
+
+impl Readers {
+    pub const fn new(count: u64) -> Self {
+        Self {
+            count,
+            buffers: Vec::new(),
+        }
+    }
+
+    /// Submits a one-sector read for each reader.
+    pub fn read(&mut self, world: &mut World) {
+        let now = world.now();
+        let storage = world.kernel(0).cx().get_mut::<Storage>();
+        // The kernel drains these only once it has run a load of its own.
+        self.buffers.extend(
+            storage
+                .load_completions
+                .drain(..)
+                .filter_map(|done| done.request.data),
+        );
+        for number in 0..self.count {
+            let fresh = || Buffer::new(vec![0; SECTOR_BYTES].leak(), 0);
+            let request = IoRequest {
+                disk: 0,
+                tag: IoTag {
+                    owner: IoOwner::Load,
+                    number,
+                },
+                operation: DiskOperation::Read,
+                sector: 2 * number,
+                sectors: 1,
+                data: Some(self.buffers.pop().unwrap_or_else(fresh)),
+                priority: IoPriority::DEFAULT,
+                deadline: None,
+                tenant: Tenant::KERNEL,
+            };
+            if let Err((_, request)) = storage.queues.submit(now, request) {
+                self.buffers.extend(request.data);
+            }
+        }
+    }
+}
+
+/// Clients of the node's echo service.
+pub struct EchoClients {
+    peer: Peer,
+    sockets: Vec<SocketHandle>,
+}
+
+impl EchoClients {
+    pub fn new(segment: &Segment, seed: u64, count: u64) -> Self {
+        let mut peer = Peer::on_lan(segment, seed, 9);
+        let echo = SocketAddr::from(([10, 77, 0, 1], 7));
+        let sockets = (0..count).map(|_| peer.dial(echo, 4096));
+        let sockets = sockets.collect();
+        Self { peer, sockets }
+    }
+
+    /// Sends one message per client, then runs for `span`.
+    pub fn send(&mut self, world: &mut World, span: Duration) {
+        for handle in &self.sockets {
+            let socket = self.peer.socket(*handle);
+            // A socket that is not connected yet, or is blocked, skips this round.
+            let _ = socket.recv_slice(&mut [0; 4096]);
+            let _ = socket.send_slice(&[0; 64]);
+        }
+        world.run_with(&mut self.peer, span, |_, _| false);
     }
 }

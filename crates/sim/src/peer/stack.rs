@@ -1,8 +1,8 @@
 //! smoltcp's interface and its TCP sockets, driven by the clock of a world.
 
 use super::device::PortDevice;
-use crate::host::Host;
 use crate::segment::Segment;
+use crate::world::Host;
 use rayos_base::invariant;
 use rayos_base::time::{Duration, Instant};
 use smoltcp::iface::{Config, Interface, SocketHandle, SocketSet};

@@ -3,26 +3,22 @@
 //! It works at the command level, without registers, and cannot quote. It identifies itself with interface `simulated`
 //! and manufacturer `SIM`.
 
-mod memory;
-mod owner;
-
-use memory::Memory;
-use owner::Owner;
 use rayos_base::digest::{Digest, sha256};
 use rayos_base::fixed::Vec as FixedVec;
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::tpm::{TpmFault, TpmInfo, TpmPort};
-use rayos_tpm::codec::bytes::{Malformed, Writer};
 use rayos_tpm::codec::capability::{CapabilityQuery, GetCapability, emit_banks, emit_properties};
-use rayos_tpm::codec::codes::{CommandCode, handle, tag};
-use rayos_tpm::codec::nv::{NvDefineSpace, NvRead, NvReadPublic, NvUndefineSpace, NvWrite};
-use rayos_tpm::codec::packet::{CommandPacket, TpmCommand, emit_error};
+use rayos_tpm::codec::codes::{CommandCode, ResponseCode, handle, tag};
+use rayos_tpm::codec::nv::{
+    NvDefineSpace, NvPublic, NvRead, NvReadPublic, NvUndefineSpace, NvWrite, attribute,
+};
+use rayos_tpm::codec::packet::{CommandPacket, Malformed, TpmCommand, Writer, emit_error};
 use rayos_tpm::codec::pcr::{DIGESTS_PER_READ, PcrExtend, PcrRead, PcrSelection, PcrValues};
-use rayos_tpm::codec::response_code::ResponseCode;
-use rayos_tpm::codec::session::{AuthArea, StartAuthSession};
+use rayos_tpm::codec::session::{AuthArea, Session, StartAuthSession, command_hash, response_hash};
 use rayos_tpm::codec::simple::{FlushContext, GetRandom, SelfTest, Shutdown, Startup};
 use rayos_tpm::limits::TPM_MESSAGE_BYTES_MAX;
+use std::collections::BTreeMap;
 
 const PCRS: usize = 24;
 const ALL_PCRS: u32 = (1 << PCRS) - 1;
@@ -30,6 +26,13 @@ const ALL_PCRS: u32 = (1 << PCRS) - 1;
 const RANDOM_BYTES_MAX: usize = 32;
 /// Transport timeout for a stalled TPM.
 const TIMEOUT: Duration = Duration::from_millis(5000);
+
+const INDICES_MAX: usize = 8;
+const BYTES_MAX: u16 = 2048;
+
+const SESSIONS_MAX: usize = 3;
+/// The `continueSession` attribute.
+const CONTINUE: u8 = 1;
 
 /// Configuration of a simulated TPM.
 #[derive(Clone, Debug)]
@@ -408,4 +411,171 @@ impl TpmPort for SimTpm {
     fn next_deadline(&self, _: Instant) -> Option<Instant> {
         self.pending.as_ref().map(|(at, _)| *at)
     }
+}
+
+#[derive(Default)]
+pub struct Memory(BTreeMap<u32, (NvPublic, Vec<u8>)>);
+
+const MISSING: ResponseCode = ResponseCode(ResponseCode::HANDLE.0 | 1 << 8);
+
+impl Memory {
+    pub fn data_mut(&mut self, index: u32) -> Option<&mut Vec<u8>> {
+        self.0.get_mut(&index).map(|(_, data)| data)
+    }
+
+    /// The TPM name of an index; empty if it is undefined.
+    pub fn name(&self, index: Option<u32>) -> Vec<u8> {
+        let entry = index.and_then(|index| self.0.get(&index));
+        entry.map_or_else(Vec::new, |(public, _)| public.name().to_vec())
+    }
+
+    pub fn public(&self, index: u32) -> Body {
+        let (public, _) = self.0.get(&index).ok_or(MISSING)?;
+        let mut body = written(|out| public.emit_sized(out));
+        body.extend(sized(&public.name()));
+        Ok(body)
+    }
+
+    pub fn define(&mut self, public: NvPublic) -> Result<(), ResponseCode> {
+        if self.0.contains_key(&public.index) {
+            return Err(ResponseCode::NV_DEFINED);
+        }
+        if self.0.len() >= INDICES_MAX || public.bytes > BYTES_MAX {
+            return Err(ResponseCode::NV_SPACE);
+        }
+        let data = vec![0xff; usize::from(public.bytes)];
+        self.0.insert(public.index, (public, data));
+        Ok(())
+    }
+
+    pub fn undefine(&mut self, index: u32) -> Result<(), ResponseCode> {
+        let removed = self.0.remove(&index);
+        removed.map(drop).ok_or(MISSING)
+    }
+
+    pub fn write(&mut self, request: NvWrite<'_>) -> Result<(), ResponseCode> {
+        let (public, data) = self.0.get_mut(&request.index).ok_or(MISSING)?;
+        if public.attributes & attribute::OWNER_WRITE == 0 {
+            return Err(ResponseCode::NV_AUTHORIZATION);
+        }
+        let start = usize::from(request.offset);
+        let target = data.get_mut(start..start + request.data.len());
+        target
+            .ok_or(ResponseCode::NV_RANGE)?
+            .copy_from_slice(request.data);
+        public.attributes |= attribute::WRITTEN;
+        Ok(())
+    }
+
+    pub fn read(&self, request: &NvRead) -> Body {
+        let (public, data) = self.0.get(&request.index).ok_or(MISSING)?;
+        if !public.is_written() {
+            return Err(ResponseCode::NV_UNINITIALIZED);
+        }
+        let start = usize::from(request.offset);
+        let range = start..start + usize::from(request.bytes);
+        let bytes = data.get(range).ok_or(ResponseCode::NV_RANGE)?;
+        Ok(sized(bytes))
+    }
+}
+
+pub struct Owner {
+    secret: Vec<u8>,
+    sessions: Vec<Session>,
+}
+
+/// How the owner was authenticated.
+pub enum Proof {
+    Password,
+    Session { handle: u32, attributes: u8 },
+}
+
+impl Owner {
+    pub fn new(secret: &[u8]) -> Self {
+        Self {
+            secret: secret.to_vec(),
+            sessions: Vec::new(),
+        }
+    }
+
+    pub fn forget_sessions(&mut self) {
+        self.sessions.clear();
+    }
+
+    pub fn start_session(&mut self, nonce: Digest, random: u64) -> Body {
+        if self.sessions.len() == SESSIONS_MAX {
+            return Err(ResponseCode::SESSION_HANDLES);
+        }
+        let is_free = |handle: &u32| self.sessions.iter().all(|own| own.handle != *handle);
+        let first = u32::from(handle::HMAC_SESSION) << 24;
+        let handle = (first..).find(is_free).unwrap_or(first);
+        let own_nonce = fresh_nonce(random);
+        let session = Session::new(handle, &own_nonce);
+        let mut session = session.ok_or(ResponseCode::SESSION_MEMORY)?;
+        session.nonce_caller = nonce;
+        self.sessions.push(session);
+        let mut body = handle.to_be_bytes().to_vec();
+        body.extend(sized(&own_nonce));
+        Ok(plain(&body))
+    }
+
+    pub fn flush(&mut self, handle: u32) -> Result<(), ResponseCode> {
+        let index = self.sessions.iter().position(|own| own.handle == handle);
+        let index = index.ok_or(ResponseCode::HANDLE.for_parameter(1))?;
+        self.sessions.remove(index);
+        Ok(())
+    }
+
+    pub fn check(
+        &mut self,
+        code: CommandCode,
+        handles: &[u32],
+        index_name: &[u8],
+        parameters: &[u8],
+        area: &AuthArea<'_>,
+    ) -> Result<Proof, ResponseCode> {
+        let wrong = ResponseCode::BAD_AUTH.for_session(1);
+        if area.handle == handle::PASSWORD {
+            let is_right = area.hmac == self.secret;
+            return is_right.then_some(Proof::Password).ok_or(wrong);
+        }
+        let sessions = &mut self.sessions;
+        let session = sessions.iter_mut().find(|own| own.handle == area.handle);
+        let session = session.ok_or(ResponseCode::HANDLE.for_session(1))?;
+        let hash = command_hash(code, handles, index_name, parameters);
+        match session.verify_command(&self.secret, &hash, area) {
+            true => Ok(Proof::Session {
+                handle: area.handle,
+                attributes: area.attributes,
+            }),
+            false => Err(wrong),
+        }
+    }
+
+    /// An authenticated success response without parameters.
+    pub fn sign(&mut self, code: CommandCode, proof: &Proof, random: u64) -> Vec<u8> {
+        let Proof::Session { handle, attributes } = *proof else {
+            return with_password(&[]);
+        };
+        let nonce = fresh_nonce(random);
+        let hash = response_hash(code, &[]);
+        let session = self.sessions.iter_mut().find(|own| own.handle == handle);
+        let hmac = session.map_or([0; 32], |session| {
+            session.response_hmac(&self.secret, &hash, &nonce, attributes)
+        });
+        if attributes & CONTINUE == 0 {
+            self.sessions.retain(|own| own.handle != handle);
+        }
+        let area = AuthArea {
+            handle: 0,
+            nonce: &nonce,
+            attributes,
+            hmac: &hmac,
+        };
+        with_session(&[], &area)
+    }
+}
+
+fn fresh_nonce(random: u64) -> Digest {
+    sha256(&[b"simulated nonce", &random.to_be_bytes()])
 }

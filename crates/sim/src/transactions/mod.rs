@@ -3,8 +3,7 @@
 //! They know only the Redis protocol, and run against simulated and real nodes.
 
 pub mod cycles;
-mod reply;
 mod workload;
 
-pub use reply::Reply;
+pub use workload::Reply;
 pub use workload::{Connection, Workload};

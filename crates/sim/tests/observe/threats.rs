@@ -2,8 +2,7 @@
 
 use rayos_base::machine::PowerAction;
 use rayos_base::time::Duration;
-use rayos_sim::attacks::stage::{SYN, Stage, TCP, TOKEN, call, host, times};
-use rayos_sim::attacks::{ATTACKS, HONEST};
+use rayos_sim::attacks::{ATTACKS, HONEST, SYN, Stage, TCP, TOKEN, call, host, times};
 use rayos_sim::segment::Segment;
 use rayos_sim::{Settings, World};
 

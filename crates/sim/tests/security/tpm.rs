@@ -6,7 +6,7 @@ use rayos_base::token::Secret;
 use rayos_base::tpm::TpmFault;
 use rayos_sim::{SimTpm, TpmSettings};
 use rayos_tpm::client::{Nonce, TpmClient, TpmClientState, TpmError, TpmJob, TpmOutput};
-use rayos_tpm::codec::bank::BankDigests;
+use rayos_tpm::codec::pcr::BankDigests;
 
 const INDEX: u32 = 0x0180_5250;
 

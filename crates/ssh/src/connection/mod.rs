@@ -1,18 +1,20 @@
-//! The transport layer (RFC 4253): bytes in, events and bytes out.
+//! The transport layer (RFC 4253) and user authentication.
 //!
 //! Limits: one packet of input; about `OUTPUT_BYTES` of output, beyond which nothing is read or accepted.
 //! Invariants: only key exchange messages are sent between our KEXINIT and our NEWKEYS; nothing is read while `Work` is
 //! outstanding.
+//!
+//! Public key authentication (RFC 4252, section 7).
+//! This is the only method. The user name is ignored.
 
 mod channels;
-mod login;
 
 pub use channels::{CHANNELS_MAX, Program, Size, Stream, WINDOW_BYTES};
 
 use crate::SshError;
 use crate::cipher::{Cipher, Direction, LENGTH_BYTES};
 use crate::exchange::{self, Hash, KexInput, KexOutput, Negotiated};
-use crate::keys::{Fingerprint, HostKey, SIGNATURES};
+use crate::keys::{Fingerprint, HostKey, SIGNATURES, UserKey};
 use crate::wire::{Reader, ReaderExt, Writer, number};
 use crate::work::{Operation, OperationResult, Outcome, Work};
 use alloc::boxed::Box;
@@ -22,7 +24,6 @@ use alloc::vec::Vec;
 use channels::Channel;
 use core::fmt::Display;
 use core::mem;
-use login::AuthState;
 use sha2::{Digest, Sha256};
 
 pub const VERSION: &str = "SSH-2.0-RayOS";
@@ -39,6 +40,11 @@ const HELD_MAX: usize = 256;
 /// Bytes in one direction that trigger a rekey; a client that sends twice as many is disconnected. Packets have at
 /// least eight bytes, so no sequence number repeats.
 const REKEY_BYTES: u64 = 1 << 30;
+
+const SERVICE: &str = "ssh-userauth";
+const METHOD: &str = "publickey";
+/// An agent offers all of its keys, one after the other.
+const ATTEMPTS_MAX: u8 = 20;
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Event {
@@ -65,6 +71,14 @@ enum KexState {
     Computing(Negotiated),
     /// Holds the inbound cipher to use after the client's NEWKEYS.
     Switching(Cipher),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum AuthState {
+    NotStarted,
+    /// Holds the number of attempts so far.
+    InProgress(u8),
+    Done,
 }
 
 pub struct Connection {
@@ -418,5 +432,80 @@ impl Connection {
 
     fn send_now(&mut self, message: &Writer) {
         self.outbound.seal(&message.0, &mut self.output);
+    }
+
+    fn on_service_request(&mut self, mut reader: Reader<'_>) -> Result<(), SshError> {
+        if reader.text()? != SERVICE || self.login == AuthState::Done {
+            return Err(SshError::Unexpected);
+        }
+        // Some clients repeat the service request before each attempt.
+        if self.login == AuthState::NotStarted {
+            self.login = AuthState::InProgress(0);
+        }
+        self.send(Writer::new(number::SERVICE_ACCEPT).string(SERVICE));
+        Ok(())
+    }
+
+    fn on_login_request(
+        &mut self,
+        payload: &[u8],
+        mut reader: Reader<'_>,
+        is_authorized: &dyn Fn(&Fingerprint) -> bool,
+    ) -> Result<Option<Event>, SshError> {
+        let session = match (&mut self.login, self.session_id) {
+            (AuthState::Done, _) => return Ok(None),
+            (AuthState::InProgress(ATTEMPTS_MAX), _) => return Err(SshError::TooManyAttempts),
+            (AuthState::InProgress(attempts), Some(session)) => {
+                *attempts += 1;
+                session
+            }
+            _ => return Err(SshError::Unexpected),
+        };
+        let (_user, service, method) = (reader.string()?, reader.text()?, reader.text()?);
+        if service != "ssh-connection" || method != METHOD {
+            self.send_auth_failure();
+            return Ok(None);
+        }
+        let (is_signed, algorithm, blob) = (reader.flag()?, reader.text()?, reader.string()?);
+        let fingerprint = Fingerprint::of(blob);
+        let is_usable = UserKey::parse(blob)?.is_some_and(|key| key.signs_with(algorithm));
+        if !is_usable || !is_authorized(&fingerprint) {
+            self.send_auth_failure();
+            return Ok(Some(Event::Refused(fingerprint)));
+        }
+        if !is_signed {
+            self.send(
+                Writer::new(number::USERAUTH_PK_OK)
+                    .string(algorithm)
+                    .string(blob),
+            );
+            return Ok(None);
+        }
+        let signed = &payload[..payload.len() - reader.0.len()];
+        let mut signature = Reader::over(reader.string()?);
+        if signature.text()? != algorithm {
+            return Err(SshError::Malformed);
+        }
+        self.wait_for(Operation::Verify {
+            blob: blob.into(),
+            algorithm: algorithm.into(),
+            message: Writer::default().string(session).raw(signed).0,
+            signature: signature.string()?.into(),
+        });
+        Ok(None)
+    }
+
+    fn on_verified(&mut self, key: Fingerprint, is_valid: bool) -> Event {
+        if !is_valid {
+            self.send_auth_failure();
+            return Event::Refused(key);
+        }
+        self.login = AuthState::Done;
+        self.send(Writer::new(number::USERAUTH_SUCCESS));
+        Event::LoggedIn(key)
+    }
+
+    fn send_auth_failure(&mut self) {
+        self.send(Writer::new(number::USERAUTH_FAILURE).string(METHOD).byte(0));
     }
 }

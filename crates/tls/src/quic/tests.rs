@@ -105,7 +105,7 @@ fn a_certificate_without_its_key_proves_nothing() {
     let (own, mut thief) = (node(&OURS, 1, NOW), node(&OURS, 2, NOW));
     let mut stolen = (*own.identity.chain).clone();
     stolen.key = thief.identity.chain.key.clone();
-    thief.resolver = crate::resolver::Resolver {
+    thief.resolver = crate::config::Resolver {
         certificates: Vec::new(),
         fallback: stolen.into(),
         authority: OURS.clone(),

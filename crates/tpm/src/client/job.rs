@@ -1,11 +1,11 @@
 //! The jobs of the TPM client, their results and errors.
 
-use crate::codec::attest::{MESSAGE_BYTES_MAX, NONCE_BYTES_MAX, SIGNATURE_BYTES_MAX};
-use crate::codec::bank::{Bank, BankDigests};
-use crate::codec::bytes::Malformed;
-use crate::codec::codes::CommandCode;
-use crate::codec::key::PUBLIC_BYTES_MAX;
-use crate::codec::response_code::ResponseCode;
+use crate::codec::attest::{
+    MESSAGE_BYTES_MAX, NONCE_BYTES_MAX, PUBLIC_BYTES_MAX, SIGNATURE_BYTES_MAX,
+};
+use crate::codec::codes::{CommandCode, ResponseCode};
+use crate::codec::packet::Malformed;
+use crate::codec::pcr::{Bank, BankDigests};
 use crate::limits::{PCRS_SHOWN, TPM_NV_BYTES};
 use alloc::boxed::Box;
 use core::fmt;

@@ -6,23 +6,17 @@
 //! restarts.
 
 pub(crate) mod job;
-mod nv_load;
-mod nv_write;
+mod nv;
 mod pcrs;
 mod procedure;
-mod quote;
 mod random;
 mod start;
-#[cfg(test)]
-mod tests;
-mod verdict;
-mod view;
 
 pub use job::{Nonce, NvData, PcrReport, QuoteReport, TpmError, TpmJob, TpmJobId, TpmOutput};
-pub use view::{Counters, TpmClientState};
 
-use crate::codec::bank::BankSet;
 use crate::codec::capability::{ActiveBanks, TpmIdentity};
+use crate::codec::codes::{CommandCode, ResponseCode};
+use crate::codec::pcr::BankSet;
 use crate::limits::{TPM_JOBS_MAX, TPM_MESSAGE_BYTES_MAX};
 use alloc::boxed::Box;
 use alloc::rc::Rc;
@@ -30,13 +24,13 @@ use alloc::vec;
 use procedure::{EncodedCommand, Response, Tpm};
 use rayos_base::digest::Digest;
 use rayos_base::fixed::{Full, Table};
+use rayos_base::histogram::Histogram;
 use rayos_base::metric::Usage;
 use rayos_base::pause::Pause;
 use rayos_base::task::{LocalBoxFuture, poll_once};
 use rayos_base::time::{Duration, Instant};
 use rayos_base::tpm::{TpmFault, TpmInfo, TpmPort};
 use start::{StartResult, start};
-use verdict::{is_fatal, may_retry, retry_delay};
 
 /// Maximum number of commands sent or completed in one step.
 const EVENTS_PER_STEP: usize = 4;
@@ -46,6 +40,11 @@ const START_PAUSE: Duration = Duration::from_millis(1000);
 const START_DURATION_MAX: Duration = Duration::from_secs(90);
 /// Extra time for a late job to flush its keys and sessions.
 const GRACE: Duration = Duration::from_secs(10);
+
+/// Maximum retries of a command while the TPM is busy.
+pub(crate) const RETRIES_MAX: u32 = 16;
+const RETRY_PAUSE_MIN: Duration = Duration::from_millis(10);
+const RETRY_PAUSE_MAX: Duration = Duration::from_millis(1000);
 
 enum Procedure {
     Start(LocalBoxFuture<'static, StartResult>),
@@ -418,3 +417,60 @@ impl TpmClient {
         true
     }
 }
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum TpmClientState {
+    Absent,
+    Starting,
+    Ready,
+    /// All jobs fail until `TpmClient::restart`.
+    Failed(TpmError),
+}
+
+counters! {
+    /// Totals since boot.
+    pub struct Counters: "tpm" {
+        /// Commands sent to the TPM.
+        commands,
+        /// Commands retried because the TPM was busy.
+        retries,
+        /// TPM commands that did not receive a complete response.
+        faults,
+        /// Malformed TPM responses.
+        malformed,
+        /// TPM responses with an error code.
+        refusals,
+        /// TPM jobs (command sequences) that succeeded.
+        jobs_done,
+        /// TPM jobs (command sequences) that failed.
+        jobs_failed,
+        /// Time from sending a TPM command to receiving its response.
+        latency: Histogram,
+    }
+}
+
+/// A self-test that continues in the background is not sent again, which would restart it.
+pub(crate) fn may_retry(pending: EncodedCommand, code: ResponseCode) -> bool {
+    let is_testing = code == ResponseCode::TESTING && pending.code == CommandCode::SelfTest;
+    code.is_transient() && !is_testing && pending.retries < RETRIES_MAX
+}
+
+pub(crate) fn retry_delay(retries: u32) -> Duration {
+    RETRY_PAUSE_MIN.doubled(retries).min(RETRY_PAUSE_MAX)
+}
+
+/// Whether the TPM is unusable after this error.
+pub(crate) fn is_fatal(error: &TpmError) -> bool {
+    match error {
+        TpmError::Refused { code, .. } => [
+            ResponseCode::FAILURE,
+            ResponseCode::INITIALIZE,
+            ResponseCode::BAD_TAG,
+        ]
+        .contains(code),
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests;

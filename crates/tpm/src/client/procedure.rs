@@ -3,10 +3,10 @@
 //! A procedure is an `async fn` that sends one command at a time.
 
 use super::job::{TpmError, TpmJob, TpmOutput};
-use super::{nv_load, nv_write, pcrs, quote, random};
-use crate::codec::bank::BankSet;
+use super::{nv, pcrs, random};
 use crate::codec::codes::CommandCode;
 use crate::codec::packet::{self, ResponsePacket, ResponseParts, TpmCommand};
+use crate::codec::pcr::BankSet;
 use crate::codec::session::Authorisation;
 use crate::limits::TPM_MESSAGE_BYTES_MAX;
 use alloc::boxed::Box;
@@ -112,9 +112,9 @@ pub(crate) async fn run(
         TpmJob::Extend { pcr, digests } => pcrs::extend(&tpm, pcr, &digests, active_banks).await,
         TpmJob::ReadPcrs => pcrs::read(&tpm).await,
         TpmJob::Random { bytes } => random::read(&tpm, bytes).await,
-        TpmJob::Quote { nonce } => quote::quote(&tpm, nonce).await,
-        TpmJob::NvStore { index, owner, data } => nv_write::store(&tpm, index, owner, &data).await,
-        TpmJob::NvLoad { index } => nv_load::load(&tpm, index).await,
-        TpmJob::NvRemove { index, owner } => nv_write::remove(&tpm, index, owner).await,
+        TpmJob::Quote { nonce } => pcrs::quote(&tpm, nonce).await,
+        TpmJob::NvStore { index, owner, data } => nv::store(&tpm, index, owner, &data).await,
+        TpmJob::NvLoad { index } => nv::load(&tpm, index).await,
+        TpmJob::NvRemove { index, owner } => nv::remove(&tpm, index, owner).await,
     }
 }

@@ -2,7 +2,7 @@
 
 use super::job::{RANDOM_BYTES_MAX, TpmError, TpmOutput};
 use super::procedure::Tpm;
-use crate::codec::bytes::Malformed;
+use crate::codec::packet::Malformed;
 use crate::codec::simple::{GetRandom, parse_one_sized};
 use rayos_base::fixed::Vec;
 

@@ -5,7 +5,7 @@ use super::procedure::{Response, Tpm};
 use crate::codec::capability::{
     ActiveBanks, CapabilityQuery, GetCapability, IDENTITY_PROPERTIES, MANUFACTURER, TpmIdentity,
 };
-use crate::codec::response_code::ResponseCode;
+use crate::codec::codes::ResponseCode;
 use crate::codec::simple::{SelfTest, Startup};
 use alloc::rc::Rc;
 

@@ -1,10 +1,8 @@
 //! Capabilities of a TPM (TPM 2.0 Library, part 3, 30.2).
 
-use super::bank::{Bank, BankSet};
-use super::bytes::{Malformed, Reader, Writer};
 use super::codes::CommandCode;
-use super::packet::{HANDLES_MAX, TpmCommand};
-use super::pcr::PcrSelection;
+use super::packet::{HANDLES_MAX, Malformed, Reader, TpmCommand, Writer};
+use super::pcr::{Bank, BankSet, PcrSelection};
 use rayos_base::fixed::Text;
 
 const CAPABILITY_PCRS: u32 = 5;

@@ -4,15 +4,11 @@
 //! Both directions are implemented, because simulated TPMs parse commands and encode responses.
 
 pub mod attest;
-pub mod bank;
-pub mod bytes;
 pub mod capability;
 pub mod codes;
-pub mod key;
 pub mod nv;
 pub mod packet;
 pub mod pcr;
-pub mod response_code;
 pub mod session;
 pub mod simple;
 

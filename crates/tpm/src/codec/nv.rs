@@ -1,8 +1,7 @@
 //! NV memory (TPM 2.0 Library, part 3, 31).
 
-use super::bytes::{Malformed, Reader, Writer};
 use super::codes::{CommandCode, algorithm, handle};
-use super::packet::{HANDLES_MAX, TpmCommand};
+use super::packet::{HANDLES_MAX, Malformed, Reader, TpmCommand, Writer};
 use rayos_base::digest::{DIGEST_BYTES, sha256};
 
 /// Bits of `TPMA_NV` (part 2, 13.4).

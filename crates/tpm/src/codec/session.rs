@@ -3,9 +3,8 @@
 //! SHA-256, unsalted and unbound (TPM 2.0 Library, part 1, 19.6). An eavesdropper on the bus does not see the secret,
 //! and modified commands and responses are detected. A weak secret can be guessed offline, so it should be long.
 
-use super::bytes::{Malformed, Reader, Writer};
 use super::codes::{CommandCode, algorithm, handle};
-use super::packet::{HANDLES_MAX, ResponseParts, TpmCommand};
+use super::packet::{HANDLES_MAX, Malformed, Reader, ResponseParts, TpmCommand, Writer};
 use hmac::{Hmac, KeyInit, Mac};
 use rayos_base::digest::{DIGEST_BYTES, Digest, sha256};
 use sha2::Sha256;

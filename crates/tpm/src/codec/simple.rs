@@ -1,8 +1,7 @@
 //! The simple commands: startup, shutdown, self-test, random bytes, flush.
 
-use super::bytes::{Malformed, Reader, Writer};
 use super::codes::CommandCode;
-use super::packet::{HANDLES_MAX, TpmCommand};
+use super::packet::{HANDLES_MAX, Malformed, Reader, TpmCommand, Writer};
 
 /// Part 3, 9.3: the first command after power-on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

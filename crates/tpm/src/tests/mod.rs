@@ -3,11 +3,10 @@
 mod crb_model;
 mod fuzz;
 mod shutdown;
-mod table;
 mod tis_model;
 mod transports;
 
-use crate::exchange::ACCESSES_PER_POLL_MAX;
+use crate::transport::ACCESSES_PER_POLL_MAX;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::tpm::{TpmFault, TpmPort};
 use std::vec::Vec;

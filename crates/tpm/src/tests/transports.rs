@@ -6,10 +6,11 @@ use super::{Model, command, echo, run};
 use crate::crb::Crb;
 use crate::tis::Tis;
 use crate::transport::TransportPort;
-use crate::{REGISTERS_ADDRESS, REGISTERS_BYTES};
+use crate::{REGISTERS_ADDRESS, REGISTERS_BYTES, open};
 use rayos_base::pause::Pause;
+use rayos_base::registers::Registers;
 use rayos_base::time::{Duration, Instant};
-use rayos_base::tpm::{TpmFault, TpmPort};
+use rayos_base::tpm::{TpmFault, TpmInterface, TpmPort, TpmTable, UnsupportedStartMethod};
 
 const START: Instant = Instant::from_nanos(1_000_000_000);
 /// Longer than any timeout of a short command with all its phases.
@@ -257,4 +258,60 @@ fn an_absent_device_is_not_opened() {
     assert!(Tis::open(model).is_none());
     let model = CrbModel::new(crb_model::Defect::Vanishes(0), 1);
     assert!(Crb::open(model).is_none());
+}
+
+/// Every register reads as 1, which both interfaces accept as a present TPM.
+struct Ones;
+
+impl Registers for Ones {
+    fn bytes(&self) -> usize {
+        0x5000
+    }
+
+    fn read_u8(&self, _: usize) -> u8 {
+        1
+    }
+
+    fn read_u16(&self, _: usize) -> u16 {
+        1
+    }
+
+    fn read_u32(&self, _: usize) -> u32 {
+        1
+    }
+
+    fn write_u8(&self, _: usize, _: u8) {}
+
+    fn write_u16(&self, _: usize, _: u16) {}
+
+    fn write_u32(&self, _: usize, _: u32) {}
+}
+
+fn opened(
+    interface: Result<TpmInterface, UnsupportedStartMethod>,
+    control_address: u64,
+) -> &'static str {
+    let table = TpmTable {
+        interface,
+        control_address,
+        log: None,
+    };
+    open(Ones, &table).map_or_else(|reason| reason, |port| port.info().interface)
+}
+
+#[test]
+fn a_crb_at_a_non_standard_address_is_rejected() {
+    let usual = REGISTERS_ADDRESS + 0x40;
+    assert_eq!(opened(Ok(TpmInterface::Crb), usual), "crb");
+    for elsewhere in [0, REGISTERS_ADDRESS, usual + 0x1000, 0xbd00_0000, u64::MAX] {
+        let reason = opened(Ok(TpmInterface::Crb), elsewhere);
+        assert!(reason.contains("non-standard address"), "{elsewhere:#x}");
+    }
+}
+
+#[test]
+fn tis_has_a_fixed_address_and_other_start_methods_are_rejected() {
+    assert_eq!(opened(Ok(TpmInterface::Tis), 0), "tis");
+    let reason = opened(Err(UnsupportedStartMethod(2)), REGISTERS_ADDRESS + 0x40);
+    assert!(reason.contains("ACPI start method"), "{reason}");
 }

@@ -1,10 +1,9 @@
 //! Reads the disks independently and compares them with the table.
 
 use super::super::*;
-use super::rig::{FIRST, Rig, tag_of};
+use super::{FIRST, Rig, tag_of};
 use crate::table::TreeRoot;
-use page::PagePosition;
-use pointer::BlockPointer;
+use page::{PagePosition, BlockPointer};
 use std::collections::BTreeMap;
 use std::string::{String, ToString};
 use std::vec::Vec;

@@ -1,7 +1,7 @@
 //! Damaged and forged metadata: typed errors, no panic, no endless loop.
 
 use super::super::*;
-use super::rig::{FIRST, MemoryJournal, Rig};
+use super::{FIRST, MemoryJournal, Rig};
 use crate::row::{JournalRecord, JournalRow};
 use crate::table::{TreeRoot, VolumeTable};
 use rayos_base::crc32c::crc32c;
@@ -78,12 +78,7 @@ impl Forger<'_> {
     }
 
     /// Forges one page on a random path; gives the pointer with its new checksum.
-    fn forge(
-        &mut self,
-        pointer: pointer::BlockPointer,
-        level: u8,
-        root: u32,
-    ) -> pointer::BlockPointer {
+    fn forge(&mut self, pointer: page::BlockPointer, level: u8, root: u32) -> page::BlockPointer {
         let page = self.page(pointer.block).to_vec();
         let used: Vec<usize> = (0..page::ENTRIES)
             .filter(|index| !page::entry(&page, *index).is_none())
@@ -100,10 +95,10 @@ impl Forger<'_> {
         }
         let crc = crc32c(&page);
         self.page(pointer.block).copy_from_slice(&page);
-        pointer::BlockPointer { crc, ..pointer }
+        page::BlockPointer { crc, ..pointer }
     }
 
-    fn scribble(&mut self, page: &mut [u8], used: &[usize], own: pointer::BlockPointer, root: u32) {
+    fn scribble(&mut self, page: &mut [u8], used: &[usize], own: page::BlockPointer, root: u32) {
         let at = self.prng.below(page::ENTRIES as u64) as usize;
         let from = used.first().copied().unwrap_or(0);
         let entry = page::entry(page, from);
@@ -113,7 +108,7 @@ impl Forger<'_> {
             1 => page::set_entry(
                 page,
                 at,
-                &pointer::BlockPointer {
+                &page::BlockPointer {
                     block: root,
                     ..entry
                 },
@@ -124,7 +119,7 @@ impl Forger<'_> {
             // An arbitrary block.
             4 => {
                 let block = self.prng.below(300) as u32;
-                page::set_entry(page, at, &pointer::BlockPointer { block, ..entry });
+                page::set_entry(page, at, &page::BlockPointer { block, ..entry });
             }
             5 => {
                 let byte = self.prng.below(page.len() as u64) as usize;
@@ -214,7 +209,7 @@ fn ten_thousand_damaged_pages_are_refused_or_walked_to_an_end() {
         let position = page::PagePosition::root(levels);
         let refused = page::check(&page, position, &tree.root, 256);
         assert!(refused.is_err(), "{seed} has the checksum of another page");
-        let pointer = pointer::BlockPointer {
+        let pointer = page::BlockPointer {
             crc: crc32c(&page),
             ..tree.root
         };

@@ -2,8 +2,7 @@
 
 use super::super::*;
 use super::audit::audit;
-use super::name;
-use super::rig::Rig;
+use super::{Rig, name};
 use std::vec::Vec;
 
 #[test]

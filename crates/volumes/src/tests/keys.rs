@@ -1,7 +1,7 @@
 //! Tests key-value operations, including power cuts during updates.
 
 use super::super::*;
-use super::rig::Rig;
+use super::Rig;
 use crate::objects::{KeyOperation, KeyOutcome};
 use rayos_base::prng::Prng;
 use std::collections::BTreeMap;

@@ -2,8 +2,7 @@
 
 use super::super::*;
 use super::audit::audit;
-use super::name;
-use super::rig::{Rig, fill};
+use super::{Rig, fill, name};
 use crate::limits::VOLUME_REQUESTS_MAX;
 use rayos_base::tenant::Tenant;
 use rayos_block::IoPriority;
@@ -107,7 +106,7 @@ fn all_accepted_requests_complete_and_excess_ones_are_rejected() {
             let (block, blocks) = (rig.prng.below(2_000) * 30, 1 + rig.prng.below(16));
             let mut data = rig.buffer();
             for segment in 0..blocks as usize {
-                fill(data_path::block_mut(&mut data, segment), number + 1);
+                fill(serve::block_mut(&mut data, segment), number + 1);
             }
             let operation = match rig.prng.below(4) {
                 0 => VolumeOperation::Read,

@@ -1,8 +1,8 @@
 //! Compares volumes with a naive model.
 
 use super::super::*;
+use super::Rig;
 use super::audit::audit;
-use super::rig::Rig;
 use rayos_base::prng::Prng;
 use rayos_base::seeds::seeds;
 use std::format;

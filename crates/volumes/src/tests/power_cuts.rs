@@ -1,8 +1,8 @@
 //! Cuts the power at every point of a random workload.
 
+use super::Rig;
 use super::audit::audit;
 use super::model::Model;
-use super::rig::Rig;
 use crate::VolumeOperation;
 use rayos_base::buffer::Buffer;
 use rayos_base::prng::Prng;

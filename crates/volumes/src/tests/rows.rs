@@ -1,7 +1,7 @@
 //! Table rows survive a round trip.
 
 use crate::limits::VOLUMES_MAX;
-use crate::pointer::BlockPointer;
+use crate::page::BlockPointer;
 use crate::row::{
     JournalRecord, JournalRow, MapTree, PoolRow, RowError, SnapshotRow, VolumeKind, VolumeLimits,
     VolumeName, VolumeRow,

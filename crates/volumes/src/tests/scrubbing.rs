@@ -3,8 +3,7 @@
 use super::super::*;
 use super::audit::audit;
 use super::model::Model;
-use super::name;
-use super::rig::{FIRST, Rig};
+use super::{FIRST, Rig, name};
 use crate::members::MemberState;
 use rayos_base::tenant::Tenant;
 use std::vec::Vec;

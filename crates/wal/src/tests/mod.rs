@@ -2,7 +2,6 @@
 
 mod bench;
 mod damage;
-mod flips;
 mod healthy;
 mod hostile;
 mod reopening;

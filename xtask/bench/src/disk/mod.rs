@@ -8,8 +8,7 @@ use std::cell::RefCell;
 use std::path::Path;
 use std::rc::Rc;
 
-use xtask::qemu::devices::Device;
-use xtask::qemu::model::Model;
+use xtask::qemu::devices::{Device, Model};
 use xtask::qemu::{Boot, Shape};
 
 use super::comparison::{Bench, Comparison, Contender};

@@ -8,7 +8,7 @@ mod services;
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use xtask::qemu::model::Model;
+use xtask::qemu::devices::Model;
 
 use super::comparison::{Bench, Comparison, Contender};
 use super::guest::Guest;

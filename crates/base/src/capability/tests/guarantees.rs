@@ -1,6 +1,7 @@
-//! Tests of the guarantees of `Grants`.
+//! Tests of capability sets and of the guarantees of `Grants`.
 
 use super::super::constraint::{Constraints, PortRange};
+use super::super::*;
 use super::super::{
     AccessBasis, Capability, CapabilityDenial, CapabilityEventKind, CapabilityRequest,
     CapabilitySet, GrantChange, GrantError, GrantRequest, Grants,
@@ -10,6 +11,7 @@ use crate::subject::Subject;
 use crate::tenant::Tenant;
 use crate::time::{Duration, Instant};
 use core::num::{NonZeroU32, NonZeroU64};
+use std::format;
 use std::vec::Vec;
 
 const NET: CapabilitySet = CapabilitySet::of(Capability::Net);
@@ -372,4 +374,27 @@ fn only_effective_changes_increment_the_version() {
         Ok(None)
     );
     assert_eq!(grants.version(), before + 2);
+}
+
+#[test]
+fn a_set_contains_and_displays_its_members() {
+    let set = CapabilitySet::of(Capability::Net).with(Capability::Administer);
+    assert!(set.contains(Capability::Net) && !set.contains(Capability::Gpu));
+    assert_eq!(format!("{set}"), "NET|ADMIN");
+    assert_eq!(format!("{}", CapabilitySet::NONE), "none");
+    assert_eq!(CapabilitySet::from_bits(set.bits() | 1 << 15), set);
+    assert!(CapabilitySet::ALL.contains_all(set) && !set.contains_all(CapabilitySet::ALL));
+    assert_eq!(
+        set.without(Capability::Net.into()),
+        Capability::Administer.into()
+    );
+}
+
+#[test]
+fn every_capability_is_found_by_its_name() {
+    for capability in Capability::ALL {
+        assert_eq!(Capability::parse(capability.name()), Some(capability));
+    }
+    assert_eq!(Capability::parse("disk_r"), Some(Capability::DiskRead));
+    assert_eq!(Capability::parse("ROOT"), None);
 }

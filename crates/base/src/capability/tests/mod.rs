@@ -3,4 +3,3 @@
 mod guarantees;
 mod model;
 mod random;
-mod set;

@@ -1,10 +1,9 @@
 //! Screen tests: text, pixels, and hostile input.
 
 mod console;
-mod picture;
 mod terminal;
 
-use super::pixel::PixelFormat;
+use super::framebuffer::PixelFormat;
 use super::{Framebuffer, Geometry, ScreenConsole};
 use rayos_base::console::Console;
 use rayos_base::input::Keymap;

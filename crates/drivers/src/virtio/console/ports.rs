@@ -3,9 +3,8 @@
 //! Limits: ports 1 to `PORTS_MAX`, because all queues must be set up before the device names its ports.
 
 use crate::limits::VIRTIO_CONSOLE_BUFFERS;
-use crate::virtio::protocol_error::ProtocolError;
 use crate::virtio::queue::{DmaRegion, Virtqueue};
-use crate::virtio::transport::{StartError, Transport};
+use crate::virtio::transport::{ProtocolError, StartError, Transport};
 use alloc::vec::Vec;
 use rayos_platform::memory::SharedMemory;
 

@@ -1,7 +1,7 @@
 //! The 2D commands of a virtio GPU (virtio 1.2, 5.7.6).
 
-use crate::virtio::protocol_error::ProtocolError;
-use rayos_console::screen::dirty::Rectangle;
+use crate::virtio::transport::ProtocolError;
+use rayos_console::screen::framebuffer::Rectangle;
 
 /// The size of the longest command.
 pub(crate) const COMMAND_BYTES_MAX: usize = 56;

@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::virtio::fake::FakeDevice;
+use rayos_base::display::PanelItem;
 use rayos_base::fixed::Text;
-use rayos_base::panel::PanelItem;
 use rayos_platform::memory::read_as_device;
 use std::vec::Vec;
 

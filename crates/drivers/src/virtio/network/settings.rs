@@ -1,9 +1,8 @@
 //! The negotiated features and configuration of a network card.
 
-use crate::virtio::features::EVENT_INDEX;
-use crate::virtio::negotiation::negotiate;
-use crate::virtio::protocol_error::ProtocolError;
-use crate::virtio::transport::{StartError, Transport, read_config};
+use crate::virtio::transport::{
+    EVENT_INDEX, ProtocolError, StartError, Transport, negotiate, read_config,
+};
 use rayos_base::network_port::OffloadView;
 
 const CHECKSUM: u64 = 1 << 0;

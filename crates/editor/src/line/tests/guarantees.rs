@@ -1,6 +1,6 @@
 //! The editor's guarantees to a session: bounds, counters and recovery.
 
-use super::rig::{PROMPT, Rig};
+use super::{PROMPT, Rig};
 use crate::limits::{PASTE_BYTES_MAX, SESSION_OUTPUT_BYTES};
 use crate::line::{EditorEvent, LineEditor, LineError, STEP_OUTPUT_MAX, TerminalSize};
 use rayos_base::limits::LINE_MAX;
@@ -51,7 +51,7 @@ fn lost_output_is_counted_and_redrawn_on_the_next_key() {
 fn a_key_without_a_start_begins_a_line_of_its_own() {
     let mut editor = LineEditor::default();
     let mut out = std::boxed::Box::default();
-    let complete = super::rig::TestCompleter;
+    let complete = super::TestCompleter;
     let now = rayos_base::time::Instant::ZERO;
     editor.redraw(&mut out);
     editor.hide(&mut out);

@@ -1,6 +1,6 @@
 //! Runs `sessions.txt`: typed keys and the expected screens.
 
-use super::rig::Rig;
+use super::Rig;
 use rayos_base::time::Duration;
 use std::string::String;
 use std::vec::Vec;

@@ -1,6 +1,6 @@
 //! Fuzz tests: a valid line still works after megabytes of random input.
 
-use super::rig::{PROMPT, Rig};
+use super::{PROMPT, Rig};
 use crate::line::EditorEvent;
 use crate::parse::{ParsedLine, TokenBuffer};
 use rayos_base::prng::Prng;

@@ -2,26 +2,32 @@
 //!
 //! Invariants: a step either reads sectors and saves its position, or makes one whole transaction; lookup results are
 //! invalid once any directory has changed; unpublished clusters are freed when the operation fails.
+//!
+//! Output is streamed: whenever the buffer is full, the operation waits until the caller has consumed it.
 
-mod read;
 mod transfer;
-mod write;
 
-use super::error::FileError;
+use super::client::{FileAction, FileError, FileRequest};
 use super::locate::{PathWalk, ResolvedPath};
-use super::request::{FileAction, FileRequest};
+use crate::files::listing;
 use crate::{
     ChainToFree, ClusterChain, ClusterReclaimer, ClusterSearch, CommitStage, DirectoryWalk,
-    FatAbort, FatEntry, FatError, FatGeometry, FatLookupResult, FatReader, FreeClusterCounter,
-    LongName, NewChain, ReclaimedClusters, Sectors, SlotLocation, is_directory_path,
+    EntryTarget, FatAbort, FatEntry, FatError, FatGeometry, FatLookupResult, FatReader,
+    FreeClusterCounter, LongName, NewChain, ReclaimedClusters, Sectors, SlotLocation,
+    is_directory_path,
 };
 use alloc::boxed::Box;
 use rayos_base::buffer::Buffer;
 use rayos_base::digest::Hasher;
+use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::file_sink::FileId;
 use rayos_base::oneshot::Sender;
 use transfer::CopyOrMove;
-use write::removal;
+
+/// File chunks or directory entries handled per step.
+pub(crate) const CHUNKS_PER_STEP: usize = 64;
+/// The largest chunk: a sector of a file, or an entry with the longest name.
+pub(crate) const CHUNK_BYTES_MAX: usize = 1024;
 
 /// The volume state that a step works on.
 pub(crate) struct FatContext<'a> {
@@ -481,4 +487,251 @@ impl FileOperation {
         };
         Ok(())
     }
+
+    /// Whether the output is delivered in chunks.
+    pub(crate) const fn streams_output(&self) -> bool {
+        matches!(
+            self.request.action,
+            FileAction::List | FileAction::Show | FileAction::Send
+        )
+    }
+
+    /// Whether the caller must consume output before another chunk fits.
+    pub(crate) const fn is_full(&self) -> bool {
+        self.buffer.capacity() - self.filled < CHUNK_BYTES_MAX
+    }
+
+    /// Drops the first `bytes` of output, which the caller has consumed.
+    pub(crate) fn consume_output(&mut self, bytes: usize) {
+        self.buffer.bytes_mut().copy_within(bytes..self.filled, 0);
+        self.filled -= bytes;
+        self.has_shown = true;
+    }
+
+    /// Ends the operation because no more output is wanted.
+    pub(crate) fn stop_output(&mut self) {
+        self.phase = Phase::Ended;
+        self.filled = 0;
+    }
+
+    /// Returns and clears the flag that earlier output is stale and will be sent again.
+    pub(crate) const fn take_stale(&mut self) -> bool {
+        core::mem::replace(&mut self.is_output_stale, false)
+    }
+
+    const fn restart_output(&mut self) {
+        self.filled = 0;
+        self.is_output_stale = self.has_shown;
+        self.has_shown = false;
+    }
+
+    /// Adds an entry to the listing.
+    fn push_entry(&mut self, item: &FatEntry) {
+        if let Some(end) = listing::push(self.buffer.bytes_mut(), self.filled, item) {
+            self.filled = end;
+        }
+    }
+
+    /// Starts reading, or resumes if only other files have changed. A replacement is always detected: to get its old
+    /// clusters back, the file would have to be replaced twice between two steps, which cannot happen.
+    fn begin_reading(&mut self, item: &FatEntry) -> Phase {
+        let paused = self.paused.take();
+        if let Some(reading) = paused.filter(|reading| reading.is_reading(item)) {
+            return Phase::Reading(reading);
+        }
+        self.restart_output();
+        self.hasher = Hasher::default();
+        self.size = u64::from(item.size);
+        Phase::Reading(FatReader::new(item.first, item.size))
+    }
+
+    fn list(&mut self, cx: &mut FatContext<'_>) -> Result<(), FatAbort> {
+        for _ in 0..CHUNKS_PER_STEP {
+            let is_full = self.is_full();
+            let Phase::Listing(walk) = &mut self.phase else {
+                return Ok(());
+            };
+            if is_full {
+                return Ok(());
+            }
+            match walk.next(cx.sectors, cx.geometry)? {
+                Some(item) => self.push_entry(&item),
+                None => self.phase = Phase::Ended,
+            }
+        }
+        Ok(())
+    }
+
+    fn read(&mut self, cx: &mut FatContext<'_>) -> Result<(), FatAbort> {
+        for _ in 0..CHUNKS_PER_STEP {
+            let Phase::Reading(reading) = &mut self.phase else {
+                return Ok(());
+            };
+            let (buffer, filled) = (&mut self.buffer, &mut self.filled);
+            let (is_sum, hasher) = (self.request.action == FileAction::Sum, &mut self.hasher);
+            let has_space = is_sum || *filled + SECTOR_BYTES <= buffer.capacity();
+            let has_more = (has_space || reading.is_at_end())
+                && reading.next(cx.sectors, cx.geometry, &mut |chunk| {
+                    if is_sum {
+                        return hasher.update(chunk);
+                    }
+                    let free = &mut buffer.bytes_mut()[*filled..];
+                    let count = free.len().min(chunk.len());
+                    free[..count].copy_from_slice(&chunk[..count]);
+                    *filled += count;
+                })?;
+            if has_more {
+                continue;
+            }
+            let is_done = reading.is_done();
+            match self.request.action {
+                FileAction::Copy { .. } => self.begin_writing(),
+                // The caller must consume the buffer first.
+                FileAction::Show | FileAction::Send if !is_done => {}
+                _ => self.phase = Phase::Ended,
+            }
+            return Ok(());
+        }
+        Ok(())
+    }
+
+    fn write(&mut self, cx: &mut FatContext<'_>) -> Result<(), FatAbort> {
+        let data = &self.buffer.bytes()[..self.filled];
+        let search = self.search.unwrap_or(cx.search.restarted());
+        let geometry = cx.geometry;
+        let extended = crate::extend(cx.sectors, geometry, search, self.new_chain, data)?;
+        self.search = Some(extended.search);
+        *cx.search = extended.search;
+        deduct_free(cx.free, extended.clusters);
+        self.new_chain = extended.new_chain;
+        self.buffer
+            .bytes_mut()
+            .copy_within(extended.bytes..self.filled, 0);
+        self.filled -= extended.bytes;
+        if self.filled > 0 {
+            return Ok(());
+        }
+        if self.is_input_complete {
+            self.size = u64::from(self.new_chain.size);
+            self.begin_publishing(cx.generation);
+        } else if let Some(reading) = self.paused.take() {
+            // A copy continues with its next chunk.
+            self.phase = Phase::Reading(reading);
+        }
+        Ok(())
+    }
+
+    fn publish(&mut self, cx: &mut FatContext<'_>) -> Result<(), FatAbort> {
+        let Phase::Publishing(name, found) = &self.phase else {
+            unreachable!("not publishing");
+        };
+        let (first, size) = (self.new_chain.first, self.new_chain.size);
+        let entry = match self.request.action {
+            FileAction::MakeDirectory => EntryTarget::Directory { first },
+            _ => EntryTarget::File { first, size },
+        };
+        let search = self.search.unwrap_or(cx.search.restarted());
+        let geometry = cx.geometry;
+        let published = crate::publish(cx.sectors, geometry, search, name, found, entry)?;
+        self.search = Some(published.search);
+        *cx.search = published.search;
+        if published.at.is_some() {
+            deduct_free(cx.free, published.clusters);
+            self.has_replaced = matches!(found, FatLookupResult::Present(_));
+            self.new_chain = NewChain::default();
+            self.phase = freeing(found.first_cluster());
+        }
+        Ok(())
+    }
+
+    /// Uses the otherwise unused buffer as the mark bitmap.
+    fn reclaim(&mut self, cx: &mut FatContext<'_>) -> Result<(), FatAbort> {
+        let Phase::Reclaiming(reclaim) = &mut self.phase else {
+            unreachable!("not reclaiming");
+        };
+        let marks = self.buffer.bytes_mut();
+        let reclaim = match reclaim {
+            Some(reclaim) => reclaim,
+            none => none.insert(Box::new(ClusterReclaimer::new(cx.geometry, marks))),
+        };
+        if let Some(found) = reclaim.step(marks, cx.sectors, cx.geometry)? {
+            *cx.free = Some(found.free);
+            *cx.reclaimed = Some(found);
+            self.phase = Phase::Ended;
+        }
+        Ok(())
+    }
+
+    fn seek(&mut self, cx: &mut FatContext<'_>) -> Result<(), FatAbort> {
+        for _ in 0..CHUNKS_PER_STEP {
+            let Phase::Seeking(item, chain, last) = &mut self.phase else {
+                return Ok(());
+            };
+            let clusters = item.size.div_ceil(cx.geometry.cluster_bytes());
+            if chain.walked() == clusters {
+                *last = chain.cluster;
+            }
+            // Follow the chain to its end to rule out a cycle.
+            if chain.advance(cx.sectors, cx.geometry)? {
+                continue;
+            }
+            if chain.walked() < clusters {
+                let cluster = chain.cluster;
+                return Err(FatError::BrokenChain { cluster }.into());
+            }
+            self.phase = Phase::Appending(item.clone(), *last);
+        }
+        Ok(())
+    }
+
+    fn append(&mut self, cx: &mut FatContext<'_>) -> Result<(), FatAbort> {
+        let Phase::Appending(item, last) = &self.phase else {
+            unreachable!("not appending");
+        };
+        let data = &self.buffer.bytes()[..self.filled];
+        let search = self.search.unwrap_or(cx.search.restarted());
+        let geometry = cx.geometry;
+        let appended = crate::append(cx.sectors, geometry, search, item, *last, data)?;
+        self.search = Some(appended.search);
+        *cx.search = appended.search;
+        if appended.is_done {
+            deduct_free(cx.free, appended.clusters);
+            self.size = u64::from(appended.size);
+            // An empty file may still have clusters.
+            let unused = if *last == 0 { item.first } else { 0 };
+            self.phase = freeing(unused);
+        }
+        Ok(())
+    }
+
+    fn make_directory(&mut self, parent: u32, cx: &mut FatContext<'_>) -> Result<(), FatAbort> {
+        let search = self.search.unwrap_or(cx.search.restarted());
+        let geometry = cx.geometry;
+        let (made, search) = crate::make_directory(cx.sectors, geometry, search, parent)?;
+        self.search = Some(search);
+        *cx.search = search;
+        if let Some(first) = made {
+            deduct_free(cx.free, 1);
+            self.new_chain = NewChain::of_directory(first);
+            self.begin_publishing(cx.generation);
+        }
+        Ok(())
+    }
+}
+
+/// Returns the first phase of removing `item`.
+fn removal(item: Box<FatEntry>, geometry: &FatGeometry) -> Result<Phase, FatError> {
+    if item.is_read_only {
+        return Err(FatError::ReadOnly);
+    }
+    if !item.is_directory {
+        return Ok(Phase::Removing(item));
+    }
+    geometry.check_cluster(item.first)?;
+    let walk = Box::new(DirectoryWalk::new(item.first));
+    Ok(Phase::CheckingEmpty(item, walk))
+}
+
+pub(crate) fn deduct_free(free: &mut Option<u32>, clusters: u32) {
+    *free = free.map(|free| free.saturating_sub(clusters));
 }

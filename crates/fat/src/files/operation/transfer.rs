@@ -4,8 +4,8 @@
 //! resolved again after any directory changes.
 
 use super::{FatContext, FileOperation, Phase, freeing};
+use crate::files::client::FileAction;
 use crate::files::locate::{PathWalk, ResolvedPath};
-use crate::files::request::FileAction;
 use crate::{
     FatAbort, FatEntry, FatError, FatGeometry, FatLookupResult, is_directory_path, path_components,
 };
@@ -187,7 +187,7 @@ impl FileOperation {
         self.search = Some(renamed.search);
         *cx.search = renamed.search;
         if let Some(at) = renamed.at {
-            super::write::deduct_free(cx.free, renamed.clusters);
+            super::deduct_free(cx.free, renamed.clusters);
             let replaced = found.first_cluster();
             self.has_replaced = matches!(found, FatLookupResult::Present(_));
             self.phase = match at.sector == source.at.sector {

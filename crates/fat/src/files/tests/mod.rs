@@ -7,8 +7,6 @@ mod concurrency;
 mod damage;
 mod errors;
 mod foreign;
-mod fuzz;
 mod model;
 mod power;
-mod stress;
 mod transfers;

@@ -3,9 +3,8 @@
 use super::controllers::Script;
 use crate::{accepted, messages, padded};
 use rayos_base::time::Instant;
-use rayos_drivers::pci::address::PciAddress;
-use rayos_drivers::pci::capabilities::Capabilities;
-use rayos_drivers::pci::config::ConfigSpace;
+use rayos_drivers::pci::config::{ConfigSpace, PciAddress};
+use rayos_drivers::pci::function::Capabilities;
 use rayos_drivers::pci::hot_plug::HotPlugSlot;
 use rayos_drivers::pci::msi::{MsiMessage, MsixTable, enable_msi};
 use rayos_drivers::pci::{assign, bars, enumerate};

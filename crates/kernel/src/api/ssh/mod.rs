@@ -3,7 +3,6 @@
 //! Invariants: without an authorised key nothing listens and nothing is allocated; a host key on the disk is never
 //! replaced.
 
-mod client;
 mod commands;
 mod server;
 mod sftp;
@@ -20,7 +19,6 @@ use alloc::boxed::Box;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use client::SshNotice;
 use core::net::IpAddr;
 use rayos_base::digest::{Digest, sha256};
 use rayos_base::evidence::{self, Suspect, SuspectAction};
@@ -35,7 +33,7 @@ use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_ssh::{Fingerprint, HostKey, Program};
 use rayos_tcp::ServicePorts;
-use server::SshServer;
+use server::{SshNotice, SshServer};
 use sftp::SftpTransfers;
 
 limits! {
@@ -210,7 +208,7 @@ impl Ssh {
         };
         let mut notices = Vec::new();
         let keys = &self.keys;
-        let mut step = client::SshStepContext {
+        let mut step = server::SshStepContext {
             now: cx.now(),
             is_authorized: &|key| keys.iter().any(|it| it.fingerprint == *key),
             has_keys: !keys.is_empty(),
@@ -301,13 +299,13 @@ impl Ssh {
             || server.admit(&pipe, cx.spare_bytes() >= bytes).is_none()
         {
             self.counters.refused += 1;
-            return client::refuse(
+            return server::refuse(
                 &pipe,
                 "too many sessions, or too little memory; try again later",
             );
         }
         if matches!(&program, Program::Command(line) if line.starts_with("scp ")) {
-            return client::refuse(
+            return server::refuse(
                 &pipe,
                 "scp must use SFTP; omit -O, or add -s before OpenSSH 9",
             );

@@ -1,6 +1,6 @@
 //! The API's guarantees to its clients.
 
-use super::rig::{HOST, OTHER, Rig, body, status};
+use super::{HOST, OTHER, Rig, body, status};
 use crate::api::limits::{API_ANSWER_BYTES, API_WORKERS_MAX};
 use crate::api::web::METRICS_PORT;
 use rayos_base::caller::Caller;

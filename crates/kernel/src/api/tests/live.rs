@@ -1,6 +1,6 @@
 //! Tests of live views: admission, events and disconnection.
 
-use super::rig::{HOST, OTHER, Rig, body, status};
+use super::{HOST, OTHER, Rig, body, status};
 use crate::api::limits::API_WORKERS_MAX;
 use crate::api::live::LIVE_WATCHERS_MAX;
 use rayos_base::measurement::{Measurement, Value};

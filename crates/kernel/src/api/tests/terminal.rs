@@ -1,6 +1,6 @@
 //! Commands over a WebSocket.
 
-use super::rig::{HOST, Rig, status};
+use super::{HOST, Rig, status};
 use crate::api::terminal::TERMINALS_MAX;
 use rayos_socket::stream::{StreamId, Streams};
 use std::string::String;

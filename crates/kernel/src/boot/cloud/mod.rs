@@ -2,7 +2,6 @@
 
 #[cfg(target_os = "none")]
 mod fetch;
-mod scalars;
 pub mod settings;
 #[cfg(test)]
 mod tests;

@@ -1,15 +1,22 @@
 //! Converts the files of a NoCloud disk into `key=value` settings.
+//!
+//! Unsupported syntax is skipped, because most of a cloud-config is meant for other software. So are scalars with a
+//! path longer than `PATH_BYTES_MAX`, or after the first `SCALARS_MAX`.
 
-use super::scalars::{Scalars, scalars};
 use super::volume::NoCloudFiles;
 use alloc::format;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use core::convert::Infallible;
 use core::net::Ipv4Addr;
+use rayos_base::yaml::{self, YamlEvent, YamlSegment};
 
 const DEFAULT_ROUTES: [&str; 2] = ["default", "0.0.0.0/0"];
 /// Settings that are repeated for each value instead of taking a list.
 const REPEATED: [&str; 2] = ["alert", "ssh-key"];
+
+const PATH_BYTES_MAX: usize = 128;
+const SCALARS_MAX: usize = 2048;
 
 /// Later settings override earlier ones.
 pub fn translate([meta, network, user]: &NoCloudFiles) -> Result<Vec<String>, &'static str> {
@@ -138,5 +145,34 @@ fn address_of(interface: &Scalars<'_>) -> Option<String> {
         }
         (Some(address), _) => Some(address.into()),
         (None, _) => is_dhcp.then(|| "dhcp".into()),
+    }
+}
+
+pub type Scalars<'a> = Vec<(String, &'a str)>;
+
+pub fn scalars(text: &str) -> Scalars<'_> {
+    let mut found = Scalars::new();
+    let Ok(()) = yaml::scan::<Infallible>(text, |path, event| {
+        if let YamlEvent::Scalar(value) = event
+            && found.len() < SCALARS_MAX
+        {
+            let path = path
+                .iter()
+                .fold(String::new(), |path, segment| match segment {
+                    YamlSegment::Key(key) => join(&path, key),
+                    YamlSegment::Index(index) => join(&path, &index.to_string()),
+                });
+            found.push((path, value));
+        }
+        Ok(())
+    });
+    found
+}
+
+fn join(path: &str, key: &str) -> String {
+    match path {
+        _ if path.len() + key.len() >= PATH_BYTES_MAX => "?".into(),
+        "" => key.into(),
+        _ => format!("{path}/{key}"),
     }
 }

@@ -12,14 +12,12 @@ mod backup;
 mod bootstrap;
 mod clock;
 mod commands;
-mod credential;
 mod dedup;
 mod dtxn;
 mod join;
 mod kv_commands;
 pub mod message;
 mod progress;
-mod quorum_check;
 mod reads;
 mod replica;
 mod running;
@@ -44,8 +42,8 @@ use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::SocketAddr;
-use credential::ClusterCredential;
-use join::JoinTokenCheck;
+use join::{ClusterCredential, JoinTokenCheck};
+use progress::is_responsive;
 use rayos_base::codec::DecodeError;
 use rayos_base::crash_guard::CrashGuard;
 use rayos_base::failure::Failure;
@@ -57,7 +55,7 @@ use rayos_base::span::TraceContext;
 use rayos_base::time::Instant;
 use rayos_base::token::Token;
 use rayos_peer::CLUSTER_GUESTS_MAX;
-use rayos_raft::RaftRole;
+use rayos_raft::{Member, RaftRole};
 use rayos_redis::clients::RedisClients;
 use rayos_redis::session::SessionContext;
 use rayos_redis::sharding::ShardId;
@@ -184,6 +182,45 @@ impl Database {
             Stage::Running(running) => Ok(running),
             stage => Err(stage.reason()),
         }
+    }
+
+    /// Fails if the other nodes would lose their quorum without this one. Succeeds if that is unknown.
+    pub fn check_safe_to_stop(&self, now: Instant) -> Result<(), Failure> {
+        let Ok(running) = self.running() else {
+            return Ok(());
+        };
+        let raft = &running.replica.raft;
+        let (at, peers) = running.peers(now);
+        let (me, leader) = (raft.me(), raft.leader_node());
+        // Without a leader the store is already unavailable.
+        if leader.is_none() || peers.is_empty() {
+            return Ok(());
+        }
+        if let Some(shard) = running
+            .sharding
+            .shards
+            .as_ref()
+            .and_then(|it| it.needs_this_node())
+        {
+            return Err(Failure::new(format_args!(
+                "shard {shard} would lose its majority; add force to do it anyway"
+            )));
+        }
+        let is_live = |member: Member| {
+            let mut others = peers.iter().filter(|peer| peer.member == member);
+            member != me
+                && (leader == Some(member.node) || others.any(|peer| is_responsive(peer, at)))
+        };
+        let voters = raft.members().voters();
+        let all = voters.count();
+        // A sole voter must be allowed to shut down.
+        if all == 1 || raft.members().has_majority(is_live) {
+            return Ok(());
+        }
+        let left = raft.members().voters().filter(|it| is_live(*it)).count();
+        Err(Failure::new(format_args!(
+            "the store would stop on all nodes: {left} of {all} voters would be left; add force to do it anyway"
+        )))
     }
 }
 

@@ -1,7 +1,6 @@
 //! The store's `Subsystem` implementation and registry entry.
 
-use super::credential::ClusterCredential;
-use super::join::JoinTokenCheck;
+use super::join::{ClusterCredential, JoinTokenCheck};
 use super::running::{ReplyContext, RunningStore};
 use super::server::{REDIS_PORT, RedisServer};
 use super::shards::{self, RecoveredReplicas};
@@ -21,8 +20,7 @@ use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
 use rayos_redis::clients::RedisClients;
 use rayos_tcp::ServicePorts;
-use rayos_wal::LogArea;
-use rayos_wal::{Log, Lsn};
+use rayos_wal::{Log, LogArea, Lsn};
 
 /// Terms, votes, entries and snapshots.
 const LOG: LogArea = LogArea::large("raft", 16, 8);

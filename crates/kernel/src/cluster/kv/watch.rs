@@ -10,7 +10,7 @@ use rayos_base::fixed::Text;
 use rayos_base::oneshot::Sender;
 use rayos_base::report::Report;
 use rayos_base::time::Duration;
-use rayos_redis::budget::Budget;
+use rayos_redis::entry::Budget;
 use rayos_redis::glob;
 use rayos_redis::state::StoreState;
 

@@ -3,8 +3,7 @@
 //! Each anchor of the trail (`audit anchors`) becomes an entry. Its text names the boot, since each boot starts a new
 //! trail. A quote follows, attesting to the booted software and that the anchor was in the TPM.
 
-use super::running::RunningLedger;
-use super::sealing;
+use super::{RunningLedger, sealing};
 use crate::security::Security;
 use crate::security::audit::AuditChain;
 use crate::security::measured::request::{TpmExchange, TpmRequest};

@@ -1,6 +1,6 @@
 //! A node's secret key: in the TPM if there is one, else on the disk.
 
-use super::record::NotaryRecord;
+use super::NotaryRecord;
 use crate::security::measured::request::{TpmExchange, TpmRequest};
 use crate::security::request_tpm;
 use crate::subsystem::KernelContext;

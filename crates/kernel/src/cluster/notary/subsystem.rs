@@ -2,10 +2,8 @@
 
 use super::audit_heads::AuditHeads;
 use super::bootstrap::{KeyAnnouncement, LedgerBootstrap};
-use super::record::NotaryRecord;
-use super::running::RunningLedger;
 use super::sealing::{self, NotaryKey};
-use super::{CRASHED, Notary, Stage};
+use super::{CRASHED, Notary, NotaryRecord, RunningLedger, Stage};
 use crate::cluster::Cluster;
 use crate::security::Security;
 use crate::security::measured::boot::RootOfTrust;
@@ -23,9 +21,8 @@ use rayos_base::pause::PauseCursor;
 use rayos_base::time::Instant;
 use rayos_pbft::{BFT_BATCH_BYTES, BftRecovery, LedgerMember, LedgerMembers};
 use rayos_peer::{ClusterChannel, PeerState};
-use rayos_wal::LogArea;
 use rayos_wal::limits::LOG_SMALL_BATCH_BYTES;
-use rayos_wal::{Log, Lsn};
+use rayos_wal::{Log, LogArea, Lsn};
 
 /// The key, the members, votes and the newest entries.
 const LOG: LogArea = LogArea::small("notary", 30, 2);

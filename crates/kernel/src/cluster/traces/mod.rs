@@ -2,20 +2,20 @@
 //!
 //! Trace contexts travel separately from their writes, so that nodes without tracing understand all other messages.
 
-pub mod message;
-mod span;
-
-pub use message::TracedEntry;
-pub use span::NodeSpan;
-
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use message::TraceMessage;
+use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 use rayos_base::fixed::{Queue, Ring, Vec as FixedVec};
 use rayos_base::metric::Usage;
 use rayos_base::oneshot::Sender;
-use rayos_base::span::{SpanRecorder, TraceContext, TraceId};
+use rayos_base::span::{
+    AttributeValue, Span, SpanId, SpanKind, SpanRecorder, TraceContext, TraceId,
+};
 use rayos_base::time::{Duration, Instant};
 use rayos_peer::{CLUSTER_MESSAGE_BYTES_MAX, ClusterChannel, ClusterTransport, PeerState};
+use rayos_raft::LogPosition;
+
+const VERSION: u8 = 1;
 
 limits! {
     /// Trace contexts buffered for incoming writes; incoming log entries have a limit of the same size.
@@ -188,4 +188,261 @@ fn send(transport: &mut ClusterTransport, node: u8, message: &TraceMessage) {
     message.emit(&mut bytes);
     // A lost message only leaves the trace incomplete.
     let _ = transport.send(node, ClusterChannel::Traces, &bytes);
+}
+
+/// A span from any node. Its times are that node's uptime.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct NodeSpan {
+    /// The recording node; 0 for a machine outside any cluster.
+    pub node: u8,
+    pub id: SpanId,
+    pub parent: Option<SpanId>,
+    pub name: String,
+    pub kind: SpanKind,
+    pub start: Instant,
+    /// `None` while the span is open.
+    pub end: Option<Instant>,
+    pub error: Option<String>,
+    pub attributes: Vec<(String, String)>,
+    pub events: Vec<(String, Instant)>,
+}
+
+impl NodeSpan {
+    pub fn of(node: u8, span: &Span, has_ended: bool) -> Self {
+        let attribute = |(name, value): &(&str, AttributeValue)| {
+            let value = match value {
+                AttributeValue::Number(number) => number.to_string(),
+                AttributeValue::Text(text) => text.as_str().into(),
+            };
+            ((*name).into(), value)
+        };
+        let event = |event: &rayos_base::span::SpanEvent| (event.name.into(), event.at);
+        Self {
+            node,
+            id: span.context.span,
+            parent: span.parent,
+            name: span.name.into(),
+            kind: span.kind,
+            start: span.start,
+            end: has_ended.then_some(span.end),
+            error: span.error.as_deref().map(String::from),
+            attributes: span.attributes.iter().map(attribute).collect(),
+            events: span.events.iter().map(event).collect(),
+        }
+    }
+
+    pub fn emit(&self, out: &mut WireWriter<'_>) {
+        out.bytes(&self.id.bytes());
+        out.bytes(&self.parent.map_or([0; 8], SpanId::bytes));
+        out.u8(self.kind as u8).u64(self.start.as_nanos());
+        out.u64(self.end.map_or(0, Instant::as_nanos));
+        put(&self.name, out);
+        put(self.error.as_deref().unwrap_or_default(), out);
+        out.u8(self.attributes.len() as u8);
+        for (name, value) in &self.attributes {
+            put(name, out);
+            put(value, out);
+        }
+        out.u8(self.events.len() as u8);
+        for (name, at) in &self.events {
+            put(name, out);
+            out.u64(at.as_nanos());
+        }
+    }
+
+    pub fn parse(node: u8, reader: &mut WireReader<'_>) -> Result<Self, DecodeError> {
+        let id = SpanId::new(reader.array()?).ok_or(DecodeError::Malformed)?;
+        let parent = SpanId::new(reader.array()?);
+        let kind = SpanKind::ALL.get(usize::from(reader.u8()?)).copied();
+        let (start, end) = (reader.u64()?, reader.u64()?);
+        let (name, error) = (text(reader)?, text(reader)?);
+        let attributes = (0..reader.u8()?).map(|_| Ok((text(reader)?, text(reader)?)));
+        let attributes = attributes.collect::<Result<_, DecodeError>>()?;
+        let events = (0..reader.u8()?).map(|_| {
+            let name = text(reader)?;
+            Ok((name, Instant::from_nanos(reader.u64()?)))
+        });
+        Ok(Self {
+            node,
+            id,
+            parent,
+            name,
+            kind: kind.ok_or(DecodeError::Malformed)?,
+            start: Instant::from_nanos(start),
+            end: (end > 0).then(|| Instant::from_nanos(end)),
+            error: Some(error).filter(|error| !error.is_empty()),
+            attributes,
+            events: events.collect::<Result<_, DecodeError>>()?,
+        })
+    }
+}
+
+/// Names and attributes are shorter than 256 bytes.
+fn put(text: &str, out: &mut WireWriter<'_>) {
+    let length = text.floor_char_boundary(255);
+    out.u8(length as u8).bytes(&text.as_bytes()[..length]);
+}
+
+fn text(reader: &mut WireReader<'_>) -> Result<String, DecodeError> {
+    let length = reader.u8()?;
+    let bytes = reader.bytes(length.into())?;
+    Ok(String::from_utf8_lossy(bytes).into_owned())
+}
+
+pub fn emit_context(context: TraceContext, out: &mut WireWriter<'_>) {
+    out.bytes(&context.trace.bytes())
+        .bytes(&context.span.bytes());
+}
+
+/// Parses a context. Only sampled ones are ever sent.
+pub fn parse_context(reader: &mut WireReader<'_>) -> Result<TraceContext, DecodeError> {
+    let trace = TraceId::new(reader.array()?).ok_or(DecodeError::Malformed)?;
+    let span = SpanId::new(reader.array()?).ok_or(DecodeError::Malformed)?;
+    Ok(TraceContext {
+        trace,
+        span,
+        is_sampled: true,
+    })
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum TraceMessage {
+    /// The trace context of write `number`, which follows.
+    Write {
+        number: u64,
+        context: TraceContext,
+    },
+    /// The trace context of a log entry that is being replicated.
+    Entry(TracedEntry),
+    Query {
+        number: u64,
+        trace: TraceId,
+    },
+    Spans {
+        number: u64,
+        spans: Vec<NodeSpan>,
+    },
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct TracedEntry {
+    pub at: LogPosition,
+    pub context: TraceContext,
+    /// The waiting client is connected to the receiver.
+    pub receiver_has_client: bool,
+}
+
+impl TraceMessage {
+    pub fn emit(&self, bytes: &mut Vec<u8>) {
+        let mut out = WireWriter::new(bytes, VERSION);
+        match self {
+            Self::Write { number, context } => {
+                emit_context(*context, out.u8(1).u64(*number));
+            }
+            Self::Entry(entry) => {
+                out.u8(2).put(entry.at).u8(entry.receiver_has_client.into());
+                emit_context(entry.context, &mut out);
+            }
+            Self::Query { number, trace } => {
+                out.u8(3).u64(*number).bytes(&trace.bytes());
+            }
+            Self::Spans { number, spans } => {
+                out.u8(4).u64(*number);
+                spans.iter().for_each(|span| span.emit(&mut out));
+            }
+        }
+    }
+
+    pub fn parse(from: u8, bytes: &[u8]) -> Result<Self, DecodeError> {
+        let mut reader = WireReader::new(bytes, VERSION)?;
+        let message = match reader.u8()? {
+            1 => Self::Write {
+                number: reader.u64()?,
+                context: parse_context(&mut reader)?,
+            },
+            2 => Self::Entry(TracedEntry {
+                at: reader.get()?,
+                receiver_has_client: reader.flag()?,
+                context: parse_context(&mut reader)?,
+            }),
+            3 => Self::Query {
+                number: reader.u64()?,
+                trace: TraceId::new(reader.array()?).ok_or(DecodeError::Malformed)?,
+            },
+            4 => {
+                let number = reader.u64()?;
+                let mut spans = Vec::new();
+                while !reader.is_empty() {
+                    spans.push(NodeSpan::parse(from, &mut reader)?);
+                }
+                Self::Spans { number, spans }
+            }
+            _ => return Err(DecodeError::Malformed),
+        };
+        reader.end()?;
+        Ok(message)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rayos_base::prng::Prng;
+    use rayos_base::span::{SpanKind, SpanRecorder};
+    use rayos_base::time::Instant;
+
+    fn messages() -> [TraceMessage; 4] {
+        let mut spans = SpanRecorder::new(1);
+        spans.sampler.set_percent(100);
+        let now = Instant::from_nanos(7);
+        let open = spans.request(now, "set", None);
+        let part = spans.begin(now, "persist", SpanKind::Internal, open.context());
+        spans.set_attribute(&part, "index", 9);
+        spans.add_event(now, &part, "sent again");
+        spans.fail(now, part, format_args!("no"));
+        let at = LogPosition { term: 2, index: 3 };
+        let context = open.context();
+        let ended = spans.ended().1.map(|span| NodeSpan::of(4, span, true));
+        let live = spans.live().map(|span| NodeSpan::of(4, span, false));
+        [
+            TraceMessage::Write { number: 1, context },
+            TraceMessage::Entry(TracedEntry {
+                at,
+                context,
+                receiver_has_client: true,
+            }),
+            TraceMessage::Query {
+                number: 2,
+                trace: context.trace,
+            },
+            TraceMessage::Spans {
+                number: 2,
+                spans: ended.chain(live).collect(),
+            },
+        ]
+    }
+
+    #[test]
+    fn messages_round_trip() {
+        let mut bytes = Vec::new();
+        for message in messages() {
+            message.emit(&mut bytes);
+            assert_eq!(TraceMessage::parse(4, &bytes), Ok(message));
+        }
+    }
+
+    #[test]
+    fn damaged_messages_cause_no_panic() {
+        let mut prng = Prng::new(5);
+        let (mut bytes, messages) = (Vec::new(), messages());
+        for _ in 0..2000 {
+            for message in &messages {
+                message.emit(&mut bytes);
+                let at = prng.below(bytes.len() as u64) as usize;
+                bytes[at] = prng.next_u64() as u8;
+                bytes.truncate(1 + prng.below(bytes.len() as u64) as usize);
+                let _ = TraceMessage::parse(4, &bytes);
+            }
+        }
+    }
 }

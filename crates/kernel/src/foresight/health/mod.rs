@@ -4,12 +4,9 @@
 //! Invariant: watches exist only for the signals read in the last sample.
 
 pub mod commands;
-pub mod inject;
-pub mod sampler;
 pub mod signals;
 #[cfg(test)]
 mod tests;
-pub mod trend;
 pub mod watch;
 mod weights;
 

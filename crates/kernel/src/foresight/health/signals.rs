@@ -1,4 +1,17 @@
-//! The signals, each with its category, its kind of failure and its model.
+//! The health signals, and how each is read with its limit.
+
+use super::watch::{SignalReading, WatchKey};
+use crate::net::network::Network;
+use crate::storage::Storage;
+use crate::subsystem::KernelContext;
+use crate::workloads::containers::Containers;
+use crate::workloads::name::Name;
+use alloc::vec::Vec;
+use rayos_base::fixed::Text;
+use rayos_base::limits::DISKS_MAX;
+use rayos_base::measurement::{Measurement, Value};
+use rayos_base::time::Duration;
+use rayos_block::limits::IO_REQUESTS_MAX;
 
 pub const CATEGORIES: [&str; 10] = [
     "stability",
@@ -12,6 +25,15 @@ pub const CATEGORIES: [&str; 10] = [
     "security",
     "analysis",
 ];
+
+pub const LATENCY_LIMIT: Duration = Duration::from_secs(1);
+/// Limit on failures per thousand transfers or segments.
+pub const FAILED_PER_MILLE_LIMIT: u64 = 250;
+/// Degrees below the processor's throttling temperature at which the heat level is 0.
+pub const HEAT_RANGE: u8 = 60;
+const LATE_LIMIT: Duration = Duration::from_secs(30);
+const MINUTE_SAMPLES: u64 = 12;
+const DAY_SAMPLES: u64 = 24 * 60 * MINUTE_SAMPLES;
 
 /// Selects the model weights for a signal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -74,4 +96,232 @@ signals! {
     Heat "heat" "thermal" "overheating" FILLING;
     Audit "audit" "security" "security breach" None;
     LateSamples "late-samples" "analysis" "analysis failure" None;
+}
+
+/// Values that are available only as measurements.
+#[derive(Default)]
+pub struct Gauges {
+    store_used: Option<u64>,
+    store_limit: Option<u64>,
+    files_free: Option<u64>,
+    files_total: Option<u64>,
+    missed_deadlines: Option<u64>,
+    audit_is_broken: Option<u64>,
+}
+
+impl Gauges {
+    pub fn record(&mut self, measurement: &Measurement<'_>) {
+        let gauge = match measurement.name {
+            "store_used_bytes" => &mut self.store_used,
+            "store_limit_bytes" => &mut self.store_limit,
+            "files_free_bytes" => &mut self.files_free,
+            "files_total_bytes" => &mut self.files_total,
+            "rt_misses" => &mut self.missed_deadlines,
+            "audit_is_broken" => &mut self.audit_is_broken,
+            _ => return,
+        };
+        if let Value::Counter(value) | Value::Gauge(value) = measurement.value {
+            *gauge = Some(value);
+        }
+    }
+}
+
+#[derive(Default)]
+pub struct SignalSampler {
+    /// The peak of spare memory, used as the total.
+    spare_peak: u64,
+    corrected_errors: u64,
+}
+
+#[derive(Default)]
+struct Readings(Vec<(WatchKey, SignalReading)>);
+
+impl Readings {
+    fn add(&mut self, signal: Signal, subject: &str, measure: impl Into<Option<SignalReading>>) {
+        if let Some(measure) = measure.into() {
+            let subject = Text::truncated(subject);
+            self.0.push((WatchKey { signal, subject }, measure));
+        }
+    }
+}
+
+impl SignalSampler {
+    pub fn read(
+        &mut self,
+        cx: &mut KernelContext,
+        gauges: &Gauges,
+        late: Duration,
+    ) -> Vec<(WatchKey, SignalReading)> {
+        let mut readings = Readings::default();
+        let spare = cx.spare_bytes() as u64;
+        self.spare_peak = self.spare_peak.max(spare);
+        readings.add(
+            Signal::Memory,
+            "",
+            level(self.spare_peak - spare, self.spare_peak),
+        );
+        self.read_processor(cx, &mut readings);
+        let files = gauges.files_free.zip(gauges.files_total);
+        readings.add(
+            Signal::FileSpace,
+            "",
+            files.map(|(free, total)| level(total.saturating_sub(free), total)),
+        );
+        let store = gauges.store_used.zip(gauges.store_limit);
+        readings.add(
+            Signal::StoreQuota,
+            "",
+            store.map(|(used, limit)| level(used, limit)),
+        );
+        readings.add(
+            Signal::Audit,
+            "",
+            gauges.audit_is_broken.map(|it| level(it, 1)),
+        );
+        let missed = gauges.missed_deadlines;
+        readings.add(
+            Signal::MissedDeadlines,
+            "",
+            missed.map(|it| events(it, 10, MINUTE_SAMPLES)),
+        );
+        readings.add(
+            Signal::SlowTicks,
+            "",
+            events(cx.tick.overruns(), 3000, MINUTE_SAMPLES),
+        );
+        readings.add(
+            Signal::LateSamples,
+            "",
+            level(late.as_millis(), LATE_LIMIT.as_millis()),
+        );
+        read_disks(cx, &mut readings);
+        read_network(cx, &mut readings);
+        read_devices(cx, &mut readings);
+        for it in cx.get::<Containers>().table.programs() {
+            let (used, limit, started) = (it.memory_bytes, it.limit_bytes, it.started);
+            readings.add(
+                Signal::ContainerMemory,
+                it.name,
+                SignalReading::Run {
+                    used,
+                    limit,
+                    started,
+                },
+            );
+        }
+        readings.0
+    }
+
+    fn read_processor(&mut self, cx: &mut KernelContext, readings: &mut Readings) {
+        let sensors = cx.machine.take_sensors();
+        if let Some(errors) = sensors.corrected_errors {
+            self.corrected_errors += errors;
+            readings.add(
+                Signal::CorrectedErrors,
+                "",
+                events(self.corrected_errors, 8, DAY_SAMPLES),
+            );
+        }
+        let heat = |margin| level(HEAT_RANGE.saturating_sub(margin).into(), HEAT_RANGE.into());
+        readings.add(Signal::Heat, "", sensors.thermal_margin.map(heat));
+    }
+}
+
+fn read_disks(cx: &KernelContext, readings: &mut Readings) {
+    let queues = &cx.get::<Storage>().queues;
+    for (index, queue) in (0..DISKS_MAX).filter_map(|index| Some((index, queues.queue(index)?))) {
+        let (name, counts) = (Name::format(format_args!("disk{index}")), queue.counts());
+        let latencies = [
+            &counts.read_latency,
+            &counts.write_latency,
+            &counts.flush_latency,
+        ];
+        let latency = SignalReading::Mean {
+            sum: latencies.iter().map(|it| it.sum().as_micros()).sum(),
+            count: counts.done,
+            count_min: 5,
+            limit: LATENCY_LIMIT.as_micros(),
+        };
+        readings.add(Signal::DiskLatency, &name, latency);
+        let failed = counts.retried + counts.errors;
+        let completions = counts.done + failed;
+        readings.add(Signal::DiskErrors, &name, failures(failed, completions));
+        let used = queue.usage().used.unwrap_or(0);
+        readings.add(
+            Signal::DiskQueue,
+            &name,
+            level(used, IO_REQUESTS_MAX as u64),
+        );
+        let is_waiting = used > 0 && queue.view().in_flight > 0;
+        readings.add(
+            Signal::DiskStall,
+            &name,
+            SignalReading::Progress {
+                is_waiting,
+                completions,
+            },
+        );
+    }
+}
+
+fn read_network(cx: &KernelContext, readings: &mut Readings) {
+    let network = cx.get::<Network>();
+    let tcp = network.tcp().view();
+    let (retransmitted, sent) = (
+        tcp.counters.segments_retransmitted,
+        tcp.counters.segments_sent,
+    );
+    readings.add(Signal::Retransmits, "", failures(retransmitted, sent));
+    let table = tcp.connections;
+    readings.add(
+        Signal::Connections,
+        "",
+        table.used.map(|used| level(used, table.capacity)),
+    );
+    let cards = network.view().interfaces().map(|(_, it)| it);
+    for card in cards.filter(|it| it.is_primary && it.name.starts_with("eth")) {
+        let (is_up, changed) = (card.is_up, card.changed_at.unwrap_or_default());
+        readings.add(
+            Signal::Link,
+            &card.name,
+            SignalReading::Link { is_up, changed },
+        );
+    }
+}
+
+fn read_devices(cx: &KernelContext, readings: &mut Readings) {
+    for device in cx.devices().devices.iter().filter(|it| it.state != "gone") {
+        let address = || Name::format(format_args!("{}", device.address));
+        if let Some(percent) = device.wear_percent {
+            readings.add(Signal::DiskWear, &address(), level(percent.into(), 100));
+        }
+        if device.is_virtual_display() {
+            readings.add(
+                Signal::Display,
+                &address(),
+                level((device.state == "failed").into(), 1),
+            );
+        }
+    }
+}
+
+const fn level(used: u64, limit: u64) -> SignalReading {
+    SignalReading::Level { used, limit }
+}
+
+const fn events(count: u64, limit: u64, samples: u64) -> SignalReading {
+    SignalReading::Events {
+        count,
+        limit,
+        samples,
+    }
+}
+
+const fn failures(failed: u64, count: u64) -> SignalReading {
+    SignalReading::Mean {
+        sum: failed * 1000,
+        count,
+        count_min: 20,
+        limit: FAILED_PER_MILLE_LIMIT,
+    }
 }

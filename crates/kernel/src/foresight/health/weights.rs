@@ -2,7 +2,7 @@
 //!
 //! Each is what a feature at its highest adds to the log-odds of a failure, in hundredths.
 
-use super::trend::Weights;
+use super::watch::Weights;
 
 /// From 14592 samples, 2143 of them before a failure.
 #[rustfmt::skip]

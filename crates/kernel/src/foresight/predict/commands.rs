@@ -1,8 +1,7 @@
 //! `predict`: forecasts, each with its score.
 
 use super::forecaster::{Forecaster, Model};
-use super::resources::{NAMES, RESOURCES};
-use super::{Predictor, SCALES};
+use super::{NAMES, Predictor, RESOURCES, SCALES};
 use crate::config::foresight::ReservePolicy;
 use crate::foresight::Foresight;
 use crate::subsystem::*;

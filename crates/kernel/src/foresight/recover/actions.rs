@@ -15,8 +15,8 @@ use rayos_base::failure::Failure;
 use rayos_base::machine::PowerAction;
 use rayos_base::time::{Duration, Instant};
 use rayos_drivers::devices::ResetError;
-use rayos_drivers::devices::view::DeviceView;
-use rayos_drivers::pci::address::PciAddress;
+use rayos_drivers::devices::entry::DeviceView;
+use rayos_drivers::pci::config::PciAddress;
 use rayos_platform::memory::control::control;
 
 pub const ACTION_TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,7 +1,6 @@
 //! `recover`: lists, runs and enables recovery strategies.
 
-use super::table::{cool_down, effect, remedies};
-use super::{Outcome, actions};
+use super::{Outcome, actions, cool_down, effect, remedies};
 use crate::config::foresight::{RecoveryStrategy, StrategySet};
 use crate::foresight::Foresight;
 use crate::subsystem::*;

@@ -7,8 +7,8 @@ use super::{Balancer, UDP_FLOWS_MAX};
 use alloc::vec::Vec;
 use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
-use rayos_proxy::algorithm::digest_of_address;
 use rayos_proxy::backend::BackendId;
+use rayos_proxy::group::digest_of_address;
 use rayos_socket::datagram::{DatagramSockets, SocketId};
 use rayos_socket::packet::Endpoint;
 

@@ -11,11 +11,10 @@ use rayos_base::report::Report;
 use rayos_base::time::Duration;
 use rayos_http::Url;
 use rayos_proxy::BACKENDS_MAX;
-use rayos_proxy::gateway::explain::explain;
-use rayos_proxy::gateway::instance::{INSTANCE_OPTIONS, InstanceOptions};
-use rayos_proxy::gateway::registry::{ROUTE_OPTIONS, endpoint};
-use rayos_proxy::gateway::routes::MeshRoute;
-use rayos_proxy::gateway::service::Diversion;
+use rayos_proxy::gateway::registry::{
+    Diversion, INSTANCE_OPTIONS, InstanceOptions, ROUTE_OPTIONS, endpoint,
+};
+use rayos_proxy::gateway::routes::{MeshRoute, explain};
 use rayos_proxy::gateway::{INSTANCES_MAX, MESH_PORT, ROUTES_MAX, SERVICES_MAX};
 use rayos_proxy::settings::{self, ProxySettings, SERVICE_OPTIONS, SHARED_OPTIONS};
 

@@ -1,10 +1,9 @@
 //! `net services` and `net serve`: the services for tests and benchmarks.
 
-use crate::config::service::{TestService, TestServiceSet};
+use crate::config::values::{TestService, TestServiceSet};
 use crate::net::network::Network;
 use crate::subsystem::*;
-use rayos_base::report::Report;
-use rayos_base::report::Value;
+use rayos_base::report::{Report, Value};
 
 pub const ROWS: CommandTable = &[extend_command(
     "net",

@@ -1,16 +1,13 @@
 //! `netio bench`: times the data path between two in-memory NICs.
 
-use super::handoff::FabricPool;
+use super::Fabric;
 use super::headers::{FrameHeaders, Mac};
-use super::packet::FabricPacket;
+use super::packet::{FabricPacket, FabricPool};
 use super::path::{BATCH, DataPath};
-use super::port::{PortKind, PortPeer};
 use super::queues::Dequeued;
 use super::rewrite::{set_macs, write_datagram_head};
-use super::switch::{NetworkState, Switch};
-use super::{Fabric, port::SwitchPort};
-use crate::net::network::Network;
-use crate::net::nics::Nics;
+use super::switch::{NetworkState, PortKind, PortPeer, Switch, SwitchPort};
+use crate::net::network::{Network, Nics};
 use crate::subsystem::KernelContext;
 use alloc::boxed::Box;
 use alloc::vec::Vec;

@@ -3,15 +3,13 @@
 //! Invariant: a NIC lends only some of its buffers, so that a slow port never stops it from receiving. At that limit,
 //! the longest queue drops its oldest packet.
 
-use super::classes::QUEUE_MARKS;
-use super::drop_reason::FabricDrop;
 use super::headers::{
     ETHERNET_BYTES, FrameHeaders, IPV4, IPV6, Mac, TAG_BYTES, VLAN_TAG, array_at, word_at,
 };
 use super::packet::{FabricPacket, tcp_payload_start};
-use super::path::DataPath;
-use super::port::{PortKind, PortPeer};
-use super::queues::Dequeued;
+use super::path::{DataPath, FabricDrop};
+use super::queues::{Dequeued, QUEUE_MARKS};
+use super::switch::{PortKind, PortPeer};
 use super::tunnel::ALL_PEERS;
 use super::{NICS, PACKET_BUFFERS_MAX, POOL, rewrite};
 use crate::net::ip::IPV6_HEADER_BYTES;

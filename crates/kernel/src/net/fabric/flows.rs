@@ -1,15 +1,23 @@
-//! The flow cache: a verdict is decided once, and then looked up.
+//! Flow verdicts: decided once on the slow path, then cached.
 //!
 //! A verdict expires after a second. Recomputing it refreshes the MAC, connection and neighbour tables, so cache hits
 //! touch none of them.
 //! Invariant: no verdict outlives `invalidate`; an active flow is never evicted.
 
-use super::CACHED_FLOWS_MAX;
-use super::decide::FlowVerdict;
-use super::headers::FrameKey;
+use super::headers::{FrameHeaders, FrameKey, IPV4, Mac};
+use super::packet::FabricPacket;
+use super::path::{DataPath, FabricDrop};
+use super::queues::{TrafficClass, UNKNOWN_UNICAST_QUEUE};
+use super::router::NextHop;
+use super::spanning_tree::{BRIDGE_GROUP, PortState};
+use super::switch::{NODE, PortKind, PortPeer};
+use super::{CACHED_FLOWS_MAX, NICS, leases, names};
 use alloc::vec::Vec;
+use core::net::SocketAddrV4;
+use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
-use rayos_firewall::SeededHash;
+use rayos_firewall::{SeededHash, Tuple};
+use rayos_socket::packet::Direction;
 
 const VERDICT_TTL: Duration = Duration::from_secs(1);
 const IDLE_AFTER: Duration = Duration::from_millis(250);
@@ -185,4 +193,287 @@ impl FlowCache {
         *link = next;
         Some(self.hand)
     }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum FlowAction {
+    Drop(FabricDrop),
+    /// Send on a switch port.
+    Port(PortPeer),
+    /// Send on all ports reachable from this ingress port.
+    Flood(u8),
+    /// Send on a NIC, whether or not it belongs to a switch.
+    Wire(u8),
+    /// Deliver to the node's interfaces on this NIC.
+    Stack(u8),
+    /// Deliver to the network's spanning tree, DHCP server or DNS server.
+    Service,
+    /// Remove the tunnel headers.
+    Decapsulate,
+    /// Pass to the stack, which must resolve the next hop's MAC address.
+    Resolve,
+}
+
+#[derive(Clone, Copy)]
+pub struct FlowVerdict {
+    pub action: FlowAction,
+    /// The egress VLAN; 0 if the frame crosses no switch.
+    pub vlan: u16,
+    pub queue: u8,
+    /// The class to which the DSCP is rewritten.
+    pub mark: Option<TrafficClass>,
+    pub hop: Option<NextHop>,
+    /// A multicast frame on a NIC, which must reach both the wire and the node.
+    pub is_shared: bool,
+    /// The verdict applies to this packet only.
+    pub is_uncacheable: bool,
+}
+
+impl DataPath<'_> {
+    #[inline(never)]
+    pub(super) fn decide(
+        &mut self,
+        headers: &FrameHeaders,
+        packet: &mut FabricPacket,
+    ) -> FlowVerdict {
+        self.fabric.counters.decisions += 1;
+        let mut verdict = FlowVerdict {
+            action: FlowAction::Service,
+            vlan: 0,
+            queue: TrafficClass::from_dscp(headers.key.dscp).queue(),
+            mark: None,
+            hop: None,
+            is_shared: false,
+            is_uncacheable: headers.bypasses_cache,
+        };
+        let action = match headers.key.origin.index() {
+            ..NICS => self.decide_at_nic(headers, packet, &mut verdict),
+            _ => self.decide_in_switch(headers, packet, &mut verdict),
+        };
+        verdict.action = action.unwrap_or_else(FlowAction::Drop);
+        self.fabric.flows.insert(
+            self.now,
+            &mut packet.metadata.flow,
+            &headers.key,
+            packet.frame.len(),
+            verdict,
+        );
+        verdict
+    }
+
+    fn decide_at_nic(
+        &mut self,
+        headers: &FrameHeaders,
+        packet: &mut FabricPacket,
+        verdict: &mut FlowVerdict,
+    ) -> Result<FlowAction, FabricDrop> {
+        let (key, origin) = (&headers.key, headers.key.origin);
+        let is_member = self.fabric.ports[origin.index()].network.is_some();
+        verdict.is_shared =
+            is_member && key.to.is_multicast() && key.vlan == 0 && key.to != BRIDGE_GROUP;
+        if origin.peer == NODE {
+            let mut switched = *verdict;
+            let action = self.decide_in_switch(headers, packet, &mut switched);
+            if verdict.is_shared || matches!(action, Ok(FlowAction::Port(_) | FlowAction::Stack(_)))
+            {
+                *verdict = switched;
+                return action;
+            }
+            verdict.is_uncacheable = switched.is_uncacheable;
+            return Ok(FlowAction::Wire(origin.port));
+        }
+        match self
+            .interface_with_mac(origin.index(), key.to)
+            .filter(|_| key.vlan == 0)
+        {
+            Some(interface) if self.is_tunnelled(interface, key) => {
+                self.check_firewall(tuple_of(key, interface), packet)?;
+                Ok(FlowAction::Decapsulate)
+            }
+            Some(interface) if key.ether_type == IPV4 => {
+                let routed = self.route(interface, headers, packet, None, verdict)?;
+                Ok(routed.unwrap_or(FlowAction::Stack(origin.port)))
+            }
+            None if is_member => self.decide_in_switch(headers, packet, verdict),
+            _ => Ok(FlowAction::Stack(origin.port)),
+        }
+    }
+
+    fn decide_in_switch(
+        &mut self,
+        headers: &FrameHeaders,
+        packet: &mut FabricPacket,
+        verdict: &mut FlowVerdict,
+    ) -> Result<FlowAction, FabricDrop> {
+        let (key, from) = (&headers.key, headers.key.origin.index());
+        let port = &self.fabric.ports[from];
+        let network = port.network.ok_or(FabricDrop::Blocked)?;
+        // A switch without STP forwards BPDUs, so that other bridges detect loops.
+        match (
+            key.to == BRIDGE_GROUP && port.is_uplink(),
+            &self.fabric.switches[network].tree,
+        ) {
+            (true, Some(_)) => return Ok(FlowAction::Service),
+            (false, _) if key.to.0 & !0xf == BRIDGE_GROUP.0 => return Err(FabricDrop::Local),
+            _ => {}
+        }
+        verdict.vlan = port.settings.vlan_of(key.vlan).ok_or(FabricDrop::Vlan)?;
+        verdict.mark = port.settings.class;
+        verdict.queue = verdict.mark.map_or(verdict.queue, TrafficClass::queue);
+        self.admit(network, key, verdict.vlan)?;
+        if key.origin.peer != NODE {
+            if let Some(action) = self.decide_at_gateway(network, headers, packet, verdict)? {
+                return Ok(action);
+            }
+            let gateway = self.fabric.switches[network].gateway.as_ref();
+            let interface = self.interface_of(from).or(gateway.map(|it| it.interface));
+            self.check_firewall(tuple_of(key, interface.unwrap_or(usize::MAX)), packet)?;
+        }
+        self.switch(network, from, key.to, verdict)
+    }
+
+    /// Validates the source address and the port state, and learns the address.
+    fn admit(&mut self, network: usize, key: &FrameKey, vlan: u16) -> Result<(), FabricDrop> {
+        let (fabric, from) = (&mut *self.fabric, key.origin.index());
+        let is_uplink = fabric.ports[from].is_uplink();
+        if key.from.is_multicast()
+            || key.from == Mac(0)
+            || fabric.owner_of(network, key.from) != (!is_uplink).then_some(from)
+        {
+            return Err(FabricDrop::SpoofedSource);
+        }
+        let state = fabric.port_state(from);
+        let at = if from < NICS {
+            PortPeer::at(from)
+        } else {
+            key.origin
+        };
+        let addresses = &mut fabric.switches[network].addresses;
+        if is_uplink
+            && state != PortState::Discarding
+            && addresses.learn(self.now, (vlan, key.from), at)
+        {
+            fabric.flows.invalidate();
+        }
+        (state == PortState::Forwarding)
+            .then_some(())
+            .ok_or(FabricDrop::Blocked)
+    }
+
+    /// `None` if the frame is not for the gateway.
+    fn decide_at_gateway(
+        &mut self,
+        network: usize,
+        headers: &FrameHeaders,
+        packet: &mut FabricPacket,
+        verdict: &mut FlowVerdict,
+    ) -> Result<Option<FlowAction>, FabricDrop> {
+        let (key, fabric) = (&headers.key, &*self.fabric);
+        let gateway = fabric.switches[network].gateway.as_ref();
+        let Some(gateway) =
+            gateway.filter(|it| fabric.can_forward(key.origin.index(), it.port, verdict.vlan))
+        else {
+            return Ok(None);
+        };
+        let is_addressed = fabric.ports[gateway.port].mac == Some(key.to);
+        let mut target = None;
+        match key.udp_port() {
+            Some(leases::SERVER_PORT)
+                if gateway.leases.is_some() && (is_addressed || key.to == Mac::BROADCAST) =>
+            {
+                return Ok(Some(FlowAction::Service));
+            }
+            _ if !is_addressed || key.ether_type != IPV4 => return Ok(None),
+            Some(names::PORT) if *key.tuple().to.ip() == gateway.address => {
+                verdict.is_uncacheable = true;
+                let is_external = names::NameQuery::parse(headers.datagram(&packet.frame))
+                    .is_some_and(|it| !it.is_local());
+                match fabric
+                    .name_server
+                    .filter(|_| is_external && gateway.has_nat)
+                {
+                    Some(server) => target = Some(SocketAddrV4::new(server, names::PORT)),
+                    None => return Ok(Some(FlowAction::Service)),
+                }
+            }
+            _ => {}
+        }
+        let (interface, own) = (
+            gateway.interface,
+            FlowAction::Port(PortPeer::at(gateway.port)),
+        );
+        Ok(self
+            .route(interface, headers, packet, target, verdict)?
+            .or(Some(own)))
+    }
+
+    /// The action for a frame from port `from` to `to` in the verdict's VLAN.
+    pub(super) fn switch(
+        &self,
+        network: usize,
+        from: usize,
+        to: Mac,
+        verdict: &mut FlowVerdict,
+    ) -> Result<FlowAction, FabricDrop> {
+        let Some(at) = self.fabric.locate(network, verdict.vlan, to) else {
+            if !to.is_multicast() {
+                (verdict.queue, verdict.is_uncacheable) = (UNKNOWN_UNICAST_QUEUE, true);
+            }
+            return Ok(FlowAction::Flood(from as u8));
+        };
+        match at.index() {
+            port if port == from => Err(FabricDrop::Local),
+            port if !self.fabric.can_forward(from, port, verdict.vlan) => Err(FabricDrop::Blocked),
+            port if self.is_for_node(port, verdict.vlan, to) => Ok(FlowAction::Stack(at.port)),
+            _ => Ok(FlowAction::Port(at)),
+        }
+    }
+
+    /// Whether the node would accept this frame from that port's wire.
+    pub(super) fn is_for_node(&self, index: usize, vlan: u16, to: Mac) -> bool {
+        let port = &self.fabric.ports[index];
+        port.kind == PortKind::Nic
+            && port.settings.untagged == Some(vlan)
+            && (to.is_multicast() || self.interface_with_mac(index, to).is_some())
+    }
+
+    fn interface_with_mac(&self, nic: usize, mac: Mac) -> Option<usize> {
+        let mut all = self.rx.tx.stack.interfaces.iter();
+        Some(
+            all.find(|(_, it)| it.port() == Some(nic) && Mac::of(it.mac.0) == mac)?
+                .0,
+        )
+    }
+
+    pub(super) fn interface_of(&self, nic: usize) -> Option<usize> {
+        let mut all = self.rx.tx.stack.interfaces.iter();
+        Some(
+            all.find(|(_, it)| it.port() == Some(nic) && it.is_primary)?
+                .0,
+        )
+    }
+
+    pub(super) fn check_firewall(
+        &mut self,
+        tuple: Option<Tuple>,
+        packet: &FabricPacket,
+    ) -> Result<(), FabricDrop> {
+        let firewall = &mut self.rx.tx.stack.firewall;
+        let passes = tuple.is_none_or(|it| firewall.may_forward(self.now, &it, packet.frame.len()));
+        passes.then_some(()).ok_or(FabricDrop::Firewall)
+    }
+}
+
+/// The firewall tuple of an IP packet that arrives on `interface`.
+pub fn tuple_of(key: &FrameKey, interface: usize) -> Option<Tuple> {
+    key.addresses().map(|[source, destination]| Tuple {
+        direction: Direction::In,
+        interface,
+        tenant: Tenant::KERNEL,
+        source,
+        destination,
+        protocol: key.protocol,
+        source_port: key.ports[0],
+        destination_port: key.ports[1],
+    })
 }

@@ -1,8 +1,8 @@
 //! Parses a frame's headers once; verdicts may depend only on the result.
 
-use super::conntrack::NatTuple;
-use super::drop_reason::FabricDrop;
-use super::port::PortPeer;
+use super::path::FabricDrop;
+use super::router::NatTuple;
+use super::switch::PortPeer;
 use crate::net::ip::IpHeader;
 use core::fmt;
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV4};

@@ -3,9 +3,9 @@
 //! Limits: 253 leases, some of which are reserved for workloads. An unanswered offer expires after ten seconds.
 
 use super::SWITCH_PORTS_MAX;
-use super::drop_reason::FabricDrop;
 use super::headers::{Mac, array_at};
 use super::names::{DOMAIN, is_label};
+use super::path::FabricDrop;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;

@@ -5,57 +5,42 @@
 //!
 //! Invariant: a packet has one owner, and its memory returns to the NIC or pool that it came from.
 
-mod addresses;
 mod bench;
-pub mod bpdu;
-mod classes;
-mod codel;
 pub(super) mod commands;
-mod conntrack;
-mod containers;
 mod cores;
-mod decide;
-mod drop_reason;
 mod egress;
-mod fast_path;
 mod flows;
-mod handoff;
 mod headers;
 mod leases;
-mod maintenance;
-mod mirror;
 pub mod names;
 mod packet;
 mod path;
 mod persist;
-mod port;
 mod queues;
 mod rewrite;
 mod router;
 mod services;
 mod setup;
-mod spanning_tree;
+pub mod spanning_tree;
 mod subsystem;
 mod switch;
 pub mod tunnel;
 
-pub use classes::PORT_QUEUES;
-pub use containers::NetworkAttachment;
-pub use handoff::FabricHandoff;
+pub use packet::FabricHandoff;
+pub use queues::PORT_QUEUES;
+pub use setup::NetworkAttachment;
 
 use alloc::vec::Vec;
-use conntrack::Conntrack;
 use core::net::Ipv4Addr;
-use drop_reason::FabricDrop;
 use flows::FlowCache;
 use packet::{FabricPacket, PacketStore};
-use port::{PortKind, SwitchPort};
+use path::FabricDrop;
 use rayos_base::measurement::{Visit, emit_counters};
 use rayos_base::network_port::Frame;
 use rayos_base::time::{Clock, Instant};
 use rayos_firewall::SeededHash;
-use router::PortForward;
-use switch::Switch;
+use router::{Conntrack, PortForward};
+use switch::{PortKind, Switch, SwitchPort};
 
 limits! {
     /// Virtual networks of a node.

@@ -1,13 +1,11 @@
 //! Saves and restores networks, ports and leases across reboots.
 
-use super::classes::{PORT_QUEUES, RateShaper};
 use super::headers::Mac;
 use super::path::DataPath;
-use super::port::{PortKind, PortSettings};
-use super::queues::QueueDiscipline;
+use super::queues::{PORT_QUEUES, QueueDiscipline, RateShaper};
 use super::router::PortForward;
 use super::setup::{NO_NIC, NetworkSpec, refuse_if};
-use super::switch::{NetworkState, Switch};
+use super::switch::{NetworkState, PortKind, PortSettings, Switch};
 use super::{Fabric, NICS, PORT_FORWARDS_MAX};
 use crate::net::network::Network;
 use crate::net::stack::Stack;

@@ -1,10 +1,10 @@
 //! In-place frame edits with incremental checksum updates (RFC 1624).
 
-use super::conntrack::NatTuple;
 use super::headers::{
     ECHO_REPLY, ECHO_REQUEST, ETHERNET_BYTES, FrameHeaders, IPV4, IPV6, Mac, TAG_BYTES, UDP_BYTES,
     VLAN_TAG, word_at,
 };
+use super::router::NatTuple;
 use crate::net::ip::{HOP_LIMIT, IPV4_HEADER_BYTES, OutgoingIpHeader};
 use core::net::SocketAddrV4;
 use rayos_base::network_port::{Frame, Offload};

@@ -1,13 +1,12 @@
 //! Dispatches frames to a switch's STP, DHCP and DNS services.
 
-use super::bpdu::{BRIDGE_GROUP, Bpdu};
-use super::classes::BPDU_QUEUE;
-use super::drop_reason::FabricDrop;
 use super::headers::{FrameHeaders, Mac};
 use super::names::NameQuery;
 use super::packet::FabricPacket;
-use super::path::DataPath;
+use super::path::{DataPath, FabricDrop};
+use super::queues::BPDU_QUEUE;
 use super::rewrite::{DATAGRAM_HEAD_BYTES, set_macs, write_datagram_head};
+use super::spanning_tree::{BRIDGE_GROUP, Bpdu};
 use super::switch::uplink_of;
 use super::tunnel::ALL_PEERS;
 use super::{Fabric, NICS, leases};

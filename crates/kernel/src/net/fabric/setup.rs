@@ -1,25 +1,31 @@
 //! Creates networks and connects their ports.
+//!
+//! Containers use the node's sockets and send no frames, so their addresses are secondary addresses of the gateway's
+//! interface.
 
-use super::classes::RateShaper;
 use super::headers::Mac;
 use super::leases::LeasePool;
-use super::names::is_label;
+use super::names::{DOMAIN, is_label};
 use super::path::DataPath;
-use super::port::{PortKind, PortSettings, SwitchPort};
+use super::queues::RateShaper;
 use super::router::ipv4;
 use super::spanning_tree::SpanningTree;
-use super::switch::{Gateway, NetworkState, Switch};
+use super::switch::{Gateway, NetworkState, PortKind, PortSettings, Switch, SwitchPort};
 use super::tunnel::Tunnel;
 use super::{Fabric, NICS, SWITCH_PORTS_MAX, VIRTUAL_NETWORKS_MAX, VLANS_MAX};
 use crate::net::interface::{Interface, Medium};
+use crate::net::network::Network;
 use crate::net::routes::{RouteEntry, RouteSource};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::net::Ipv4Addr;
+use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::tenant::Tenant;
-use rayos_base::time::Duration;
+use rayos_base::time::{Duration, Instant};
 use rayos_socket::address::Prefix;
+use rayos_socket::packet::Endpoint;
+use rayos_socket::packet::protocol::TCP;
+use rayos_tcp::ServicePorts;
 use serde::{Deserialize, Serialize};
 use smoltcp::wire::EthernetAddress;
 
@@ -28,6 +34,9 @@ pub const NO_NIC: &str = "no card has that name; see net interfaces";
 pub const NO_PORT: &str = "no port has that name; see network ports";
 /// The same limit as for interface names.
 const NAME_BYTES_MAX: usize = 15;
+
+/// An address outlasts its container, so that its last bytes are still sent.
+const LINGER: Duration = Duration::from_secs(10);
 
 /// The options of `network create`.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -352,4 +361,99 @@ impl DataPath<'_> {
 fn is_nic_name(name: &str) -> bool {
     name.strip_prefix("eth")
         .is_some_and(|rest| rest.starts_with(|it: char| it.is_ascii_digit()))
+}
+
+/// A container's attachment to a network; it prevents the network's deletion.
+pub struct NetworkAttachment {
+    network: usize,
+    pub address: Ipv4Addr,
+    pub listeners: ServicePorts,
+    pub ports: Vec<u16>,
+}
+
+impl Network {
+    pub fn join(
+        &mut self,
+        now: Instant,
+        network: &str,
+        name: &str,
+        ports: &[u16],
+        timeout: Duration,
+    ) -> Result<NetworkAttachment, &'static str> {
+        const NO_POOL: &str = "it gives out no addresses; create one with --nat or --subnet";
+        let fabric = self.fabric.as_deref_mut().ok_or(NO_NETWORK)?;
+        let network = fabric.find(network)?;
+        let switch = &mut fabric.switches[network];
+        refuse_if([(
+            switch.admin_state == NetworkState::Deactivating,
+            "it is being deleted",
+        )])?;
+        let gateway = switch.gateway.as_mut().ok_or(NO_POOL)?;
+        let interface = self
+            .stack
+            .interfaces
+            .get_mut(gateway.interface)
+            .ok_or(NO_POOL)?;
+        let address = gateway.leases.as_mut().ok_or(NO_POOL)?.reserve(now, name);
+        let address = address.ok_or("all its addresses are in use; see network leases")?;
+        interface.floating.retain(|it| *it != address);
+        interface.floating.push(address.into());
+        fabric.is_changed = true;
+        let mut attachment = NetworkAttachment {
+            network,
+            address,
+            listeners: ServicePorts::at(address.into()),
+            ports: Vec::new(),
+        };
+        for port in ports {
+            if let Err(error) = self.open_service(&mut attachment.listeners, *port, timeout) {
+                attachment.listeners.unlisten(&mut self.tcp, *port);
+                self.leave(now, attachment);
+                return Err(error);
+            }
+            attachment.ports.push(*port);
+        }
+        Ok(attachment)
+    }
+
+    pub fn leave(&mut self, now: Instant, mut attachment: NetworkAttachment) {
+        for port in attachment.ports {
+            attachment.listeners.unlisten(&mut self.tcp, port);
+            self.stack.firewall.close_port(Tenant::KERNEL, TCP, port);
+        }
+        let gateway = self
+            .fabric_mut()
+            .and_then(|it| it.switches[attachment.network].gateway.as_mut());
+        if let Some(lease) =
+            gateway.and_then(|it| it.leases.as_mut()?.entries.get_mut(&attachment.address))
+        {
+            lease.name.clear();
+            lease.expires = now + LINGER;
+        }
+    }
+
+    fn switch_of(&self, attachment: &NetworkAttachment) -> Option<(&Switch, &Gateway)> {
+        let switch = &self.fabric()?.switches[attachment.network];
+        Some((switch, switch.gateway.as_ref()?))
+    }
+
+    /// The address of `HOST` or `HOST.NETWORK.internal` in that network.
+    pub fn find_neighbour(&self, attachment: &NetworkAttachment, name: &str) -> Option<IpAddr> {
+        let (switch, gateway) = self.switch_of(attachment)?;
+        let host = name.strip_suffix(&alloc::format!(".{}.{DOMAIN}", switch.name));
+        let host = Some(host.unwrap_or(name)).filter(|it| !it.is_empty())?;
+        gateway.leases.as_ref()?.find(host).map(IpAddr::from)
+    }
+
+    /// Whether `to` is a host of the network or a container's port in it. The node's own services, which listen on all
+    /// addresses, do not count.
+    pub fn is_neighbour(&self, attachment: &NetworkAttachment, to: Endpoint) -> bool {
+        let is_inside = self
+            .switch_of(attachment)
+            .is_some_and(|(switch, it)| switch.is_running() && it.subnet.contains(to.address));
+        let mut listeners = self.tcp.listeners();
+        is_inside
+            && (!self.stack.is_local_address(to.address)
+                || listeners.any(|it| (it.address, it.port) == (Some(to.address), to.port)))
+    }
 }

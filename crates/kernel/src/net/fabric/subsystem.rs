@@ -1,12 +1,10 @@
 //! The fabric's part of the network tick, and its API for other subsystems.
 
-use super::drop_reason::FabricDrop;
 use super::headers::{Mac, array_at};
-use super::path::DataPath;
-use super::port::{PortKind, PortPeer};
+use super::path::{DataPath, FabricDrop};
 use super::router::ipv4;
 use super::setup::NO_NETWORK;
-use super::switch::NetworkState;
+use super::switch::{NetworkState, PortKind, PortPeer};
 use super::*;
 use crate::net::network::Network;
 use crate::net::rx::Rx;

@@ -1,23 +1,32 @@
 //! One virtual network: its settings, state and switch tables.
+//!
+//! Limits: `PORT_ADDRESSES_MAX` per uplink. Nothing is evicted, so MAC flooding cannot displace known addresses.
 
-use super::addresses::MacTable;
-use super::classes::RateShaper;
 use super::headers::Mac;
 use super::leases::LeasePool;
-use super::mirror::MirrorRing;
-use super::port::{PortKind, PortPeer};
+use super::queues::{PortQueues, RateShaper, TrafficClass};
 use super::setup::NetworkSpec;
 use super::spanning_tree::{PortRole, PortState, SpanningTree};
 use super::tunnel::Tunnel;
-use super::{Fabric, NICS};
-use alloc::collections::BTreeSet;
+use super::{Fabric, NICS, PORT_ADDRESSES_MAX};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::string::String;
+use alloc::vec::Vec;
 use core::net::Ipv4Addr;
-use rayos_base::time::Duration;
+use rayos_base::time::{Duration, Instant};
+use rayos_base::wall_clock::WallClock;
 use rayos_socket::address::Prefix;
+use serde::{Deserialize, Serialize};
 
 /// The NICs, plus the tunnel.
 pub const UPLINKS: usize = NICS + 1;
+
+pub const MIRROR_BYTES: usize = 128 << 10;
+const FRAMES_MAX: usize = 1024;
+/// The snapshot length; only jumbo and TSO frames are truncated.
+const SNAP_BYTES: usize = 1600;
+/// Times in nanoseconds, version 2.4, no time zone, Ethernet.
+const FILE_HEADER: [u32; 6] = [0xa1b2_3c4d, 0x0004_0002, 0, 0, SNAP_BYTES as u32, 1];
 
 /// The uplink index of a NIC or tunnel port.
 pub fn uplink_of(port: usize) -> usize {
@@ -204,5 +213,236 @@ impl Fabric {
             .networks()
             .filter_map(|(index, it)| Some((index, it.gateway.as_ref()?)));
         all.find(|(_, it)| it.interface == interface)
+    }
+}
+
+#[derive(Default)]
+pub struct MacTable {
+    /// By VLAN and address: where and when it was last seen.
+    pub entries: BTreeMap<(u16, Mac), (PortPeer, Instant)>,
+    pub counts: [usize; UPLINKS],
+    pub refused: u64,
+}
+
+impl MacTable {
+    /// Returns whether the address has moved.
+    pub fn learn(&mut self, now: Instant, key: (u16, Mac), at: PortPeer) -> bool {
+        let has_moved = match self.entries.get_mut(&key) {
+            Some((known, seen)) if *known == at => {
+                *seen = now;
+                return false;
+            }
+            Some((known, _)) => {
+                self.counts[uplink_of(known.index())] -= 1;
+                self.entries.remove(&key);
+                true
+            }
+            None => false,
+        };
+        let count = &mut self.counts[uplink_of(at.index())];
+        if *count < PORT_ADDRESSES_MAX {
+            *count += 1;
+            self.entries.insert(key, (at, now));
+        } else {
+            self.refused += 1;
+        }
+        has_moved
+    }
+
+    pub fn remove_if(&mut self, is_stale: impl Fn(PortPeer, Instant) -> bool) {
+        self.entries.retain(|_, (at, seen)| {
+            let is_stale = is_stale(*at, *seen);
+            self.counts[uplink_of(at.index())] -= usize::from(is_stale);
+            !is_stale
+        });
+    }
+}
+
+/// The source or destination of a frame: a port, and a peer on it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct PortPeer {
+    pub port: u8,
+    /// The index of a tunnel peer, or `NODE`.
+    pub peer: u8,
+}
+
+/// The node's own stack, which acts like one more host on a NIC's link.
+pub const NODE: u8 = u8::MAX;
+
+impl PortPeer {
+    #[inline]
+    pub const fn at(port: usize) -> Self {
+        Self::with_peer(port, 0)
+    }
+
+    #[inline]
+    pub const fn with_peer(port: usize, peer: u8) -> Self {
+        Self {
+            port: port as u8,
+            peer,
+        }
+    }
+
+    #[inline]
+    pub const fn index(self) -> usize {
+        self.port as usize
+    }
+}
+
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum PortKind {
+        Nic => "uplink",
+        Workload => "workload",
+        Gateway => "gateway",
+        Tunnel => "tunnel",
+    }
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct PortSettings {
+    /// The VLAN of frames without a tag.
+    pub untagged: Option<u16>,
+    pub tagged: Vec<u16>,
+    /// Overrides the DSCP of incoming packets.
+    pub class: Option<TrafficClass>,
+    /// The ingress rate limit.
+    pub limit: RateShaper,
+}
+
+impl Default for PortSettings {
+    fn default() -> Self {
+        Self {
+            untagged: Some(1),
+            tagged: Vec::new(),
+            class: None,
+            limit: RateShaper::default(),
+        }
+    }
+}
+
+impl PortSettings {
+    pub fn vlans(&self) -> impl Iterator<Item = u16> {
+        self.untagged.into_iter().chain(self.tagged.iter().copied())
+    }
+
+    /// The VLAN of a frame that arrives with this tag; `None` if it is not allowed.
+    pub fn vlan_of(&self, tag: u16) -> Option<u16> {
+        match tag {
+            0 => self.untagged,
+            _ => self.tagged.contains(&tag).then_some(tag),
+        }
+    }
+}
+
+pub struct SwitchPort {
+    pub kind: PortKind,
+    pub name: String,
+    /// `None` marks a free slot, unless the port is a NIC.
+    pub network: Option<usize>,
+    /// The only source address that a workload or gateway may use.
+    pub mac: Option<Mac>,
+    pub is_up: bool,
+    /// Configured by a command; the port remains while its workload is off.
+    pub is_persistent: bool,
+    pub settings: PortSettings,
+    pub queues: PortQueues,
+    pub capabilities: PortCapabilities,
+    /// Flags derived from the settings, cached for the fast path.
+    pub is_shaped: bool,
+    pub is_monitored: bool,
+    pub is_direct: bool,
+    /// The other port of a direct network that is running.
+    pub partner: Option<usize>,
+    pub received: u64,
+    pub sent: u64,
+    pub dropped: u64,
+}
+
+/// The MTU and offloads that a port supports.
+#[derive(Clone, Copy)]
+pub struct PortCapabilities {
+    pub mtu: usize,
+    pub completes_checksums: bool,
+    pub segments_bytes_max: usize,
+}
+
+impl SwitchPort {
+    pub fn new(kind: PortKind, name: &str) -> Self {
+        let is_local = kind != PortKind::Tunnel;
+        Self {
+            kind,
+            name: name.into(),
+            network: None,
+            mac: None,
+            is_up: matches!(kind, PortKind::Gateway | PortKind::Tunnel),
+            is_persistent: false,
+            settings: PortSettings::default(),
+            queues: PortQueues::new(),
+            capabilities: PortCapabilities {
+                mtu: u16::MAX.into(),
+                completes_checksums: is_local,
+                segments_bytes_max: if is_local { usize::MAX } else { 0 },
+            },
+            is_shaped: false,
+            is_monitored: false,
+            is_direct: false,
+            partner: None,
+            received: 0,
+            sent: 0,
+            dropped: 0,
+        }
+    }
+
+    /// Whether the port can lead to many hosts and to other switches.
+    pub const fn is_uplink(&self) -> bool {
+        matches!(self.kind, PortKind::Nic | PortKind::Tunnel)
+    }
+}
+
+pub struct MirrorRing {
+    /// Timestamp and original length of each frame.
+    frames: VecDeque<(Instant, usize)>,
+    bytes: VecDeque<u8>,
+}
+
+impl MirrorRing {
+    pub fn new() -> Self {
+        Self {
+            frames: VecDeque::with_capacity(FRAMES_MAX),
+            bytes: VecDeque::with_capacity(MIRROR_BYTES),
+        }
+    }
+
+    /// Returns the number of bytes captured.
+    pub fn record(&mut self, now: Instant, frame: &[u8]) -> usize {
+        let captured = &frame[..frame.len().min(SNAP_BYTES)];
+        while (self.frames.len() == FRAMES_MAX || self.bytes.len() + captured.len() > MIRROR_BYTES)
+            && let Some((_, length)) = self.frames.pop_front()
+        {
+            self.bytes.drain(..length.min(SNAP_BYTES));
+        }
+        self.frames.push_back((now, frame.len()));
+        self.bytes.extend(captured);
+        captured.len()
+    }
+
+    /// Exports a pcap file. Timestamps count from boot if the wall clock is not set.
+    pub fn pcap(&self, clock: &WallClock) -> Vec<u8> {
+        let mut file = FILE_HEADER.map(u32::to_le_bytes).concat();
+        let mut bytes = self.bytes.iter();
+        for &(at, length) in &self.frames {
+            let nanos = clock.at(at).map_or(at.as_nanos(), |it| it.as_nanos());
+            let captured = length.min(SNAP_BYTES);
+            let head = [
+                nanos / 1_000_000_000,
+                nanos % 1_000_000_000,
+                captured as u64,
+                length as u64,
+            ];
+            file.extend(head.map(|it| (it as u32).to_le_bytes()).as_flattened());
+            file.extend(bytes.by_ref().take(captured));
+        }
+        file
     }
 }

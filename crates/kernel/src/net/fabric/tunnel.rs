@@ -3,15 +3,13 @@
 //! Invariants: only frames from known peers are accepted; they are never relayed to another peer; only frames from a
 //! NIC are decapsulated, so nested VXLAN is payload.
 
-use super::classes::QUEUE_MARKS;
-use super::drop_reason::FabricDrop;
 use super::headers::{ETHERNET_BYTES, FrameHeaders, FrameKey, IPV4, Mac, UDP_BYTES};
 use super::packet::FabricPacket;
-use super::path::DataPath;
-use super::port::{PortKind, PortPeer};
+use super::path::{DataPath, FabricDrop};
+use super::queues::QUEUE_MARKS;
 use super::rewrite::{DATAGRAM_HEAD_BYTES, set_dscp, write_datagram_head};
 use super::router::ipv4;
-use super::switch::Switch;
+use super::switch::{PortKind, PortPeer, Switch};
 use super::{Fabric, NICS, OVERLAY_PEERS_MAX};
 use crate::net::tx::TxPath;
 use alloc::boxed::Box;

@@ -1,16 +1,35 @@
 //! The wall clock, and the SNTP client that sets it (RFC 4330).
+//!
+//! Limits: one request at a time, with a timeout of `REPLY_TIMEOUT`.
+//! Invariants: a server that denies access is not queried again; failures back off exponentially, up to `INTERVAL_MAX`
+//! (RFC 4330, 10).
 
-mod client;
 pub mod message;
-#[cfg(test)]
-mod tests;
 
-pub use client::{NtpContext, NtpStatus};
-
-use crate::config::BootView;
-use client::NtpClient;
-use rayos_base::time::Instant;
+use crate::config::values::NtpKey;
+use crate::config::{BootView, TimeServers};
+use core::fmt;
+use core::net::{IpAddr, Ipv4Addr};
+use message::NtpError;
+use rayos_base::fixed::Vec;
+use rayos_base::prng::Prng;
+use rayos_base::time::{Duration, Instant};
 use rayos_base::wall_clock::{ClockAdjustment, TimeSource, WallClock};
+use rayos_base::wall_time::WallTime;
+use rayos_dhcp::limits::LEASE_ADDRESSES_MAX;
+use rayos_dns::{DnsAnswer, DnsError, DnsRecordType, DomainName, LookupId, Resolver};
+use rayos_socket::datagram::{DatagramSockets, SocketId};
+use rayos_socket::packet::Endpoint;
+use rayos_socket::stream::Streams;
+
+const PORT: u16 = 123;
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
+/// The delay after a request could not be sent: there is no address yet, or a neighbour is being resolved.
+const SEND_RETRY_DELAY: Duration = Duration::from_secs(1);
+const INTERVAL_MIN: Duration = Duration::from_secs(16);
+const INTERVAL_MAX: Duration = Duration::from_secs(1024);
+/// Maximum replies examined per step; bounds the cost of forged ones.
+const REPLIES_PER_STEP: usize = 16;
 
 pub struct TimeKeeper {
     clock: WallClock,
@@ -62,3 +81,283 @@ impl TimeKeeper {
         self.adjustment.take()
     }
 }
+
+/// The resources that the client borrows for a step.
+pub struct NtpContext<'a> {
+    pub now: Instant,
+    /// Servers from DHCP leases, used if none is configured.
+    pub leased: &'a [Ipv4Addr],
+    pub resolver: &'a mut Resolver,
+    pub datagrams: &'a mut dyn DatagramSockets,
+    pub streams: &'a mut dyn Streams,
+}
+
+/// The server's time at the moment its reply arrived.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct NtpSample {
+    pub server: IpAddr,
+    pub time: WallTime,
+}
+
+/// The outcome of the last request, as `date` shows it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum NtpStatus {
+    NoServer,
+    Querying,
+    Synchronized,
+    Authenticated,
+    NameFailed(DnsError),
+    NotSent(IpAddr),
+    NoReply(IpAddr),
+    Refused(IpAddr, NtpError),
+}
+
+impl fmt::Display for NtpStatus {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NoServer => f.write_str("no server; boot with ntp=SERVER"),
+            Self::Querying => f.write_str("waiting for a reply"),
+            Self::Synchronized => f.write_str("synchronized"),
+            Self::Authenticated => f.write_str("synchronized, authenticated"),
+            Self::NameFailed(failure) => write!(f, "{failure}"),
+            Self::NotSent(server) => write!(f, "{server} cannot be reached"),
+            Self::NoReply(server) => write!(f, "{server} does not answer"),
+            Self::Refused(server, NtpError::RateLimited) => {
+                write!(f, "{server} wants to be asked less often")
+            }
+            Self::Refused(server, NtpError::Denied) => write!(f, "{server} refuses to answer"),
+            Self::Refused(server, NtpError::Unauthenticated) => {
+                write!(f, "{server} does not have the key")
+            }
+            Self::Refused(server, _) => write!(f, "{server} is not synchronized"),
+        }
+    }
+}
+
+enum Phase {
+    Idle,
+    Resolving(LookupId),
+    Querying {
+        socket: SocketId,
+        server: IpAddr,
+        cookie: u64,
+        since: Instant,
+    },
+}
+
+pub struct NtpClient {
+    pub key: Option<NtpKey>,
+    /// An unauthenticated reply arrived; the genuine one may still follow.
+    has_forgery: bool,
+    configured: TimeServers,
+    phase: Phase,
+    has_server: bool,
+    status: NtpStatus,
+    /// The index of the next server, modulo the number of servers.
+    server_index: usize,
+    next: Instant,
+    interval: Duration,
+    denied: Vec<IpAddr, LEASE_ADDRESSES_MAX>,
+    prng: Prng,
+}
+
+impl NtpClient {
+    pub fn new(seed: u64, configured: TimeServers) -> Self {
+        Self {
+            key: None,
+            has_forgery: false,
+            configured,
+            phase: Phase::Idle,
+            has_server: false,
+            status: NtpStatus::Querying,
+            server_index: 0,
+            next: Instant::ZERO,
+            interval: INTERVAL_MIN,
+            denied: Vec::new(),
+            prng: Prng::new(seed),
+        }
+    }
+
+    pub const fn status(&self) -> NtpStatus {
+        match self.has_server {
+            true => self.status,
+            false => NtpStatus::NoServer,
+        }
+    }
+
+    /// `None` if the client waits for an external event.
+    pub fn next_deadline(&self) -> Option<Instant> {
+        match self.phase {
+            Phase::Idle if !self.has_server => None,
+            // The resolver has a deadline of its own.
+            Phase::Resolving(_) => None,
+            Phase::Idle => Some(self.next),
+            Phase::Querying { since, .. } => Some(since + REPLY_TIMEOUT),
+        }
+    }
+
+    pub const fn is_querying(&self) -> bool {
+        !matches!(self.phase, Phase::Idle)
+    }
+
+    pub fn step(&mut self, cx: &mut NtpContext<'_>) -> Option<NtpSample> {
+        if let Phase::Idle = self.phase {
+            self.maybe_begin(cx);
+        }
+        if let Phase::Resolving(lookup) = self.phase
+            && let Some(result) = cx.resolver.answer(lookup)
+        {
+            let server = self.pick(result);
+            cx.resolver.release(lookup, cx.datagrams, cx.streams);
+            match server {
+                Ok(server) => self.send_request(server, cx),
+                // Without a name server nothing was sent, so do not back off.
+                Err(DnsError::NoServer) => self.idle_for(
+                    cx.now,
+                    SEND_RETRY_DELAY,
+                    NtpStatus::NameFailed(DnsError::NoServer),
+                ),
+                Err(failure) => self.fail(cx.now, NtpStatus::NameFailed(failure)),
+            }
+        }
+        self.receive(cx)
+    }
+
+    fn maybe_begin(&mut self, cx: &mut NtpContext<'_>) {
+        let count = match &self.configured {
+            Some(configured) => configured.len(),
+            None => cx.leased.len(),
+        };
+        self.has_server = count > 0;
+        if !self.has_server || cx.now < self.next {
+            return;
+        }
+        let index = self.server_index % count;
+        let Some(configured) = &self.configured else {
+            return self.send_request(cx.leased[index].into(), cx);
+        };
+        let name = configured[index].as_str();
+        if let Ok(address) = name.parse() {
+            return self.send_request(address, cx);
+        }
+        let name = DomainName::parse(name).ok_or(DnsError::NoSuchName);
+        match name.and_then(|name| cx.resolver.resolve(cx.now, &name, DnsRecordType::A)) {
+            Ok(lookup) => {
+                self.phase = Phase::Resolving(lookup);
+                self.status = NtpStatus::Querying;
+            }
+            Err(failure) => self.fail(cx.now, NtpStatus::NameFailed(failure)),
+        }
+    }
+
+    /// The first address that has not denied access.
+    fn pick(&self, result: &Result<DnsAnswer, DnsError>) -> Result<IpAddr, DnsError> {
+        let answer = result.as_ref().map_err(|failure| *failure)?;
+        let mut addresses = answer.addresses.iter();
+        let allowed = addresses.find(|address| !self.denied.contains(address));
+        allowed.copied().ok_or(DnsError::NoAddress)
+    }
+
+    fn send_request(&mut self, server: IpAddr, cx: &mut NtpContext<'_>) {
+        if self.denied.contains(&server) {
+            return self.fail(cx.now, NtpStatus::Refused(server, NtpError::Denied));
+        }
+        let Some(socket) = cx.datagrams.open() else {
+            return self.idle_for(cx.now, SEND_RETRY_DELAY, NtpStatus::NotSent(server));
+        };
+        let cookie = self.prng.next_u64();
+        let to = Endpoint::new(server, PORT);
+        self.has_forgery = false;
+        let request = message::signed(&message::request(cookie), self.key.as_ref());
+        if !cx.datagrams.send(socket, to, &request) {
+            cx.datagrams.close(socket);
+            return self.idle_for(cx.now, SEND_RETRY_DELAY, NtpStatus::NotSent(server));
+        }
+        self.status = NtpStatus::Querying;
+        self.phase = Phase::Querying {
+            socket,
+            server,
+            cookie,
+            since: cx.now,
+        };
+    }
+
+    fn receive(&mut self, cx: &mut NtpContext<'_>) -> Option<NtpSample> {
+        let Phase::Querying {
+            socket,
+            server,
+            cookie,
+            since,
+        } = self.phase
+        else {
+            return None;
+        };
+        let mut reply = Err(NtpError::Mismatched);
+        for _ in 0..REPLIES_PER_STEP {
+            let has_datagram = cx.datagrams.receive(socket, &mut |from, bytes| {
+                if from.address == server && from.port == PORT {
+                    reply = message::parse_signed(bytes, cookie, self.key.as_ref());
+                }
+            });
+            if reply == Err(NtpError::Unauthenticated) {
+                (self.has_forgery, reply) = (true, Err(NtpError::Mismatched));
+            }
+            if !has_datagram || reply != Err(NtpError::Mismatched) {
+                break;
+            }
+        }
+        if reply == Err(NtpError::Mismatched) && cx.now < since + REPLY_TIMEOUT {
+            return None;
+        }
+        cx.datagrams.close(socket);
+        match reply {
+            Ok(reply) => {
+                self.interval = INTERVAL_MIN;
+                let status = self
+                    .key
+                    .as_ref()
+                    .map_or(NtpStatus::Synchronized, |_| NtpStatus::Authenticated);
+                self.idle_for(cx.now, INTERVAL_MAX, status);
+                // Assume a symmetric path delay.
+                let round_trip = cx.now.since(since).as_nanos();
+                let server_delay = reply.sent.as_nanos() - reply.received.as_nanos();
+                let one_way_delay =
+                    Duration::from_nanos(round_trip.saturating_sub(server_delay) / 2);
+                let time = reply.sent + one_way_delay;
+                return Some(NtpSample { server, time });
+            }
+            Err(NtpError::Mismatched) if self.has_forgery => self.fail(
+                cx.now,
+                NtpStatus::Refused(server, NtpError::Unauthenticated),
+            ),
+            Err(NtpError::Mismatched) => self.fail(cx.now, NtpStatus::NoReply(server)),
+            Err(bad) => {
+                if bad == NtpError::Denied {
+                    // If the list is full, this server will be queried again.
+                    let _ = self.denied.push(server);
+                }
+                if bad == NtpError::RateLimited {
+                    self.interval = INTERVAL_MAX;
+                }
+                self.fail(cx.now, NtpStatus::Refused(server, bad));
+            }
+        }
+        None
+    }
+
+    /// Moves on to the next server, with exponential back-off.
+    fn fail(&mut self, now: Instant, status: NtpStatus) {
+        self.server_index = self.server_index.wrapping_add(1);
+        self.idle_for(now, self.interval, status);
+        self.interval = self.interval.doubled(1).min(INTERVAL_MAX);
+    }
+
+    fn idle_for(&mut self, now: Instant, span: Duration, status: NtpStatus) {
+        self.phase = Phase::Idle;
+        self.status = status;
+        self.next = now + span;
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,8 +1,8 @@
 //! Tests the client against simulated servers.
 
-use super::client::{NtpClient, NtpContext, NtpSample, NtpStatus};
 use super::message::tests::reply;
 use super::message::{NtpError, signed};
+use super::{NtpClient, NtpContext, NtpSample, NtpStatus};
 use crate::config::Config;
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::time::{Duration, Instant};

@@ -4,25 +4,23 @@
 //! loop for ever.
 //! Limits: `SERVICE_CONNECTIONS_MAX` connections in total; at the limit, the client with the most loses one.
 
-mod host;
 mod pattern;
-mod sum;
-#[cfg(test)]
-mod tests;
-mod view;
 
-pub use host::ServiceHost;
 pub use pattern::Pattern;
-pub use sum::StreamSum;
-pub use view::{ServiceCounters, ServiceView};
+pub use pattern::StreamSum;
 
-use crate::config::service::{TestService, TestServiceSet};
+use crate::config::values::{TestService, TestServiceSet};
 use crate::net::limits::SERVICE_CONNECTIONS_MAX;
-use rayos_base::fixed::{Full, Table, Vec};
+use crate::net::tx::Tx;
+use crate::net::udp::{UdpError, UdpSocket};
+use rayos_base::fixed::{Full, Map, Table, Vec};
 use rayos_base::metric::Usage;
+use rayos_base::tenant::Tenant;
+use rayos_firewall::Firewall;
 use rayos_socket::fairness::{ClientKey, greediest};
-use rayos_socket::packet::Endpoint;
+use rayos_socket::packet::{Endpoint, protocol};
 use rayos_socket::stream::{StreamId, StreamState, Streams};
+use rayos_tcp::{ServicePorts, Tcp, TcpStreams};
 
 /// Bytes transferred per connection and step, for fairness.
 const STEP_BYTES: usize = 256 * 1024;
@@ -34,6 +32,9 @@ const BOUNCE_BYTES: usize = 4096;
 pub const CHARGEN_DATAGRAM_BYTES: usize = 512;
 /// Lower ports belong to services, which might answer a reply and cause a loop.
 const WELL_KNOWN_PORTS_END: u16 = 1024;
+
+/// Connections that wait to be served.
+const BACKLOG: usize = SERVICE_CONNECTIONS_MAX / 4;
 
 /// Opens and closes the services' ports.
 pub trait PortBinder {
@@ -331,3 +332,193 @@ impl Connection {
         }
     }
 }
+
+counters! {
+    /// Counters of a test service since boot.
+    #[derive(Copy)]
+    pub struct ServiceCounters: "service" {
+        /// Connections to a test service.
+        connections,
+        /// Connections to a test service that were refused or evicted because all slots were in use.
+        connections_refused,
+        /// Bytes that a test service has received.
+        received_bytes,
+        /// Bytes that a test service has sent.
+        sent_bytes,
+        /// Datagrams that a test service has received.
+        datagrams,
+        /// Datagrams from well-known ports, ignored because a reply could cause a packet loop.
+        datagrams_ignored,
+    }
+}
+
+/// A row of `net serve`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ServiceView {
+    pub service: TestService,
+    pub is_offered: bool,
+    pub open: usize,
+    pub counters: ServiceCounters,
+    /// Bytes received on the most recently closed connection, and their sum.
+    pub last: Option<(u64, u64)>,
+}
+
+type Sockets = Map<u16, UdpSocket, { TestService::ALL.len() }>;
+
+pub struct ServiceHost {
+    services: TestServices,
+    listeners: ServicePorts,
+    sockets: Sockets,
+    /// The services to enable in the first step; `None` afterwards.
+    wanted: Option<TestServiceSet>,
+    has_more: bool,
+}
+
+impl ServiceHost {
+    pub fn new(wanted: TestServiceSet) -> Self {
+        Self {
+            services: TestServices::new(),
+            listeners: ServicePorts::default(),
+            sockets: Map::new(),
+            wanted: (wanted != TestServiceSet::NONE).then_some(wanted),
+            has_more: false,
+        }
+    }
+
+    /// Enables exactly the `wanted` services.
+    pub fn offer(
+        &mut self,
+        wanted: TestServiceSet,
+        tcp: &mut Tcp,
+        tx: &mut Tx<'_>,
+    ) -> Result<(), &'static str> {
+        self.wanted = None;
+        let binder = &mut NetworkBinder {
+            listeners: &mut self.listeners,
+            sockets: &mut self.sockets,
+            tcp,
+            tx,
+        };
+        self.services.offer(wanted, binder)
+    }
+
+    pub fn step(&mut self, tcp: &mut Tcp, tx: &mut Tx<'_>) {
+        if let Some(wanted) = self.wanted {
+            // If a port is already in use, its service is shown as not offered.
+            let _ = self.offer(wanted, tcp, tx);
+        }
+        if self.services.is_idle() {
+            return;
+        }
+        let streams = &mut TcpStreams {
+            now: tx.now,
+            tcp,
+            ports: &self.listeners,
+            source_of: &mut |_| None,
+        };
+        let datagrams = &mut NetworkDatagrams {
+            sockets: &self.sockets,
+            tx,
+        };
+        self.has_more = self.services.step(streams, datagrams);
+    }
+
+    /// Whether more work is ready now.
+    pub const fn has_more(&self) -> bool {
+        self.has_more || self.wanted.is_some()
+    }
+
+    pub const fn offered(&self) -> TestServiceSet {
+        self.services.offered()
+    }
+
+    pub fn visit(&self, visit: &mut dyn FnMut(&ServiceView)) {
+        self.services.visit(visit);
+    }
+
+    pub fn usage(&self) -> Usage {
+        self.services.usage()
+    }
+}
+
+struct NetworkBinder<'a, 'b> {
+    listeners: &'a mut ServicePorts,
+    sockets: &'a mut Sockets,
+    tcp: &'a mut Tcp,
+    tx: &'a mut Tx<'b>,
+}
+
+impl NetworkBinder<'_, '_> {
+    fn firewall(&mut self) -> &mut Firewall {
+        &mut self.tx.stack.firewall
+    }
+}
+
+impl PortBinder for NetworkBinder<'_, '_> {
+    fn open(&mut self, port: u16) -> Result<(), &'static str> {
+        let socket = self.tx.bind_udp(Tenant::KERNEL, None, port);
+        let socket = socket.map_err(|error| match error {
+            UdpError::Full => "all UDP sockets are in use; see net sockets",
+            UdpError::PortInUse { .. } => "the UDP port is already in use; see net sockets",
+        })?;
+        if self.listeners.listen(self.tcp, port, BACKLOG).is_err() {
+            self.tx.close_udp(socket);
+            return Err("the TCP port is already in use; see net sockets");
+        }
+        if self.sockets.insert(port, socket).is_err() {
+            self.listeners.unlisten(self.tcp, port);
+            self.tx.close_udp(socket);
+            return Err("all services are already running");
+        }
+        for number in [protocol::TCP, protocol::UDP] {
+            // If the firewall's table of open ports is full, its rules alone decide.
+            let _ = self.firewall().open_port(Tenant::KERNEL, number, port);
+        }
+        Ok(())
+    }
+
+    fn close(&mut self, port: u16) {
+        self.listeners.unlisten(self.tcp, port);
+        if let Some(socket) = self.sockets.remove(&port) {
+            self.tx.close_udp(socket);
+        }
+        for number in [protocol::TCP, protocol::UDP] {
+            self.firewall().close_port(Tenant::KERNEL, number, port);
+        }
+    }
+}
+
+struct NetworkDatagrams<'a, 'b> {
+    sockets: &'a Sockets,
+    tx: &'a mut Tx<'b>,
+}
+
+impl DatagramResponder for NetworkDatagrams<'_, '_> {
+    fn answer(
+        &mut self,
+        port: u16,
+        generated: &[u8],
+        decide: &mut dyn FnMut(Endpoint, &[u8]) -> DatagramReply,
+    ) -> bool {
+        let Some(socket) = self.sockets.get(&port).copied() else {
+            return false;
+        };
+        let Some(datagram) = self.tx.take_udp(socket) else {
+            return false;
+        };
+        let reply = match decide(datagram.remote, datagram.payload()) {
+            DatagramReply::Nothing => None,
+            DatagramReply::Echo => Some(datagram.payload()),
+            DatagramReply::Generated => Some(generated),
+        };
+        if let Some(bytes) = reply {
+            // A failed send counts as ordinary datagram loss.
+            let _ = self.tx.send_udp(socket, datagram.remote, bytes);
+        }
+        self.tx.release_udp(datagram);
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,6 +1,6 @@
 //! Hostile hosts: floods, spoofing and inconsistent fragments.
 
-use super::rig::{OWN_IP, PEER, PEER_IP, Rig, TENANT, arp, echo, ethernet, ipv4, udp};
+use super::{OWN_IP, PEER, PEER_IP, Rig, TENANT, arp, echo, ethernet, ipv4, udp};
 use rayos_base::prng::Prng;
 use rayos_base::time::Duration;
 use std::vec::Vec;
@@ -157,6 +157,6 @@ fn packets_from_invalid_sources_are_dropped() {
                 .is_empty()
         );
     }
-    let from_group = ethernet(super::rig::OWN, [1, 0, 0, 0, 0, 1], 0x0800, &[0x45; 40]);
+    let from_group = ethernet(super::OWN, [1, 0, 0, 0, 0, 1], 0x0800, &[0x45; 40]);
     assert!(rig.inject(&from_group).is_empty());
 }

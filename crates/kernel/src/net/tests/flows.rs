@@ -1,6 +1,6 @@
 //! A full or flushed flow table must not interrupt traffic.
 
-use super::rig::{OWN_IP, PEER_IP, Rig, TENANT, echo, ipv4};
+use super::{OWN_IP, PEER_IP, Rig, TENANT, echo, ipv4};
 use rayos_base::time::Duration;
 use rayos_firewall::parser::{RemoteFilter, parse_rule};
 use rayos_socket::packet::Endpoint;

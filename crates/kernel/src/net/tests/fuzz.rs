@@ -1,6 +1,6 @@
 //! Mutation fuzzing of the receive path.
 
-use super::rig::{OWN, PEER, PEER_IP, Rig, TENANT, arp, echo, ethernet, ipv4, udp};
+use super::{OWN, PEER, PEER_IP, Rig, TENANT, arp, echo, ethernet, ipv4, udp};
 use core::net::{IpAddr, Ipv6Addr};
 use rayos_base::prng::Prng;
 use rayos_base::time::Duration;
@@ -60,8 +60,8 @@ fn seeds() -> Vec<Vec<u8>> {
     segment[12..14].copy_from_slice(&[0x80, 2]);
     segment[20..24].copy_from_slice(&[2, 4, 5, 0xb4]);
     std::vec![
-        arp(1, PEER, PEER_IP, super::rig::OWN_IP),
-        arp(2, PEER, PEER_IP, super::rig::OWN_IP),
+        arp(1, PEER, PEER_IP, super::OWN_IP),
+        arp(2, PEER, PEER_IP, super::OWN_IP),
         ipv4(PEER_IP, 1, whole, &echo(64)),
         ipv4(PEER_IP, 1, whole, &unreachable),
         ipv4(PEER_IP, 1, (3, 0, true), &echo(24)[..32]),

@@ -1,6 +1,6 @@
 //! Golden tests: fixed input frames must produce exact output bytes.
 
-use super::rig::{OWN, OWN_IP, PEER, PEER_IP, Rig, TENANT, arp, echo, ethernet, ipv4, udp};
+use super::{OWN, OWN_IP, PEER, PEER_IP, Rig, TENANT, arp, echo, ethernet, ipv4, udp};
 use crate::net::ping::PingRequest;
 use core::net::IpAddr;
 use rayos_base::network_port::Offload;

@@ -4,12 +4,35 @@ mod attacks;
 mod flows;
 mod fuzz;
 mod golden;
-mod rig;
 mod routers;
 mod unreachable;
 mod vm_nics;
 
 use super::network::Network;
+use crate::config::AddressSource;
+use crate::config::values::TestServiceSet;
+use crate::handlers::DeviceHandlers;
+use crate::net::network::{NetworkConfig, Nics};
+use crate::net::tx::Tx;
+use core::net::Ipv4Addr;
+use rayos_base::buffer::Buffer;
+use rayos_base::metric::Usage;
+use rayos_base::network_port::{ChecksumStatus, Frame, NetworkPort, NicCounters, NicInfo, Offload};
+use rayos_base::tenant::Tenant;
+use rayos_base::time::{Duration, Instant};
+use rayos_firewall::{Rule, Verdict};
+use std::boxed::Box;
+use std::collections::VecDeque;
+use std::vec::Vec;
+
+pub const OWN: [u8; 6] = [0x52, 0x54, 0, 0, 0, 1];
+pub const PEER: [u8; 6] = [0x52, 0x54, 0, 0, 0, 2];
+pub const OWN_IP: [u8; 4] = [10, 0, 0, 1];
+pub const PEER_IP: [u8; 4] = [10, 0, 0, 2];
+
+/// The NIC's buffer count, similar to a real device's.
+const FRAMES: usize = 600;
+const FRAME_BYTES: usize = 2048;
 
 #[test]
 fn a_network_fits_on_the_stack_that_builds_it() {
@@ -19,4 +42,251 @@ fn a_network_fits_on_the_stack_that_builds_it() {
         "{}",
         size_of::<Network>()
     );
+}
+
+pub struct TestPort {
+    facts: NicInfo,
+    free: Vec<&'static mut [u8]>,
+    pub incoming: VecDeque<Vec<u8>>,
+    pub sent: Vec<(Vec<u8>, Offload)>,
+    pub are_checksums_trusted: bool,
+}
+
+impl TestPort {
+    fn new() -> Self {
+        let fresh = || &mut *Box::leak(std::vec![0xa5; FRAME_BYTES].into_boxed_slice());
+        Self {
+            facts: NicInfo {
+                name: "eth0",
+                hardware_address: OWN,
+                is_link_up: true,
+                mtu: 1500,
+                has_checksum_offload: false,
+                tso_bytes_max: 0,
+            },
+            free: (0..FRAMES).map(|_| fresh()).collect(),
+            incoming: VecDeque::new(),
+            sent: Vec::new(),
+            are_checksums_trusted: false,
+        }
+    }
+
+    /// Simulates buffer exhaustion.
+    pub fn drain_frames(&mut self) {
+        self.free.clear();
+    }
+
+    fn frame(&mut self, bytes: usize) -> Option<Frame> {
+        let memory = self.free.pop()?;
+        memory.fill(0xa5);
+        Some(Frame::new(Buffer::new(memory, 0), 0..bytes))
+    }
+}
+
+impl NetworkPort for TestPort {
+    fn info(&self) -> NicInfo {
+        self.facts
+    }
+
+    fn receive(&mut self) -> Option<Frame> {
+        let bytes = self.incoming.pop_front()?;
+        let mut frame = self.frame(bytes.len())?;
+        frame.bytes_mut().copy_from_slice(&bytes);
+        if self.are_checksums_trusted {
+            frame.checksums = ChecksumStatus::Trusted;
+        }
+        Some(frame)
+    }
+
+    fn recycle(&mut self, frame: Frame) {
+        self.free.push(frame.into_buffer().into_bytes());
+        assert!(self.free.len() <= FRAMES);
+    }
+
+    fn take_frame(&mut self, bytes: usize) -> Option<Frame> {
+        self.frame(bytes)
+    }
+
+    fn transmit(&mut self, frame: Frame, offload: Offload) {
+        self.sent.push((frame.bytes().to_vec(), offload));
+        self.recycle(frame);
+    }
+
+    fn flush(&mut self) {}
+
+    fn counters(&self) -> NicCounters {
+        NicCounters::default()
+    }
+}
+
+impl Nics for TestPort {
+    fn port(&mut self, index: usize) -> Option<&mut dyn NetworkPort> {
+        (index == 0).then_some(self as &mut dyn NetworkPort)
+    }
+}
+
+pub struct Rig {
+    pub network: Box<Network>,
+    pub port: TestPort,
+    pub handlers: DeviceHandlers,
+    pub now: Instant,
+}
+
+impl Rig {
+    /// A stack at 10.0.0.1 that has finished IPv6 DAD, with an open firewall.
+    pub fn new() -> Self {
+        Self::with(|_| {})
+    }
+
+    /// Like `new`, with the peer in the neighbour cache.
+    pub fn with_peer() -> Self {
+        let mut rig = Self::new();
+        rig.introduce_peer();
+        rig
+    }
+
+    pub fn with(change: impl FnOnce(&mut NicInfo)) -> Self {
+        let [a, b, c, d] = OWN_IP;
+        let setup = NetworkConfig {
+            secret: [7; 32],
+            memory_bytes: 64 << 20,
+            tcp_buffer_bytes: 1 << 20,
+            address: AddressSource::Fixed {
+                address: Ipv4Addr::new(a, b, c, d),
+                prefix: 24,
+            },
+            gateway: Some(Ipv4Addr::from(PEER_IP)),
+            lan: None,
+            services: TestServiceSet::NONE,
+        };
+        let mut rig = Self {
+            network: Box::new(Network::new(setup)),
+            port: TestPort::new(),
+            handlers: DeviceHandlers::new(),
+            now: Instant::from_nanos(1_000_000_000),
+        };
+        change(&mut rig.port.facts);
+        rig.open_firewall();
+        rig.run_for(Duration::from_secs(20));
+        rig.port.sent.clear();
+        rig
+    }
+
+    /// Allows all inbound traffic, so that tests exercise the stack rather than the firewall.
+    fn open_firewall(&mut self) {
+        let rule = Rule::any(Verdict::Allow);
+        let firewall = self.network.firewall_mut();
+        firewall.add(rule, None).unwrap();
+    }
+
+    pub fn tick(&mut self) {
+        let (port, handlers) = (&mut self.port, &mut self.handlers);
+        self.network.receive(self.now, port, handlers);
+        self.network.step(self.now, port, handlers);
+        self.network.transmit(self.now, port, handlers);
+    }
+
+    pub fn run_for(&mut self, span: Duration) {
+        let end = self.now + span;
+        self.tick();
+        while let Some(next) = self.network.next_deadline() {
+            let next = next.max(self.now + Duration::from_micros(1));
+            if next >= end {
+                break;
+            }
+            self.now = next;
+            self.tick();
+        }
+        self.now = end;
+        self.tick();
+    }
+
+    /// Receives a frame, runs a tick and returns the frames sent.
+    pub fn inject(&mut self, frame: &[u8]) -> Vec<Vec<u8>> {
+        self.port.incoming.push_back(frame.to_vec());
+        self.tick();
+        self.take_sent()
+    }
+
+    pub fn take_sent(&mut self) -> Vec<Vec<u8>> {
+        let sent = core::mem::take(&mut self.port.sent);
+        sent.into_iter().map(|(bytes, _)| bytes).collect()
+    }
+
+    pub fn tx(&mut self) -> Tx<'_> {
+        let now = self.now;
+        self.network.tx(now, &mut self.port, &mut self.handlers)
+    }
+
+    /// Adds the peer to the neighbour cache with an ARP request.
+    pub fn introduce_peer(&mut self) {
+        let request = arp(1, PEER, PEER_IP, OWN_IP);
+        assert_eq!(self.inject(&request).len(), 1);
+    }
+
+    #[track_caller]
+    pub fn assert_no_leaks(&self) {
+        let in_use = self.in_use();
+        assert!(in_use.iter().all(|(_, used)| *used == 0), "{in_use:?}");
+    }
+
+    /// The usage of each pool that incoming frames can consume.
+    pub fn in_use(&self) -> Vec<(&'static str, u64)> {
+        let mut list = std::vec![("FRAMES", (FRAMES - self.port.free.len()) as u64)];
+        self.network.visit_usages(&mut |usage: &Usage| {
+            if matches!(
+                usage.name,
+                "REASSEMBLIES_MAX" | "UDP_HELD_MAX" | "LOOPBACK_FRAMES_MAX" | "PINGS_MAX"
+            ) {
+                list.push((usage.name, usage.used.unwrap_or_default()));
+            }
+        });
+        let long = self.network.stack.pools.long.used() as u64;
+        list.push(("LONG", long));
+        list
+    }
+}
+
+pub const TENANT: Tenant = Tenant::KERNEL;
+
+pub fn ethernet(to: [u8; 6], from: [u8; 6], kind: u16, payload: &[u8]) -> Vec<u8> {
+    [&to[..], &from, &kind.to_be_bytes(), payload].concat()
+}
+
+pub fn arp(operation: u8, from: [u8; 6], source: [u8; 4], target: [u8; 4]) -> Vec<u8> {
+    let head = [0, 1, 8, 0, 6, 4, 0, operation];
+    let packet = [&head[..], &from, &source, &[0; 6], &target].concat();
+    ethernet([0xff; 6], from, 0x0806, &packet)
+}
+
+/// An IPv4 packet to the stack; `fragment` holds the identification, the byte offset and the More Fragments flag.
+pub fn ipv4(source: [u8; 4], protocol: u8, fragment: (u16, u16, bool), payload: &[u8]) -> Vec<u8> {
+    let (identification, offset, has_more) = fragment;
+    let total = (20 + payload.len()) as u16;
+    let flags = (offset / 8) | (u16::from(has_more) << 13);
+    let mut packet = std::vec![0x45, 0];
+    packet.extend_from_slice(&total.to_be_bytes());
+    packet.extend_from_slice(&identification.to_be_bytes());
+    packet.extend_from_slice(&flags.to_be_bytes());
+    packet.extend_from_slice(&[64, protocol, 0, 0]);
+    packet.extend_from_slice(&source);
+    packet.extend_from_slice(&OWN_IP);
+    let sum = rayos_socket::checksum::checksum(&packet);
+    packet[10..12].copy_from_slice(&sum.to_be_bytes());
+    packet.extend_from_slice(payload);
+    ethernet(OWN, PEER, 0x0800, &packet)
+}
+
+pub fn echo(size: usize) -> Vec<u8> {
+    let mut message = std::vec![8, 0, 0, 0, 0x12, 0x34, 0, 1];
+    message.extend((0..size).map(|index| index as u8));
+    let sum = rayos_socket::checksum::checksum(&message);
+    message[2..4].copy_from_slice(&sum.to_be_bytes());
+    message
+}
+
+/// A UDP datagram without a checksum.
+pub fn udp(from: u16, to: u16, payload: &[u8]) -> Vec<u8> {
+    let header = [from, to, 8 + payload.len() as u16, 0].map(u16::to_be_bytes);
+    [header.as_flattened(), payload].concat()
 }

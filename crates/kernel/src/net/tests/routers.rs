@@ -1,6 +1,6 @@
 //! Router advertisements: valid ones apply, and forged ones evict nothing.
 
-use super::rig::{OWN, Rig, ethernet};
+use super::{OWN, Rig, ethernet};
 use crate::net::limits::{ROUTER_PREFIXES_MAX, ROUTERS_MAX};
 use crate::net::routes::RouteSource;
 use core::net::{IpAddr, Ipv6Addr};
@@ -199,7 +199,7 @@ fn forged_routers_do_not_displace_a_reachable_one() {
         assert_eq!(name_servers(&rig)[0], "2001:db8::53");
         // Packets through the real router use the address from its prefix.
         let to = "2001:bad:18f::7".parse().unwrap();
-        let path = rig.tx().path(super::rig::TENANT, None, to, None);
+        let path = rig.tx().path(super::TENANT, None, to, None);
         let source = path.map(|path| path.source.to_string());
         assert_eq!(source.as_deref(), Some(own));
         rig.network.visit_usages(&mut |usage| {
@@ -246,14 +246,11 @@ fn the_lowest_valid_mtu_is_used() {
     rig.introduce_peer();
     for (to, segment) in [("10.0.0.2", 560_u16), (REAL, 1220)] {
         let remote = rayos_socket::packet::Endpoint::new(to.parse().unwrap(), 80);
-        let source = rig
-            .tx()
-            .path(super::rig::TENANT, None, remote.address, None);
+        let source = rig.tx().path(super::TENANT, None, remote.address, None);
         let source = source.unwrap().source;
         let now = rig.now;
         let tcp = rig.network.tcp_mut();
-        tcp.connect(now, super::rig::TENANT, source, remote)
-            .unwrap();
+        tcp.connect(now, super::TENANT, source, remote).unwrap();
         rig.tick();
         let advertised = [&[2, 4][..], &segment.to_be_bytes()].concat();
         let sent = rig.take_sent();

@@ -1,8 +1,8 @@
 //! Unreachable hosts are reported promptly, with the reason.
 
-use super::rig::{OWN_IP, PEER_IP, Rig, TENANT, ipv4};
+use super::{OWN_IP, PEER_IP, Rig, TENANT, ipv4};
 use crate::net::ping::{PingRequest, PingView};
-use crate::net::unreachable::Unreachable;
+use crate::net::tx::Unreachable;
 use Unreachable::{Filtered, Host, Network, NoRoute, Port, TimeExceeded};
 use rayos_base::time::Duration;
 use rayos_socket::checksum::checksum;

@@ -1,6 +1,6 @@
 //! Frame delivery between bridged VMs, the node and the wire.
 
-use super::rig::{OWN, PEER, Rig};
+use super::{OWN, PEER, Rig};
 use crate::net::vm_nics::STATION_FRAMES_MAX;
 use std::vec::Vec;
 

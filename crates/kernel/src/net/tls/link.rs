@@ -1,19 +1,19 @@
-//! One TLS connection: moves its records from and to TCP.
+//! TLS connections and their table: moves records from and to TCP.
 //!
 //! Invariants: nothing is decrypted while unread plaintext remains, and nothing is encrypted until TCP has accepted the
 //! previous record. This provides backpressure, so a connection buffers about one record in each direction.
 
-use super::framing::RecordFraming;
-use super::handshakes::HandshakeQueueKey;
+use super::step::HandshakeQueueKey;
 use super::{TIMEOUT, TLS_BYTES_A_TICK, Tick};
 use alloc::boxed::Box;
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use core::ops::RangeInclusive;
 use rayos_base::heap::TryGrow;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::fairness::ClientKey;
 use rayos_socket::packet::Endpoint;
-use rayos_socket::stream::SocketOwner;
-use rayos_socket::stream::{StreamId, StreamState};
+use rayos_socket::stream::{SocketOwner, StreamId, StreamState};
 use rayos_tcp::Tcp;
 use rayos_tls::{Buffers, Connection, Role, TlsError};
 
@@ -26,6 +26,12 @@ const STATE_BYTES: usize = 4096;
 /// Bytes that a connection may encrypt per tick; `SMALL_SHARE_BYTES` once the tick's budget is spent.
 const SHARE_BYTES: usize = 64 * 1024;
 pub const SMALL_SHARE_BYTES: usize = 4096;
+
+const HEADER_BYTES: usize = 5;
+/// From `change_cipher_spec` to `application_data`.
+const CONTENT_TYPES: RangeInclusive<u8> = 20..=23;
+/// RFC 8446, 5.2.
+const BODY_BYTES_MAX: usize = (1 << 14) + 256;
 
 pub type Reason = &'static str;
 
@@ -250,5 +256,164 @@ impl TlsLink {
         if outgoing.is_empty() && self.is_finished {
             tcp.shutdown(self.id);
         }
+    }
+}
+
+#[derive(Default)]
+pub struct RecordFraming {
+    /// Bytes of the current record seen so far.
+    seen: usize,
+    body_bytes: usize,
+}
+
+impl RecordFraming {
+    /// Returns how many of the bytes belong to the current record, or `None` if its header is invalid.
+    pub fn take(&mut self, bytes: &[u8]) -> Option<usize> {
+        let header = bytes.len().min(HEADER_BYTES.saturating_sub(self.seen));
+        for byte in &bytes[..header] {
+            match self.seen {
+                0 if !CONTENT_TYPES.contains(byte) => return None,
+                0..=2 => {}
+                _ => self.body_bytes = self.body_bytes << 8 | usize::from(*byte),
+            }
+            self.seen += 1;
+        }
+        if self.body_bytes > BODY_BYTES_MAX {
+            return None;
+        }
+        let whole = HEADER_BYTES + self.body_bytes;
+        let body = (bytes.len() - header).min(whole - self.seen);
+        self.seen += body;
+        if self.seen == whole {
+            *self = Self::default();
+        }
+        Some(header + body)
+    }
+
+    pub const fn is_between_records(&self) -> bool {
+        self.seen == 0
+    }
+}
+
+#[derive(Default)]
+pub struct TlsLinks {
+    /// Indexed by the connection's TCP slot.
+    slots: Vec<Option<Box<Slot>>>,
+    woken: VecDeque<StreamId>,
+    count: usize,
+    bytes: usize,
+}
+
+struct Slot {
+    link: TlsLink,
+    charged_bytes: usize,
+    is_woken: bool,
+}
+
+impl TlsLinks {
+    pub fn insert(&mut self, link: TlsLink) {
+        let id = link.id;
+        if self.slots.len() <= id.slot() {
+            self.slots.resize_with(id.slot() + 1, || None);
+        }
+        self.slots[id.slot()] = Some(Box::new(Slot {
+            link,
+            charged_bytes: 0,
+            is_woken: false,
+        }));
+        self.count += 1;
+        self.charge(id);
+        self.wake(id);
+    }
+
+    pub fn remove(&mut self, id: StreamId) -> Option<TlsLink> {
+        let slot = self
+            .slots
+            .get_mut(id.slot())?
+            .take_if(|it| it.link.id == id)?;
+        self.count -= 1;
+        self.bytes -= slot.charged_bytes;
+        Some(slot.link)
+    }
+
+    pub fn get(&self, id: StreamId) -> Option<&TlsLink> {
+        let link = &self.slots.get(id.slot())?.as_ref()?.link;
+        (link.id == id).then_some(link)
+    }
+
+    pub fn get_mut(&mut self, id: StreamId) -> Option<&mut TlsLink> {
+        self.slot(id).map(|slot| &mut slot.link)
+    }
+
+    fn slot(&mut self, id: StreamId) -> Option<&mut Slot> {
+        let slot = self.slots.get_mut(id.slot())?.as_deref_mut();
+        slot.filter(|it| it.link.id == id)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &TlsLink> {
+        self.slots.iter().flatten().map(|slot| &slot.link)
+    }
+
+    /// Recomputes the memory charged to a connection.
+    pub fn charge(&mut self, id: StreamId) {
+        if let Some(slot) = self.slot(id) {
+            let bytes = slot.link.bytes();
+            let before = core::mem::replace(&mut slot.charged_bytes, bytes);
+            self.bytes = self.bytes - before + bytes;
+        }
+    }
+
+    /// Queues a connection for service, in FIFO order.
+    pub fn wake(&mut self, id: StreamId) {
+        if self
+            .slot(id)
+            .is_some_and(|slot| !core::mem::replace(&mut slot.is_woken, true))
+        {
+            self.woken.push_back(id);
+        }
+    }
+
+    pub fn next_woken(&mut self) -> Option<StreamId> {
+        loop {
+            let id = self.woken.pop_front()?;
+            if let Some(slot) = self.slot(id) {
+                slot.is_woken = false;
+                return Some(id);
+            }
+        }
+    }
+
+    pub fn has_woken(&self) -> bool {
+        !self.woken.is_empty()
+    }
+
+    pub const fn count(&self) -> usize {
+        self.count
+    }
+
+    pub const fn bytes(&self) -> usize {
+        self.bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn record_boundaries_do_not_depend_on_segmentation() {
+        let bytes = [&[22, 3, 1, 1, 2][..], &[9; 258], &[23, 3, 3, 0, 0]].concat();
+        for size in 1..=bytes.len() {
+            let (mut framing, mut at, mut ends) = (RecordFraming::default(), 0, Vec::new());
+            while at < bytes.len() {
+                at += framing
+                    .take(&bytes[at..bytes.len().min(at + size)])
+                    .unwrap();
+                ends.extend(framing.is_between_records().then_some(at));
+            }
+            assert_eq!(ends, [263, 268], "in pieces of {size}");
+        }
+        assert_eq!(RecordFraming::default().take(b"GET /"), None);
+        assert_eq!(RecordFraming::default().take(&[23, 3, 3, 0x41, 1]), None);
     }
 }

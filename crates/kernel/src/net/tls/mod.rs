@@ -6,32 +6,37 @@
 //! Limits: `TLS_BYTES_MAX`, `TLS_JOBS_MAX`, `TLS_BYTES_A_TICK`, and TCP's connections.
 //! Invariants: handshakes are computed in jobs, never in the control loop; nothing that a service writes to a TLS
 //! connection reaches TCP unencrypted.
+//!
+//! At `NODE_TLS_PORT` the client chooses the service. After the handshake it sends a port (two bytes, big-endian), and
+//! the server answers with one byte: 1 if that port is open. So a request is never sent to a node that refuses it.
 
-mod framing;
-mod handshakes;
 mod link;
-mod links;
-mod ports;
 mod step;
 mod streams;
 
-pub use ports::{NODE_TLS_PORT, TlsPort};
 pub use streams::TlsStreams;
 
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use handshakes::Handshakes;
-use links::TlsLinks;
-use ports::Listener;
+use link::{LinkOwner, LinkStage, Reason, TlsLink, TlsLinks, TlsService};
 use rayos_base::histogram::Histogram;
 use rayos_base::metric::Usage;
+use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::Endpoint;
-use rayos_socket::stream::SocketOwner;
-use rayos_socket::stream::StreamId;
+use rayos_socket::stream::{Alpn, SocketOwner, StreamId};
 use rayos_tcp::limits::TCP_AUDIENCES_MAX;
-use rayos_tls::Config;
+use rayos_tcp::{ListenerId, Tcp, TcpError, TcpOptions};
+use rayos_tls::{Config, Connection, Role, TlsError};
+use step::Handshakes;
+
+/// Port through which nodes reach each other's services with mutual TLS.
+pub const NODE_TLS_PORT: u16 = 15443;
+/// Maximum number of new connections per port and tick.
+const ACCEPTS_PER_STEP: usize = 64;
+const REFUSED: Reason = "connection refused";
 
 limits! {
     /// Memory for all TLS connections, also capped at twice the TCP buffer memory.
@@ -107,6 +112,24 @@ struct Tick {
     has_more: bool,
 }
 
+/// Where a TLS port delivers its connections.
+#[derive(Clone, Copy)]
+pub enum TlsPort {
+    /// To the service of the given plaintext port, which must be open.
+    SharedWith(u16, Alpn),
+    /// To the TLS port's own number, as soon as the handshake completes.
+    Standalone(Alpn),
+    /// To the port that the connecting node requests.
+    Nodes,
+}
+
+pub struct Listener {
+    port: u16,
+    id: ListenerId,
+    role: Role,
+    service: TlsService,
+}
+
 impl Tls {
     pub fn new(tcp_buffer_bytes: usize) -> Self {
         Self {
@@ -125,5 +148,150 @@ impl Tls {
             .refused(self.counters.evicted);
         visit(&bytes);
         visit(&usage!(TLS_JOBS_MAX, used: self.handshakes.running()));
+    }
+
+    pub fn listen(&mut self, tcp: &mut Tcp, port: u16, kind: TlsPort) -> Result<(), TcpError> {
+        let own = TlsService {
+            port,
+            timeout: None,
+        };
+        let (role, service) = match kind {
+            TlsPort::SharedWith(plain, alpn) => (
+                Role::Server(alpn),
+                self.service_at(plain, tcp).ok_or(TcpError::BadEndpoint)?,
+            ),
+            TlsPort::Standalone(alpn) => (Role::Server(alpn), own),
+            TlsPort::Nodes => (Role::NodeServer, own),
+        };
+        let id = tcp.listen_deferred(Tenant::KERNEL, None, port, TIMEOUT)?;
+        self.listeners.push(Listener {
+            port,
+            id,
+            role,
+            service,
+        });
+        Ok(())
+    }
+
+    /// Aborts a stopped service's unaccepted connections. Closes its TLS port and returns the number.
+    pub fn unlisten(&mut self, tcp: &mut Tcp, port: u16) -> Option<u16> {
+        self.backlogs.remove(&port);
+        for id in self.select(|it| {
+            it.service.port == port && matches!(it.owner, LinkOwner::Port | LinkOwner::Backlog)
+        }) {
+            tcp.abort(id);
+            self.remove(id, tcp);
+        }
+        let index = self
+            .listeners
+            .iter()
+            .position(|it| it.service.port == port)?;
+        let listener = self.listeners.remove(index);
+        tcp.unlisten(listener.id);
+        Some(listener.port)
+    }
+
+    pub fn ports(&self) -> impl Iterator<Item = u16> {
+        self.listeners.iter().map(|it| it.port)
+    }
+
+    /// The service listening on a plaintext port.
+    fn service_at(&self, port: u16, tcp: &Tcp) -> Option<TlsService> {
+        let listener = tcp
+            .listeners()
+            .find(|it| it.port == port && it.tenant == Tenant::KERNEL)?;
+        let timeout = listener.idle_timeout;
+        self.ports()
+            .all(|own| own != port)
+            .then_some(TlsService { port, timeout })
+    }
+
+    fn accept_new(&mut self, tcp: &mut Tcp) {
+        for index in 0..self.listeners.len() {
+            for count in 1..=ACCEPTS_PER_STEP {
+                let listener = &self.listeners[index];
+                let Some(id) = tcp.accept(listener.id) else {
+                    break;
+                };
+                self.tick.has_more |= count == ACCEPTS_PER_STEP;
+                self.adopt(
+                    id,
+                    listener.role.clone(),
+                    LinkOwner::Port,
+                    listener.service,
+                    tcp,
+                );
+            }
+        }
+    }
+
+    /// Takes over a new connection from TCP.
+    fn adopt(
+        &mut self,
+        id: StreamId,
+        role: Role,
+        owner: LinkOwner,
+        service: TlsService,
+        tcp: &mut Tcp,
+    ) {
+        let Some((_, peer)) = tcp.endpoints(id) else {
+            return;
+        };
+        tcp.set_owner(id, TLS_OWNER);
+        // Disable Nagle: writes are already coalesced, and a response must not wait for the ACK of a session ticket.
+        tcp.set_options(
+            id,
+            TcpOptions {
+                nagle: false,
+                ..TcpOptions::default()
+            },
+        );
+        self.links
+            .insert(TlsLink::new(self.tick.now, id, peer, role, owner, service));
+    }
+
+    /// Reads the port that another node requests, or its response.
+    fn forward(&mut self, id: StreamId, tcp: &Tcp) -> Result<(), Reason> {
+        let link = self.links.get(id).ok_or(REFUSED)?;
+        let requested = link
+            .plain()
+            .first_chunk()
+            .map(|port| u16::from_be_bytes(*port));
+        let service = requested.and_then(|port| self.service_at(port, tcp));
+        let link = self.links.get_mut(id).ok_or(REFUSED)?;
+        match (&link.role, link.plain()) {
+            (_, []) if !link.buffers.is_ended => return Ok(()),
+            (Role::NodeClient, [1, ..]) => link.consume(1),
+            (Role::NodeClient, [0, ..]) => return Err(REFUSED),
+            (Role::NodeServer, [_, _, ..]) => {
+                link.consume(2);
+                link.with(|it, buffers| it.send(&[u8::from(service.is_some())], buffers))?;
+                link.service = service.ok_or(REFUSED)?;
+            }
+            _ => return Err(TlsError::Protocol.text()),
+        }
+        link.end_forwarding(self.tick.now);
+        // More records may have come with this one.
+        self.links.wake(id);
+        Ok(())
+    }
+}
+
+impl TlsLink {
+    fn begin_forwarding(&mut self, connection: Box<Connection>) -> Result<(), Reason> {
+        self.stage = LinkStage::Forwarding(connection);
+        let port = self.service.port.to_be_bytes();
+        match self.role {
+            Role::NodeClient => self.with(|it, buffers| it.send(&port, buffers)),
+            _ => Ok(()),
+        }
+    }
+
+    fn end_forwarding(&mut self, now: Instant) {
+        self.stage = match core::mem::replace(&mut self.stage, LinkStage::Computing) {
+            LinkStage::Forwarding(connection) => LinkStage::Open(connection),
+            other => other,
+        };
+        self.deadline = self.service.timeout.map(|timeout| now + timeout);
     }
 }

@@ -1,20 +1,22 @@
 //! A snapshot of all metrics, for the shell and for Prometheus.
 //!
 //! The snapshot's size is bounded, because there is a limited number of counters, disks, interfaces and so on.
-
-mod openmetrics;
-
-pub use openmetrics::{Exposition, ExpositionFormat};
+//!
+//! Lines are formatted as they are sent, so a response takes no more memory than its samples.
 
 use crate::subsystem::KernelContext;
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::fmt::Write;
+use core::fmt::{self, Write};
 use core::ops::Range;
 use rayos_base::histogram::Histogram;
 use rayos_base::measurement::{Labels, Measurement, Value};
+use rayos_base::report::LazyLines;
 use rayos_base::time::Duration;
+
+/// Bucket bounds are powers of two from 1 us to 9 s; longer times fall into `+Inf`.
+const POWERS: core::ops::Range<u32> = 10..34;
 
 /// One measurement in a snapshot.
 pub struct MetricSample {
@@ -89,5 +91,200 @@ fn write_labels(labels: Labels<'_>, out: &mut String) {
             }
         }
         out.push('"');
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ExpositionFormat {
+    OpenMetrics,
+    /// The text format 0.0.4 of Prometheus.
+    Prometheus,
+}
+
+pub struct Exposition {
+    pub samples: MetricsSnapshot,
+    pub format: ExpositionFormat,
+}
+
+/// Formats a duration in seconds without rounding.
+struct Seconds(Duration);
+
+impl fmt::Display for Seconds {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let nanos = self.0.as_nanos();
+        write!(f, "{}.{:09}", nanos / 1_000_000_000, nanos % 1_000_000_000)
+    }
+}
+
+impl SampleValue {
+    /// The type, and the unit if it is not a part of the name yet.
+    const fn kind(&self) -> (&'static str, &'static str) {
+        match self {
+            Self::Counter(_) => ("counter", ""),
+            Self::Gauge(_) => ("gauge", ""),
+            Self::TimeCounter(_) => ("counter", "_seconds"),
+            Self::TimeGauge(_) => ("gauge", "_seconds"),
+            Self::Histogram(_) => ("histogram", "_seconds"),
+        }
+    }
+}
+
+impl LazyLines for Exposition {
+    /// One per sample, plus the EOF marker.
+    fn count(&self) -> usize {
+        self.samples.all.len() + usize::from(self.format == ExpositionFormat::OpenMetrics)
+    }
+
+    fn write(&self, index: usize, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let samples = &self.samples.all;
+        let Some(sample) = samples.get(index) else {
+            return f.write_str("# EOF");
+        };
+        let before = index.checked_sub(1).and_then(|before| samples.get(before));
+        if before.is_none_or(|before| before.name != sample.name) {
+            self.write_metadata(sample, f)?;
+        }
+        let ((kind, unit), name) = (sample.value.kind(), sample.name);
+        let labels = self.samples.labels_of(sample);
+        if let SampleValue::Histogram(times) = &sample.value {
+            return write_histogram(name, labels, times, f);
+        }
+        let total = if kind == "counter" { "_total" } else { "" };
+        write!(f, "rayos_{name}{unit}{total}")?;
+        if !labels.is_empty() {
+            write!(f, "{{{labels}}}")?;
+        }
+        match &sample.value {
+            SampleValue::Counter(number) | SampleValue::Gauge(number) => write!(f, " {number}"),
+            SampleValue::TimeCounter(time) | SampleValue::TimeGauge(time) => {
+                write!(f, " {}", Seconds(*time))
+            }
+            SampleValue::Histogram(_) => Ok(()),
+        }
+    }
+}
+
+impl Exposition {
+    /// Writes the metadata that precedes the first sample of a metric.
+    fn write_metadata(&self, sample: &MetricSample, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ((kind, unit), name) = (sample.value.kind(), sample.name);
+        let is_openmetrics = self.format == ExpositionFormat::OpenMetrics;
+        let total = match kind {
+            "counter" if !is_openmetrics => "_total",
+            _ => "",
+        };
+        let name = format_args!("rayos_{name}{unit}{total}");
+        writeln!(f, "# TYPE {name} {kind}")?;
+        if is_openmetrics && !unit.is_empty() {
+            writeln!(f, "# UNIT {name} seconds")?;
+        } else if is_openmetrics && sample.name.ends_with("_bytes") {
+            writeln!(f, "# UNIT {name} bytes")?;
+        }
+        writeln!(f, "# HELP {name} {}", sample.help)
+    }
+}
+
+fn write_histogram(
+    name: &str,
+    labels: &str,
+    times: &Histogram,
+    f: &mut fmt::Formatter<'_>,
+) -> fmt::Result {
+    let name = format_args!("rayos_{name}_seconds");
+    let (comma, open, close) = match labels {
+        "" => ("", "", ""),
+        _ => (",", "{", "}"),
+    };
+    for power in POWERS {
+        let (count, bound) = (times.below_power(power), Duration::from_nanos(1 << power));
+        let bound = Seconds(bound);
+        writeln!(f, "{name}_bucket{{{labels}{comma}le=\"{bound}\"}} {count}")?;
+    }
+    let (count, sum) = (times.count(), Seconds(times.sum()));
+    writeln!(f, "{name}_bucket{{{labels}{comma}le=\"+Inf\"}} {count}")?;
+    writeln!(f, "{name}_count{open}{labels}{close} {count}")?;
+    write!(f, "{name}_sum{open}{labels}{close} {sum}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rayos_base::measurement::{Labels, Measurement, Value};
+    use rayos_base::report::Line;
+    use std::format;
+    use std::string::String;
+
+    fn add(
+        samples: &mut MetricsSnapshot,
+        name: &'static str,
+        value: Value<'_>,
+        labels: Labels<'_>,
+    ) {
+        let help = " Meaning.";
+        samples.add(&Measurement {
+            name,
+            help,
+            value,
+            labels,
+        });
+    }
+
+    fn write(format: ExpositionFormat) -> String {
+        let mut samples = MetricsSnapshot::default();
+        let busy = Value::TimeCounter(Duration::from_millis(1500));
+        add(&mut samples, "cpu_busy", busy, &[("core", "0")]);
+        add(&mut samples, "cpu_busy", busy, &[("core", "1")]);
+        add(
+            &mut samples,
+            "sent_bytes",
+            Value::Counter(7),
+            &[("name", "a\"b")],
+        );
+        let mut times = Histogram::default();
+        for micros in [3, 3, 900] {
+            times.add(Duration::from_micros(micros));
+        }
+        add(&mut samples, "latency", Value::Distribution(&times), &[]);
+        let lines = &Exposition { samples, format };
+        let mut text = String::new();
+        for index in 0..lines.count() {
+            text += &format!("{}\n", Line { lines, index });
+        }
+        text
+    }
+
+    #[test]
+    fn metadata_is_written_once_and_counters_have_units() {
+        let text = write(ExpositionFormat::OpenMetrics);
+        let expected = "# TYPE rayos_cpu_busy_seconds counter
+# UNIT rayos_cpu_busy_seconds seconds
+# HELP rayos_cpu_busy_seconds Meaning.
+rayos_cpu_busy_seconds_total{core=\"0\"} 1.500000000
+rayos_cpu_busy_seconds_total{core=\"1\"} 1.500000000
+# TYPE rayos_sent_bytes counter
+# UNIT rayos_sent_bytes bytes
+# HELP rayos_sent_bytes Meaning.
+rayos_sent_bytes_total{name=\"a\\\"b\"} 7
+";
+        assert!(text.starts_with(expected), "{text}");
+        assert!(text.ends_with("\n# EOF\n"), "{text}");
+        let text = write(ExpositionFormat::Prometheus);
+        assert!(text.contains("# TYPE rayos_sent_bytes_total counter\n"));
+        assert!(!text.contains("UNIT") && !text.contains("EOF"), "{text}");
+    }
+
+    #[test]
+    fn histogram_buckets_are_cumulative() {
+        let text = write(ExpositionFormat::Prometheus);
+        for line in [
+            "rayos_latency_seconds_bucket{le=\"0.000002048\"} 0",
+            "rayos_latency_seconds_bucket{le=\"0.000004096\"} 2",
+            "rayos_latency_seconds_bucket{le=\"0.001048576\"} 3",
+            "rayos_latency_seconds_bucket{le=\"+Inf\"} 3",
+            "rayos_latency_seconds_count 3",
+            "rayos_latency_seconds_sum 0.000906000",
+        ] {
+            assert!(text.contains(&format!("{line}\n")), "{line}: {text}");
+        }
     }
 }

@@ -2,9 +2,7 @@
 
 use super::Monitor;
 use super::reading::AlertReading;
-use super::series::AlertPhase;
-use super::units::RuleMetrics;
-use super::watcher::RuleOrigin;
+use super::watcher::{AlertPhase, RuleMetrics, RuleOrigin};
 use crate::config::alert_rule::AlertRule;
 use crate::subsystem::*;
 use rayos_base::fixed::Text;

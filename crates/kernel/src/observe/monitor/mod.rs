@@ -1,35 +1,33 @@
 //! Monitoring: alert rules over metrics, and alert delivery.
 //!
 //! `watcher` evaluates rules, `sinks` delivers alerts, and `persist` saves changes made in the shell.
+//!
+//! Each log record holds all changes; only the newest is used.
 
 mod commands;
-mod payload;
-mod persist;
 mod reading;
-mod series;
 mod shipped;
 mod sinks;
 mod subsystem;
-#[cfg(test)]
-mod tests;
-mod units;
 mod watcher;
-mod webhook;
 
 pub use commands::add_firing;
 pub use subsystem::ENTRY;
 
 use crate::config::alert_rule::{ALERT_LINE_BYTES_MAX, AlertRule};
+use crate::storage::Storage;
 use crate::subsystem::KernelContext;
 use alloc::string::String;
 use core::fmt::Write;
-use persist::AlertPersistence;
 use rayos_base::fixed::Full;
 use rayos_http::Url;
 use rayos_http::limits::HTTP_URL_MAX;
+use rayos_wal::LogArea;
 use rayos_wal::limits::LOG_SMALL_BATCH_BYTES;
 use sinks::AlertSinks;
 use watcher::{AlertEvaluator, RuleOrigin};
+
+pub const LOG: LogArea = LogArea::small("alerts", 25, 1);
 
 limits! {
     /// Alert rules, including the built-in ones.
@@ -46,6 +44,16 @@ limits! {
 const _: () = assert!(
     ALERT_RULES_MAX * (ALERT_LINE_BYTES_MAX + 8) + HTTP_URL_MAX + 256 <= LOG_SMALL_BATCH_BYTES
 );
+
+#[derive(Default)]
+pub struct AlertPersistence {
+    /// The newest record replayed from the disk.
+    replayed: Option<String>,
+    /// Whether this disk's log has been replayed.
+    is_loaded: bool,
+    /// Whether there are unsaved changes.
+    pub is_changed: bool,
+}
 
 #[derive(Default)]
 pub struct Monitor {
@@ -124,4 +132,44 @@ impl Monitor {
             });
         }
     }
+
+    fn persist(&mut self, cx: &mut KernelContext) {
+        let now = cx.now();
+        cx.with(|storage: &mut Storage, cx| {
+            let replayed = &mut self.persistence.replayed;
+            let log = storage.step_log(&LOG, now, &mut |_, record| {
+                *replayed = core::str::from_utf8(record).ok().map(String::from);
+            });
+            let Some(log) = log else {
+                self.persistence.is_loaded = false;
+                return;
+            };
+            if !log.is_open() {
+                return;
+            }
+            if let Some(text) = self.persistence.replayed.take()
+                && !self.persistence.is_loaded
+            {
+                self.restore(cx, &text);
+            }
+            self.persistence.is_loaded = true;
+            if self.persistence.is_changed {
+                let appended = log.append_evicting(self.changes().as_bytes());
+                // If the log is busy, retry in the next tick.
+                self.persistence.is_changed = appended.is_err();
+            }
+        });
+    }
+
+    /// Whether all changes are durable, or no log is available.
+    fn is_persisted(&self, cx: &KernelContext) -> bool {
+        let logs = cx.get::<Storage>().system_disk.logs();
+        logs.is_none_or(|logs| {
+            let log = logs.get(&LOG);
+            !log.is_open() || (!self.persistence.is_changed && log.is_flushed())
+        })
+    }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,20 +1,41 @@
 //! Alert sinks: the event history, the kernel log and the webhook.
+//!
+//! Events are posted one at a time, in order. Temporary failures are retried with backoff; permanently rejected events
+//! are dropped.
+//!
+//! Limits: `ALERT_NOTICES_MAX` queued events; on overflow the oldest is dropped.
+//!
+//! <https://prometheus.io/docs/alerting/latest/configuration/#webhook_config>
 
-use super::ALERT_EVENTS_MAX;
-use super::payload::AlertPayload;
-use super::series::AlertTransition;
-use super::watcher::AlertEvent;
-use super::webhook::{AlertNotice, Webhook};
+use super::watcher::{AlertEvent, AlertTransition};
+use super::{ALERT_EVENTS_MAX, ALERT_NOTICES_MAX};
+use crate::clients::delivery::{DeliveryOutcome, HttpDelivery};
 use crate::cluster::Cluster;
 use crate::config::alert_rule::{AlertRule, Severity};
 use crate::net::network::Network;
 use crate::subsystem::KernelContext;
 use alloc::format;
+use core::fmt::{self, Display, Write};
+use rayos_base::digest::{Hex, sha256};
 use rayos_base::fixed::{Table, Text};
+use rayos_base::json::Quoted;
 use rayos_base::log::Level;
 use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
+use rayos_base::wall_clock::WallClock;
 use rayos_http::{PostBody, Url};
+
+/// The format's placeholder for an unknown time.
+const NO_TIME: &str = "0001-01-01T00:00:00Z";
+/// Cluster-wide metrics. Their alerts have the same identity on all nodes, so receivers see a single alert.
+const CLUSTER_WIDE: [&str; 6] = [
+    "cluster_nodes_gone",
+    "raft_leader",
+    "raft_members",
+    "schedule_replicas_ready",
+    "store_keys",
+    "store_used_bytes",
+];
 
 counters! {
     /// Alert statistics since boot.
@@ -120,5 +141,169 @@ const fn level_of(severity: Severity) -> Level {
         Severity::Info => Level::Info,
         Severity::Warning => Level::Warn,
         Severity::Critical => Level::Critical,
+    }
+}
+
+/// An event queued for the webhook, with a copy of its rule at the time of the event.
+pub struct AlertNotice {
+    pub event: AlertEvent,
+    pub rule: AlertRule,
+}
+
+counters! {
+    /// Webhook delivery statistics.
+    pub struct WebhookCounters: "webhook" {
+        /// Notifications accepted by the webhook receiver.
+        delivered,
+        /// Failed delivery attempts that were or will be retried.
+        retried,
+        /// Notifications permanently rejected by the webhook receiver.
+        refused,
+    }
+}
+
+#[derive(Default)]
+pub struct Webhook {
+    pub counters: WebhookCounters,
+    waiting: Table<AlertNotice, ALERT_NOTICES_MAX>,
+    /// Notices dropped on overflow.
+    dropped: u64,
+    /// The number of the event in flight.
+    sending: Option<u64>,
+    pub sender: HttpDelivery,
+}
+
+impl Webhook {
+    pub fn push(&mut self, notice: AlertNotice) {
+        self.dropped += u64::from(self.waiting.is_full());
+        self.waiting
+            .push_evicting(notice, |notice| notice.event.number);
+    }
+
+    /// The notice to post now.
+    pub fn begin(&mut self, now: Instant) -> Option<&AlertNotice> {
+        let is_free = self.sending.is_none() && self.sender.may_post(now);
+        let first = self.waiting.first().filter(|_| is_free)?;
+        self.sending = Some(first.event.number);
+        Some(first)
+    }
+
+    pub fn next_deadline(&self) -> Option<Instant> {
+        let is_waiting = self.sending.is_none() && !self.waiting.is_empty();
+        self.sender.next_deadline(is_waiting)
+    }
+
+    /// Handles the outcome of the notice in flight.
+    pub fn on_outcome(&mut self, outcome: DeliveryOutcome) {
+        let number = self.sending.take();
+        match outcome {
+            DeliveryOutcome::Accepted => self.counters.delivered += 1,
+            DeliveryOutcome::Rejected => self.counters.refused += 1,
+            DeliveryOutcome::Retry => {
+                self.counters.retried += 1;
+                return;
+            }
+        }
+        self.waiting
+            .retain(|notice| Some(notice.event.number) != number);
+    }
+
+    /// Resets delivery after the URL was changed or removed, cancelling any attempt in flight.
+    pub fn reset(&mut self, is_enabled: bool) {
+        if !is_enabled {
+            self.waiting.clear();
+        }
+        self.sender = HttpDelivery::default();
+        self.sending = None;
+    }
+
+    pub fn waiting(&self) -> usize {
+        self.waiting.len()
+    }
+
+    pub fn usage(&self) -> Usage {
+        self.waiting
+            .occupancy("ALERT_NOTICES_MAX")
+            .refused(self.dropped)
+    }
+}
+
+pub struct AlertPayload<'a> {
+    pub notice: &'a AlertNotice,
+    pub clock: &'a WallClock,
+    /// This node's address.
+    pub instance: &'a str,
+    /// This node's number in the cluster.
+    pub node: Option<u8>,
+}
+
+impl AlertPayload<'_> {
+    /// Writes the labels that identify the alert throughout its life: all but the severity.
+    fn write_identity(&self, out: &mut dyn Write) -> fmt::Result {
+        let AlertNotice { event, rule } = self.notice;
+        write!(out, "\"alertname\":{}", Quoted(&event.rule))?;
+        for label in event.labels.split(',') {
+            if let Some((key, value)) = label.split_once('=') {
+                write!(out, ",{}:{}", Quoted(key), Quoted(value))?;
+            }
+        }
+        if self.node.is_some() && CLUSTER_WIDE.contains(&rule.measurement.as_str()) {
+            return Ok(());
+        }
+        write!(out, ",\"instance\":{}", Quoted(self.instance))?;
+        self.node
+            .map_or(Ok(()), |node| write!(out, ",\"node\":\"{node}\""))
+    }
+
+    fn time(&self, at: Instant) -> Text<20> {
+        let time = self.clock.at(at);
+        time.map_or_else(|| Text::truncated(NO_TIME), |time| time.text())
+    }
+}
+
+impl Display for AlertPayload<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let AlertNotice { event, rule } = self.notice;
+        let (status, ends_at) = match event.change {
+            AlertTransition::Resolved => ("resolved", self.time(event.at)),
+            AlertTransition::Fired | AlertTransition::Escalated => {
+                ("firing", Text::truncated(NO_TIME))
+            }
+        };
+        let mut identity = Text::<512>::new();
+        self.write_identity(&mut identity)?;
+        let severity = event.severity.name();
+        let labels =
+            Text::<560>::format(format_args!("{{{identity},\"severity\":\"{severity}\"}}"));
+        let summary = Text::<160>::format(format_args!("{}", event.summary(rule)));
+        let annotations = Text::<640>::format(format_args!(
+            "{{\"summary\":{},\"description\":{}}}",
+            Quoted(&summary),
+            Quoted(&rule.text)
+        ));
+        let (starts_at, instance) = (self.time(event.since), self.instance);
+        let digest = sha256(&[identity.as_bytes()]);
+        write!(
+            f,
+            "{{\"version\":\"4\",\"groupKey\":{},\"truncatedAlerts\":0,\"status\":\"{status}\",",
+            Quoted(&identity)
+        )?;
+        write!(
+            f,
+            "\"receiver\":\"rayos\",\"groupLabels\":{{{identity}}},\"commonLabels\":{labels},"
+        )?;
+        write!(
+            f,
+            "\"commonAnnotations\":{annotations},\"externalURL\":\"http://{instance}/\","
+        )?;
+        write!(
+            f,
+            "\"alerts\":[{{\"status\":\"{status}\",\"labels\":{labels},\"annotations\":{annotations},"
+        )?;
+        write!(
+            f,
+            "\"startsAt\":\"{starts_at}\",\"endsAt\":\"{ends_at}\",\"generatorURL\":\"http://{instance}/api/v1/monitor/rules\",\"fingerprint\":\"{}\"}}]}}",
+            Hex(&digest[..8])
+        )
     }
 }

@@ -1,9 +1,7 @@
 //! The monitor's subsystem and its registry entry.
 
-use super::persist::LOG;
-use super::units::RuleMetrics;
-use super::watcher::RuleOrigin;
-use super::{LIMITS, Monitor, commands, shipped};
+use super::watcher::{RuleMetrics, RuleOrigin};
+use super::{LIMITS, LOG, Monitor, commands, shipped};
 use crate::config::alert_rule::{AlertRule, Severity};
 use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;

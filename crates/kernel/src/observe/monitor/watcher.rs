@@ -6,14 +6,18 @@
 //! Invariant: every series belongs to an existing rule.
 
 use super::reading::{AlertReading, RawSample, TimedSample};
-use super::series::{AlertLabels, AlertPhase, AlertSeries, AlertTransition, Firing, needs_series};
 use super::{ALERT_RULES_MAX, ALERT_SERIES_MAX};
-use crate::config::alert_rule::{AlertCondition, AlertRule, RuleName, Severity, ThresholdScale};
+use crate::config::alert_rule::{
+    AlertCondition, AlertRule, AlertThreshold, RuleName, Severity, ThresholdScale,
+};
+use crate::subsystem::KernelContext;
 use core::fmt::{self, Write};
-use rayos_base::fixed::{Full, Table};
+use rayos_base::closest::closest;
+use rayos_base::fixed::{Full, Table, Text};
 use rayos_base::measurement::Measurement;
 use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
+use rayos_base::unit::Unit;
 
 pub const EVALUATION_INTERVAL: Duration = Duration::from_secs(5);
 /// After this long without an evaluation, the hold and quiet timers restart.
@@ -345,4 +349,363 @@ fn find_or_add<'s>(
     }
     all.push(series).ok()?;
     all.last_mut()
+}
+
+/// The labels of a series, such as `disk=0`; empty if the metric has only one series.
+pub type AlertLabels = Text<48>;
+
+pub struct AlertSeries {
+    /// The number of its rule.
+    pub rule: u64,
+    pub labels: AlertLabels,
+    /// The sample of the current evaluation.
+    pub sample: Option<RawSample>,
+    pub total: Option<u64>,
+    pub previous: Option<TimedSample>,
+    pub reading: Option<AlertReading>,
+    pub phase: AlertPhase,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum AlertPhase {
+    Inactive,
+    /// The condition holds, but has not yet held long enough for the alert to fire.
+    Pending {
+        since: Instant,
+    },
+    Firing(Firing),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Firing {
+    pub since: Instant,
+    pub severity: Severity,
+    pub is_acknowledged: bool,
+    /// Whether a notification was sent. Silenced rules send no notifications.
+    pub is_notified: bool,
+    /// When the reading recovered, while the quiet period is still running.
+    recovered_at: Option<Instant>,
+}
+
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum AlertTransition {
+        Fired => "firing",
+        Escalated => "escalated",
+        Resolved => "resolved",
+    }
+}
+
+impl AlertSeries {
+    pub const fn new(rule: u64, labels: AlertLabels) -> Self {
+        Self {
+            rule,
+            labels,
+            sample: None,
+            total: None,
+            previous: None,
+            reading: None,
+            phase: AlertPhase::Inactive,
+        }
+    }
+
+    pub const fn firing(&self) -> Option<&Firing> {
+        match &self.phase {
+            AlertPhase::Firing(firing) => Some(firing),
+            _ => None,
+        }
+    }
+
+    /// Whether the series has no state left and can be removed.
+    pub const fn is_stale(&self) -> bool {
+        matches!(self.phase, AlertPhase::Inactive) && self.previous.is_none()
+    }
+
+    /// Completes an evaluation. A series without a sample counts as recovered; silenced alerts do not escalate.
+    pub fn evaluate(
+        &mut self,
+        now: Instant,
+        rule: &AlertRule,
+        total: Option<u64>,
+        is_silent: bool,
+    ) -> Option<AlertTransition> {
+        let total = self.total.take().or(total);
+        let current = self.sample.take().map(|sample| TimedSample {
+            at: now,
+            sample,
+            total,
+        });
+        let (is_breached, is_recovered) = match &rule.condition {
+            AlertCondition::Absent => (current.is_some(), current.is_none()),
+            AlertCondition::Beyond(bound) => {
+                let read =
+                    |current: &TimedSample| current.read(&bound.scale, self.previous.as_ref());
+                self.reading = current.as_ref().and_then(read);
+                let is = |predicate: fn(&AlertReading, &AlertThreshold) -> bool| {
+                    self.reading.map(|it| predicate(&it, bound))
+                };
+                let is_breached = is(AlertReading::is_breached).unwrap_or(false);
+                (
+                    is_breached,
+                    !is_breached && is(AlertReading::is_recovered).unwrap_or(true),
+                )
+            }
+        };
+        self.previous = current;
+        if let AlertPhase::Firing(firing) = &mut self.phase {
+            if firing.has_recovered(now, rule, is_recovered) {
+                self.phase = AlertPhase::Inactive;
+                return Some(AlertTransition::Resolved);
+            }
+            let escalates = !is_silent && firing.maybe_escalate(now, rule);
+            return escalates.then_some(AlertTransition::Escalated);
+        }
+        self.maybe_fire(now, rule, is_breached)
+    }
+
+    fn maybe_fire(
+        &mut self,
+        now: Instant,
+        rule: &AlertRule,
+        is_breached: bool,
+    ) -> Option<AlertTransition> {
+        let since = match self.phase {
+            AlertPhase::Pending { since } => since,
+            _ => now,
+        };
+        self.phase = match is_breached {
+            false => AlertPhase::Inactive,
+            true if now.since(since) < rule.hold => AlertPhase::Pending { since },
+            true => AlertPhase::Firing(Firing {
+                since: now,
+                severity: rule.severity,
+                is_acknowledged: false,
+                is_notified: false,
+                recovered_at: None,
+            }),
+        };
+        self.firing().map(|_| AlertTransition::Fired)
+    }
+
+    /// Restarts the timers after a gap in evaluation, during which the state was unknown.
+    pub fn on_gap(&mut self, now: Instant) {
+        match &mut self.phase {
+            AlertPhase::Inactive => {}
+            AlertPhase::Pending { since } => *since = now,
+            AlertPhase::Firing(firing) => firing.recovered_at = None,
+        }
+    }
+}
+
+impl Firing {
+    fn has_recovered(&mut self, now: Instant, rule: &AlertRule, is_recovered: bool) -> bool {
+        self.recovered_at = is_recovered.then(|| self.recovered_at.unwrap_or(now));
+        let recovered_for = self.recovered_at.map(|since| now.since(since));
+        recovered_for.is_some_and(|recovered_for| recovered_for >= rule.quiet)
+    }
+
+    fn maybe_escalate(&mut self, now: Instant, rule: &AlertRule) -> bool {
+        let late = rule.critical_after.map(|after| self.since + after);
+        let is_late = late.is_some_and(|late| now >= late);
+        let escalates = is_late && !self.is_acknowledged && self.severity < Severity::Critical;
+        if escalates {
+            self.severity = Severity::Critical;
+        }
+        escalates
+    }
+}
+
+/// Whether a sample needs a series; counters at 0 get none unless the rule needs them.
+pub fn needs_series(rule: &AlertRule, sample: &RawSample) -> bool {
+    match &rule.condition {
+        AlertCondition::Absent => true,
+        AlertCondition::Beyond(bound) => {
+            let needs_zero =
+                matches!(bound.scale, ThresholdScale::FractionOf(_)) || !bound.is_above;
+            needs_zero || !sample.is_unused_counter()
+        }
+    }
+}
+
+pub type RuleDiagnostic = Text<200>;
+
+/// The current state of the metrics that a rule refers to.
+#[derive(Default)]
+pub struct RuleMetrics {
+    measured: Option<RawSample>,
+    /// The denominator, if the rule tests a ratio.
+    total: Option<RawSample>,
+    /// A similar name to suggest for an unknown metric.
+    suggestion: Option<&'static str>,
+}
+
+impl RuleMetrics {
+    pub fn look_up(cx: &KernelContext, rule: &AlertRule) -> Self {
+        let mut metrics = Self::default();
+        cx.visit_measurements(&mut |it| metrics.record(it, rule));
+        metrics
+    }
+
+    fn record(&mut self, it: &Measurement<'_>, rule: &AlertRule) {
+        let measured = rule.measurement.as_str();
+        if it.name == measured {
+            self.measured = Some(RawSample::of(it));
+        }
+        if matches!(&rule.condition, AlertCondition::Beyond(bound)
+            if matches!(&bound.scale, ThresholdScale::FractionOf(total) if total.as_str() == it.name))
+        {
+            self.total = Some(RawSample::of(it));
+        }
+        self.suggestion = self
+            .suggestion
+            .or(closest(measured, [it.name]).map(|_| it.name));
+    }
+
+    /// A hint for the user if the metric does not currently exist.
+    pub fn hint(&self, rule: &AlertRule) -> Option<RuleDiagnostic> {
+        let (measured, mut hint) = (&rule.measurement, RuleDiagnostic::new());
+        if self.measured.is_none() {
+            hint = Text::format(format_args!("there is no measurement {measured} now"));
+            if let Some(suggestion) = self.suggestion {
+                hint.push_truncated("; did you mean ");
+                hint.push_truncated(suggestion);
+                hint.push_truncated("?");
+            }
+        }
+        (!hint.is_empty()).then_some(hint)
+    }
+
+    /// An error message if the threshold's unit does not match the metric.
+    pub fn unit_mismatch(&self, rule: &AlertRule) -> Option<RuleDiagnostic> {
+        let (AlertCondition::Beyond(bound), Some(sample)) = (&rule.condition, self.measured) else {
+            return None;
+        };
+        let (name, unit) = (&rule.measurement, sample.unit());
+        if let ThresholdScale::FractionOf(total) = &bound.scale {
+            let other = self.total.map(|total| total.unit());
+            let other = other.filter(|other| *other != unit)?;
+            let (unit, other) = (describe(unit), describe(other));
+            return Some(Text::format(format_args!(
+                "{name} {unit}, and {total} {other}: one is no share of the other"
+            )));
+        }
+        // The rate of a histogram is its number of events per second.
+        let unit = match bound.scale {
+            ThresholdScale::PerSecond if sample.is_histogram() => Unit::Plain,
+            _ => unit,
+        };
+        let is_zero = bound.limit.numerator == 0;
+        let fits = match (unit, bound.unit) {
+            (unit, given) if unit == given => true,
+            // The unit may be omitted for bytes, but not for times.
+            (Unit::Bytes, Unit::Plain) => true,
+            (_, Unit::Plain) => is_zero,
+            _ => false,
+        };
+        let example = match unit {
+            Unit::Bytes => "64MiB",
+            Unit::Duration(_) => "20ms",
+            _ => "5",
+        };
+        let per_second = if bound.scale == ThresholdScale::PerSecond {
+            "/s"
+        } else {
+            ""
+        };
+        (!fits).then(|| {
+            let unit = describe(unit);
+            Text::format(format_args!(
+                "{name} {unit}; use a limit such as {example}{per_second}"
+            ))
+        })
+    }
+}
+
+const fn describe(unit: Unit) -> &'static str {
+    match unit {
+        Unit::Bytes => "is measured in bytes",
+        Unit::Duration(_) => "is a time",
+        _ => "is a number without a unit",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rayos_base::measurement::Value;
+    use rayos_base::time::Duration;
+
+    fn unit_mismatch(rule: &str) -> Option<RuleDiagnostic> {
+        let rule = AlertRule::parse(&std::format!("a {rule}")).unwrap();
+        let mut metrics = RuleMetrics::default();
+        let second = Duration::from_secs(1);
+        for (name, value) in [
+            ("uptime", Value::TimeGauge(second)),
+            ("cpu_busy", Value::TimeCounter(second)),
+            ("disk_latency", Value::Distribution(&Default::default())),
+            ("free_bytes", Value::Gauge(1)),
+            ("keys", Value::Gauge(1)),
+        ] {
+            let measurement = Measurement {
+                name,
+                help: "",
+                value,
+                labels: &[],
+            };
+            metrics.record(&measurement, &rule);
+        }
+        metrics.unit_mismatch(&rule)
+    }
+
+    #[test]
+    fn accepts_matching_units() {
+        for rule in [
+            "uptime > 5s",
+            "uptime > 0",
+            "cpu_busy > 90% of uptime",
+            "disk_latency > 20ms",
+            "disk_latency > 10/s",
+            "free_bytes < 64MiB",
+            "free_bytes < 64",
+            "free_bytes > 1MiB/s",
+            "keys > 5",
+            "keys absent",
+            "unheard_of > 5MiB",
+        ] {
+            assert_eq!(unit_mismatch(rule), None, "{rule}");
+        }
+    }
+
+    #[test]
+    fn explains_a_unit_mismatch() {
+        for (rule, expected) in [
+            (
+                "uptime > 5MiB",
+                "uptime is a time; use a limit such as 20ms",
+            ),
+            ("uptime > 5", "uptime is a time; use a limit such as 20ms"),
+            (
+                "free_bytes < 5s",
+                "free_bytes is measured in bytes; use a limit such as 64MiB",
+            ),
+            (
+                "free_bytes > 5ms/s",
+                "free_bytes is measured in bytes; use a limit such as 64MiB/s",
+            ),
+            (
+                "keys > 5k",
+                "keys is a number without a unit; use a limit such as 5",
+            ),
+            (
+                "disk_latency > 5ms/s",
+                "disk_latency is a number without a unit; use a limit such as 5/s",
+            ),
+            (
+                "cpu_busy > 5% of free_bytes",
+                "cpu_busy is a time, and free_bytes is measured in bytes: one is no share of the other",
+            ),
+        ] {
+            assert_eq!(unit_mismatch(rule).as_deref(), Some(expected), "{rule}");
+        }
+    }
 }

@@ -7,7 +7,7 @@
 //! Limits: one benchmark at a time; `BENCH_SAMPLES` samples per operation, one operation
 //! per tick.
 
-use super::level::OptimizeLevel;
+use super::OptimizeLevel;
 use crate::observe::history::{HISTORY_SECONDS, HistorySeries as History};
 use crate::security::audit::{AuditTrail, Kind, TrailEvent, Verb as AuditVerb};
 use alloc::boxed::Box;

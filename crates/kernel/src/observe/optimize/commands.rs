@@ -1,8 +1,7 @@
 //! `optimize`: sets the optimisation level and measures fast paths.
 
-use super::Optimizer;
 use super::bench::{self, percentile};
-use super::level::OptimizeLevel;
+use super::{OptimizeLevel, Optimizer};
 use crate::net::network::Network;
 use crate::subsystem::*;
 use alloc::vec::Vec;

@@ -1,8 +1,7 @@
 //! The commands of `heap-debug`: `mem check`, `leaks`, `forget` and `trace`.
 
-use super::commands::{HOTSPOTS_SHOWN, profiler};
-use super::names::Symbolizer;
-use super::waits::is_allocator_frame;
+use super::commands::{HOTSPOTS_SHOWN, is_allocator_frame, profiler};
+use super::tree::Symbolizer;
 use crate::subsystem::*;
 use alloc::collections::BTreeMap;
 use alloc::format;

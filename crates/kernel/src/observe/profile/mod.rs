@@ -3,13 +3,10 @@
 //! Limits: `PROFILES_MAX` profiles in a sixteenth of the heap; the oldest are evicted.
 
 mod commands;
-mod diff;
 mod heap;
-mod names;
 pub(super) mod pprof;
 mod rule;
 mod tree;
-mod waits;
 
 pub use rule::ProfileTrigger;
 
@@ -17,12 +14,11 @@ use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::rc::Rc;
-use names::Symbolizer;
 use rayos_base::limits::SAMPLE_FRAMES_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::profiler::Profiler;
 use rayos_base::time::{Duration, Instant};
-use tree::{CallNode, CallTree};
+use tree::{CallNode, CallTree, Symbolizer};
 
 limits! {
     /// Profiles kept in memory; about three hours of consecutive 20-second profiles.

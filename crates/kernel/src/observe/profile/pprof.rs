@@ -3,7 +3,7 @@
 //! The gzip stream uses stored (uncompressed) blocks.
 
 use super::Profile;
-use super::names::Symbolizer;
+use super::tree::Symbolizer;
 use crate::observe::protobuf::Writer;
 use alloc::format;
 use alloc::vec::Vec;

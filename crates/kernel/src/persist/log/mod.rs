@@ -6,27 +6,35 @@
 //! Limits: one command reads the disk at a time; `CHRONICLE_SHOWN_MAX` records per response.
 
 mod commands;
-mod messages;
 mod query;
 mod subsystem;
-mod trail;
 
-pub use messages::{KernelLogWriter, PersistedMessage};
 pub use query::{LogQuery, LogQueryRequest};
 pub use subsystem::ENTRY;
-pub use trail::AuditTrailWriter;
 
-use crate::security::audit::AuditTrail;
+use crate::persist::limits::CHRONICLE_SHOWN_MAX;
+use crate::security::audit::stored::{
+    StoredTrailSummary, TrailPosition, encode_entry, encode_start,
+};
+use crate::security::audit::{AuditTrail, ChainLink, TrailEvent};
 use crate::storage::SubsystemLogs;
 use query::LogQueryRange;
-use rayos_base::log::Log as KernelLog;
+use rayos_base::fixed::Vec;
+use rayos_base::limits::LOG_TEXT_MAX;
+use rayos_base::log::{Level, Log as KernelLog, Record};
 use rayos_base::oneshot::Sender;
 use rayos_base::time::{Duration, Instant};
-use rayos_wal::Log;
-use rayos_wal::LogArea;
+use rayos_wal::{Log, LogArea, Lsn};
 
 /// Timeout for reading from the disk.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Messages copied per batch; their ring is locked meanwhile, with interrupts off.
+const MESSAGES_PER_BATCH: usize = 16;
+const SOURCE_BYTES_MAX: usize = 32;
+const HEADER_BYTES: usize = 3 * 8 + 2;
+
+const ENTRIES_PER_TICK: usize = 64;
 
 #[derive(Default)]
 pub struct PersistentLog {
@@ -162,5 +170,376 @@ fn range(
         _ if !is_known => LogQueryRange::Unknown,
         None => LogQueryRange::NoRecords,
         Some((from, through)) => LogQueryRange::Records(from, through),
+    }
+}
+
+#[derive(Default)]
+pub struct KernelLogWriter {
+    /// The newest boot with messages on the disk.
+    last: Option<Boot>,
+    /// The number of that boot's newest message; `before` is the boot that preceded it.
+    newest: Option<u64>,
+    before: Option<Boot>,
+    /// The number of this boot, once the log is open.
+    boot: Option<u64>,
+    next: u64,
+    /// Identity of the log that `boot` refers to.
+    identity: u64,
+    /// Identity of the previously used log, and this boot's number in it.
+    previous_log: Option<(u64, u64)>,
+    is_blocked: bool,
+}
+
+#[derive(Clone, Copy)]
+struct Boot {
+    number: u64,
+    first: Lsn,
+    last: Lsn,
+}
+
+/// A log message as stored on disk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct PersistedMessage<'a> {
+    /// Boot numbers start at 1.
+    pub boot: u64,
+    pub number: u64,
+    pub at: Instant,
+    pub level: Level,
+    pub source: &'a str,
+    pub text: &'a str,
+}
+
+type Bytes = Vec<u8, { HEADER_BYTES + SOURCE_BYTES_MAX + LOG_TEXT_MAX }>;
+
+impl<'a> PersistedMessage<'a> {
+    /// Decodes a record; `None` if it is malformed.
+    pub fn parse(bytes: &'a [u8]) -> Option<Self> {
+        let (boot, rest) = bytes.split_first_chunk()?;
+        let (number, rest) = rest.split_first_chunk()?;
+        let (at, rest) = rest.split_first_chunk()?;
+        let ([level, length], rest) = rest.split_first_chunk()?;
+        let (source, text) = rest.split_at_checked(usize::from(*length))?;
+        Some(Self {
+            boot: u64::from_le_bytes(*boot),
+            number: u64::from_le_bytes(*number),
+            at: Instant::from_nanos(u64::from_le_bytes(*at)),
+            level: Level::ALL.into_iter().find(|it| code(*it) == *level)?,
+            source: str::from_utf8(source).ok()?,
+            text: str::from_utf8(text).ok()?,
+        })
+    }
+}
+
+/// A level's on-disk code: its distance from `error`, which is 0.
+const fn code(level: Level) -> u8 {
+    (level as i8 - Level::Error as i8) as u8
+}
+
+fn emit(boot: u64, record: &Record) -> Bytes {
+    let source = record.source.as_bytes();
+    let source = &source[..source.len().min(SOURCE_BYTES_MAX)];
+    let mut bytes = Bytes::new();
+    let mut put = |part: &[u8]| {
+        let appended = bytes.extend_from_slice(part);
+        invariant!(appended.is_ok(), "a message is longer than planned");
+    };
+    put(&boot.to_le_bytes());
+    put(&record.number.to_le_bytes());
+    put(&record.at.as_nanos().to_le_bytes());
+    put(&[code(record.level), source.len() as u8]);
+    put(source);
+    put(record.text.as_str().as_bytes());
+    bytes
+}
+
+impl KernelLogWriter {
+    /// Replays a record found when the log was opened.
+    pub fn replay(&mut self, lsn: Lsn, record: &[u8]) {
+        let Some(message) = PersistedMessage::parse(record) else {
+            return;
+        };
+        let first = match self.last.filter(|last| last.number == message.boot) {
+            Some(last) => last.first,
+            None => {
+                self.before = self.last;
+                lsn
+            }
+        };
+        self.newest = Some(message.number);
+        self.last = Some(Boot {
+            number: message.boot,
+            first,
+            last: lsn,
+        });
+    }
+
+    /// Forgets the current disk; the next one is replayed from scratch.
+    pub fn detach(&mut self) {
+        self.last = None;
+        self.newest = None;
+        self.before = None;
+        let previous_log = self.boot.take().map(|boot| (self.identity, boot));
+        self.previous_log = previous_log.or(self.previous_log);
+    }
+
+    /// Resumes after a temporary disk failure without duplicating this boot's messages. Returns this boot's number on
+    /// that disk.
+    fn resume(&mut self, log: &Log) -> Option<u64> {
+        let is_own = |last: &Boot| self.previous_log == Some((log.identity(), last.number));
+        let last = self.last.filter(is_own)?;
+        self.next = self.newest? + 1;
+        self.last = self.before;
+        Some(last.number)
+    }
+
+    pub fn step(&mut self, log: &mut Log, messages: &KernelLog) {
+        self.is_blocked = false;
+        if !log.is_open() {
+            return;
+        }
+        let known = self.boot.or_else(|| self.resume(log));
+        let boot = known.unwrap_or_else(|| {
+            self.next = 0;
+            self.last.map_or(0, |last| last.number) + 1
+        });
+        self.boot = Some(boot);
+        self.identity = log.identity();
+        let mut visited = 0;
+        messages.visit_from(self.next, |record| {
+            if visited == MESSAGES_PER_BATCH || self.is_blocked {
+                return;
+            }
+            visited += 1;
+            if log.append_evicting(&emit(boot, record)).is_err() {
+                self.is_blocked = true;
+                return;
+            }
+            self.next = record.number + 1;
+        });
+    }
+
+    /// Whether `step` can make progress.
+    pub fn is_due(&self, log: &Log, messages: &KernelLog) -> bool {
+        log.is_open() && !self.is_blocked && self.next < messages.view().written
+    }
+
+    /// The number of the next message to write.
+    pub const fn next(&self) -> u64 {
+        self.next
+    }
+
+    /// The newest messages of the boot before this one.
+    pub fn earlier(&self, log: &Log) -> Option<(Lsn, Lsn)> {
+        let last = self.last?;
+        let shown = last.last.0.saturating_sub(CHRONICLE_SHOWN_MAX as u64 - 1);
+        // The oldest may have been overwritten since.
+        let first = last.first.max(Lsn(shown)).max(log.first_lsn());
+        (first <= last.last).then_some((first, last.last))
+    }
+
+    /// Whether the records of earlier boots have been replayed.
+    pub const fn is_replayed(&self) -> bool {
+        self.boot.is_some()
+    }
+}
+
+#[derive(Default)]
+pub struct AuditTrailWriter {
+    /// Summary of the earlier boots found when the log was opened.
+    past: StoredTrailSummary,
+    /// The newest boot found in the log.
+    newest: Option<NewestBoot>,
+    /// This boot's number and position, once its start record is in the log.
+    current: Option<CurrentBoot>,
+    /// Entries of this boot overwritten in the ring before they could be written.
+    missed: u64,
+    /// All entries below this number were written or counted as missed.
+    accounted: u64,
+    persisted: u64,
+    /// Whether the log rejected the last append.
+    is_blocked: bool,
+}
+
+/// The first record of a boot, and the summary of everything before it.
+#[derive(Clone, Copy)]
+struct NewestBoot {
+    lsn: Lsn,
+    before: StoredTrailSummary,
+}
+
+#[derive(Clone, Copy)]
+struct CurrentBoot {
+    boot: u64,
+    lsn: Lsn,
+    /// A record at or after this LSN carries this boot's number.
+    marker_lsn: Lsn,
+    /// The chain link after the newest entry in the log.
+    at: ChainLink,
+}
+
+impl AuditTrailWriter {
+    pub fn replay(&mut self, lsn: Lsn, record: &[u8]) {
+        let before = self.past;
+        self.past.replay(record);
+        if self.past.boots != before.boots {
+            self.newest = Some(NewestBoot { lsn, before });
+        }
+    }
+
+    /// Forgets the current disk; the next one is replayed from scratch.
+    pub fn detach(&mut self) {
+        self.past = StoredTrailSummary::default();
+        self.newest = None;
+        self.current = None;
+    }
+
+    pub fn step(&mut self, now: Instant, log: &mut Log, trail: &mut AuditTrail) {
+        self.is_blocked = false;
+        if !log.is_open() {
+            return;
+        }
+        if self.current.is_none() && !self.resume(trail) {
+            self.begin(now, log, trail);
+        }
+        for _ in 0..ENTRIES_PER_TICK {
+            if self.is_blocked || !self.write_next(log, trail) {
+                return;
+            }
+        }
+    }
+
+    /// Resumes after a temporary disk failure without duplicating this boot's entries. Returns whether the disk has
+    /// such entries.
+    fn resume(&mut self, trail: &AuditTrail) -> bool {
+        let (Some(last), Some(newest)) = (self.past.last, self.newest) else {
+            return false;
+        };
+        if trail.chain().hash_at(last.link.entries) != Some(&last.link.hash) {
+            return false;
+        }
+        self.current = Some(CurrentBoot {
+            boot: last.boot.max(1),
+            lsn: newest.lsn,
+            marker_lsn: newest.lsn,
+            at: last.link,
+        });
+        self.past = newest.before;
+        true
+    }
+
+    /// Appends this boot's start record.
+    fn begin(&mut self, now: Instant, log: &mut Log, trail: &mut AuditTrail) {
+        let before = self.past.last;
+        let boot = before.map_or(0, |point| point.boot) + 1;
+        let link = trail.chain().base();
+        if let Some(lsn) = self.append(
+            log,
+            &encode_start(&TrailPosition { boot, link }, before.as_ref()),
+        ) {
+            let at = link;
+            self.miss(link.entries);
+            let marker_lsn = lsn;
+            self.current = Some(CurrentBoot {
+                boot,
+                lsn,
+                marker_lsn,
+                at,
+            });
+            // Record the link as a chain entry too, so that it cannot be altered.
+            trail.append(now, TrailEvent::joined(before.as_ref()));
+        }
+    }
+
+    /// Tries to append the next record; returns whether there was one.
+    fn write_next(&mut self, log: &mut Log, trail: &AuditTrail) -> bool {
+        let Some(current) = self.current else {
+            return false;
+        };
+        let (boot, base) = (current.boot, trail.chain().base());
+        if current.at.entries < base.entries {
+            let before = TrailPosition {
+                boot,
+                link: current.at,
+            };
+            let from = TrailPosition { boot, link: base };
+            if let Some(marker_lsn) = self.append(log, &encode_start(&from, Some(&before))) {
+                self.miss(base.entries);
+                let at = base;
+                self.current = Some(CurrentBoot {
+                    marker_lsn,
+                    at,
+                    ..current
+                });
+            }
+            return true;
+        }
+        // The record with this boot's number was overwritten, so write it again.
+        if current.marker_lsn < log.first_lsn() {
+            let link = current.at;
+            let here = TrailPosition { boot, link };
+            if let Some(marker_lsn) = self.append(log, &encode_start(&here, Some(&here))) {
+                self.current = Some(CurrentBoot {
+                    marker_lsn,
+                    ..current
+                });
+            }
+            return true;
+        }
+        let Some(sealed) = trail.chain().iter_from(current.at.entries).next() else {
+            return false;
+        };
+        if self.append(log, &encode_entry(sealed)).is_some() {
+            self.persisted += 1;
+            let at = ChainLink::after(&sealed.entry, sealed.hash);
+            self.accounted = self.accounted.max(at.entries);
+            self.current = Some(CurrentBoot { at, ..current });
+        }
+        true
+    }
+
+    /// Counts the unwritten entries before `below` as missed.
+    fn miss(&mut self, below: u64) {
+        self.missed += below.saturating_sub(self.accounted);
+        self.accounted = self.accounted.max(below);
+    }
+
+    fn append(&mut self, log: &mut Log, record: &[u8]) -> Option<Lsn> {
+        let appended = log.append_evicting(record);
+        self.is_blocked = appended.is_err();
+        appended.ok()
+    }
+
+    /// Whether `step` can make progress.
+    pub fn is_due(&self, log: &Log, trail: &AuditTrail) -> bool {
+        let has_more = self.current.is_none() || self.next() < trail.head().entries;
+        log.is_open() && has_more && !self.is_blocked
+    }
+
+    /// The number of the next entry to write.
+    pub fn next(&self) -> u64 {
+        self.current.map_or(0, |current| current.at.entries)
+    }
+
+    /// The newest `count` records of earlier boots.
+    pub fn earlier(&self, log: &Log, count: u64) -> Option<(Lsn, Lsn)> {
+        let end = self.current?.lsn.0;
+        let first = log.first_lsn().0.max(end.saturating_sub(count));
+        (first < end).then(|| (Lsn(first), Lsn(end - 1)))
+    }
+
+    pub fn boot(&self) -> Option<u64> {
+        Some(self.current?.boot)
+    }
+
+    pub const fn past(&self) -> &StoredTrailSummary {
+        &self.past
+    }
+
+    pub const fn persisted(&self) -> u64 {
+        self.persisted
+    }
+
+    pub const fn missed(&self) -> u64 {
+        self.missed
     }
 }

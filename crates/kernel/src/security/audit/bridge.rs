@@ -6,11 +6,9 @@
 //! Invariant: entries and open records together account for every denial.
 
 use super::AuditTrail;
-use super::event::TrailEvent;
-use super::vocabulary::{Kind, Level, Outcome, Verb};
-use crate::handlers::QuotaKind;
+use super::entry::{Kind, Level, Outcome, TrailEvent, Verb};
 use crate::handlers::limits::DEVICE_AUDIT_MAX;
-use crate::handlers::{AuditEvent, AuditRecord, DENIALS_MERGED_WITHIN, DeviceHandlers};
+use crate::handlers::{AuditEvent, AuditRecord, DENIALS_MERGED_WITHIN, DeviceHandlers, QuotaKind};
 use core::fmt;
 use rayos_base::fixed::Vec;
 use rayos_base::subject::Subject;

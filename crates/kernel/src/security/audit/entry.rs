@@ -1,13 +1,18 @@
-//! An entry of the audit trail, and its encoding for the hash chain.
+//! Entries of the audit trail: their vocabulary, events and encoding.
 
-use super::short::ShortText;
-use super::vocabulary::{Kind, Level, Outcome, Verb};
+use super::anchors::AnchorRecord;
+use super::stored::{StoredTrailSummary, TrailPosition};
+use super::verify::ChainFinding;
 use crate::security::limits::{AUDIT_OBJECT_MAX, AUDIT_TEXT_MAX};
-use core::fmt::Write;
+use core::fmt::{self, Write};
 use rayos_base::digest::{Digest, sha256};
 use rayos_base::fixed::{Text, Vec};
+use rayos_base::limits::LINE_MAX;
 use rayos_base::subject::Subject;
 use rayos_base::time::Instant;
+use rayos_base::token::{contains_secret, redacted};
+
+const ELLIPSIS: &str = "...";
 
 pub type AuditObject = ShortText<AUDIT_OBJECT_MAX>;
 pub type AuditText = ShortText<AUDIT_TEXT_MAX>;
@@ -99,5 +104,362 @@ impl ChainLink {
             entries: entry.number + 1,
             hash,
         }
+    }
+}
+
+/// Defines enums with names. The names are part of what is hashed and exported, so they
+/// must never change.
+macro_rules! words {
+    ($( $(#[$about:meta])* $type:ident { $( $(#[$note:meta])* $word:ident = $name:literal, )+ } )+) => { $(
+        $(#[$about])*
+        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+        pub enum $type { $( $(#[$note])* $word, )+ }
+
+        impl $type {
+            pub const ALL: &'static [Self] = &[ $( Self::$word, )+ ];
+            /// In the order of `ALL`.
+            pub const NAMES: &'static [&'static str] = &[ $( $name, )+ ];
+            /// The names, for error messages.
+            pub const ONE_OF: &'static str = concat!("one of:", $( " ", $name, )+);
+
+            pub const fn name(self) -> &'static str {
+                Self::NAMES[self as usize]
+            }
+
+            pub fn parse(name: &str) -> Option<Self> {
+                Self::ALL.iter().copied().find(|word| word.name() == name)
+            }
+        }
+    )+ };
+}
+
+words! {
+    /// Severity, in ascending order.
+    Level {
+        Debug = "debug",
+        Info = "info",
+        Notice = "notice",
+        Warning = "warning",
+        Error = "error",
+        Critical = "critical",
+    }
+    /// The category of an entry.
+    Kind {
+        Security = "security",
+        Performance = "performance",
+        System = "system",
+        User = "user",
+        Storage = "storage",
+        Network = "network",
+    }
+    Verb {
+        Boot = "boot",
+        /// A command line was entered; each of its commands gets a separate entry.
+        Type = "type",
+        Run = "run",
+        /// The kernel carried out a command's request.
+        Perform = "perform",
+        /// A client presented a token, or omitted a required one.
+        LogIn = "log-in",
+        /// An address was temporarily blocked.
+        ShutOut = "shut-out",
+        /// An operation on a device.
+        Use = "use",
+        SetQuota = "set-quota",
+        /// The state of the TPM.
+        Tpm = "tpm",
+        Anchor = "anchor",
+        Verify = "verify",
+        /// A compliance violation started or ended.
+        Comply = "comply",
+        /// The audit trail was linked to the trail of an earlier boot.
+        Join = "join",
+        /// A response to a threat.
+        Respond = "respond",
+        /// A response was reverted or has expired.
+        Undo = "undo",
+    }
+    Outcome {
+        Done = "done",
+        Allowed = "allowed",
+        Denied = "denied",
+        Failed = "failed",
+    }
+}
+
+impl Verb {
+    /// Whether the gate and the device handlers count a denial of this verb as a denied operation.
+    pub const fn is_operation(self) -> bool {
+        matches!(self, Self::Run | Self::Perform | Self::Use)
+    }
+}
+
+/// At most `N` bytes (below 256); a longer text is truncated and ends in dots.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct ShortText<const N: usize> {
+    length: u8,
+    bytes: [u8; N],
+}
+
+impl<const N: usize> ShortText<N> {
+    pub fn new(text: &str) -> Self {
+        const { assert!(N < 256 && N > ELLIPSIS.len()) };
+        let (prefix, mark) = match text.len() <= N {
+            true => (text, ""),
+            false => (
+                &text[..text.floor_char_boundary(N - ELLIPSIS.len())],
+                ELLIPSIS,
+            ),
+        };
+        let length = prefix.len() + mark.len();
+        let mut bytes = [0; N];
+        bytes[..prefix.len()].copy_from_slice(prefix.as_bytes());
+        bytes[prefix.len()..length].copy_from_slice(mark.as_bytes());
+        Self {
+            length: length as u8,
+            bytes,
+        }
+    }
+
+    pub fn as_str(&self) -> &str {
+        // Truncated at a character boundary, so this cannot fail.
+        core::str::from_utf8(&self.bytes[..usize::from(self.length)]).unwrap_or_default()
+    }
+}
+
+impl<const N: usize> Default for ShortText<N> {
+    fn default() -> Self {
+        Self::new("")
+    }
+}
+
+impl<const N: usize> fmt::Display for ShortText<N> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
+    }
+}
+
+impl<const N: usize> fmt::Debug for ShortText<N> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(self.as_str(), f)
+    }
+}
+
+/// An entry without its number, time and hash. It contains no secrets.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct TrailEvent {
+    pub level: Level,
+    pub kind: Kind,
+    pub subject: Subject,
+    pub verb: Verb,
+    pub object: AuditObject,
+    pub outcome: Outcome,
+    pub times: u32,
+    pub text: AuditText,
+}
+
+impl TrailEvent {
+    /// A successful action of the kernel at level info; the builder methods change the rest.
+    pub fn new(kind: Kind, verb: Verb, object: &str) -> Self {
+        Self {
+            level: Level::Info,
+            kind,
+            subject: Subject::KERNEL,
+            verb,
+            object: AuditObject::new(object),
+            outcome: Outcome::Done,
+            times: 1,
+            text: AuditText::default(),
+        }
+    }
+
+    pub const fn level(self, level: Level) -> Self {
+        Self { level, ..self }
+    }
+
+    pub const fn by(self, subject: Subject) -> Self {
+        Self { subject, ..self }
+    }
+
+    pub const fn outcome(self, outcome: Outcome) -> Self {
+        Self { outcome, ..self }
+    }
+
+    /// Sets the number of occurrences.
+    pub const fn times(self, times: u32) -> Self {
+        Self { times, ..self }
+    }
+
+    pub fn text(self, text: fmt::Arguments<'_>) -> Self {
+        Self {
+            text: format_text(text),
+            ..self
+        }
+    }
+
+    /// A line was typed at a console or sent by a client. Its commands get entries of their
+    /// own.
+    pub fn line(subject: Subject, line: &str) -> Self {
+        Self::line_at(subject, "shell", line)
+    }
+
+    /// Like `line`, for sessions that share a subject; `session` distinguishes them.
+    pub fn line_at(subject: Subject, session: &str, line: &str) -> Self {
+        Self::new(Kind::User, Verb::Type, session)
+            .by(subject)
+            .text(format_args!("{}", redacted::<LINE_MAX>(line)))
+    }
+
+    /// A command was allowed, denied or failed. `name` is the policy's name for it, `line` what
+    /// was typed.
+    pub fn command(subject: Subject, name: &str, line: &str, outcome: Outcome) -> Self {
+        let event = Self::new(Kind::User, Verb::Run, name)
+            .by(subject)
+            .outcome(outcome)
+            .text(format_args!("{}", redacted::<LINE_MAX>(line)));
+        match outcome {
+            Outcome::Denied => event.level(Level::Warning).kind(Kind::Security),
+            Outcome::Failed => event.level(Level::Notice),
+            _ => event,
+        }
+    }
+
+    /// A command that was allowed was not carried out.
+    pub fn failure(subject: Subject, name: &str, reason: &str) -> Self {
+        Self::new(Kind::System, Verb::Perform, name)
+            .by(subject)
+            .level(Level::Error)
+            .outcome(Outcome::Failed)
+            .text(format_args!("{reason}"))
+    }
+
+    /// A client sent a wrong token; `from` is its address.
+    pub fn wrong_token(subject: Subject, from: fmt::Arguments<'_>) -> Self {
+        Self::remote(Verb::LogIn, from)
+            .by(subject)
+            .outcome(Outcome::Denied)
+            .text(format_args!("wrong token"))
+    }
+
+    /// A client without a token asked for something that needs it.
+    pub fn no_token(subject: Subject, from: fmt::Arguments<'_>) -> Self {
+        Self::remote(Verb::LogIn, from)
+            .by(subject)
+            .outcome(Outcome::Denied)
+            .text(format_args!("no token"))
+    }
+
+    /// An address is blocked for a while after too many wrong tokens.
+    pub fn blocked(from: fmt::Arguments<'_>) -> Self {
+        Self::remote(Verb::ShutOut, from)
+            .level(Level::Error)
+            .outcome(Outcome::Denied)
+            .text(format_args!("too many wrong tokens"))
+    }
+
+    fn remote(verb: Verb, from: fmt::Arguments<'_>) -> Self {
+        let from: Text<AUDIT_TEXT_MAX> = Text::format(from);
+        Self::new(Kind::Security, verb, &from).level(Level::Warning)
+    }
+
+    /// The state of the TPM has changed.
+    pub fn tpm(state: &str, is_healthy: bool, why: fmt::Arguments<'_>) -> Self {
+        let event = Self::new(Kind::Security, Verb::Tpm, state).text(why);
+        match is_healthy {
+            true => event.level(Level::Notice),
+            false => event.level(Level::Error).outcome(Outcome::Failed),
+        }
+    }
+
+    /// A phase of the boot has ended.
+    pub fn boot(phase: &str, text: fmt::Arguments<'_>) -> Self {
+        Self::new(Kind::System, Verb::Boot, phase).text(text)
+    }
+
+    /// The trail continues the one that earlier boots left on disk.
+    pub fn joined(before: Option<&TrailPosition>) -> Self {
+        let event = Self::new(Kind::Security, Verb::Join, "stored trail").level(Level::Notice);
+        match before {
+            Some(point) => event.text(format_args!("{}", StoredTrailSummary::join_text(point))),
+            None => event.text(format_args!("no entries of earlier boots")),
+        }
+    }
+
+    /// Anchoring has started to fail, or to work again.
+    pub(super) fn anchored(record: &AnchorRecord) -> Self {
+        let event = Self::new(Kind::Security, Verb::Anchor, "pcr 12");
+        let entries = record.anchor.entries;
+        match record.result {
+            Ok(bank) => event.level(Level::Notice).text(format_args!(
+                "{entries} entries anchored in {}",
+                bank.name()
+            )),
+            Err(error) => event
+                .level(Level::Error)
+                .outcome(Outcome::Failed)
+                .text(format_args!(
+                    "{entries} entries not anchored: {}",
+                    error.reason()
+                )),
+        }
+    }
+
+    /// A verification has found a new problem.
+    pub(super) fn finding(finding: &ChainFinding) -> Self {
+        Self::new(Kind::Security, Verb::Verify, "audit trail")
+            .level(Level::Critical)
+            .outcome(Outcome::Failed)
+            .text(format_args!("{finding}"))
+    }
+
+    /// Whether the gate or the device handlers count this event as a denied operation.
+    pub(super) fn is_operation_denied(&self) -> bool {
+        self.outcome == Outcome::Denied && self.verb.is_operation()
+    }
+
+    const fn kind(self, kind: Kind) -> Self {
+        Self { kind, ..self }
+    }
+
+    /// Redacts everything that looks like a secret.
+    pub(super) fn without_secrets(self) -> Self {
+        let (object, text) = (self.object.as_str(), self.text.as_str());
+        if !contains_secret(object) && !contains_secret(text) {
+            return self;
+        }
+        Self {
+            object: AuditObject::new(&redacted::<LINE_MAX>(object)),
+            text: AuditText::new(&redacted::<LINE_MAX>(text)),
+            ..self
+        }
+    }
+}
+
+fn format_text(text: fmt::Arguments<'_>) -> AuditText {
+    AuditText::new(&Text::<LINE_MAX>::format(text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_round_trip_and_levels_ascend() {
+        for level in Level::ALL {
+            assert_eq!(Level::parse(level.name()), Some(*level));
+        }
+        for verb in Verb::ALL {
+            assert_eq!(Verb::parse(verb.name()), Some(*verb));
+        }
+        assert_eq!((Kind::parse("Security"), Outcome::parse("")), (None, None));
+        assert!(Level::ALL.is_sorted() && Level::Debug < Level::Critical);
+    }
+
+    #[test]
+    fn a_long_text_is_cut_between_characters_and_marked() {
+        assert_eq!(ShortText::<8>::new("12345678").as_str(), "12345678");
+        assert_eq!(ShortText::<8>::new("123456789").as_str(), "12345...");
+        assert_eq!(ShortText::<8>::new("1234€6789").as_str(), "1234...");
+        assert_eq!(ShortText::<8>::new("").as_str(), "");
     }
 }

@@ -4,8 +4,8 @@
 //! last of them. Each page can be verified alone, and consecutive pages can be verified as
 //! one.
 
-use super::chain::{AuditChain, SealedEntry};
 use super::entry::ChainLink;
+use super::{AuditChain, SealedEntry};
 use core::fmt::{self, Write};
 use rayos_base::digest::{Digest, Hex};
 

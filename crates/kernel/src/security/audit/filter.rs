@@ -1,7 +1,6 @@
 //! Filters for entries, parsed from clauses such as `kind=security`.
 
-use super::entry::AuditEntry;
-use super::vocabulary::{Kind, Level, Outcome, Verb};
+use super::entry::{AuditEntry, Kind, Level, Outcome, Verb};
 use alloc::string::String;
 use rayos_base::failure::Failure;
 use rayos_base::options::{self, Choice};

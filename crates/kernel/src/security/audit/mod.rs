@@ -6,48 +6,44 @@
 //!
 //! The persistent log stores the entries on disk. An attacker who can write kernel memory can build a new valid chain,
 //! but not one that matches an anchor in a PCR.
+//!
+//! Limits: `AUDIT_REPEATS_MAX` distinct events at a time; others are recorded individually.
+//! Invariant: every repeat is counted in exactly one event.
 
 mod anchors;
 mod bridge;
-mod chain;
 pub mod compliance;
 mod entry;
-mod event;
 mod export;
 mod filter;
-mod repeats;
-mod short;
 pub mod stored;
-mod tamper;
-mod verification;
 mod verify;
-mod vocabulary;
-
-#[cfg(test)]
-mod tests;
 
 pub use anchors::{
     ANCHOR_ENTRIES, ANCHOR_PERIOD, Anchor, AnchorError, AnchorRecord, AnchoredIn, Anchors,
 };
 pub use bridge::from_device_record;
-pub use chain::{AuditChain, SealedEntry};
-pub use entry::{AuditEntry, AuditObject, AuditText, ChainLink};
-pub use event::TrailEvent;
+pub use entry::{
+    AuditEntry, AuditObject, AuditText, ChainLink, Kind, Level, Outcome, TrailEvent, Verb,
+};
 pub use export::{BaseLine, EntryLine, HeadLine};
 pub use filter::{AuditFilter, OFFERED as FILTERS_OFFERED};
-pub use tamper::Tamper;
-pub use verification::{
-    IntactChain, LIMIT as VERIFY_LIMIT, VERIFY_PERIOD, Verification, VerificationResult,
+pub use verify::{
+    ChainCheck, ChainFinding, ChainSource, IntactChain, LIMIT as VERIFY_LIMIT, LinkedEntry, Tamper,
+    VERIFY_PERIOD, Verification, VerificationResult, verify,
 };
-pub use verify::{ChainCheck, ChainFinding, ChainSource, LinkedEntry, verify};
-pub use vocabulary::{Kind, Level, Outcome, Verb};
 
 use crate::handlers::DeviceHandlers;
-use crate::security::limits::AUDIT_ENTRIES_MAX;
+use crate::security::limits::{AUDIT_ENTRIES_MAX, AUDIT_REPEATS_MAX};
+use alloc::collections::VecDeque;
 use bridge::DeviceCursor;
+use rayos_base::digest::Digest;
+use rayos_base::fixed::Table;
 use rayos_base::metric::Usage;
-use rayos_base::time::Instant;
-use repeats::Repeats;
+use rayos_base::time::{Duration, Instant};
+
+/// Identical events within this window are merged.
+pub const MERGE_WITHIN: Duration = Duration::from_secs(1);
 
 pub struct AuditTrail {
     chain: AuditChain,
@@ -244,3 +240,198 @@ impl AuditCounts {
         }
     }
 }
+
+#[derive(Clone, Copy, Debug)]
+pub struct SealedEntry {
+    pub entry: AuditEntry,
+    pub hash: Digest,
+}
+
+/// Never grows beyond its initial capacity.
+pub struct AuditChain {
+    entries: VecDeque<SealedEntry>,
+    capacity: usize,
+    base: ChainLink,
+    head: ChainLink,
+}
+
+impl AuditChain {
+    /// A chain that keeps `capacity` entries.
+    pub fn with_capacity(capacity: usize, boot: &[u8]) -> Self {
+        let genesis = ChainLink::genesis(boot);
+        Self {
+            entries: VecDeque::with_capacity(capacity),
+            capacity,
+            base: genesis,
+            head: genesis,
+        }
+    }
+
+    /// Appends an entry; returns the evicted entry, if any.
+    pub fn push(&mut self, entry: AuditEntry) -> Option<AuditEntry> {
+        let evicted = match self.entries.len() == self.capacity {
+            true => self.entries.pop_front(),
+            false => None,
+        };
+        if let Some(evicted) = &evicted {
+            self.base = ChainLink::after(&evicted.entry, evicted.hash);
+        }
+        let hash = entry.chain_hash(&self.head.hash);
+        self.head = ChainLink::after(&entry, hash);
+        self.entries.push_back(SealedEntry { entry, hash });
+        evicted.map(|evicted| evicted.entry)
+    }
+
+    /// The point before the oldest entry in the ring.
+    pub const fn base(&self) -> ChainLink {
+        self.base
+    }
+
+    /// The point after the newest entry.
+    pub const fn head(&self) -> ChainLink {
+        self.head
+    }
+
+    /// Oldest first.
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = &SealedEntry> + ExactSizeIterator {
+        self.entries.iter()
+    }
+
+    /// Entries from `number` on, oldest first.
+    pub fn iter_from(&self, number: u64) -> impl DoubleEndedIterator<Item = &SealedEntry> {
+        let start = number.saturating_sub(self.base.entries);
+        let start = usize::try_from(start).unwrap_or(usize::MAX);
+        self.entries.range(start.min(self.entries.len())..)
+    }
+
+    pub fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// Recomputes the hashes from `index` onwards.
+    fn seal_from(&mut self, index: usize) {
+        let before = index
+            .checked_sub(1)
+            .and_then(|index| self.entries.get(index));
+        let mut hash = before.map_or(self.base.hash, |sealed| sealed.hash);
+        for sealed in self.entries.iter_mut().skip(index) {
+            hash = sealed.entry.chain_hash(&hash);
+            sealed.hash = hash;
+        }
+        self.head.hash = hash;
+    }
+
+    /// The hash after `entries` entries; `None` if it has left the ring.
+    pub fn hash_at(&self, entries: u64) -> Option<&Digest> {
+        let index = entries.checked_sub(self.base.entries)?;
+        match index {
+            0 => Some(&self.base.hash),
+            _ => Some(&self.entries.get(usize::try_from(index - 1).ok()?)?.hash),
+        }
+    }
+}
+
+impl ChainSource for AuditChain {
+    fn base(&self) -> ChainLink {
+        self.base
+    }
+
+    fn head(&self) -> ChainLink {
+        self.head
+    }
+
+    fn entry(&self, index: usize) -> Option<LinkedEntry<'_>> {
+        let sealed = self.entries.get(index)?;
+        Some(LinkedEntry {
+            entry: &sealed.entry,
+            hash: &sealed.hash,
+            previous: None,
+        })
+    }
+}
+
+#[derive(Default)]
+pub struct Repeats {
+    open: Table<Repeat, AUDIT_REPEATS_MAX>,
+}
+
+struct Repeat {
+    /// The latest repeat.
+    event: TrailEvent,
+    until: Instant,
+    /// Entry number of the first occurrence.
+    number: u64,
+    /// Repeats without an entry so far.
+    times: u32,
+}
+
+impl Repeats {
+    /// Counts a repeat and returns the entry number of the first occurrence; `None` if the event is not a repeat.
+    pub fn merge(&mut self, now: Instant, event: &TrailEvent) -> Option<u64> {
+        let mut open = self.open.iter_mut();
+        let is_same = |open: &&mut Repeat| now < open.until && is_same(&open.event, event);
+        let repeat = open.find(is_same)?;
+        repeat.event = *event;
+        repeat.times = repeat.times.saturating_add(event.times);
+        Some(repeat.number)
+    }
+
+    /// Starts merging repeats of an event that has just been recorded.
+    pub fn open(&mut self, now: Instant, event: &TrailEvent, number: u64) {
+        if matches!(event.outcome, Outcome::Denied | Outcome::Failed) {
+            let repeat = Repeat {
+                event: *event,
+                until: now + MERGE_WITHIN,
+                number,
+                times: 0,
+            };
+            // If the table is full, the repeats are recorded individually.
+            let _ = self.open.push(repeat);
+        }
+    }
+
+    /// Takes the repeats of an expired merge window, as one event.
+    pub fn take_expired(&mut self, now: Instant) -> Option<TrailEvent> {
+        while let Some(index) = self.open.iter().position(|repeat| now >= repeat.until) {
+            let repeat = self.open.remove(index)?;
+            if repeat.times > 0 {
+                return Some(repeat.event.times(repeat.times));
+            }
+        }
+        None
+    }
+
+    /// Events that are being merged, with the repeats that have no entry yet.
+    pub fn waiting(&self) -> impl Iterator<Item = (&TrailEvent, u32)> {
+        self.open.iter().map(|repeat| (&repeat.event, repeat.times))
+    }
+
+    pub fn usage(&self) -> Usage {
+        self.open.usage("AUDIT_REPEATS_MAX")
+    }
+
+    pub fn next_deadline(&self) -> Option<Instant> {
+        let waiting = self.open.iter().filter(|repeat| repeat.times > 0);
+        waiting.map(|repeat| repeat.until).min()
+    }
+}
+
+/// Equal except for the time. The text of a denial is ignored, because the requester
+/// controls it.
+fn is_same(one: &TrailEvent, other: &TrailEvent) -> bool {
+    let key = |event: &TrailEvent| {
+        (
+            (event.level, event.kind, event.subject),
+            (event.verb, event.outcome),
+        )
+    };
+    let is_same_text = one.outcome == Outcome::Denied || one.text == other.text;
+    key(one) == key(other) && one.object == other.object && is_same_text
+}
+
+#[cfg(test)]
+mod tests;

@@ -2,7 +2,6 @@
 
 pub mod audit;
 pub mod cap;
-pub mod cap_arguments;
 pub mod change;
 pub mod check;
 pub mod compliance;

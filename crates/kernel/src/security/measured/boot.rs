@@ -9,9 +9,7 @@
 //! Limits: `EVENT_LOG_BYTES_MAX`; `TPM_JOBS_MAX` pending measurements.
 //! Invariants: no PCR is extended unless the log has space for the event; events are logged in measurement order.
 
-use super::log::EventLog;
-use super::measurement::{DATA_BYTES_MAX, MeasureError, Measurement, pcr};
-use super::phase::{MeasuredPhase, Phases};
+use super::log::{DATA_BYTES_MAX, EventLog, MeasureError, Measurement, pcr};
 use super::record::NvRecordState;
 use super::request::{NV_INDEX, Requests};
 use alloc::boxed::Box;
@@ -26,11 +24,12 @@ use rayos_base::time::{Duration, Instant};
 use rayos_base::tpm::TpmPort;
 use rayos_policy::Policy;
 use rayos_tpm::client::{TpmClient, TpmClientState, TpmError, TpmJob, TpmJobId, TpmOutput};
-use rayos_tpm::codec::bank::BankDigests;
+use rayos_tpm::codec::pcr::BankDigests;
 use rayos_tpm::limits::{PCRS_SHOWN, TPM_JOBS_MAX};
 
 /// Maximum length of the reason why no TPM is in use.
 pub const REASON_BYTES: usize = 120;
+
 pub type Reason = Text<REASON_BYTES>;
 
 /// The location of the PCRs.
@@ -578,5 +577,34 @@ impl MeasuredBoot {
         visit(&self.client.usage());
         visit(&usage!(TPM_JOBS_MAX, used: self.waiting.len(), refused: self.refused));
         visit(&self.requests.usage());
+    }
+}
+
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+    pub enum MeasuredPhase {
+        /// The firmware's log is adopted, or its absence is logged.
+        Firmware => "firmware",
+        /// The command line, and a fingerprint of the access token.
+        Configuration => "configuration",
+        Kernel => "kernel",
+        Ramdisk => "ramdisk",
+        Policy => "policy",
+        /// Commands are accepted, and workloads can be launched.
+        Running => "running",
+    }
+}
+
+/// When each phase ended; `None` for pending ones.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Phases([Option<Instant>; MeasuredPhase::ALL.len()]);
+
+impl Phases {
+    pub fn end(&mut self, phase: MeasuredPhase, now: Instant) {
+        self.0[phase as usize].get_or_insert(now);
+    }
+
+    pub const fn ended(&self, phase: MeasuredPhase) -> Option<Instant> {
+        self.0[phase as usize]
     }
 }

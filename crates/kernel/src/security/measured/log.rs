@@ -4,19 +4,34 @@
 //! verifiers replay them all.
 //! Invariants: an event is logged completely or not at all; a separate hash of each event
 //! reveals which one was changed later.
+//!
+//! The texts are a contract: `cargo xtask attest` and other verifiers rebuild them.
 
-use super::bank::PcrBank;
-use super::format::{self, EventLogError, LogBanks, TcgEvents};
-use super::measurement::{MeasureError, pcr};
+use super::boot::MeasuredPhase;
+use super::format::{
+    self, EV_ACTION, EV_IPL, EV_NO_ACTION, EV_SEPARATOR, EventLogError, LogBanks, TcgEvent,
+    TcgEvents,
+};
 use crate::security::limits::{EVENT_LOG_BYTES_MAX, FIRMWARE_LOG_BYTES_MAX};
 use alloc::vec::Vec;
-use rayos_base::digest::{Digest, sha256};
+use core::fmt;
+use rayos_base::boot_inputs::SizedDigest;
+use rayos_base::digest::{DIGEST_BYTES, Digest, Hex, sha256};
+use rayos_base::fixed::Text;
 use rayos_base::hash::HashAlgorithm;
 use rayos_base::heap::TryGrow;
 use rayos_base::metric::Usage;
+use rayos_base::subject::Subject;
 use rayos_tpm::limits::PCRS_SHOWN;
 
 const HEAP_SHARE_DIVISOR: usize = 16;
+
+/// PCRs of a PC Client TPM; the last eight are for debugging and dynamic launch.
+pub const PCRS: usize = 24;
+const STARTUP_LOCALITY: &[u8] = b"StartupLocality\0";
+
+/// Bytes of event data; the longest text has a digest and a number.
+pub const DATA_BYTES_MAX: usize = 160;
 
 pub struct EventLog {
     bytes: Vec<u8>,
@@ -210,4 +225,285 @@ impl EventLog {
         let usage = Usage::of("EVENT_LOG_BYTES_MAX", self.bytes_max);
         visit(&usage.used(self.bytes.len() as u64).refused(self.refused));
     }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PcrBank([Digest; PCRS]);
+
+impl PcrBank {
+    /// The reset state (PC Client Platform TPM Profile, 4.6).
+    pub const fn new() -> Self {
+        let mut registers = [[0; DIGEST_BYTES]; PCRS];
+        let mut index = 17;
+        while index < 23 {
+            registers[index] = [0xff; DIGEST_BYTES];
+            index += 1;
+        }
+        Self(registers)
+    }
+
+    pub fn get(&self, pcr: usize) -> Option<&Digest> {
+        self.0.get(pcr)
+    }
+
+    pub fn shown<const N: usize>(&self) -> [Digest; N] {
+        core::array::from_fn(|pcr| self.0.get(pcr).copied().unwrap_or_default())
+    }
+
+    /// PCR extend: hashes the old value with the digest, so that neither order nor number of
+    /// extends can be forged.
+    pub fn extend(&mut self, pcr: usize, digest: &[u8]) {
+        if let Some(register) = self.0.get_mut(pcr) {
+            *register = sha256(&[&register[..], digest]);
+        }
+    }
+
+    /// Replays an event; false for one that extends nothing.
+    pub fn replay(&mut self, event: &TcgEvent<'_>, banks: &LogBanks) -> bool {
+        let pcr = event.pcr as usize;
+        if event.kind == EV_NO_ACTION {
+            // A TPM started from another locality says so in the log (10.4.5.3).
+            if pcr == 0
+                && let Some([locality]) = event.data.strip_prefix(STARTUP_LOCALITY)
+            {
+                self.0[0] = [0; DIGEST_BYTES];
+                self.0[0][DIGEST_BYTES - 1] = *locality;
+            }
+            return false;
+        }
+        let digest = event.digest(banks, HashAlgorithm::Sha256);
+        digest.is_some_and(|digest| {
+            self.extend(pcr, digest);
+            true
+        })
+    }
+}
+
+impl Default for PcrBank {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+/// PCR numbers by purpose.
+pub mod pcr {
+    pub const FIRMWARE: u8 = 0;
+    pub const CONFIGURATION: u8 = 4;
+    pub const KERNEL: u8 = 8;
+    pub const RAMDISK: u8 = 9;
+    pub const POLICY: u8 = 10;
+    pub const LAUNCHES: u8 = 11;
+    pub const AUDIT: u8 = 12;
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Measurement {
+    pub pcr: u8,
+    pub kind: u32,
+    /// Hashed as a whole, so no part of it can be changed later.
+    data: Data,
+    /// The boot phase that ends when this is logged.
+    pub ends: Option<MeasuredPhase>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Data {
+    Text(Text<DATA_BYTES_MAX>),
+    Separator,
+}
+
+impl Measurement {
+    pub fn new(pcr: u8, text: fmt::Arguments<'_>) -> Self {
+        Self {
+            pcr,
+            kind: EV_IPL,
+            data: Data::Text(Text::format(text)),
+            ends: None,
+        }
+    }
+
+    /// `rayos NAME sha256=DIGEST bytes=BYTES`; a verifier can rebuild it from the file.
+    pub fn of(pcr: u8, name: &str, measured: &SizedDigest) -> Self {
+        let (digest, bytes) = (Hex(&measured.digest), measured.bytes);
+        Self::new(
+            pcr,
+            format_args!("rayos {name} sha256={digest} bytes={bytes}"),
+        )
+    }
+
+    /// Like `of`, for an optional input.
+    pub fn of_optional(pcr: u8, name: &str, measured: Option<&SizedDigest>) -> Self {
+        match measured {
+            Some(measured) => Self::of(pcr, name, measured),
+            None => Self::new(pcr, format_args!("rayos {name} none")),
+        }
+    }
+
+    pub fn policy(version: u64, digest: &Digest) -> Self {
+        let digest = Hex(digest);
+        Self::new(
+            pcr::POLICY,
+            format_args!("rayos policy sha256={digest} version={version}"),
+        )
+    }
+
+    /// The launch of a workload.
+    pub fn launch(subject: Subject, what: fmt::Arguments<'_>) -> Self {
+        Self::new(
+            pcr::LAUNCHES,
+            format_args!("rayos launch for={subject} {what}"),
+        )
+    }
+
+    /// An anchor of the audit trail.
+    pub fn audit(head: &Digest, entries: u64) -> Self {
+        let head = Hex(head);
+        Self::new(
+            pcr::AUDIT,
+            format_args!("rayos audit head={head} entries={entries}"),
+        )
+    }
+
+    /// The boot path, if the firmware has not logged it.
+    pub fn loader(path: &str) -> Self {
+        Self {
+            kind: EV_ACTION,
+            ..Self::new(pcr::FIRMWARE, format_args!("rayos loader {path}"))
+        }
+    }
+
+    /// Marks the end of the firmware's measurements.
+    pub const fn separator(pcr: u8) -> Self {
+        Self {
+            pcr,
+            kind: EV_SEPARATOR,
+            data: Data::Separator,
+            ends: None,
+        }
+    }
+
+    pub fn ending(self, phase: MeasuredPhase) -> Self {
+        Self {
+            ends: Some(phase),
+            ..self
+        }
+    }
+
+    pub fn data(&self) -> &[u8] {
+        match &self.data {
+            Data::Text(text) => text.as_bytes(),
+            Data::Separator => &[0; 4],
+        }
+    }
+}
+
+/// Why something was not measured.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum MeasureError {
+    LogFull,
+    NoMemory,
+    TooMany,
+}
+
+impl MeasureError {
+    pub const fn reason(self) -> &'static str {
+        match self {
+            Self::LogFull => "the event log is full; reboot to measure anything more",
+            Self::NoMemory => "no memory for the event log; see mem",
+            Self::TooMany => "too many measurements are pending; try again",
+        }
+    }
+}
+
+/// A mismatch in the log, or between log and PCRs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum EventLogMismatch {
+    /// The log is unreadable from this event on.
+    Damaged { event: usize, error: EventLogError },
+    /// The event's data does not match its digest.
+    ForgedData { event: usize, pcr: u32 },
+    /// The event differs from the one that was extended.
+    ChangedEvent { event: usize, pcr: u32 },
+    /// The log has fewer or more events than were extended.
+    WrongLength { logged: usize, read: usize },
+    /// The log is consistent, but the PCR was extended by something else, after this event
+    /// (`None`: the log has no event for this PCR).
+    ForeignExtend { pcr: u32, after: Option<usize> },
+}
+
+impl EventLogMismatch {
+    /// The first mismatching event, if the mismatch is at an event.
+    pub const fn event(&self) -> Option<usize> {
+        match self {
+            Self::Damaged { event, .. }
+            | Self::ForgedData { event, .. }
+            | Self::ChangedEvent { event, .. } => Some(*event),
+            Self::WrongLength { .. } => None,
+            Self::ForeignExtend { after, .. } => *after,
+        }
+    }
+
+    pub const fn pcr(&self) -> Option<u32> {
+        match self {
+            Self::ForgedData { pcr, .. }
+            | Self::ChangedEvent { pcr, .. }
+            | Self::ForeignExtend { pcr, .. } => Some(*pcr),
+            Self::Damaged { .. } | Self::WrongLength { .. } => None,
+        }
+    }
+
+    pub const fn reason(&self) -> &'static str {
+        match self {
+            Self::Damaged { error, .. } => error.reason(),
+            Self::ForgedData { .. } => "its data does not match its digest",
+            Self::ChangedEvent { .. } => "it differs from the event that was extended",
+            Self::WrongLength { .. } => "events are missing from the log, or were added to it",
+            Self::ForeignExtend { .. } => {
+                "the PCR was extended after this event without a log entry"
+            }
+        }
+    }
+}
+
+/// Compares the log with the current PCRs.
+pub fn verify(log: &EventLog, live: &[Digest; PCRS_SHOWN]) -> Result<(), EventLogMismatch> {
+    let damaged = |event, error| EventLogMismatch::Damaged { event, error };
+    let events = format::read(log.bytes()).map_err(|error| damaged(0, error))?;
+    let banks = events.banks().clone();
+    let mut bank = PcrBank::new();
+    let mut last = [None; PCRS_SHOWN];
+    let mut read = 0;
+    for (index, event) in events.enumerate() {
+        let event = event.map_err(|error| damaged(index, error))?;
+        let pcr = event.pcr;
+        if let Some(digest) = event.digest(&banks, HashAlgorithm::Sha256)
+            // Not checked for events of the firmware, whose data is often only a name.
+            && index >= log.firmware_events()
+            && digest != HashAlgorithm::Sha256.hash(&[event.data]).as_bytes()
+        {
+            return Err(EventLogMismatch::ForgedData { event: index, pcr });
+        }
+        let hash = log.event_hashes().get(index);
+        if hash.is_some_and(|hash| *hash != sha256(&[event.raw])) {
+            return Err(EventLogMismatch::ChangedEvent { event: index, pcr });
+        }
+        if bank.replay(&event, &banks)
+            && let Some(last) = last.get_mut(pcr as usize)
+        {
+            *last = Some(index);
+        }
+        read = index + 1;
+    }
+    if read != log.len() {
+        let logged = log.len();
+        return Err(EventLogMismatch::WrongLength { logged, read });
+    }
+    for (pcr, live) in live.iter().enumerate() {
+        if bank.get(pcr) != Some(live) {
+            let after = last[pcr];
+            let pcr = pcr as u32;
+            return Err(EventLogMismatch::ForeignExtend { pcr, after });
+        }
+    }
+    Ok(())
 }

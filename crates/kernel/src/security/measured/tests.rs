@@ -1,10 +1,8 @@
 //! The event log follows the TCG format, and every change to it is detected.
 
-use super::bank::PcrBank;
 use super::boot::MeasuredBoot;
 use super::format::{self, EV_ACTION, EV_IPL, EV_NO_ACTION, EV_SEPARATOR, EventLogError, LogBanks};
-use super::log::{AdoptError, EventLog};
-use super::verify::{EventLogMismatch, verify};
+use super::log::{AdoptError, EventLog, EventLogMismatch, PcrBank, verify};
 use rayos_base::boot_inputs::{BootInputs, SizedDigest};
 use rayos_base::digest::{Digest, sha256};
 use rayos_base::hash::HashAlgorithm;

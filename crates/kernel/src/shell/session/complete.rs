@@ -1,6 +1,6 @@
 //! Completion of commands, arguments, file names and columns.
 
-use super::internal_request::FileNameCache;
+use super::editing::FileNameCache;
 use crate::shell::catalog;
 use crate::shell::invocation::{argument_at, resolve};
 use crate::subsystem::{Action, ActionHandler, ArgumentKind, KernelContext, READ_ONLY};

@@ -1,14 +1,24 @@
-//! `edit`: gives the terminal to a text editor until it exits.
+//! `edit`, and the editors' internal requests: listing files and saving.
+//!
+//! These are authorised and run like any command, but their reports are not printed.
 
 use super::frontend::CLEAR_SCREEN;
-use super::run::CommandExecution;
-use super::{ShellSession, State};
-use crate::subsystem::KernelContext;
+use super::run::{CommandExecution, CommandInvocation};
+use super::{CTRL_C, ShellSession, State};
+use crate::shell::catalog;
+use crate::storage::commands::files;
+use crate::subsystem::{CommandRequest, KernelContext, TaskPurpose};
 use alloc::boxed::Box;
+use alloc::string::String;
+use rayos_base::limits::LINE_MAX;
 use rayos_base::report::Value;
-use rayos_base::time::Instant;
+use rayos_base::time::{Duration, Instant};
 use rayos_editor::line::TerminalWriter;
 use rayos_editor::text_editor::{EditorAction, TextEditor};
+use rayos_fat::files::{FileAction, FileRequest};
+
+/// Short, because the user cannot type on while a completion is pending.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An open text editor, and the command to resume when it exits.
 pub struct EditSession {
@@ -16,6 +26,33 @@ pub struct EditSession {
     /// The screen is up to date.
     pub is_drawn: bool,
     execution: CommandExecution,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum InternalRequest {
+    /// Lists file names for completion, until the given deadline.
+    Listing(Instant),
+    Saving,
+}
+
+/// The entries of one directory, cached for the line being typed.
+#[derive(Default)]
+pub struct FileNameCache {
+    directory: String,
+    /// One name per line; directory names end in a slash.
+    names: String,
+    is_known: bool,
+}
+
+impl FileNameCache {
+    /// The entries of `directory`, if cached.
+    pub fn of(&self, directory: &str) -> Option<impl Iterator<Item = &str>> {
+        (self.is_known && self.directory == directory).then(|| self.names.lines())
+    }
+
+    pub fn invalidate(&mut self) {
+        self.is_known = false;
+    }
 }
 
 impl ShellSession {
@@ -92,5 +129,126 @@ impl ShellSession {
         (has_work && has_space)
             .then_some(now)
             .or(self.frontend.next_deadline())
+    }
+
+    /// Lists a directory and schedules a replay of the Tab that needed it.
+    pub(super) fn request_listing(
+        &mut self,
+        now: Instant,
+        directory: String,
+        cx: &mut KernelContext,
+    ) {
+        self.files.directory = directory;
+        self.files.names.clear();
+        self.files.is_known = true;
+        self.next_key = Some(b'\t');
+        let line = alloc::format!("ls '{}'", self.files.directory);
+        // Completion never inserts a name that contains a quote.
+        if line.len() > LINE_MAX || self.files.directory.contains('\'') {
+            return;
+        }
+        let invocation = CommandInvocation {
+            line: &line,
+            command: 0,
+            history: None,
+            is_terminal: true,
+            has_screen: false,
+            script_depth: None,
+            caller: self.caller,
+        };
+        if let Some(execution) = invocation.run(&mut self.scratch, cx, &mut self.report)
+            && execution.task.is_some()
+        {
+            self.internal_request = Some(InternalRequest::Listing(now + LISTING_TIMEOUT));
+            self.on_started(execution);
+        }
+    }
+
+    pub(super) fn save_text(&mut self, cx: &mut KernelContext) {
+        let Some(edit) = &mut self.edit else {
+            return;
+        };
+        let (path, text) = (edit.editor.path(), edit.editor.contents());
+        let command = catalog::find("edit");
+        let permit = command.map(|command| {
+            cx.authorize(&CommandRequest {
+                subject: self.caller.subject,
+                command,
+                action: &command.actions[0],
+                arguments: &[path],
+                line: &self.line,
+            })
+        });
+        match (permit, FileRequest::new(path, FileAction::Put { text })) {
+            (Some(Ok(permit)), Ok(request)) => {
+                let execution = CommandExecution {
+                    task: Some(files::task(request, TaskPurpose::Show)),
+                    permit: Some(permit),
+                    ..CommandExecution::default()
+                };
+                self.report.begin("");
+                self.internal_request = Some(InternalRequest::Saving);
+                self.on_started(execution);
+            }
+            _ => edit
+                .editor
+                .on_saved(Err("you may not write files; see cap list")),
+        }
+    }
+
+    /// Handles a finished internal request, whose result is in the report.
+    pub(super) fn on_internal_response(&mut self, request: InternalRequest) {
+        match request {
+            InternalRequest::Listing(_) => {
+                self.cache_names();
+                self.state = State::Editing;
+            }
+            InternalRequest::Saving => {
+                if let Some(edit) = &mut self.edit {
+                    edit.editor
+                        .on_saved(self.report.error().map_or(Ok(()), Err));
+                    edit.is_drawn = false;
+                }
+                self.state = State::EditingText;
+            }
+        }
+    }
+
+    fn cache_names(&mut self) {
+        let Some(block) = self
+            .report
+            .block(0)
+            .filter(|_| self.report.error().is_none())
+        else {
+            return;
+        };
+        let column = |key| block.columns().iter().position(|column| *column == key);
+        let (Some(name), Some(kind)) = (column("name"), column("kind")) else {
+            return;
+        };
+        for row in 0..block.row_count() {
+            if let Value::Text(name) = block.value(row, name) {
+                let is_directory = matches!(block.value(row, kind), Value::Text("directory"));
+                self.files.names.push_str(name);
+                self.files
+                    .names
+                    .push_str(if is_directory { "/\n" } else { "\n" });
+            }
+        }
+    }
+
+    /// Cancels a listing on timeout or Ctrl-C; returns whether it did.
+    pub(super) fn maybe_cancel_listing(&mut self, now: Instant) -> bool {
+        let Some(InternalRequest::Listing(until)) = self.internal_request else {
+            return false;
+        };
+        if !self.is_interrupted && now < until {
+            return false;
+        }
+        if core::mem::take(&mut self.is_interrupted) {
+            self.next_key = Some(CTRL_C);
+        }
+        self.internal_request = None;
+        true
     }
 }

@@ -4,33 +4,24 @@
 //! Invariants: nothing here blocks. Bytes that the console does not accept stay in `output`, and a report is rendered
 //! only as fast as that drains.
 
-mod attached;
-mod awaiting;
 mod complete;
 mod editing;
 mod framed;
 mod frontend;
-mod internal_request;
-mod notices;
 mod output;
-mod paging;
-mod printing;
 mod remote;
 mod run;
-mod script;
 mod typing;
 
 pub use remote::RemoteSession;
 
 use crate::config::ShellMode;
-use crate::subsystem::{ContextOwner, DeferredAction, Task, Terminal};
+use crate::subsystem::{ContextOwner, DeferredAction, Task, TaskPurpose, Terminal};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
-use editing::EditSession;
+use editing::{EditSession, FileNameCache, InternalRequest};
 use frontend::{CLEAR_SCREEN, ShellFrontend};
-use internal_request::{FileNameCache, InternalRequest};
-use notices::{LogNotices, NOTICE_BYTES_MAX};
-use output::SessionOutput;
+use output::{LogNotices, NOTICE_BYTES_MAX, SessionOutput};
 use rayos_base::caller::Caller;
 use rayos_base::console::Console;
 use rayos_base::fixed::{Queue, Text};
@@ -40,15 +31,14 @@ use rayos_base::report::Report;
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::verdict::Verdict;
-use rayos_editor::filter::OutputFormat;
+use rayos_editor::filter::{self, OutputFormat};
 use rayos_editor::keys::Key;
 use rayos_editor::limits::{SESSION_INPUT_BYTES, SESSION_OUTPUT_BYTES};
 use rayos_editor::line::TerminalSize;
 use rayos_editor::pager::Pager;
-use rayos_editor::parse::TokenBuffer;
+use rayos_editor::parse::{ParsedLine, TokenBuffer};
 use rayos_editor::render::{RenderMode, ReportRenderer};
-use run::{CommandExecution, CommandInvocation};
-use script::Script;
+use run::{CommandExecution, CommandInvocation, Script, notify_failure};
 
 const CTRL_C: u8 = 0x03;
 /// Bytes of a report rendered per step.
@@ -64,6 +54,9 @@ const STEPS_PER_TICK: usize = 32;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval for polling whether the console has drained.
 const DRAIN_POLL: Duration = Duration::from_micros(500);
+
+/// Ctrl-], as in telnet.
+const DETACH_KEY: u8 = 0x1d;
 
 enum State {
     /// No console is connected yet.
@@ -160,7 +153,7 @@ impl ShellSession {
             has_more_input: false,
             line: Box::default(),
             scratch: Box::default(),
-            report: rayos_editor::select::report(),
+            report: rayos_editor::filter::report(),
             renderer: ReportRenderer::new(RenderMode::Json),
             output: SessionOutput::new(mode == ShellMode::Interactive),
             is_paging: true,
@@ -341,7 +334,7 @@ impl ShellSession {
             State::Editing => {}
             State::Disconnected => {
                 if self.frontend.is_terminal() && self.is_interactive() {
-                    notices::greet(cx.boot(), &mut self.output);
+                    output::greet(cx.boot(), &mut self.output);
                 }
                 self.start_editing();
                 // The prompt goes out before anything else is done.
@@ -457,6 +450,135 @@ impl ShellSession {
             self.output.push_lines(b"\n^C\n");
         }
         self.end_line(Verdict::Failed);
+    }
+
+    fn attach(&mut self, progress: Progress, terminal: Box<dyn Terminal>) {
+        if self.frontend.is_terminal() {
+            self.output.push_lines(b"connected; Ctrl-] leaves\n");
+        }
+        self.state = State::Attached { progress, terminal };
+    }
+
+    /// Relays keys to the terminal and its output to the user. New output wakes the event loop, so no deadline is
+    /// needed.
+    fn relay(
+        &mut self,
+        progress: Progress,
+        mut terminal: Box<dyn Terminal>,
+        cx: &mut ContextOwner,
+    ) -> bool {
+        let waiting = self.input.oldest();
+        let keys = waiting
+            .split(|key| *key == DETACH_KEY)
+            .next()
+            .unwrap_or_default();
+        let is_detaching = keys.is_empty() && !waiting.is_empty();
+        let exchanged = match is_detaching {
+            true => None,
+            false => terminal.exchange(cx, keys, self.output.space()),
+        };
+        let Some(mut exchanged) = exchanged else {
+            self.input.skip(is_detaching.into());
+            if self.frontend.is_terminal() {
+                self.output.push_lines(b"\ndisconnected\n");
+            }
+            self.end_line(progress.verdict);
+            return true;
+        };
+        if !self.frontend.is_terminal() {
+            // Control bytes are reserved for the framed protocol.
+            exchanged
+                .output
+                .retain(|byte| !byte.is_ascii_control() || b"\n\t".contains(byte));
+        }
+        self.output.push(&exchanged.output);
+        self.input.skip(exchanged.consumed);
+        self.state = State::Attached { progress, terminal };
+        false
+    }
+
+    /// Returns the line that is about to run, at most once.
+    pub fn take_started_line(&mut self) -> Option<&str> {
+        core::mem::take(&mut self.has_started_line).then_some(&self.line)
+    }
+
+    /// Handles a started command, which has produced either its report or a task.
+    fn on_started(&mut self, mut execution: CommandExecution) {
+        if let Some(terminal) = execution.terminal.take() {
+            return self.attach(execution.progress, terminal);
+        }
+        if execution.is_exiting {
+            if self.maybe_exit(execution.progress.verdict) {
+                return;
+            }
+            self.report
+                .text("")
+                .line("not a remote session; poweroff switches the machine off");
+        }
+        match execution.task.take() {
+            Some(task) => self.state = State::Awaiting { execution, task },
+            None => self.start_printing(execution),
+        }
+    }
+
+    /// Polls the task; returns whether there may be more to do now.
+    fn poll_task(
+        &mut self,
+        mut execution: CommandExecution,
+        mut task: Task,
+        cx: &mut ContextOwner,
+    ) -> bool {
+        let context = execution.span.map(|open| open.context());
+        cx.spans.set_current(context);
+        let result = task.advance(cx, &mut self.report);
+        cx.spans.set_current(None);
+        let permit = execution.permit.take();
+        let Some(result) = result else {
+            self.state = State::Awaiting { execution, task };
+            return false;
+        };
+        if let Err(failure) = result {
+            // A task that fails on its first poll counts as never started.
+            if let Some(permit) = permit {
+                notify_failure(cx, &permit, &failure);
+            }
+            self.report.fail(format_args!("{}", failure.text));
+            execution.on_failure = failure.verdict;
+        }
+        execution.end_span(cx, self.report.error());
+        let has_succeeded = self.report.error().is_none() && self.internal_request.is_none();
+        if let (&TaskPurpose::Power(action), true) = (&task.purpose, has_succeeded) {
+            execution.deferred = Some(Box::new(move |cx| cx.request_power(action)));
+        }
+        match task.purpose {
+            TaskPurpose::Run if has_succeeded => self.begin_script(execution),
+            TaskPurpose::Edit(path) if has_succeeded => self.begin_edit(execution, &path),
+            _ => {
+                if self.report.error().is_none()
+                    && let Ok(line) = ParsedLine::parse(&self.line, &mut self.scratch)
+                    && let Some(command) = line.commands().nth(execution.progress.command)
+                {
+                    filter::apply(command.filters, &mut self.report);
+                }
+                self.start_printing(execution);
+            }
+        }
+        true
+    }
+
+    /// Resets the session after its console disconnects, so that the next one starts afresh.
+    pub fn disconnect(&mut self) {
+        if let State::Disconnected = self.state {
+            return;
+        }
+        self.state = State::Disconnected;
+        self.scripts.clear();
+        self.frontend.drop_pasted();
+        (self.internal_request, self.edit, self.next_key) = (None, None, None);
+        self.input.clear();
+        self.has_more_input = false;
+        self.output.set_overpainting(false);
+        self.output.clear();
     }
 }
 

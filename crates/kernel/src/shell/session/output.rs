@@ -1,13 +1,32 @@
-//! A session's output buffer.
+//! A session's output: its buffer, reports, paging and notices.
 
+use super::frontend::CLEAR_SCREEN;
+use super::run::CommandExecution;
+use super::{CHUNK, DRAIN_TIMEOUT, ERASE_BELOW, OUTPUT_RESERVE, Progress, ShellSession, State};
+use crate::config::{BootView, VERSION};
 use alloc::boxed::Box;
+use core::fmt::{self, Write};
 use rayos_base::console::Console;
 use rayos_base::fixed::Queue;
+use rayos_base::limits::LOG_TEXT_MAX;
+use rayos_base::log::{Level, Log};
 use rayos_base::metric::Usage;
+use rayos_base::time::Instant;
+use rayos_base::verdict::Verdict;
+use rayos_editor::keys::Key;
 use rayos_editor::limits::SESSION_OUTPUT_BYTES;
+use rayos_editor::line::TerminalWriter;
+use rayos_editor::pager::{Pager, PagerOutcome, STEP_OUTPUT_MAX};
+use rayos_editor::render::{Escaped, RenderMode};
 
 /// Erases the rest of the row.
 const ERASE_REST: &str = "\x1b[K";
+
+const RECORDS_PER_STEP: usize = 8;
+/// Maximum output of one record, with every byte escaped.
+const RECORD_BYTES_MAX: usize = 64 + LOG_TEXT_MAX * "\\u{ff}".len();
+/// Output space required by `LogNotices::show`.
+pub const NOTICE_BYTES_MAX: usize = RECORDS_PER_STEP * RECORD_BYTES_MAX;
 
 /// Queued output bytes; overflow is dropped and counted.
 pub struct SessionOutput {
@@ -98,5 +117,206 @@ impl SessionOutput {
     pub fn usage(&self) -> Usage {
         let level = self.queue.occupancy("SESSION_OUTPUT_BYTES");
         level.refused(self.refused)
+    }
+}
+
+impl ShellSession {
+    pub(super) fn has_space_to_print(&self) -> bool {
+        self.output.space() >= SessionOutput::worst_case(CHUNK) + OUTPUT_RESERVE
+    }
+
+    /// Renders a chunk if it fits in the output; moves on once the report is done.
+    pub(super) fn print(&mut self, now: Instant, execution: CommandExecution) -> bool {
+        if self.is_interrupted {
+            self.stop();
+            return true;
+        }
+        if self.renderer.is_done() {
+            self.on_printed(now, execution);
+            return true;
+        }
+        let has_space = self.has_space_to_print();
+        if has_space {
+            let mut chunk = [0; CHUNK];
+            let count = self.renderer.render(&self.report, &mut chunk);
+            self.output.push_lines(&chunk[..count]);
+        }
+        self.state = State::Printing(execution);
+        has_space
+    }
+
+    pub(super) fn on_printed(&mut self, now: Instant, execution: CommandExecution) {
+        let progress = execution.progress;
+        let verdict = progress.verdict.and(match self.report.error() {
+            Some(_) => execution.on_failure,
+            None => Verdict::Succeeded,
+        });
+        if let Some(period) = execution.watch {
+            self.output.set_overpainting(false);
+            self.output.push(ERASE_BELOW);
+            self.state = State::Waiting {
+                progress,
+                until: now + period,
+            };
+            return;
+        }
+        if let Some(deferred) = execution.deferred {
+            self.end_response(verdict);
+            self.state = State::Draining {
+                deferred,
+                deadline: now + DRAIN_TIMEOUT,
+            };
+            return;
+        }
+        self.is_paging = execution.paging.unwrap_or(self.is_paging);
+        if execution.is_clearing && self.frontend.is_terminal() {
+            self.output.push(CLEAR_SCREEN);
+        }
+        self.state = State::Running(Progress {
+            command: progress.command + 1,
+            verdict,
+            is_repeat: false,
+        });
+    }
+
+    /// A pager, if the report is too long for the terminal. `None` while input is pending, since type-ahead and pasted
+    /// text are not meant for the pager.
+    pub(super) fn pager_for(
+        &self,
+        mode: RenderMode,
+        execution: &CommandExecution,
+    ) -> Option<Box<Pager>> {
+        let size = self.frontend.size().filter(|_| self.is_paging)?;
+        let is_pageable =
+            mode != RenderMode::Json && execution.watch.is_none() && execution.deferred.is_none();
+        let has_nothing_queued = self.scripts.is_empty() && !self.has_input();
+        if !is_pageable || !has_nothing_queued {
+            return None;
+        }
+        Pager::new(&self.report, mode, size).map(Box::new)
+    }
+
+    pub(super) fn has_space_to_page(&self) -> bool {
+        self.output.space() >= STEP_OUTPUT_MAX
+    }
+
+    /// Draws as much as fits in the output, then handles a key.
+    pub(super) fn page(
+        &mut self,
+        now: Instant,
+        execution: CommandExecution,
+        mut pager: Box<Pager>,
+    ) -> bool {
+        if self.is_interrupted {
+            self.stop();
+            return true;
+        }
+        while pager.is_drawing() && self.has_space_to_page() {
+            pager.draw(&self.report, &mut TerminalWriter::new(self.output.queue()));
+        }
+        let key = match pager.is_drawing() {
+            true => None,
+            false => self.take_key(now),
+        };
+        if let Some(key) = key {
+            let writer = &mut TerminalWriter::new(self.output.queue());
+            if pager.on_key(key, &self.report, writer) == PagerOutcome::Quit {
+                self.on_printed(now, execution);
+                return true;
+            }
+        }
+        self.state = State::Paging { execution, pager };
+        key.is_some()
+    }
+
+    /// The next key that was pressed.
+    pub(super) fn take_key(&mut self, now: Instant) -> Option<Key> {
+        while self.has_space_for_byte()
+            && let Some(byte) = self.input.pop()
+        {
+            // If a byte yields two keys, the first is only a replacement character.
+            if let Some(key) = self.frontend.keys(now, byte, &mut self.output).pop() {
+                return Some(key);
+            }
+        }
+        match self.input.is_empty() {
+            true => self.frontend.key_on_time(now),
+            false => None,
+        }
+    }
+}
+
+/// Prints the version and any boot problems.
+pub fn greet(boot: &BootView, output: &mut SessionOutput) {
+    let mut lines = Lines(output);
+    // Writing lines cannot fail: the output counts what does not fit.
+    let _ = writeln!(lines, "RayOS {VERSION} ({})", boot.path);
+    for (what, reason) in &boot.missing {
+        let _ = writeln!(lines, "missing: {what}: {reason}");
+    }
+    for problem in &boot.config.problems {
+        let word = Escaped(&problem.word);
+        let _ = writeln!(lines, "configuration: {word}: {}", problem.reason);
+    }
+    if boot.config.problems_dropped > 0 {
+        let more = boot.config.problems_dropped;
+        let _ = writeln!(lines, "configuration: {more} more problems");
+    }
+}
+
+/// A cursor over log records of level warn or worse, starting at record `seen`.
+#[derive(Default)]
+pub struct LogNotices {
+    seen: u64,
+}
+
+impl LogNotices {
+    pub fn from_now(log: &Log) -> Self {
+        Self {
+            seen: log.view().written,
+        }
+    }
+
+    /// Whether such a record has yet to be shown.
+    pub fn has_pending(&mut self, log: &Log) -> bool {
+        let written = log.view().written;
+        if written == self.seen {
+            return false;
+        }
+        let mut first_warning = None;
+        log.visit_from(self.seen, |record| {
+            if record.level <= Level::Warn && first_warning.is_none() {
+                first_warning = Some(record.number);
+            }
+        });
+        self.seen = first_warning.unwrap_or(written);
+        first_warning.is_some()
+    }
+
+    /// Shows up to `RECORDS_PER_STEP` pending records.
+    pub fn show(&mut self, log: &Log, output: &mut SessionOutput) {
+        let (mut shown, mut next) = (0, self.seen);
+        log.visit_from(self.seen, |record| {
+            if shown == RECORDS_PER_STEP {
+                return;
+            }
+            next = record.number + 1;
+            if record.level <= Level::Warn {
+                shown += 1;
+                let (at, level, source) = (record.at, record.level.name(), record.source);
+                let text = Escaped(&record.text);
+                let _ = writeln!(Lines(output), "[{at}] {level} {source}: {text}");
+            }
+        });
+        self.seen = next;
+    }
+}
+
+struct Lines<'a>(&'a mut SessionOutput);
+
+impl Write for Lines<'_> {
+    fn write_str(&mut self, text: &str) -> fmt::Result {
+        self.0.push_lines(text.as_bytes());
+        Ok(())
     }
 }

@@ -5,7 +5,7 @@
 
 use super::framed::FramedLineError;
 use super::frontend::{InputOutcome, ShellInputError};
-use super::notices::LogNotices;
+use super::output::LogNotices;
 use super::run::CommandExecution;
 use super::{Progress, ShellSession, State};
 use crate::config::ShellMode;

@@ -2,7 +2,7 @@
 
 use super::complete::SessionCompleter;
 use super::frontend::{CLEAR_SCREEN, InputOutcome};
-use super::notices::NOTICE_BYTES_MAX;
+use super::output::NOTICE_BYTES_MAX;
 use super::run::CommandExecution;
 use super::{Progress, ShellSession, State, framed};
 use crate::subsystem::KernelContext;

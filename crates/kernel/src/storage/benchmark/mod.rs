@@ -4,16 +4,15 @@
 //! contents change.
 //!
 //! Limits: one disk at a time, `MEASURE_DEPTH_MAX` requests at the same time.
+//!
+//! Invariant: however a comparison ends, the disk's original scheduler is restored.
 
-mod comparison;
-mod report;
 mod task;
-#[cfg(test)]
-mod tests;
+
+pub use task::{NAMES, READS};
 
 use crate::storage::limits::MEASURE_DEPTH_MAX;
 use alloc::boxed::Box;
-use comparison::IoPolicyComparison;
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::{DiskError, DiskOperation, SECTOR_BYTES};
 use rayos_base::fixed::Vec;
@@ -21,13 +20,13 @@ use rayos_base::histogram::Histogram;
 use rayos_base::metric::Usage;
 use rayos_base::oneshot::Sender;
 use rayos_base::prng::Prng;
+use rayos_base::report::{Report, Value};
 use rayos_base::time::{Duration, Instant};
 use rayos_block::overwrite::OverwritePermit;
 use rayos_block::schedulers::IoPolicy;
 use rayos_block::{IoDone, IoError, IoMemory, IoOwner, IoRequest, SubmitIo};
 use rayos_partition::DiskState;
 use task::{DiskBenchTask, LARGE, TASKS};
-pub use task::{NAMES, READS};
 
 /// Sectors skipped at each end of a disk, where the partition tables are.
 const EDGE_SECTORS: u64 = (1 << 20) / SECTOR_BYTES as u64;
@@ -432,6 +431,46 @@ impl DiskBenchRun {
         let since = since.map(|since| core::mem::replace(since, Instant::ZERO));
         load.latency.add(now.since(since.unwrap_or(now)));
     }
+
+    pub fn report(&self, report: &mut Report) {
+        if let Some(error) = self.failure {
+            report.fail(format_args!("{}: {error}", self.name));
+            return;
+        }
+        let written = match self.config.permission {
+            Some(_) => "yes",
+            None => "no",
+        };
+        report
+            .fields("")
+            .text("disk", self.name)
+            .count("span_bytes", self.span_sectors * SECTOR_BYTES as u64)
+            .text("written", written);
+        let columns = columns![scheduler load depth requests_per_s bytes_per_s p50_us p99_us];
+        // Only a comparison has the scheduler column.
+        let from = usize::from(self.comparison.is_none());
+        let mut table = report.table("loads", &columns[from..]);
+        for result in &self.results {
+            let nanos = result.elapsed.as_nanos().max(1);
+            let per_s = |count: u64| {
+                let per_s = u128::from(count) * 1_000_000_000 / u128::from(nanos);
+                u64::try_from(per_s).unwrap_or(u64::MAX)
+            };
+            let micros = |latency: Option<Duration>| {
+                latency.map_or(Value::Unknown, |latency| latency.as_micros().into())
+            };
+            let values = [
+                result.scheduler.map_or("", IoPolicy::name).into(),
+                result.task.name.into(),
+                (result.task.depth as u64).into(),
+                per_s(result.done).into(),
+                per_s(result.done * result.task.bytes as u64).into(),
+                micros(result.p50),
+                micros(result.p99),
+            ];
+            table.row(&values[from..]);
+        }
+    }
 }
 
 impl Load {
@@ -449,3 +488,57 @@ impl Load {
         }
     }
 }
+
+pub struct IoPolicyComparison {
+    /// The scheduler to restore.
+    original: IoPolicy,
+    /// The disk's current scheduler.
+    applied: IoPolicy,
+    /// Index into `IoPolicy::ALL`; an index past the end selects the original scheduler.
+    index: usize,
+}
+
+impl IoPolicyComparison {
+    pub const fn new(original: IoPolicy) -> Self {
+        Self {
+            original,
+            applied: original,
+            index: 0,
+        }
+    }
+
+    pub fn wanted(&self) -> IoPolicy {
+        let current = IoPolicy::ALL.get(self.index);
+        current.copied().unwrap_or(self.original)
+    }
+
+    /// Whether the disk has the wanted scheduler.
+    pub fn is_applied(&self) -> bool {
+        self.applied == self.wanted()
+    }
+
+    /// The scheduler to switch to, if it differs from the current one.
+    pub fn take_change(&mut self) -> Option<IoPolicy> {
+        let is_applied = self.is_applied();
+        self.applied = self.wanted();
+        (!is_applied).then_some(self.applied)
+    }
+
+    /// Moves to the next scheduler; returns false after the last.
+    pub const fn advance(&mut self) -> bool {
+        self.index += 1;
+        self.index < IoPolicy::ALL.len()
+    }
+
+    /// Whether all schedulers have run and the original is restored.
+    pub fn is_over(&self) -> bool {
+        self.index >= IoPolicy::ALL.len() && self.is_applied()
+    }
+
+    pub const fn end(&mut self) {
+        self.index = IoPolicy::ALL.len();
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,12 +1,20 @@
-//! Writes each record of the volumes to the logs of all members.
+//! The volume log: its copy on each member, written and replayed.
 //!
 //! Invariants: a log gets every record or is marked as lost; a record is durable once it is durable in every started
 //! log. A log starts with the whole table.
 
 use super::DiskPool;
-use super::copy::{Joined, JournalCopyState};
-use rayos_volumes::{Journal, JournalError, Lsn};
-use rayos_wal::{Log, LogError};
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use rayos_base::time::Instant;
+use rayos_block::IoMemory;
+use rayos_block::retry::DiskBackoff;
+use rayos_partition::{DiskLayout, setup};
+use rayos_volumes::limits::{VOLUME_SNAPSHOTS_MAX, VOLUMES_MAX};
+use rayos_volumes::{
+    Journal, JournalError, Lsn, MemberLocation, PoolRow, RowError, VolumeName, VolumeTable,
+};
+use rayos_wal::{Log, LogArea, LogError, LogState};
 
 impl DiskPool {
     /// The joined logs, with their disk numbers.
@@ -132,5 +140,284 @@ impl Journal for DiskPool {
 
     fn take_lost(&mut self) -> u8 {
         core::mem::take(&mut self.lost)
+    }
+}
+
+pub struct JournalCopy {
+    pub layout: DiskLayout,
+    pub state: JournalCopyState,
+    /// Schedules reopening after a disk failure.
+    pub retry: DiskBackoff,
+}
+
+pub enum JournalCopyState {
+    /// Recovering, recovered or damaged.
+    Open(Box<Log>, JournalReplay),
+    /// Receives the pool's records.
+    Joined(Box<Log>, Joined),
+    /// The disk is gone, but requests are still in flight.
+    Closing(Box<Log>),
+    /// Waiting to be reopened.
+    Failed(Box<Log>),
+    /// The log could not be opened for lack of memory or space.
+    OpenFailed,
+}
+
+/// State built from the recovered records.
+pub struct JournalReplay {
+    /// Taken when the pool is mounted.
+    pub table: Option<Box<VolumeTable>>,
+    pub pool: Option<PoolRow>,
+    pub generation: u64,
+    pub error: Option<RowError>,
+    /// Volumes and snapshots that the lost records changed.
+    pub lost: Vec<VolumeName>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Joined {
+    pub member: usize,
+    /// This log's LSN minus the pool's, modulo 2^64. `None` until the log starts with the next full table.
+    pub offset: Option<u64>,
+    /// Whether the log still lacks the last record.
+    pub is_behind: bool,
+}
+
+impl JournalReplay {
+    fn new() -> Self {
+        Self {
+            table: Some(Box::new(VolumeTable::new())),
+            pool: None,
+            generation: 0,
+            error: None,
+            lost: Vec::new(),
+        }
+    }
+
+    pub fn replay(&mut self, record: &[u8]) {
+        let Some(table) = self.table.as_mut().filter(|_| self.error.is_none()) else {
+            return;
+        };
+        self.error = table.replay(record).err();
+        self.pool = table.pool().cloned();
+        self.generation = table.generation();
+    }
+
+    /// Handles a valid record found after the damage.
+    pub fn record_loss(&mut self, record: &[u8]) {
+        let (Some(table), lost) = (&self.table, &mut self.lost) else {
+            return;
+        };
+        table.visit_changed(record, &mut |name| {
+            if !lost.contains(name) && lost.len() < VOLUMES_MAX + VOLUME_SNAPSHOTS_MAX {
+                lost.push(name.clone());
+            }
+        });
+    }
+}
+
+impl JournalCopy {
+    #[inline(never)]
+    pub fn open(layout: DiskLayout, retry: DiskBackoff, memory: &mut dyn IoMemory) -> Self {
+        let state = match Log::open(&setup(&layout, &LogArea::VOLUMES), memory) {
+            Ok(log) => JournalCopyState::Open(Box::new(log), JournalReplay::new()),
+            Err(_) => JournalCopyState::OpenFailed,
+        };
+        Self {
+            layout,
+            state,
+            retry,
+        }
+    }
+
+    pub const fn log(&self) -> Option<&Log> {
+        match &self.state {
+            JournalCopyState::Open(log, _) | JournalCopyState::Joined(log, _) => Some(log),
+            JournalCopyState::Closing(_)
+            | JournalCopyState::Failed(..)
+            | JournalCopyState::OpenFailed => None,
+        }
+    }
+
+    /// Like `log`, but includes a failed log.
+    pub const fn visible_log(&self) -> Option<&Log> {
+        match &self.state {
+            JournalCopyState::Failed(log) => Some(log),
+            _ => self.log(),
+        }
+    }
+
+    /// Includes failed and closing logs, which still receive completions.
+    pub const fn log_mut(&mut self) -> Option<&mut Log> {
+        match &mut self.state {
+            JournalCopyState::Open(log, _) | JournalCopyState::Joined(log, _) => Some(log),
+            JournalCopyState::Closing(log) | JournalCopyState::Failed(log) => Some(log),
+            JournalCopyState::OpenFailed => None,
+        }
+    }
+
+    /// The log and its replayed state, once recovery is complete.
+    pub fn recovered(&self) -> Option<(&Log, &JournalReplay)> {
+        match &self.state {
+            JournalCopyState::Open(log, replay) if log.is_open() => Some((log, replay)),
+            _ => None,
+        }
+    }
+
+    /// Volumes and snapshots that the lost records changed.
+    pub fn lost(&self) -> &[VolumeName] {
+        match &self.state {
+            JournalCopyState::Open(_, replay) => &replay.lost,
+            _ => &[],
+        }
+    }
+
+    pub fn is_recovering(&self) -> bool {
+        match &self.state {
+            JournalCopyState::Open(log, _) => matches!(log.view().state, LogState::Recovering),
+            JournalCopyState::Closing(_) => true,
+            _ => false,
+        }
+    }
+
+    pub const fn joined(&self) -> Option<&Joined> {
+        match &self.state {
+            JournalCopyState::Joined(_, joined) => Some(joined),
+            _ => None,
+        }
+    }
+
+    /// The disk's location as a pool member.
+    pub fn location(&self) -> Option<MemberLocation> {
+        Some(MemberLocation {
+            region: self.layout.pool,
+            journal: self.log()?.identity(),
+        })
+    }
+
+    /// Starts appending the pool's records to this log.
+    pub fn join(&mut self, member: usize, offset: Option<u64>) {
+        self.change(|state| match state {
+            JournalCopyState::Open(log, _) => JournalCopyState::Joined(
+                log,
+                Joined {
+                    member,
+                    offset,
+                    is_behind: false,
+                },
+            ),
+            other => other,
+        });
+    }
+
+    /// Stops reading and appending. `error` is `None` if the disk is gone.
+    pub fn abandon(&mut self, error: Option<LogError>) {
+        self.change(|state| match (state, error) {
+            (JournalCopyState::Open(log, _) | JournalCopyState::Joined(log, _), Some(_)) => {
+                JournalCopyState::Failed(log)
+            }
+            (
+                JournalCopyState::Open(log, _)
+                | JournalCopyState::Joined(log, _)
+                | JournalCopyState::Failed(log),
+                None,
+            ) => JournalCopyState::Closing(log),
+            (other, _) => other,
+        });
+    }
+
+    /// Reopens a failed log if a retry is due.
+    pub fn maybe_reopen(&mut self, now: Instant) {
+        let may_reopen = match &self.state {
+            JournalCopyState::Failed(log) => log.may_reopen(),
+            _ => false,
+        };
+        if may_reopen && self.retry.is_due(now) {
+            let is_strict = self.retry.begin(now);
+            self.change(|state| match state {
+                JournalCopyState::Failed(mut log) => {
+                    log.reopen(is_strict);
+                    JournalCopyState::Open(log, JournalReplay::new())
+                }
+                other => other,
+            });
+        }
+    }
+
+    /// Whether it is time to retry a failed open.
+    pub fn should_retry_open(&mut self, now: Instant) -> bool {
+        matches!(self.state, JournalCopyState::OpenFailed) && self.retry.is_due(now)
+    }
+
+    pub fn next_deadline(&self) -> Option<Instant> {
+        match &self.state {
+            JournalCopyState::Open(log, _) | JournalCopyState::Joined(log, _) => {
+                log.next_deadline()
+            }
+            JournalCopyState::Closing(_) => None,
+            // I/O is still in flight, or a retry would not help.
+            JournalCopyState::Failed(log) if !log.may_reopen() => None,
+            // The next step schedules the retry.
+            JournalCopyState::Failed(_) | JournalCopyState::OpenFailed => {
+                self.retry.next_deadline().or(Some(Instant::ZERO))
+            }
+        }
+    }
+
+    fn change(&mut self, to: impl FnOnce(JournalCopyState) -> JournalCopyState) {
+        let placeholder = JournalCopyState::OpenFailed;
+        self.state = to(core::mem::replace(&mut self.state, placeholder));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rayos_base::buffer::Buffer;
+    use rayos_base::time::Duration;
+    use rayos_block::rig::Rig;
+
+    const SECTORS: u64 = 24 << 11;
+
+    /// An allocator that always fails.
+    struct NoMemory;
+
+    impl IoMemory for NoMemory {
+        fn take_buffer(&mut self, _: usize) -> Option<Buffer> {
+            None
+        }
+    }
+
+    #[test]
+    fn a_failed_open_is_retried_after_a_delay() {
+        let layout = DiskLayout::plan(0, SECTORS).expect("it is large enough");
+        let mut copy = JournalCopy::open(layout, DiskBackoff::default(), &mut NoMemory);
+        let now = Instant::from_nanos(1);
+        assert!(copy.next_deadline().is_some() && !copy.should_retry_open(now));
+        let due = copy.next_deadline().expect("it is tried again");
+        assert!(due > now && due < now + Duration::from_secs(10));
+        assert!(copy.should_retry_open(due));
+    }
+
+    #[test]
+    fn a_failed_log_is_reopened_by_its_timer() {
+        let layout = DiskLayout::plan(0, SECTORS).expect("it is large enough");
+        let mut rig = Rig::new(&[SECTORS]);
+        rig.bad_sectors = (0..SECTORS).collect();
+        let mut copy = JournalCopy::open(layout, DiskBackoff::default(), &mut rig);
+        let now = Instant::from_nanos(1);
+        let log = copy.log_mut().expect("there is room for it");
+        while !log.may_reopen() {
+            log.step(now, &mut rig, &mut |_, _| {});
+            if let Some(done) = rig.complete_next() {
+                log.on_done(now, done);
+            }
+        }
+        copy.abandon(Some(LogError::NotFormatted));
+        assert!(copy.next_deadline().is_some());
+        copy.maybe_reopen(now);
+        let due = copy.next_deadline().expect("it is tried again");
+        copy.maybe_reopen(due);
+        assert!(copy.is_recovering());
     }
 }

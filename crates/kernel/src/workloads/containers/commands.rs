@@ -1,12 +1,12 @@
 //! `containers`: commands to run and inspect WebAssembly programs.
 
 use super::Containers;
-use super::image_commands::{self, COMMAND_TIMEOUT, remove_if_unused, wait_until_persisted};
-use super::images::{Image, parse_name, stem};
-use super::options::ContainerOptions::{All, Changeable};
+use super::images::{
+    self, COMMAND_TIMEOUT, Image, parse_name, remove_if_unused, stem, wait_until_persisted,
+};
 use super::program::Program;
-use super::pull::ImageDownload;
-use super::registry::ImageReference;
+use super::pull::{ImageDownload, ImageReference};
+use super::settings::ContainerOptions::{All, Changeable};
 use super::settings::ContainerSettings;
 use crate::storage::commands::files;
 use crate::subsystem::*;
@@ -148,15 +148,15 @@ async fn image_of(
         let reference = ImageReference::parse(argument).ok_or(Containers::NO_IMAGE)?;
         let download = ImageDownload {
             subject,
-            name: image_commands::name_of(&reference.name)?,
+            name: images::name_of(&reference.name)?,
             headers: String::new(),
             login: None,
         };
         return download.pull(cx, &reference).await;
     }
-    let bytes = image_commands::read(cx, argument).await?;
+    let bytes = images::read(cx, argument).await?;
     let name = parse_name(stem(argument)).or_else(|| parse_name(container));
-    image_commands::store_image(cx, name.ok_or(Containers::NO_IMAGE)?, bytes, None).await
+    images::store_image(cx, name.ok_or(Containers::NO_IMAGE)?, bytes, None).await
 }
 
 /// Runs a program in a new container.

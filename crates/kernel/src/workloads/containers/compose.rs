@@ -4,8 +4,7 @@
 //! so nothing is silently ignored.
 
 use super::CONTAINERS_MAX;
-use super::options::ContainerOptions;
-use super::settings::{ContainerSettings, RestartPolicy};
+use super::settings::{ContainerOptions, ContainerSettings, RestartPolicy};
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;

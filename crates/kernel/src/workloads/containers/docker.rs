@@ -1,7 +1,7 @@
 //! Docker's spellings of commands, options and durations.
 
 use super::commands::{discard, halt, list};
-use super::image_commands::{self, COMMAND_TIMEOUT};
+use super::images::{self, COMMAND_TIMEOUT};
 use crate::subsystem::*;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -19,7 +19,7 @@ pub const ROWS: CommandTable = &[extend_command(
         "ps" [optional("ALL", ArgumentKind::Keyword(&["-a"]))] "the same as list", READ_ONLY, read_only(list);
         "rm" [required("NAME", ArgumentKind::Text), any_number_of("MORE", ArgumentKind::Text)]
             "remove containers; -f stops them first", ADMINISTER_TO_FILE, change(remove);
-        "rmi" [required("IMAGE", ArgumentKind::Text)] "the same as images remove", ADMINISTER_TO_FILE, change(image_commands::remove);
+        "rmi" [required("IMAGE", ArgumentKind::Text)] "the same as images remove", ADMINISTER_TO_FILE, change(images::remove);
     },
 )];
 

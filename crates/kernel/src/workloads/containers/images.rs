@@ -1,13 +1,45 @@
-//! Images: named programs on disk.
+//! Images: named programs on disk, and `containers images`.
 //!
 //! Limits: `IMAGES_MAX` names.
 //! Invariant: a program's file is named after its SHA-256, so reassigning a name never affects a running container.
 
+use super::Containers;
+use super::loader::{CHECK_ESTIMATE, PROGRAM_BYTES_MAX};
+use super::program::Program;
+use crate::security::Security;
+use crate::storage::commands::files;
+use crate::subsystem::*;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use rayos_base::digest::{Digest, Hex};
+use rayos_base::digest::{Digest, Hex, sha256};
 use rayos_base::fixed::Text;
+use rayos_base::job::JobOptions;
+use rayos_base::report::{Report, Value};
+use rayos_base::subject::Subject;
+use rayos_base::time::Duration;
+use rayos_fat::files::FileAction;
+use rayos_policy::{Object, Verb};
+
+/// Long enough for a large program on a slow disk.
+pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
+/// Bytes of a digest that are shown; enough to tell programs apart.
+pub const SHOWN_BYTES: usize = 6;
+const SMALL_BYTES: usize = 64 << 10;
+const IMAGE: Argument = required("IMAGE", ArgumentKind::Text);
+/// The number of the HTTP request that uploaded a file.
+pub const REQUEST: Argument = required("REQUEST", ArgumentKind::Number { min: 0, max: 1_000 });
+
+pub const ROWS: CommandTable = &[extend_command(
+    "containers",
+    actions! {
+        "images" [] "list images", READ_ONLY, read_only(list);
+        "images remove" [IMAGE] "remove an image that no container uses", ADMINISTER_TO_FILE, change(remove);
+        "images prune" [] "remove all images that no container uses", ADMINISTER_TO_FILE, change(prune);
+        "receive" [IMAGE, REQUEST]
+            "store a program that a client uploads as an image", ADMINISTER_TO_FILE, change(receive);
+    },
+)];
 
 limits! {
     /// Image names; equal to the maximum number of containers.
@@ -107,6 +139,177 @@ pub fn path_of(digest: &Digest) -> String {
 /// Path of the program's cached machine code.
 pub fn code_path_of(digest: &Digest) -> String {
     format!("{FOLDER}/{}.code", Hex(digest))
+}
+
+fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let containers = cx.get::<Containers>();
+    let mut table = report.table("images", columns![image digest size_bytes used_by]);
+    for image in containers.images.iter() {
+        let digest = Hex(&image.digest[..SHOWN_BYTES]);
+        let users: Vec<&str> = containers.table.users(image.digest).collect();
+        table.row(cells! {
+            image.name.as_str(), Value::Format(format_args!("{digest}")), image.size,
+            users.join(" ").as_str()
+        });
+    }
+    Ok(())
+}
+
+/// Parses an image name into its canonical form.
+pub fn name_of(text: &str) -> Result<ImageName, Failure> {
+    parse_name(text).ok_or_else(|| {
+        let text = shown(text);
+        Failure::malformed(format_args!(
+            "invalid image \"{text}\"; expected a name such as hello:1, of at most 64 letters, digits and -_./"
+        ))
+    })
+}
+
+pub fn remove(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let name = name_of(call.text(0).unwrap_or_default())?;
+    let containers = cx.get_mut::<Containers>();
+    let image = containers.images.find(&name);
+    let digest = image.ok_or(Containers::NO_IMAGE)?.digest;
+    let has_other_name = |it: &Image| it.digest == digest && it.name != name;
+    if let Some(user) = containers.table.users(digest).next()
+        && !containers.images.iter().any(has_other_name)
+    {
+        return Err(Failure::new(format_args!(
+            "{name} is used by the container {user}; remove that first"
+        )));
+    }
+    Ok(removing(Vec::from([name])))
+}
+
+fn prune(_: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let containers = cx.get::<Containers>();
+    let is_unused = |image: &&Image| containers.table.users(image.digest).next().is_none();
+    let unused = containers.images.iter().filter(is_unused);
+    Ok(removing(unused.map(|image| image.name.clone()).collect()))
+}
+
+fn removing(names: Vec<ImageName>) -> CommandOutcome {
+    CommandOutcome::wait(COMMAND_TIMEOUT, async move |mut cx| {
+        remove_all(&mut cx, names).await;
+        Ok(())
+    })
+}
+
+pub async fn remove_all(cx: &mut TaskContext, names: Vec<ImageName>) {
+    for name in names {
+        let removed = cx.with(|kernel, _| kernel.get_mut::<Containers>().images.remove(&name));
+        if let Some(image) = removed {
+            remove_if_unused(cx, image.digest).await;
+            cx.print_line(format_args!("removed {name}"));
+        }
+    }
+    wait_until_persisted(cx).await;
+}
+
+/// Removes a program's files if no image or container refers to it.
+pub async fn remove_if_unused(cx: &mut TaskContext, digest: Digest) {
+    let is_needed = cx.with(|kernel, _| {
+        let containers = kernel.get::<Containers>();
+        containers.images.contains(&digest) || containers.table.users(digest).next().is_some()
+    });
+    if !is_needed {
+        // A leftover file only wastes space.
+        let _ = files::perform(cx, &path_of(&digest), FileAction::Remove).await;
+        let _ = files::perform(cx, &code_path_of(&digest), FileAction::Remove).await;
+    }
+}
+
+/// Waits until all changes are on disk.
+pub async fn wait_until_persisted(cx: &mut TaskContext) {
+    cx.until(|kernel| kernel.get::<Containers>().is_persisted(kernel))
+        .await;
+}
+
+/// Reads a program, if there is memory to check it.
+pub async fn read(cx: &mut TaskContext, path: &str) -> Result<Vec<u8>, Failure> {
+    // Validation needs several times the program's size; small programs are always allowed.
+    let free = cx.with(|kernel, _| kernel.get::<Containers>().free_bytes(false));
+    let max_bytes = PROGRAM_BYTES_MAX.min(free / 4).max(SMALL_BYTES);
+    files::read_whole(cx, path, max_bytes).await
+}
+
+impl Containers {
+    /// Whether `containers receive` would be authorised. Nothing is counted or recorded.
+    pub fn may_receive(cx: &KernelContext, subject: Subject) -> bool {
+        let (policy, command) = (
+            &cx.get::<Security>().policy,
+            Object::command("containers.receive"),
+        );
+        let held = cx.handlers.grants().held(subject);
+        ADMINISTER_TO_FILE.needs().without(held).is_empty()
+            && policy
+                .check(subject, Verb::Administer, &command)
+                .is_allowed()
+    }
+}
+
+fn receive(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let name = name_of(call.text(0).unwrap_or_default())?;
+    let bytes = take_upload(call, kernel)
+        .ok_or("no program came with the request; use curl -T FILE http://NODE/images/NAME")?;
+    Ok(CommandOutcome::wait(
+        COMMAND_TIMEOUT,
+        async move |mut cx| {
+            let image = store_image(&mut cx, name, bytes, None).await?;
+            report_stored(&mut cx, &image).await;
+            Ok(())
+        },
+    ))
+}
+
+/// Takes the upload whose request number is the command's second argument.
+pub fn take_upload(call: &Call, cx: &mut KernelContext) -> Option<Vec<u8>> {
+    let uploads = &mut cx.get_mut::<Containers>().uploads;
+    let request = call.number(1)? as usize;
+    let index = uploads.iter().position(|it| it.0 == request)?;
+    Some(uploads.swap_remove(index).1)
+}
+
+pub async fn report_stored(cx: &mut TaskContext, image: &Image) {
+    wait_until_persisted(cx).await;
+    let digest = Hex(&image.digest);
+    cx.print_line(format_args!("stored {} with sha256 {digest}", image.name));
+}
+
+/// Validates a program and stores it on disk under a name.
+pub async fn store_image(
+    cx: &mut TaskContext,
+    name: ImageName,
+    bytes: Vec<u8>,
+    expected: Option<Digest>,
+) -> Result<Image, Failure> {
+    let size = bytes.len() as u64;
+    let checked = cx.with(|kernel, _| {
+        let budget_bytes = kernel.get::<Containers>().table.load_budget_bytes(kernel);
+        // Long jobs run one at a time, so two checks never spend the same budget.
+        kernel.start_job(
+            JobOptions::long(CHECK_ESTIMATE),
+            move || -> Result<_, String> {
+                let digest = sha256(&[&bytes]);
+                if expected.is_some_and(|expected| expected != digest) {
+                    return Err("the program does not match its digest".into());
+                }
+                Program::check(&bytes, budget_bytes)?;
+                Ok((digest, bytes))
+            },
+        )
+    })?;
+    let checked = checked.await?;
+    let (digest, bytes) = checked.map_err(|why| Failure::new(format_args!("{name}: {why}")))?;
+    // The directory may exist already.
+    let _ = files::perform(cx, FOLDER, FileAction::MakeDirectory).await;
+    files::write_whole(cx, &path_of(&digest), &bytes).await?;
+    let image = Image { name, digest, size };
+    let replaced = cx.with(|kernel, _| kernel.get_mut::<Containers>().images.set(image.clone()))?;
+    if let Some(old) = replaced {
+        remove_if_unused(cx, old).await;
+    }
+    Ok(image)
 }
 
 #[cfg(test)]

@@ -1,17 +1,29 @@
 //! Moves bytes between the node's connections and a program's.
+//!
+//! Limits: `PIPE_BYTES` in each direction.
 
-use super::meter::{Forbidden, TrafficMeter};
-use super::pipe::Pipe;
+use super::behaviour::UploadStats;
 use super::program::Instance;
 use crate::handlers::{DeviceHandlers, Operation};
 use alloc::collections::VecDeque;
+use alloc::rc::Rc;
 use alloc::vec::Vec;
+use core::cell::{Cell, RefCell};
+use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
+use rayos_base::token_bucket::TokenBucket;
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 use rayos_wasi::{DialState, Errno, WasiConnection, WasiConnections};
 
 /// Maximum number of pipes waiting for a connection slot.
 const BACKLOG_MAX: usize = 32;
+
+const PIPE_BYTES: usize = 8 << 10;
+
+/// Maximum bytes taken at once, and the minimum burst.
+const CHUNK_BYTES: usize = 8 << 10;
+/// The burst size is the rate divided by this.
+const BURSTS_PER_S: u64 = 10;
 
 /// The other end of each of the program's connections.
 #[derive(Default)]
@@ -246,5 +258,186 @@ impl Link {
             streams.finish(id);
         }
         before != (connection.dial, connection.is_ended, connection.is_broken)
+    }
+}
+
+/// One end. Dropping it closes the connection; the other end can still read what was written.
+pub struct Pipe {
+    own: Rc<Side>,
+    peer: Rc<Side>,
+}
+
+#[derive(Default)]
+struct Side {
+    written: RefCell<Vec<u8>>,
+    is_finished: Cell<bool>,
+    is_accepted: Cell<bool>,
+}
+
+impl Pipe {
+    pub fn pair() -> (Self, Self) {
+        let (own, peer) = (Rc::<Side>::default(), Rc::<Side>::default());
+        let other = Self {
+            own: peer.clone(),
+            peer: own.clone(),
+        };
+        (Self { own, peer }, other)
+    }
+
+    /// Writes as many bytes as fit, and returns the count. Without a reader they are dropped.
+    pub fn write(&self, bytes: &[u8]) -> usize {
+        if self.is_closed() {
+            return bytes.len();
+        }
+        let mut written = self.own.written.borrow_mut();
+        let count = bytes.len().min(PIPE_BYTES - written.len());
+        written.extend_from_slice(&bytes[..count]);
+        count
+    }
+
+    /// Passes the received bytes to `take`, which returns how many it consumed.
+    pub fn read(&self, take: impl FnOnce(&[u8]) -> usize) -> usize {
+        let mut arrived = self.peer.written.borrow_mut();
+        let count = take(&arrived);
+        arrived.drain(..count);
+        count
+    }
+
+    /// Closes the write side. Returns `true` the first time.
+    pub fn finish(&self) -> bool {
+        !self.own.is_finished.replace(true)
+    }
+
+    /// Marks the connection as accepted at this end. Returns `true` the first time.
+    pub fn accept(&self) -> bool {
+        !self.own.is_accepted.replace(true)
+    }
+
+    pub fn is_accepted(&self) -> bool {
+        self.peer.is_accepted.get()
+    }
+
+    /// Whether the other end has been dropped.
+    pub fn is_closed(&self) -> bool {
+        Rc::strong_count(&self.peer) == 1
+    }
+
+    /// Whether the other end will write no more.
+    pub fn is_peer_finished(&self) -> bool {
+        self.is_closed() || self.peer.is_finished.get()
+    }
+
+    /// Whether the end of the stream has been reached.
+    pub fn is_ended(&self) -> bool {
+        self.is_peer_finished() && self.peer.written.borrow().is_empty()
+    }
+
+    /// Moves bytes to and from a program. Returns whether anything changed.
+    pub fn transfer(&self, connection: &mut WasiConnection) -> bool {
+        let mut has_changed = self.read(|bytes| connection.received.push_some(bytes)) > 0;
+        while let count @ 1.. = self.write(connection.sent.oldest()) {
+            connection.sent.skip(count);
+            has_changed = true;
+        }
+        if connection.is_finished && connection.sent.is_empty() {
+            has_changed |= self.finish();
+        }
+        let before = (connection.is_ended, connection.is_broken);
+        connection.is_ended |= self.is_ended();
+        // A broken connection reads as end of stream, so mark it broken only after all pending bytes are delivered.
+        connection.is_broken |= self.is_closed() && connection.is_ended;
+        has_changed || before != (connection.is_ended, connection.is_broken)
+    }
+
+    /// Closes the end of a program that has exited. Its last bytes stay readable, even if the pipe is full.
+    pub fn close_after(self, connection: &WasiConnection) {
+        self.own.written.borrow_mut().extend(connection.sent.iter());
+    }
+}
+
+pub struct TrafficMeter {
+    tenant: Tenant,
+    bucket: Option<TokenBucket>,
+    /// Traffic is held back until then.
+    pub held_until: Option<Instant>,
+    pub bytes: u64,
+    pub uploads: UploadStats,
+}
+
+/// The tenant may not use this connection, and waiting does not help.
+pub struct Forbidden;
+
+impl Default for TrafficMeter {
+    fn default() -> Self {
+        Self {
+            tenant: Tenant::KERNEL,
+            bucket: None,
+            held_until: None,
+            bytes: 0,
+            uploads: UploadStats::default(),
+        }
+    }
+}
+
+impl TrafficMeter {
+    pub fn set(&mut self, tenant: Tenant, bytes_per_s: Option<u64>) {
+        let bucket = |rate| TokenBucket::new(rate, (rate / BURSTS_PER_S).max(CHUNK_BYTES as u64));
+        (self.tenant, self.bucket, self.held_until) = (tenant, bytes_per_s.map(bucket), None);
+    }
+
+    /// How many of the wanted bytes may pass now.
+    pub fn take(
+        &mut self,
+        now: Instant,
+        handlers: &mut DeviceHandlers,
+        port: u16,
+        wanted: usize,
+        operation: fn(usize) -> Operation,
+    ) -> Result<usize, Forbidden> {
+        let bytes = wanted.min(CHUNK_BYTES);
+        if bytes == 0 || self.held_until.is_some() {
+            return Ok(0);
+        }
+        if let Some(Err(at)) = self.bucket.as_mut().map(|it| it.take(now, bytes as u64)) {
+            self.held_until = at;
+            return Ok(0);
+        }
+        // Skip the kernel's tenant, which is already charged for the underlying frames.
+        if self.tenant != Tenant::KERNEL
+            && let Err(error) =
+                handlers.admit_frame(now, self.tenant, operation(bytes), || Some(port))
+        {
+            if let Some(bucket) = &mut self.bucket {
+                bucket.refund(bytes as u64);
+            }
+            self.held_until = Some(error.ready_at().ok_or(Forbidden)?);
+            return Ok(0);
+        }
+        self.bytes += bytes as u64;
+        Ok(bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_reader_gets_every_byte_of_a_writer_that_is_gone() {
+        let (near, far) = Pipe::pair();
+        let (mut writer, mut reader) = (WasiConnection::default(), WasiConnection::default());
+        let mut sent = 0;
+        for _ in 0..5 {
+            sent += writer.sent.push_some(&[7; PIPE_BYTES]);
+            near.transfer(&mut writer);
+            far.transfer(&mut reader);
+        }
+        near.close_after(&writer);
+        let mut received = 0;
+        while !reader.is_broken {
+            far.transfer(&mut reader);
+            received += reader.read(&mut [0; 4 * PIPE_BYTES]);
+        }
+        assert_eq!(received, sent);
     }
 }

@@ -5,8 +5,7 @@
 use super::ContainerTable;
 use super::container::Container;
 use super::disk_key::{DiskKey, DiskKeyLookup};
-use super::image_commands::SHOWN_BYTES;
-use super::images::{code_path_of, path_of};
+use super::images::{SHOWN_BYTES, code_path_of, path_of};
 use super::program::{Program, ProgramError};
 use crate::security::Security;
 use crate::storage::Storage;
@@ -21,8 +20,7 @@ use rayos_base::job::JobOptions;
 use rayos_base::log::Level;
 use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::time::{Duration, Instant};
-use rayos_fat::files::FileAction;
-use rayos_fat::files::{FileError, FileTask};
+use rayos_fat::files::{FileAction, FileError, FileTask};
 
 /// Maximum program size; a web server in Go is about 10 MiB.
 pub const PROGRAM_BYTES_MAX: usize = 32 << 20;

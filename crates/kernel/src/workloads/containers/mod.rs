@@ -12,58 +12,45 @@ mod commands;
 #[cfg(target_os = "none")]
 mod compiler;
 pub mod compose;
-mod container;
+pub mod container;
 mod disk_key;
 mod docker;
 mod footprint;
 pub mod handler;
-mod image_commands;
 mod images;
 mod interpreted;
 mod links;
 mod loader;
-pub mod login;
 mod logs;
-mod meter;
 pub mod migration;
 #[cfg(target_os = "none")]
 mod native;
-mod options;
-mod outgoing;
+mod network;
 mod persistence;
-mod pipe;
 mod pods;
-mod ports;
 mod probe;
-mod probe_settings;
-mod probing;
 pub mod program;
-mod pull;
-pub mod registry;
-mod rights;
+pub mod pull;
 mod scheduled;
 mod secrets;
 mod sections;
-mod service_commands;
 mod settings;
 #[cfg(target_os = "none")]
 mod slices;
-pub mod stdout;
 mod subsystem;
 mod tenants;
 mod throttle;
-mod volume;
 mod volumes;
 
 pub(super) use self::commands::resolve;
 pub(super) use self::container::{Container, State as ContainerState};
 pub(super) use self::images::{FOLDER as IMAGE_FOLDER, path_of as image_path};
 pub(super) use self::loader::{LOAD_TIMEOUT, finish_file};
-pub(super) use self::options::ContainerOptions;
-pub use self::registry::MANIFEST;
 pub use self::secrets::SECRET_BYTES_MAX;
 pub(super) use self::settings::{ContainerSettings, RestartPolicy};
 pub use self::throttle::ProgramUsage;
+pub use pull::MANIFEST;
+pub(super) use settings::ContainerOptions;
 
 use self::container::{StartSender, State};
 use self::images::Images;
@@ -98,9 +85,9 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[
         commands::ROWS,
         logs::ROWS,
-        image_commands::ROWS,
+        images::ROWS,
         pull::ROWS,
-        service_commands::ROWS,
+        apply::ROWS,
         pods::ROWS,
         secrets::ROWS,
         docker::ROWS,
@@ -160,7 +147,7 @@ pub struct Containers {
     persistence: ContainerPersistence,
     pub(super) migration: migration::MigrationSlot,
     slices: subsystem::SliceScheduler,
-    network: ports::ContainerNetwork,
+    network: network::ContainerNetwork,
     pub(super) memory: MemoryBudget,
     pub throttle: throttle::ContainerThrottle,
     counters: Counters,

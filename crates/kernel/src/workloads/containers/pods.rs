@@ -4,12 +4,11 @@
 //!
 //! Limits: `PODS_MAX`, each with `POD_CONTAINERS_MAX`.
 
-use super::ContainerTable;
-use super::Containers;
 use super::commands::{discard, halt, start_container};
 use super::container::{Container, State};
-use super::image_commands::COMMAND_TIMEOUT;
+use super::images::COMMAND_TIMEOUT;
 use super::settings::ContainerSettings;
+use super::{ContainerTable, Containers};
 use crate::subsystem::*;
 use crate::workloads::name::Name;
 use alloc::collections::BTreeSet;

@@ -1,13 +1,18 @@
 //! Start-up, liveness and readiness probes.
 //!
 //! Invariant: a probe has one attempt at a time, and each attempt has a verdict by its timeout.
+//!
+//! An exec probe runs in an unlisted container, which is removed when it ends.
 
-use super::pipe::Pipe;
-use super::probe_settings::{ProbeAction, ProbeKind, ProbeSettings};
+use super::ContainerTable;
+use super::container::{Container, InstanceSlot, State};
+use super::docker::parse_go_duration;
+use super::links::Pipe;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use rayos_base::oneshot::Receiver;
+use rayos_base::fixed::Text;
+use rayos_base::oneshot::{Receiver, Sender, channel};
 use rayos_base::time::{Duration, Instant};
 use rayos_http::probe::{HealthThresholds, ProbeError, ProbeExchange, ProbeIo, ServerHealth};
 use rayos_socket::stream::StreamState;
@@ -15,6 +20,12 @@ use rayos_socket::stream::StreamState;
 /// Period and grace time of `--health` until its first success.
 const INITIAL_PERIOD: Duration = Duration::from_secs(1);
 const GRACE_PERIOD: Duration = Duration::from_secs(60);
+
+const PERIOD: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(5);
+const FAILURES: u32 = 3;
+const SPAN_MIN: Duration = Duration::from_millis(100);
+const SPAN_MAX: Duration = Duration::from_secs(24 * 3600);
 
 pub enum ProbeResult {
     Passed,
@@ -231,6 +242,174 @@ impl ProbeIo for Pipe {
 
     fn read(&mut self, take: impl FnOnce(&[u8]) -> usize) -> usize {
         Self::read(self, take)
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ProbeKind {
+    /// Clients and the other probes wait for its first success.
+    Startup,
+    /// The program is ended if it fails.
+    Liveness,
+    /// The program gets no new clients while it fails.
+    Readiness,
+    /// Start-up and liveness in one.
+    Health,
+}
+
+impl ProbeKind {
+    pub const fn option(self) -> &'static str {
+        match self {
+            Self::Startup => "--startup",
+            Self::Liveness => "--liveness",
+            Self::Readiness => "--readiness",
+            Self::Health => "--health",
+        }
+    }
+
+    pub fn name(self) -> &'static str {
+        self.option().trim_start_matches('-')
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ProbeAction {
+    /// Passes if a connection is accepted.
+    Tcp,
+    /// Passes if a GET of this path returns 2xx or 3xx.
+    Http(String),
+    /// Passes if the program exits with 0 when run with these arguments.
+    Exec(Vec<String>),
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ProbeSettings {
+    pub kind: ProbeKind,
+    /// The option's value as it was typed.
+    pub text: String,
+    pub action: ProbeAction,
+    /// The container's port; `None` for its first one.
+    pub port: Option<u16>,
+    pub delay: Duration,
+    pub period: Duration,
+    pub timeout: Duration,
+    /// Number of consecutive failures at which the probe fails.
+    pub failure_threshold: u32,
+}
+
+impl ProbeSettings {
+    pub fn parse(kind: ProbeKind, text: &str) -> Option<Self> {
+        let mut parts = text.split(',');
+        let action = match parts.next()? {
+            "tcp" => ProbeAction::Tcp,
+            path if path.starts_with('/') && !path.contains(char::is_whitespace) => {
+                ProbeAction::Http(path.into())
+            }
+            other => {
+                let arguments = other.strip_prefix("exec:")?.split_whitespace();
+                ProbeAction::Exec(arguments.map(String::from).collect())
+            }
+        };
+        let mut settings = Self {
+            kind,
+            text: text.into(),
+            action,
+            port: None,
+            delay: Duration::ZERO,
+            period: PERIOD,
+            timeout: TIMEOUT,
+            failure_threshold: FAILURES,
+        };
+        for part in parts {
+            let (key, value) = part.split_once('=')?;
+            let span = |min| parse_go_duration(value).filter(|it| (min..=SPAN_MAX).contains(it));
+            match key {
+                "port" => settings.port = Some(value.parse().ok()?),
+                "delay" => settings.delay = span(Duration::ZERO)?,
+                "period" => settings.period = span(SPAN_MIN)?,
+                "timeout" => settings.timeout = span(SPAN_MIN)?,
+                "failures" => {
+                    settings.failure_threshold = value.parse().ok().filter(|it| *it > 0)?
+                }
+                _ => return None,
+            }
+        }
+        Some(settings)
+    }
+
+    /// The index of the listener that it connects to.
+    pub fn listener(&self, mut ports: impl Iterator<Item = u16>) -> Option<usize> {
+        ports.position(|port| self.port.is_none_or(|wanted| wanted == port))
+    }
+}
+
+impl ContainerTable {
+    /// Returns the number of attempts that failed.
+    pub(super) fn probe(&mut self, now: Instant) -> u64 {
+        let (mut added, mut failed) = (Vec::new(), 0);
+        for container in &mut self.all {
+            if container.prober.as_ref().is_some_and(Sender::is_closed) {
+                // The probe container may have exited already.
+                let _ = container.stop(now);
+            }
+            if container.state == State::Running {
+                failed += container.step_probes(now, &mut added);
+                container.end_if_unhealthy(now);
+            }
+        }
+        self.all.append(&mut added);
+        failed
+    }
+
+    /// Reports how exec probes have ended, and removes their containers.
+    pub(super) fn collect_probes(&mut self) {
+        self.all.retain(|container| {
+            let is_over =
+                !container.state.is_alive() && matches!(container.instance, InstanceSlot::Empty);
+            let (Some(prober), true) = (&container.prober, is_over) else {
+                return true;
+            };
+            let why = container.exit_reason.as_str().into();
+            prober.send_replace(match container.state {
+                State::Exited => ProbeResult::Passed,
+                _ if container.has_run => ProbeResult::Failed(why),
+                _ => ProbeResult::Skipped(why),
+            });
+            false
+        });
+    }
+}
+
+impl Container {
+    fn step_probes(&mut self, now: Instant, added: &mut Vec<Self>) -> u64 {
+        self.probes.step(now, &mut |probe| {
+            let ProbeAction::Exec(arguments) = &probe.action else {
+                let pipe = self
+                    .links
+                    .connect(probe.listener(self.settings.listeners())?)?;
+                return Some(ProbeAttempt::over(pipe, now, probe));
+            };
+            // No other container's name can contain a space.
+            let settings = self
+                .settings
+                .for_exec(Text::truncated("the probe"), arguments.clone());
+            let (sender, receiver) = channel();
+            let mut container = Self::new(settings, now);
+            (container.program, container.prober) = (self.program.clone(), Some(sender));
+            added.push(container);
+            Some(ProbeAttempt::Program(receiver))
+        })
+    }
+
+    fn end_if_unhealthy(&mut self, now: Instant) {
+        if let (InstanceSlot::Idle(_), Some(probe)) = (&self.instance, self.probes.fatal(now)) {
+            let why = format!(
+                "{} probe failed: {}",
+                probe.settings.kind.name(),
+                probe.error
+            );
+            self.end(now, State::Failed, format_args!("{why}"));
+        }
     }
 }
 

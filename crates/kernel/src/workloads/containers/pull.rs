@@ -2,27 +2,29 @@
 
 use super::Containers;
 use super::commands::is_file;
-use super::image_commands::{COMMAND_TIMEOUT, name_of, read, report_stored, store_image};
-use super::images::{FOLDER, Image, ImageName, path_of, stem};
-use super::login;
-use super::registry::{
-    self, EMPTY, INDEX, ImageReference, MANIFEST, MANIFEST_BYTES_MAX, ManifestTarget,
+use super::images::{
+    COMMAND_TIMEOUT, FOLDER, Image, ImageName, name_of, parse_name, path_of, read, report_stored,
+    stem, store_image,
 };
 use crate::clients::commands::{get, may_use};
 use crate::clients::{FETCH_TIMEOUT, report};
 use crate::storage::commands::files;
+use crate::subsystem::TaskContext;
 use crate::subsystem::*;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::capability::Capability;
-use rayos_base::digest::{Digest, Hex, sha256};
+use rayos_base::digest::{Digest, Hex, parse_hex, sha256};
+use rayos_base::failure::Failure;
 use rayos_base::report::Report;
 use rayos_base::subject::Subject;
 use rayos_base::verdict::Verdict;
 use rayos_fat::files::FileAction;
 use rayos_http::Url;
+use rayos_http::websocket::base64;
+use serde_json::Value;
 
 pub const ROWS: CommandTable = &[extend_command(
     "containers",
@@ -34,6 +36,21 @@ pub const ROWS: CommandTable = &[extend_command(
             "answer a request of another node for a manifest or a program", AUDIT, read_only_async(serve);
     },
 )];
+
+pub const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
+pub const INDEX: &str = "application/vnd.oci.image.index.v1+json";
+/// The manifest of a single-layer artefact is under 1 KiB.
+pub const MANIFEST_BYTES_MAX: usize = 16 << 10;
+/// The configuration of an artefact that has none.
+pub const EMPTY: &[u8] = b"{}";
+/// Media types of WebAssembly layers: the CNCF type, and those used by older tools.
+const LAYERS: [&str; 3] = [
+    "application/wasm",
+    "application/vnd.wasm.content.layer.v1+wasm",
+    "application/vnd.module.wasm.content.layer.v1+wasm",
+];
+const NO_MODULE: &str =
+    "the image is not a WebAssembly artefact: it has no layer of type application/wasm";
 
 /// Fetches the parts of one image.
 pub struct ImageDownload {
@@ -49,13 +66,13 @@ fn pull(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
     let secrets = &kernel.get::<Containers>().secrets;
     let (arguments, headers, login) = match call.arguments {
         [arguments @ .., "--token", name] => {
-            let line = login::bearer(secrets.get(name)?.trim_ascii());
+            let line = bearer(secrets.get(name)?.trim_ascii());
             let line =
                 line.ok_or("the secret is not a token: it has spaces or unprintable characters")?;
             (arguments, line, None)
         }
         [arguments @ .., "--login", name] => {
-            let line = login::basic(secrets.get(name)?.trim_ascii());
+            let line = basic(secrets.get(name)?.trim_ascii());
             (
                 arguments,
                 String::new(),
@@ -138,7 +155,7 @@ impl ImageDownload {
         if digest.is_some_and(|digest| digest != sha256(&[&bytes])) {
             return Err("the manifest does not match its digest".into());
         }
-        Ok(registry::parse_manifest(&bytes)?)
+        Ok(parse_manifest(&bytes)?)
     }
 
     /// The body goes through a file, so a server cannot fill the memory.
@@ -168,7 +185,7 @@ impl ImageDownload {
             let (Some(challenge), false) = (&fetched.challenge, has_logged_in) else {
                 break fetched;
             };
-            match login::answer_challenge(cx, &url, challenge, self.login.as_deref()).await? {
+            match answer_challenge(cx, &url, challenge, self.login.as_deref()).await? {
                 Some(line) => (self.headers, has_logged_in) = (line, true),
                 None => break fetched,
             }
@@ -201,13 +218,238 @@ async fn content(cx: &mut TaskContext, path: &str) -> Result<Vec<u8>, Failure> {
     if let Some((name, tag)) = path.rsplit_once("/manifests/") {
         let name = format!("{name}:{tag}");
         let image = cx.with(|kernel, _| kernel.get::<Containers>().images.find(&name).cloned());
-        return Ok(registry::manifest_of(&image.ok_or_else(unknown)?).into());
+        return Ok(manifest_of(&image.ok_or_else(unknown)?).into());
     }
     let (_, digest) = path.rsplit_once("/blobs/").ok_or_else(unknown)?;
-    let digest = registry::parse_digest(digest).ok_or_else(unknown)?;
+    let digest = parse_digest(digest).ok_or_else(unknown)?;
     match cx.with(|kernel, _| kernel.get::<Containers>().images.contains(&digest)) {
         true => read(cx, &path_of(&digest)).await,
         false if digest == sha256(&[EMPTY]) => Ok(EMPTY.into()),
         false => Err(unknown()),
+    }
+}
+
+/// An image reference such as `registry.example:5000/team/hello:1`, optionally with `@sha256:...`.
+#[derive(PartialEq, Eq, Debug)]
+pub struct ImageReference {
+    /// The repository's URL.
+    pub base: String,
+    /// Repository and tag, without the host.
+    pub name: String,
+    pub tag: String,
+    /// Digest of the manifest.
+    pub digest: Option<Digest>,
+}
+
+/// The object that a manifest or an index refers to.
+#[derive(PartialEq, Eq, Debug)]
+pub enum ManifestTarget {
+    Manifest(Digest),
+    Module { digest: Digest, size: u64 },
+}
+
+impl ImageReference {
+    /// As with Docker, the first part is a host if it has a dot or a colon.
+    pub fn parse(text: &str) -> Option<Self> {
+        let (host, rest) = text.split_once('/')?;
+        if !host.contains(['.', ':']) || host.starts_with('.') || rest.starts_with('/') {
+            return None;
+        }
+        let (name, digest) = match rest.split_once('@') {
+            Some((name, digest)) => (name, Some(parse_digest(digest)?)),
+            None => (rest, None),
+        };
+        let name = parse_name(name)?;
+        let (repository, tag) = name.split_once(':')?;
+        let scheme = match host
+            .rsplit_once(':')
+            .and_then(|it| it.1.parse::<u16>().ok())
+        {
+            None | Some(443) => "https",
+            Some(_) => "http",
+        };
+        Some(Self {
+            base: format!("{scheme}://{host}/v2/{repository}"),
+            name: name.as_str().into(),
+            tag: tag.into(),
+            digest,
+        })
+    }
+}
+
+pub fn parse_digest(text: &str) -> Option<Digest> {
+    let mut digest = Digest::default();
+    (parse_hex(text.strip_prefix("sha256:")?, &mut digest)?.len() == digest.len()).then_some(digest)
+}
+
+/// Reads a manifest or an index.
+pub fn parse_manifest(bytes: &[u8]) -> Result<ManifestTarget, &'static str> {
+    const INVALID: &str = "the registry sent an invalid manifest";
+    let manifest: Value = serde_json::from_slice(bytes).map_err(|_| INVALID)?;
+    let digest = |entry: &Value| {
+        entry["digest"]
+            .as_str()
+            .and_then(parse_digest)
+            .ok_or(INVALID)
+    };
+    if let Some(entries) = manifest["manifests"].as_array() {
+        let entry = entries
+            .iter()
+            .find(|it| it["platform"]["architecture"] == "wasm");
+        return digest(entry.ok_or(NO_MODULE)?).map(ManifestTarget::Manifest);
+    }
+    let mut layers = manifest["layers"].as_array().ok_or(INVALID)?.iter();
+    let layer = layers.find(|it| LAYERS.iter().any(|kind| it["mediaType"] == *kind));
+    let layer = layer.ok_or(NO_MODULE)?;
+    Ok(ManifestTarget::Module {
+        digest: digest(layer)?,
+        size: layer["size"].as_u64().ok_or(INVALID)?,
+    })
+}
+
+/// The manifest under which this node serves an image.
+pub fn manifest_of(image: &Image) -> String {
+    let entry = |kind: &str, digest: &Digest, size: u64| {
+        format!(
+            r#"{{"mediaType":"{kind}","digest":"sha256:{}","size":{size}}}"#,
+            Hex(digest)
+        )
+    };
+    let kind = LAYERS[0];
+    let config = entry(
+        "application/vnd.oci.empty.v1+json",
+        &sha256(&[EMPTY]),
+        EMPTY.len() as u64,
+    );
+    let layer = entry(kind, &image.digest, image.size);
+    format!(
+        r#"{{"schemaVersion":2,"mediaType":"{MANIFEST}","artifactType":"{kind}","config":{config},"layers":[{layer}]}}"#
+    )
+}
+
+/// Builds the `Authorization` header line for a bearer token.
+pub fn bearer(token: &[u8]) -> Option<String> {
+    let is_valid = token.iter().all(u8::is_ascii_graphic);
+    is_valid.then(|| {
+        format!(
+            "Authorization: Bearer {}\r\n",
+            String::from_utf8_lossy(token)
+        )
+    })
+}
+
+/// Builds the Basic `Authorization` header line for `USER:PASSWORD`.
+pub fn basic(login: &[u8]) -> Option<String> {
+    let is_valid = login.contains(&b':');
+    is_valid.then(|| format!("Authorization: Basic {}\r\n", base64(login)))
+}
+
+/// Returns the header line to retry with, if the challenge is supported. `login` comes from `basic`.
+pub async fn answer_challenge(
+    cx: &mut TaskContext,
+    registry: &Url,
+    challenge: &str,
+    login: Option<&str>,
+) -> Result<Option<String>, Failure> {
+    let (scheme, parameters) = challenge.split_once(' ').unwrap_or((challenge, ""));
+    if scheme.eq_ignore_ascii_case("basic") {
+        return Ok(login.map(String::from));
+    }
+    let Some(url) = token_url(parameters) else {
+        return Ok(None);
+    };
+    if registry.is_https && !url.is_https {
+        return Err("the registry's token server does not use HTTPS".into());
+    }
+    let fetched = get(cx, url, None, login.unwrap_or_default()).await?;
+    match fetched.result() {
+        Some(Err(error)) => return Err(report::failure(error, &fetched).into()),
+        Some(Ok(facts)) if facts.status != 200 => {
+            return Err(Failure::new(format_args!(
+                "the token server answered {}; check the image's name and --login",
+                facts.status
+            )));
+        }
+        _ => {}
+    }
+    let body: Value = serde_json::from_slice(fetched.preview()).unwrap_or_default();
+    let token = body["token"].as_str().or(body["access_token"].as_str());
+    let line = token.and_then(|it| bearer(it.as_bytes()));
+    Ok(Some(line.ok_or("the token server sent no valid token")?))
+}
+
+/// Builds the token URL from parameters such as
+/// `realm="https://a.example/token",service="a",scope="repository:b:pull"`.
+pub fn token_url(parameters: &str) -> Option<Url> {
+    let value = |name: &str| {
+        Some(
+            parameters
+                .split_once(&format!("{name}=\""))?
+                .1
+                .split_once('"')?
+                .0,
+        )
+    };
+    let mut url = String::from(value("realm").filter(|it| it.contains("://"))?);
+    for (name, value) in ["service", "scope"]
+        .into_iter()
+        .filter_map(|it| Some((it, value(it)?)))
+    {
+        let separator = if url.contains('?') { '&' } else { '?' };
+        url += &format!("{separator}{name}=");
+        for byte in value.bytes() {
+            match byte.is_ascii_alphanumeric() || b"-_.:/,".contains(&byte) {
+                true => url.push(byte.into()),
+                false => url += &format!("%{byte:02X}"),
+            }
+        }
+    }
+    Url::parse(&url).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reference_begins_with_a_host() {
+        let base = |text| ImageReference::parse(text).map(|it| it.base);
+        assert_eq!(
+            base("a.example/b/c:1").as_deref(),
+            Some("https://a.example/v2/b/c")
+        );
+        assert_eq!(base("a:5000/b").as_deref(), Some("http://a:5000/v2/b"));
+        for other in [
+            "hello:1",
+            "team/hello",
+            "./a",
+            "http://a/b",
+            "a.b/c@sha256:00",
+            "a.b/c?d",
+        ] {
+            assert_eq!(base(other), None, "{other}");
+        }
+    }
+
+    #[test]
+    fn a_broken_manifest_is_an_error() {
+        let name = parse_name("a").expect("a valid name");
+        let (digest, size) = ([7; 32], 9);
+        let text = manifest_of(&Image { name, digest, size });
+        assert_eq!(
+            parse_manifest(text.as_bytes()),
+            Ok(ManifestTarget::Module { digest, size })
+        );
+        let deep = "[".repeat(MANIFEST_BYTES_MAX);
+        for bad in [
+            "",
+            "7",
+            r#"{"layers":[7]}"#,
+            &deep,
+            &text.replace("sha256", "md5"),
+            &text.replace(":9", ":-9"),
+        ] {
+            assert!(parse_manifest(bad.as_bytes()).is_err(), "{bad}");
+        }
     }
 }

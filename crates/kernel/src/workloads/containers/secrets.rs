@@ -4,12 +4,11 @@
 //!
 //! Limits: `CONTAINER_SECRETS_MAX`, each of `SECRET_BYTES_MAX`.
 
-use super::ContainerTable;
-use super::Containers;
 use super::disk_key::{DiskKey, DiskKeyLookup};
-use super::image_commands::{COMMAND_TIMEOUT, REQUEST, take_upload, wait_until_persisted};
+use super::images::{COMMAND_TIMEOUT, REQUEST, take_upload, wait_until_persisted};
 use super::persistence::SNAPSHOT_BYTES_MAX;
 use super::program::ProgramError;
+use super::{ContainerTable, Containers};
 use crate::storage::Storage;
 use crate::storage::commands::files;
 use crate::subsystem::*;

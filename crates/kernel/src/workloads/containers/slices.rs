@@ -3,7 +3,7 @@
 use super::native;
 use super::program::SLICE;
 use crate::sched::{
-    PRIORITY_HIGH, SpawnError, SpawnOptions, ThreadId, park, park_until, spawn, unpark,
+    PRIORITY_HIGH, SpawnError, SpawnOptions, ThreadId, park, park_until, table, unpark,
 };
 use core::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use rayos_base::time::Duration;

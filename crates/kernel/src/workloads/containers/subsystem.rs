@@ -2,7 +2,7 @@
 
 use super::container::{Container, InstanceSlot, SliceResult, State};
 use super::links::LinkIo;
-use super::ports::ContainerNetwork;
+use super::network::ContainerNetwork;
 use super::program::{Instance, Program, ProgramError, SLICE, end_slices, set_alone};
 use super::secrets::Secrets;
 use super::volumes::ContainerVolumes;

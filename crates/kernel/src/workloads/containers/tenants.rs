@@ -1,20 +1,31 @@
-//! Gives each pod a tenant of its own, unless `--tenant` names one.
+//! The tenants of pods, and checks of containers against their rights.
 //!
 //! A container without `--pod` counts as a pod. The tenant holds the capabilities that the pod's options need, and is
 //! released together with the pod's last container.
+//!
+//! They are checked at each start, and again when the policy or the tenant's capabilities change. `meter.rs` checks the
+//! traffic.
 
-use super::container::Container;
+use super::container::{Container, InstanceSlot, State};
 use super::program::ProgramError;
+use crate::handlers::Resource;
 use crate::security::Security;
 use crate::subsystem::KernelContext;
+use alloc::format;
+use alloc::string::ToString;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use rayos_base::capability::{Capability, CapabilitySet};
+use rayos_base::capability::{Capability, CapabilityRequest, CapabilitySet};
 use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
+use rayos_policy::{Object, ObjectClass, Verb};
+use rayos_socket::packet::Endpoint;
 
 /// Shared by the containers of a pod and the list of leases.
 pub type TenantLease = Arc<Tenant>;
+
+/// The inputs of a rights check: the policy's epoch and the tenant's capabilities.
+pub type RightsSnapshot = (u64, CapabilitySet);
 
 impl Container {
     /// The tenant that the container acts as.
@@ -37,6 +48,106 @@ impl Container {
             needs = needs.with(Capability::DiskRead).with(Capability::DiskWrite);
         }
         needs
+    }
+
+    pub fn check_rights(&mut self, cx: &mut KernelContext) -> Result<(), ProgramError> {
+        self.checked = Some(self.rights(cx));
+        let settings = &self.settings;
+        for port in &settings.ports {
+            let held = self.check_capability(cx, Capability::Net, Some(*port));
+            held.map_err(|why| format!("port {port}: {why}"))?;
+        }
+        for (name, _) in &self.volumes {
+            // FAT is case-insensitive, so normalise the name to keep a change of case from bypassing a rule.
+            let folder = name.to_ascii_lowercase();
+            for (capability, verb) in [
+                (Capability::DiskRead, Verb::Read),
+                (Capability::DiskWrite, Verb::Write),
+            ] {
+                let held = self.check_capability(cx, capability, None);
+                held.map_err(|why| format!("volume {name}: {why}"))?;
+                self.check_policy(cx, verb, Object::new(ObjectClass::File, &folder))?;
+            }
+        }
+        let mut secrets = settings.secrets.iter();
+        secrets.try_for_each(|name| {
+            self.check_policy(cx, Verb::Read, Object::new(ObjectClass::Key, name))
+        })
+    }
+
+    /// Ends a program whose tenant has lost a right, before it runs again.
+    pub fn maybe_end_forbidden(&mut self, cx: &mut KernelContext) {
+        let now = cx.now();
+        let is_between_slices =
+            self.state == State::Running && matches!(self.instance, InstanceSlot::Idle(_));
+        // Blocked programs are not checked, and so cost nothing.
+        if is_between_slices
+            && self.due.is_some_and(|due| due <= now)
+            && self.checked != Some(self.rights(cx))
+            && let Err(why) = self.check_rights(cx)
+        {
+            self.end(now, State::Failed, format_args!("{why}"));
+        }
+    }
+
+    pub fn check_destination(
+        &self,
+        cx: &mut KernelContext,
+        to: Endpoint,
+    ) -> Result<(), ProgramError> {
+        let held = self.check_capability(cx, Capability::Net, Some(to.port));
+        held.map_err(|why| format!("connection to {to}: {why}"))?;
+        let address = to.address.to_string();
+        self.check_policy(
+            cx,
+            Verb::Connect,
+            Object::new(ObjectClass::Network, &address),
+        )
+    }
+
+    /// Disk limit for all the container's files: the lesser of `--disk` and the tenant's quota.
+    pub fn disk_bytes_max(&self, cx: &KernelContext) -> usize {
+        let mut quotas = cx.handlers.quotas(self.tenant());
+        let quota = quotas.find(|it| it.resource == Resource::BlockSpace);
+        let limits = quota
+            .and_then(|it| it.limit)
+            .into_iter()
+            .chain(self.settings.disk_bytes);
+        limits.min().map_or(usize::MAX, |bytes| bytes as usize)
+    }
+
+    fn rights(&self, cx: &KernelContext) -> RightsSnapshot {
+        let held = cx.handlers.grants().held(Subject::Tenant(self.tenant()));
+        (cx.get::<Security>().policy.epoch(), held)
+    }
+
+    fn check_capability(
+        &self,
+        cx: &mut KernelContext,
+        capability: Capability,
+        port: Option<u16>,
+    ) -> Result<(), ProgramError> {
+        let request = CapabilityRequest {
+            port,
+            ..CapabilityRequest::of(Subject::Tenant(self.tenant()), capability)
+        };
+        cx.with(|security: &mut Security, cx| {
+            security.check_capability(cx.now(), &mut cx.handlers, &request, self.settings.owner())
+        })
+    }
+
+    fn check_policy(
+        &self,
+        cx: &mut KernelContext,
+        verb: Verb,
+        object: Object<'_>,
+    ) -> Result<(), ProgramError> {
+        let (now, subject) = (cx.now(), Subject::Tenant(self.tenant()));
+        let security = cx.get_mut::<Security>();
+        // An administrator chose the pod's options, so a leased tenant needs no allow rule for them.
+        let is_given = self.lease.is_some() && !security.policy.has_denial(subject, verb, &object);
+        let subject = if is_given { Subject::KERNEL } else { subject };
+        security.check_access(now, subject, verb, &object, self.settings.owner())
     }
 }
 

@@ -2,10 +2,9 @@
 //!
 //! Invariant: throttling is never persisted, and never changes a container's settings.
 
-use super::ContainerTable;
 use super::container::{Container, InstanceSlot, State};
 use super::program::ProgramError;
-use super::{Containers, RestartPolicy, commands, image_commands};
+use super::{ContainerTable, Containers, RestartPolicy, commands, images};
 use crate::subsystem::{KernelContext, TaskContext};
 use crate::workloads::name::Name;
 use rayos_base::failure::Failure;
@@ -116,6 +115,6 @@ impl Containers {
             let Self { images, table, .. } = kernel.get();
             images.prunable(table).cloned().collect()
         });
-        image_commands::remove_all(cx, names).await;
+        images::remove_all(cx, names).await;
     }
 }

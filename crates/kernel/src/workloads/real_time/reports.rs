@@ -1,8 +1,7 @@
 //! Output of `rt`: reservations, tasks, misses and the analysis.
 
-use super::admission::online;
-use super::options::TaskOptions;
-use super::{Client, NamedTask, RealTime, cores};
+use super::commands::TaskOptions;
+use super::{Client, NamedTask, RealTime, cores, online};
 use crate::subsystem::{Call, KernelContext};
 use alloc::format;
 use alloc::string::{String, ToString};

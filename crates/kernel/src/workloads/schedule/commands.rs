@@ -1,9 +1,8 @@
 //! `schedule`: what runs where, and why.
 
 use super::Scheduler;
-use super::changes::offer;
+use super::changes::{ServiceSpec, offer};
 use super::images::holders;
-use super::options::ServiceSpec;
 use super::placement::PlacementRequest;
 use super::state::{NodeNumber, Replica, ReplicaStatus, Resources, ScheduleState, Service};
 use crate::subsystem::*;

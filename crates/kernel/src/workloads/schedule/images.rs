@@ -3,8 +3,7 @@
 //! Limits: a node fetches one image at a time, and holds one image in memory to serve to other nodes. Invariant: an
 //! image is stored only if its digest matches the plan.
 
-use super::records::{decode, encode};
-use super::state::{NodeNumber, ScheduleState};
+use super::state::{NodeNumber, ScheduleState, decode, encode};
 use crate::cluster::Cluster;
 use crate::storage::Storage;
 use crate::subsystem::{KernelContext, TaskContext};

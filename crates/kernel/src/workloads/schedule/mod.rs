@@ -3,19 +3,16 @@
 //! Commands store the desired state; the leader's `planner` turns it into a plan; each node's `agent` follows the plan
 //! and reports. All three are in the replicated store (`records`). Without services, nothing is written.
 
-mod agent;
+pub mod agent;
 mod changes;
 mod commands;
-pub mod gauge;
 pub mod images;
 pub mod lease;
 mod machines;
 pub mod migrator;
 mod moves;
-mod options;
 pub mod placement;
 pub mod planner;
-pub mod records;
 pub mod state;
 mod subsystem;
 

@@ -3,8 +3,7 @@
 use super::changes::{state, store, store_and_report};
 use super::placement::PlacementRequest;
 use super::planner::migration_blocker;
-use super::records::DesiredEntry;
-use super::state::{MigrationResult, NodeNumber, Replica, ScheduleState, UNCOUNTED};
+use super::state::{DesiredEntry, MigrationResult, NodeNumber, Replica, ScheduleState, UNCOUNTED};
 use super::{Scheduler, subsystem};
 use crate::subsystem::*;
 use alloc::format;

@@ -1,15 +1,13 @@
 //! The scheduler's tick: reads the store, follows the plan, reports, plans.
 
-use super::agent::{ContainerAgent, ContainerMover};
-use super::gauge::ResourceGauge;
+use super::agent::{ContainerAgent, ContainerMover, ResourceGauge};
 use super::images::ImageReplicator;
 use super::lease::{HEARTBEAT_INTERVAL, NodeLeases};
 use super::machines::{MachineAgent, MachineMover};
 use super::migrator::{Migrator, Mover};
-use super::records::{self, ScheduleReader};
 use super::state::{
-    MigrationOutcome, NodeNumber, NodeReport, Plan, PlannedMigration, ScheduleState, address_of,
-    port_of,
+    self, MigrationOutcome, NodeNumber, NodeReport, Plan, PlannedMigration, ScheduleReader,
+    ScheduleState, address_of, port_of,
 };
 use super::{REPLICAS_MAX, SCHEDULED_SERVICES_MAX, planner};
 use crate::cluster::Cluster;
@@ -265,7 +263,7 @@ impl Scheduler {
         if is_due && self.reporting.is_none() {
             let heartbeat = u64::from_le_bytes(cx.seed());
             self.leases.on_sent(now, heartbeat);
-            self.reporting = Some(write(records::set_report(node(cx), heartbeat, &report), cx));
+            self.reporting = Some(write(state::set_report(node(cx), heartbeat, &report), cx));
             self.reported = Some((now, report));
             self.counters.reports += 1;
         }
@@ -280,7 +278,7 @@ impl Scheduler {
                     self.counters.plans += 1;
                     // Should the write fail, the plan is computed again.
                     self.is_stale = true;
-                    Planning::Writing(write(records::set_plan(&plan), cx))
+                    Planning::Writing(write(state::set_plan(&plan), cx))
                 }
                 Some(_) => Planning::Idle,
             },

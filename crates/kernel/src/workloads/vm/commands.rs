@@ -1,22 +1,28 @@
 //! `vm`: manages and inspects virtual machines.
 
-use super::claim::{SLOW_POLL, VmClaim, retry};
 use super::devices::VmDeviceKind;
-use super::guest::{Guest, GuestPhase, KILLED};
-use super::launch::VmLaunch;
+use super::guest::{
+    COPY_TIMEOUT, Guest, GuestPhase, KILLED, SLOW_POLL, VmClaim, VmLaunch, retry, transfer,
+};
 use super::settings::{OPTIONS, VmSettings, parse_size};
 use super::vcpu::{EXIT_REASONS, SliceOutcome};
+use super::volumes::{self, CHUNK_BLOCKS, CHUNK_BYTES, SizedVolume, VolumeTransfer, WRITE};
 use super::{Guests, acpi, migration, snapshots};
+use crate::storage::commands::files::stream_chunks;
 use crate::subsystem::*;
+use crate::subsystem::{Call, CommandOutcome, CommandResult, KernelContext, TaskContext};
 use crate::workloads::name::Name;
 use alloc::boxed::Box;
+use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::digest::Hex;
+use rayos_base::failure::Failure;
 use rayos_base::oneshot::channel;
 use rayos_base::options;
 use rayos_base::report::Report;
 use rayos_base::time::Duration;
 use rayos_platform::memory::guest::PAGE_BYTES;
+use rayos_volumes::BLOCK_BYTES;
 
 /// Long enough to read two large files from a slow disk.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -40,7 +46,7 @@ pub const ROWS: CommandTable = &[command(
         "create" [NAME, any_number_of("OPTION", ArgumentKind::Phrase(offer))]
             "describe a new virtual machine", ADMINISTER, change(create);
         "import" [required("FILE", ArgumentKind::Text), VOLUME] "overwrite a volume with a raw disk image",
-            ADMINISTER_FROM_FILE, change(super::import::import);
+            ADMINISTER_FROM_FILE, change(import);
         "start" [NAME] "switch a virtual machine on", ADMINISTER_FROM_FILE, change(start);
         "console" [NAME] "speak with a virtual machine over its serial line; Ctrl-] leaves",
             ADMINISTER, change(console);
@@ -67,6 +73,8 @@ pub const ROWS: CommandTable = &[command(
         "delete" [NAME] "forget a virtual machine that is off", ADMINISTER, change(delete);
     },
 )];
+
+const QCOW_SIGNATURE: &[u8] = b"QFI\xfb";
 
 fn offer(arguments: &[&str], offer: &mut dyn FnMut(&'static str)) {
     options::complete_unused(arguments, &[OPTIONS], offer);
@@ -350,4 +358,72 @@ pub fn report_done(verb: &str, call: &Call, report: &mut Report) -> CommandResul
         .text("")
         .line(format_args!("{verb} {}", name_argument(call)));
     Ok(CommandOutcome::Done)
+}
+
+pub fn import(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let [path, name] = [0, 1].map(|it| String::from(call.text(it).unwrap_or_default()));
+    let volume = volumes::find(kernel, &name)?;
+    let mut disks = kernel.get::<Guests>().running().flat_map(|it| &it.disk);
+    if disks.any(|it| it.volume == volume.id) {
+        return Err("the volume is the disk of a running machine".into());
+    }
+    Ok(CommandOutcome::wait(COPY_TIMEOUT, async move |mut cx| {
+        let bytes = check(&mut cx, &path, volume.blocks * BLOCK_BYTES as u64).await?;
+        let (mut buffer, mut chunks) = (Vec::new(), 0);
+        stream_chunks(&mut cx, &path, async |cx, data| {
+            buffer.extend_from_slice(data);
+            while buffer.len() >= CHUNK_BYTES {
+                write(cx, volume, chunks, &buffer[..CHUNK_BYTES]).await?;
+                buffer.drain(..CHUNK_BYTES);
+                chunks += 1;
+            }
+            Ok(())
+        })
+        .await?;
+        if !buffer.is_empty() {
+            buffer.resize(buffer.len().next_multiple_of(BLOCK_BYTES), 0);
+            write(&mut cx, volume, chunks, &buffer).await?;
+        }
+        transfer(&mut cx, VolumeTransfer::flush(volume.id), &[]).await?;
+        cx.print_line(format_args!("wrote {bytes} bytes to volume {name}"));
+        Ok(())
+    }))
+}
+
+/// Validates the image before anything is overwritten; returns its length.
+async fn check(cx: &mut TaskContext, path: &str, capacity: u64) -> Result<u64, Failure> {
+    let mut bytes = 0;
+    stream_chunks(cx, path, async |_, data| {
+        if bytes == 0 && data.starts_with(QCOW_SIGNATURE) {
+            return Err("the image is qcow2; convert it with qemu-img convert -O raw".into());
+        }
+        bytes += data.len() as u64;
+        Ok(())
+    })
+    .await?;
+    match bytes <= capacity {
+        true => Ok(bytes),
+        false => Err(Failure::new(format_args!(
+            "the image is larger than the volume: {bytes} bytes, not {capacity}"
+        ))),
+    }
+}
+
+async fn write(
+    cx: &mut TaskContext,
+    volume: SizedVolume,
+    chunk: u64,
+    bytes: &[u8],
+) -> Result<(), Failure> {
+    let (block, blocks) = (chunk * CHUNK_BLOCKS, (bytes.len() / BLOCK_BYTES) as u64);
+    if block + blocks > volume.blocks {
+        return Err("the image has grown while it was copied".into());
+    }
+    let request = VolumeTransfer {
+        volume: volume.id,
+        operation: WRITE,
+        block,
+        blocks,
+    };
+    transfer(cx, request, bytes).await.map(drop)
 }

@@ -1,20 +1,35 @@
 //! One VM of this node, and its life cycle.
+//!
+//! Invariant: a VM has at most one claim, and resumes when the claim is dropped, including on Ctrl-C.
 
-use super::launch::VmLaunch;
-use super::running::{RunningVm, VmStatistics};
+use super::devices::network_card::GuestLink;
+use super::linux::{self, LinuxLoader};
+use super::machine::{VmBoard, VmParts};
+use super::running::{ClaimMode, RunningVm, VmStatistics};
 use super::settings::VmSettings;
 use super::vcpu::SliceOutcome;
-use super::volumes::VmVolumeClient;
-use crate::subsystem::KernelContext;
-use crate::workloads::containers::stdout::StdoutBuffer;
+use super::volumes::{VmVolumeClient, VolumeChunk, VolumeTransfer};
+use super::{Guests, acpi};
+use crate::storage::Storage;
+use crate::storage::commands::files::{is_ready, request};
+use crate::subsystem::{KernelContext, TaskContext};
+use crate::workloads::containers::container::StdoutBuffer;
 use alloc::boxed::Box;
-use rayos_base::digest::Digest;
+use alloc::rc::Rc;
+use alloc::vec::Vec;
+use core::cell::Cell;
+use rayos_base::digest::{Digest, Hasher};
+use rayos_base::failure::Failure;
+use rayos_base::file_sink::FileId;
 use rayos_base::fixed::Text;
 use rayos_base::job::JobOptions;
 use rayos_base::log::Level;
-use rayos_base::oneshot::Receiver;
+use rayos_base::oneshot::{Receiver, Sender, channel};
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
+use rayos_fat::files::{FileAction, FileError, Files};
+use rayos_platform::memory::guest::GuestMemory;
+use rayos_volumes::VolumeChange;
 
 pub const OFF: &str = "the machine is off";
 pub const KILLED: &str = "killed";
@@ -22,6 +37,11 @@ pub const KILLED: &str = "killed";
 const REBOOT_UPTIME_MIN: Duration = Duration::from_secs(10);
 /// Estimated time to clear a VM's memory.
 const CLEAR_DURATION: Duration = Duration::from_millis(50);
+
+/// Long enough to move gigabytes to a slow disk or over a slow network.
+pub const COPY_TIMEOUT: Duration = Duration::from_secs(3600);
+/// Poll interval for events that trigger a tick anyway.
+pub const SLOW_POLL: Duration = Duration::from_millis(20);
 
 pub enum GuestPhase {
     Off,
@@ -165,4 +185,251 @@ impl Guest {
             format_args!("{}: {reason}", self.settings.name),
         );
     }
+}
+
+pub struct VmLaunch {
+    by: Subject,
+    reply: Option<Sender<Result<(), Failure>>>,
+    /// The kernel comes first, then the RAM disk.
+    files_read: usize,
+    file: Option<(FileId, Receiver<()>)>,
+    parts: Option<VmParts>,
+    loader: LinuxLoader,
+    hasher: Hasher,
+}
+
+impl VmLaunch {
+    pub fn new(by: Subject, reply: Option<Sender<Result<(), Failure>>>) -> Box<Self> {
+        Box::new(Self {
+            by,
+            reply,
+            files_read: 0,
+            file: None,
+            parts: None,
+            loader: LinuxLoader::default(),
+            hasher: Hasher::default(),
+        })
+    }
+
+    /// Whether the launch has yet to take its first step.
+    pub const fn is_new(&self) -> bool {
+        self.parts.is_none()
+    }
+
+    fn step(
+        &mut self,
+        cx: &mut KernelContext,
+        settings: &VmSettings,
+    ) -> Result<Option<(VmParts, Digest)>, Failure> {
+        let mut parts = match self.parts.take() {
+            Some(parts) => parts,
+            None => VmParts::new(cx, settings, GuestMemory::new(settings.memory_bytes)?)?,
+        };
+        let memory = &mut parts.board.memory;
+        if !is_ready(cx) || !self.read(&mut cx.get_mut::<Storage>().files, settings, memory)? {
+            self.parts = Some(parts);
+            return Ok(None);
+        }
+        let tables = acpi::tables(
+            linux::ACPI_TABLES as u64,
+            settings.processors,
+            &settings.devices(),
+        );
+        self.loader.finish(
+            memory,
+            parts.processors[0].inner.state(),
+            &tables,
+            &settings.command_line,
+        )?;
+        self.hasher.update(settings.command_line.as_bytes());
+        Ok(Some((parts, core::mem::take(&mut self.hasher).finish())))
+    }
+
+    /// Continues reading; returns whether all files are loaded.
+    fn read(
+        &mut self,
+        files: &mut Files,
+        settings: &VmSettings,
+        memory: &mut GuestMemory,
+    ) -> Result<bool, Failure> {
+        let paths = [&settings.kernel, &settings.initrd];
+        while let Some(path) = paths.get(self.files_read).filter(|it| !it.is_empty()) {
+            let Some((id, _)) = &self.file else {
+                let (notifier, notified) = channel();
+                match files.start(request(path, FileAction::Send)?, Some(notifier)) {
+                    Err(FileError::Busy) => {}
+                    started => self.file = Some((started?, notified)),
+                }
+                return Ok(false);
+            };
+            match files.read(*id) {
+                None => (self.file, self.files_read) = (None, self.files_read + 1),
+                Some(Ok(chunk)) if chunk.is_empty() => return Ok(false),
+                Some(Ok(chunk)) => {
+                    self.hasher.update(&chunk);
+                    match self.files_read {
+                        0 => self.loader.add_kernel(memory, &chunk)?,
+                        _ => self.loader.add_initrd(memory, &chunk)?,
+                    }
+                }
+                Some(Err(error)) => return Err(format_args!("{path}: {error}").into()),
+            }
+        }
+        Ok(true)
+    }
+}
+
+impl Guests {
+    /// The launch to advance; VMs start one at a time.
+    pub(super) fn next_launch(&self) -> Option<(usize, &VmLaunch)> {
+        let starting =
+            self.all
+                .iter()
+                .enumerate()
+                .filter_map(|(index, guest)| match &guest.phase {
+                    GuestPhase::Starting(launch) => Some((index, &**launch)),
+                    _ => None,
+                });
+        starting.min_by_key(|(_, launch)| launch.is_new())
+    }
+
+    pub(super) fn step_launch(&mut self, cx: &mut KernelContext) {
+        let Some((index, _)) = self.next_launch() else {
+            return;
+        };
+        let guest = &mut self.all[index];
+        let GuestPhase::Starting(launch) = &mut guest.phase else {
+            return;
+        };
+        let Some(loaded) = launch.step(cx, &guest.settings).transpose() else {
+            return;
+        };
+        let (name, by, reply) = (guest.settings.name.clone(), launch.by, launch.reply.take());
+        let is_scheduled = guest.settings.is_scheduled;
+        guest.phase = GuestPhase::Off;
+        let result = loaded.and_then(|(parts, digest)| {
+            let running = self.power_on(cx, &name, parts, by, digest)?;
+            if is_scheduled {
+                // Announce the VM, because switches may still send its frames to the node where its predecessor ran.
+                running.link.iter_mut().for_each(GuestLink::announce);
+            }
+            Ok(())
+        });
+        if let Err(failure) = &result {
+            self.all[index].record_stop(cx, Level::Warn, &failure.text);
+        }
+        if let Some(reply) = reply {
+            reply.send(result);
+        }
+    }
+}
+
+pub struct VmClaim {
+    mode: Rc<Cell<ClaimMode>>,
+    pub settings: VmSettings,
+    pub digest: Digest,
+}
+
+impl VmClaim {
+    pub fn new(cx: &mut KernelContext, name: &str) -> Result<Self, Failure> {
+        let guest = cx.get_mut::<Guests>().find(name)?;
+        let running = guest.running_mut()?;
+        if running.claim.strong_count() > 0 || running.has_migrated {
+            return Err("another command works on the machine; try again".into());
+        }
+        let mode = Rc::new(Cell::new(ClaimMode::Live));
+        running.claim = Rc::downgrade(&mode);
+        Ok(Self {
+            mode,
+            settings: guest.settings.clone(),
+            digest: guest.digest.unwrap_or_default(),
+        })
+    }
+
+    /// The claimed instance. Fails if the VM has stopped, even if it was restarted since.
+    pub fn running<'a>(&self, guests: &'a mut Guests) -> Result<&'a mut RunningVm, &'static str> {
+        let running = guests.find(&self.settings.name)?.running_mut()?;
+        (running.claim.as_ptr() == Rc::as_ptr(&self.mode))
+            .then_some(running)
+            .ok_or(OFF)
+    }
+
+    /// Runs `work` with the VM locked.
+    pub async fn with<R>(
+        &self,
+        cx: &mut TaskContext,
+        mut work: impl FnMut(&mut RunningVm, &mut VmBoard, &mut KernelContext) -> R,
+    ) -> Result<R, Failure> {
+        retry(cx, SLOW_POLL, |guests, kernel| {
+            let running = self.running(guests)?;
+            let machine = running.machine.clone();
+            Ok(machine
+                .try_lock()
+                .map(|mut board| work(running, &mut board, kernel)))
+        })
+        .await
+    }
+
+    /// Suspends the VM and returns its serialised state, excluding memory.
+    pub async fn suspend(&self, cx: &mut TaskContext) -> Result<Vec<u8>, Failure> {
+        self.mode.set(ClaimMode::Suspended);
+        retry(cx, SLOW_POLL, |guests, _| {
+            Ok(self.running(guests)?.is_quiescent().then_some(()))
+        })
+        .await?;
+        let saved = self.with(cx, |running, board, _| board.save(running.processors()?));
+        Ok(saved.await?.ok_or(OFF)?)
+    }
+}
+
+pub async fn next_tick(cx: &mut TaskContext, within: Duration) -> Result<(), Failure> {
+    let (sender, receiver) = channel();
+    with_guests(cx, |guests, kernel| {
+        guests.waiting.push((kernel.now() + within, sender))
+    });
+    Ok(receiver.await?)
+}
+
+pub fn with_guests<R>(
+    cx: &mut TaskContext,
+    work: impl FnOnce(&mut Guests, &mut KernelContext) -> R,
+) -> R {
+    cx.with(|kernel, _| kernel.with(work))
+}
+
+/// Calls `attempt` on every tick, and at least once per `interval`, until it returns a result.
+pub async fn retry<R>(
+    cx: &mut TaskContext,
+    interval: Duration,
+    mut attempt: impl FnMut(&mut Guests, &mut KernelContext) -> Result<Option<R>, Failure>,
+) -> Result<R, Failure> {
+    loop {
+        if let Some(result) = with_guests(cx, &mut attempt)? {
+            return Ok(result);
+        }
+        next_tick(cx, interval).await?;
+    }
+}
+
+/// Reads, writes or flushes a volume. For a write, `data` must cover the whole transfer.
+pub async fn transfer(
+    cx: &mut TaskContext,
+    transfer: VolumeTransfer,
+    data: &[u8],
+) -> Result<VolumeChunk, Failure> {
+    let submitted = retry(cx, SLOW_POLL, |Guests { volume_client, .. }, kernel| {
+        Ok(volume_client.has_capacity(kernel).then(|| {
+            volume_client.submit(kernel, transfer, |into| {
+                into.copy_from_slice(&data[..into.len()])
+            })
+        }))
+    });
+    Ok(submitted.await?.await??)
+}
+
+pub async fn change_volumes(cx: &mut TaskContext, change: VolumeChange) -> Result<(), Failure> {
+    Ok(with_guests(cx, |guests, kernel| {
+        guests.volume_client.change(kernel, change)
+    })
+    .await??)
 }

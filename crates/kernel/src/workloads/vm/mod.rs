@@ -6,22 +6,16 @@
 
 mod acpi;
 pub mod apic;
-mod behaviour;
-mod claim;
 mod clock;
 mod commands;
 mod cpuid;
 pub mod devices;
 mod guest;
-mod import;
-mod incoming;
 pub mod io_apic;
-mod launch;
 pub mod linux;
 mod machine;
 mod migration;
 pub mod mmio;
-mod persist;
 pub mod records;
 mod running;
 pub mod scheduled;
@@ -35,7 +29,6 @@ mod zones;
 
 use self::devices::disk::GuestDisk;
 use self::guest::{AfterStop, Guest, GuestPhase};
-use self::incoming::IncomingMigration;
 use self::machine::VmParts;
 use self::running::RunningVm;
 use self::screen::VmScreen;
@@ -47,7 +40,10 @@ use crate::security::Security;
 use crate::subsystem::{CommandRequest, KernelContext, SavedSettings, Subsystem, SubsystemEntry};
 use crate::workloads::name::Name;
 use alloc::boxed::Box;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use guest::{KILLED, VmLaunch};
+use migration::IncomingMigration;
 use rayos_base::digest::Digest;
 use rayos_base::failure::Failure;
 use rayos_base::limits::JOBS_MAX;
@@ -59,6 +55,10 @@ use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
 use rayos_peer::bulk::BulkId;
 use rayos_platform::memory::sweep::{SweepMode, SweepProgress};
+use serde::{Deserialize, Serialize};
+use vcpu::SliceOutcome;
+
+pub const LIST: &str = "machines";
 
 limits! {
     /// Virtual machines per node, in any state.
@@ -76,6 +76,32 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 const VCPU_JOBS_MAX: usize = JOBS_MAX / 2;
 /// Heap budget for a VM's frames, rules and GPU resources, excluding its page list.
 const HEAP_BYTES: usize = VM_QUEUE_BYTES_MAX + (3 << 19);
+
+/// A VM's behaviour counters since it started.
+pub struct GuestBehaviour<'a> {
+    pub name: &'a Name,
+    pub program: &'a Digest,
+    pub is_running: bool,
+    pub exits: u64,
+    pub protocol_errors: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+pub enum SavedVmItem {
+    Zone {
+        name: String,
+        parent: String,
+    },
+    Machine {
+        name: String,
+        words: Vec<String>,
+        is_on: bool,
+    },
+    Rules {
+        of: String,
+        lines: Vec<String>,
+    },
+}
 
 #[derive(Default)]
 pub struct Guests {
@@ -243,6 +269,104 @@ impl Guests {
                 && self.running().map(RunningVm::jobs).sum::<usize>() < VCPU_JOBS_MAX
         })
     }
+
+    pub fn behaviour(&self) -> impl Iterator<Item = GuestBehaviour<'_>> {
+        self.all.iter().filter_map(|it| {
+            let devices = it.statistics.devices.iter();
+            Some(GuestBehaviour {
+                name: &it.settings.name,
+                program: it.digest.as_ref()?,
+                is_running: it.running().is_some_and(|running| !running.is_paused),
+                exits: it.statistics.exits.iter().sum(),
+                protocol_errors: devices.map(|it| it.protocol_errors).sum(),
+            })
+        })
+    }
+
+    pub fn set_paused(&mut self, name: &str, is_paused: bool) -> Result<(), &'static str> {
+        let running = self.find(name)?.running_mut()?;
+        match (
+            core::mem::replace(&mut running.is_paused, is_paused),
+            is_paused,
+        ) {
+            (true, true) => return Err("the machine is paused already"),
+            (false, false) => return Err("the machine is not paused"),
+            _ => self.is_changed = true,
+        }
+        Ok(())
+    }
+
+    /// Kills a machine, or starts it without waiting for the result.
+    pub fn set_stopped(
+        &mut self,
+        by: Subject,
+        name: &str,
+        is_stopped: bool,
+    ) -> Result<(), &'static str> {
+        self.check_unscheduled(name)?;
+        let guest = self.find(name)?;
+        if is_stopped {
+            guest.running_mut()?.stop_reason = Some(SliceOutcome::Failed(KILLED));
+        } else {
+            guest.check_off()?;
+            guest.phase = GuestPhase::Starting(VmLaunch::new(by, None));
+        }
+        self.is_changed = true;
+        Ok(())
+    }
+
+    /// The items to save, in creation order, so that parents precede their children. Omits VMs that the scheduler
+    /// starts.
+    fn items(&self) -> impl Iterator<Item = SavedVmItem> {
+        let zones = self
+            .zones
+            .all
+            .iter()
+            .cloned()
+            .map(|(name, parent)| SavedVmItem::Zone { name, parent });
+        let machines = self
+            .all
+            .iter()
+            .filter(|it| !it.settings.is_scheduled)
+            .map(|guest| SavedVmItem::Machine {
+                name: guest.settings.name.to_string(),
+                words: guest.settings.options.clone(),
+                is_on: match &guest.phase {
+                    GuestPhase::On(running) => !running.has_migrated && !running.is_paused,
+                    body => matches!(
+                        body,
+                        GuestPhase::Starting(_) | GuestPhase::Clearing(_, AfterStop::Restart)
+                    ),
+                },
+            });
+        let rules = self
+            .zones
+            .rules
+            .iter()
+            .map(|(of, rules)| SavedVmItem::Rules {
+                of: of.clone(),
+                lines: rules.iter().map(ToString::to_string).collect(),
+            });
+        zones.chain(machines).chain(rules)
+    }
+
+    fn add_item(&mut self, now: Instant, item: SavedVmItem) -> Result<(), Failure> {
+        match item {
+            SavedVmItem::Zone { name, .. } | SavedVmItem::Machine { name, .. }
+                if self.parent_of(&name).is_some() => {}
+            SavedVmItem::Rules { of, .. } if self.zones.rules.contains_key(&of) => {}
+            SavedVmItem::Zone { name, parent } => self.add_zone(&name, &parent)?,
+            SavedVmItem::Machine { name, words, is_on } => {
+                self.add(now, VmSettings::parse(&name, &words)?)?;
+                if is_on {
+                    self.find(&name)?.phase =
+                        GuestPhase::Starting(VmLaunch::new(Subject::KERNEL, None));
+                }
+            }
+            SavedVmItem::Rules { of, lines } => self.add_rules(now, &of, &lines)?,
+        }
+        Ok(())
+    }
 }
 
 impl Subsystem for Guests {
@@ -269,11 +393,11 @@ impl Subsystem for Guests {
     }
 
     fn save(&self, saved: &mut SavedSettings) {
-        saved.put(persist::LIST, self.items());
+        saved.put(LIST, self.items());
     }
 
     fn restore(&mut self, cx: &mut KernelContext, saved: &SavedSettings) {
-        saved.restore(persist::LIST, cx, |cx, item| {
+        saved.restore(LIST, cx, |cx, item| {
             self.add_item(cx.now(), item).map_err(|it| it.text)
         });
     }

@@ -1,14 +1,12 @@
 //! A running VM: schedules its vCPUs and serves its devices.
 
-use super::devices::account::VmAccount;
 use super::devices::console::GuestConsole;
 use super::devices::disk::GuestDisk;
-use super::devices::filter::FilterLoad;
 use super::devices::gpu::GpuResourceQuota;
 use super::devices::keyboard::KeyQueue;
-use super::devices::link::GuestLink;
+use super::devices::network_card::{FilterLoad, GuestLink};
 use super::devices::virtio::RequestCounts;
-use super::devices::{self, entropy};
+use super::devices::{self, VmAccount, entropy};
 use super::machine::{VirtualMachine, VmParts};
 use super::settings::VmSettings;
 use super::vcpu::{ExitCounts, SLICE, SliceOutcome, Vcpu};
@@ -18,7 +16,7 @@ use crate::handlers::Resource;
 use crate::net::network::Network;
 use crate::security::Security;
 use crate::subsystem::KernelContext;
-use crate::workloads::containers::stdout::StdoutBuffer;
+use crate::workloads::containers::container::StdoutBuffer;
 use alloc::boxed::Box;
 use alloc::rc::Weak;
 use alloc::sync::Arc;

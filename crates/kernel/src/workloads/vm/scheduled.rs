@@ -1,14 +1,12 @@
 //! The cluster scheduler's interface to the VMs of this node.
 
-use super::claim::COPY_TIMEOUT;
-use super::guest::{GuestPhase, KILLED};
-use super::launch::VmLaunch;
+use super::guest::{COPY_TIMEOUT, GuestPhase, KILLED, VmLaunch};
 use super::migration::{MigrationStats, OutgoingMigration};
 use super::settings::VmSettings;
 use super::vcpu::SliceOutcome;
 use super::{Guest, Guests, acpi};
 use crate::subsystem::KernelContext;
-use crate::workloads::containers::stdout::StdoutBuffer;
+use crate::workloads::containers::container::StdoutBuffer;
 use crate::workloads::name::Name;
 use rayos_base::failure::Failure;
 use rayos_base::oneshot::{Receiver, channel};

@@ -1,8 +1,8 @@
 //! `vm clone`, `snapshot` and `restore`: copies of a running machine.
 
 use super::Guests;
-use super::claim::{COPY_TIMEOUT, VmClaim, change_volumes, next_tick, transfer, with_guests};
 use super::commands::name_argument;
+use super::guest::{COPY_TIMEOUT, VmClaim, change_volumes, next_tick, transfer, with_guests};
 use super::machine::{DAMAGED, VmParts};
 use super::records::{
     EMPTY_PAGE, PAGES_PER_TICK, RECORD_BYTES_MAX, VmManifest, VmRecordBuffer, VmRecordKind,
@@ -10,8 +10,7 @@ use super::records::{
 use super::settings::{VmSettings, parse_name};
 use super::volumes::{self, CHUNK_BYTES, VolumeTransfer, WRITE};
 use crate::storage::commands::files::is_ready;
-use crate::subsystem::CommandResult;
-use crate::subsystem::{Call, CommandOutcome, KernelContext, TaskContext};
+use crate::subsystem::{Call, CommandOutcome, CommandResult, KernelContext, TaskContext};
 use rayos_base::digest::{Digest, Hasher};
 use rayos_base::failure::Failure;
 use rayos_base::options;

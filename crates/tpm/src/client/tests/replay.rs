@@ -1,6 +1,6 @@
 //! The client's commands and responses match the recording byte for byte.
 
-use super::canned::ReplayPort;
+use super::ReplayPort;
 use super::*;
 use crate::shut_down;
 use rayos_base::digest::{Hex, sha256};

@@ -1,17 +1,13 @@
 //! Round trips of every command and response.
 
-use crate::codec::attest::{Attest, Quote, Quoted};
-use crate::codec::bank::BankSet;
-use crate::codec::bytes::Writer;
+use crate::codec::attest::{Attest, CreatePrimary, Quote, QuoteKey, Quoted};
 use crate::codec::capability::{ActiveBanks, GetCapability, TpmIdentity, emit_banks};
-use crate::codec::codes::CommandCode as Code;
-use crate::codec::key::{CreatePrimary, QuoteKey};
+use crate::codec::codes::{CommandCode as Code, ErrorLocation, ResponseCode};
 use crate::codec::nv::{
     NvDefineSpace, NvRead, NvReadPublic, NvUndefineSpace, NvWrite, parse_public,
 };
-use crate::codec::packet::{CommandPacket, ResponsePacket, TpmCommand, emit, emit_error};
-use crate::codec::pcr::{PcrExtend, PcrRead, PcrSelection, PcrValues};
-use crate::codec::response_code::{ErrorLocation, ResponseCode};
+use crate::codec::packet::{CommandPacket, ResponsePacket, TpmCommand, Writer, emit, emit_error};
+use crate::codec::pcr::{BankSet, PcrExtend, PcrRead, PcrSelection, PcrValues};
 use crate::codec::session::{Authorisation, Session, StartAuthSession};
 use crate::codec::simple::{FlushContext, GetRandom, SelfTest, Shutdown, Startup, parse_one_sized};
 use rayos_base::digest::parse_hex;

@@ -6,28 +6,40 @@
 //! opens wait.
 //! Invariant: every request is authorised as the equivalent shell command.
 
-mod download;
 mod error;
 mod files;
 mod location;
-mod session;
-mod upload;
+mod transfer;
 mod volumes;
 
 use super::SSH_OPEN_FILES_MAX;
 use crate::subsystem::{KernelContext, SharedPipe, TaskContext};
+use alloc::format;
 use alloc::rc::Rc;
-use alloc::string::String;
-use alloc::vec::Vec;
+use alloc::string::{String, ToString};
+use alloc::vec::{IntoIter, Vec};
 use core::cell::RefCell;
+use error::{SftpError, unsupported};
+use location::{SftpAccess, SftpLocation};
+use rayos_base::console::Console;
 use rayos_base::failure::Failure;
-use rayos_base::oneshot::Receiver;
+use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::time::{Duration, Instant};
+use rayos_base::verdict::Verdict;
+use rayos_base::wall_time::WallTime;
+use rayos_fat::files::FileAction;
+use rayos_ssh::sftp::{Attributes, Mode, Name, REQUEST_BYTES_MAX, Request, Response, Status};
+use transfer::{SftpDownload, SftpUpload};
 
 /// A session lasts as long as its client.
 const NO_LIMIT: Duration = Duration::from_secs(10 * 365 * 86_400);
 /// Time allowed for freeing the space of an unfinished upload.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(60);
+
+const LENGTH_BYTES: usize = 4;
+const NAMES_PER_RESPONSE: usize = 32;
+const BAD_HANDLE: &str = "invalid handle";
+const _: () = assert!(LENGTH_BYTES + REQUEST_BYTES_MAX <= rayos_ssh::WINDOW_BYTES * 3 / 4);
 
 /// The paths of the open files of all sessions.
 type OpenPaths = Rc<RefCell<Vec<String>>>;
@@ -47,8 +59,7 @@ struct Transfer {
 
 impl SftpTransfers {
     pub fn start(&mut self, pipe: SharedPipe, kernel: &mut KernelContext) {
-        let session =
-            session::SftpSession::new(pipe.clone(), self.open.get_or_insert_default().clone());
+        let session = SftpSession::new(pipe.clone(), self.open.get_or_insert_default().clone());
         self.running.push(Transfer {
             task: kernel.start_task(NO_LIMIT, async move |mut cx| {
                 session.serve(&mut cx).await;
@@ -119,4 +130,287 @@ impl Drop for FileLock {
         self.open.borrow_mut().retain(|it| *it != self.path);
         self.pipe.borrow_mut().is_holding = false;
     }
+}
+
+enum OpenFile {
+    Reading(SftpDownload),
+    Writing(SftpUpload),
+}
+
+pub struct SftpSession {
+    pipe: SharedPipe,
+    wakeups: Receiver<()>,
+    open: OpenPaths,
+    /// The open file and directory, each with its handle.
+    file: Option<(u32, OpenFile, FileLock)>,
+    directory: Option<(u32, IntoIter<Name>)>,
+    last_handle: u32,
+    /// The last failure that went to the client's standard error.
+    last_error: String,
+}
+
+impl SftpSession {
+    pub fn new(pipe: SharedPipe, open: OpenPaths) -> Self {
+        let (waker, wakeups) = channel();
+        pipe.borrow_mut().notifier = Some(waker);
+        Self {
+            pipe,
+            wakeups,
+            open,
+            file: None,
+            directory: None,
+            last_handle: 0,
+            last_error: String::new(),
+        }
+    }
+
+    pub async fn serve(mut self, cx: &mut TaskContext) {
+        let verdict = loop {
+            let packet = match self.next_packet().await {
+                Ok(packet) => packet,
+                Err(verdict) => break verdict,
+            };
+            let Some((id, request)) = Request::parse(&packet) else {
+                break Verdict::Malformed;
+            };
+            let response = match request {
+                Ok(request) => {
+                    // Clients create directories without checking whether they exist.
+                    let is_quiet = matches!(request, Request::MakeDirectory(_));
+                    let result = self.handle_request(cx, request).await;
+                    result.unwrap_or_else(|failure| self.error_response(failure, is_quiet))
+                }
+                Err(error) => Response::Status(Status::BadMessage, error.to_string()),
+            };
+            self.pipe.borrow_mut().output.extend(response.emit(id));
+        };
+        if let Some((_, OpenFile::Writing(upload), _lock)) = self.file.take() {
+            upload.abort(cx).await;
+        }
+        self.pipe.borrow_mut().verdict = Some(verdict);
+    }
+
+    async fn next_packet(&mut self) -> Result<Vec<u8>, Verdict> {
+        loop {
+            if let Some(packet) = self.take_packet()? {
+                return Ok(packet);
+            }
+            self.wakeups.recv().await.map_err(|_| Verdict::Failed)?;
+        }
+    }
+
+    /// The next request, once it is complete and there is space for a response. `Err` ends the session.
+    fn take_packet(&self) -> Result<Option<Vec<u8>>, Verdict> {
+        let mut pipe = self.pipe.borrow_mut();
+        let head = pipe.input.iter().take(LENGTH_BYTES);
+        let length = head.fold(0, |length, byte| length << 8 | usize::from(*byte));
+        if pipe.is_disconnected || length > REQUEST_BYTES_MAX {
+            return Err(Verdict::Malformed);
+        }
+        if pipe.input.len() < LENGTH_BYTES + length {
+            return if pipe.has_input_ended {
+                Err(Verdict::Succeeded)
+            } else {
+                Ok(None)
+            };
+        }
+        let has_space = pipe.write_space() > 0;
+        Ok(has_space.then(|| {
+            pipe.input
+                .drain(..LENGTH_BYTES + length)
+                .skip(LENGTH_BYTES)
+                .collect()
+        }))
+    }
+
+    /// OpenSSH shows only the status, so the reason goes to the standard error as well.
+    fn error_response(&mut self, failure: SftpError, is_quiet: bool) -> Response {
+        let (status, text) = (failure.status(), failure.to_string());
+        if status != Status::NotFound && !is_quiet && text != self.last_error {
+            self.last_error.clone_from(&text);
+            self.pipe
+                .borrow_mut()
+                .errors
+                .extend(format!("error: {}\n", self.last_error).as_bytes());
+        }
+        Response::Status(status, text)
+    }
+
+    async fn handle_request(
+        &mut self,
+        cx: &mut TaskContext,
+        request: Request<'_>,
+    ) -> Result<Response, SftpError> {
+        match request {
+            Request::Init => return Ok(Response::Version),
+            Request::RealPath(path) => {
+                return Ok(names([location::directory(&location::absolute(path))]));
+            }
+            Request::Stat(path) => {
+                let location = SftpLocation::resolve(cx, path, SftpAccess::List).await?;
+                return location.stat(cx).await.map(Response::Attributes);
+            }
+            Request::Open(path, mode) => return self.open_file(cx, path, mode).await,
+            Request::OpenDirectory(path) => return self.open_directory(cx, path).await,
+            Request::ReadDirectory(handle) => return self.read_directory(handle),
+            Request::StatOpen(handle) => {
+                return Ok(Response::Attributes(self.file(handle)?.attributes()));
+            }
+            Request::Read {
+                handle,
+                offset,
+                bytes,
+            } => {
+                let OpenFile::Reading(download) = self.file(handle)? else {
+                    return Err(unsupported("the file is open for writing"));
+                };
+                return Ok(download
+                    .read(cx, offset, bytes)
+                    .await?
+                    .map_or_else(end, Response::Data));
+            }
+            Request::Write {
+                handle,
+                offset,
+                bytes,
+            } => self.upload(handle)?.write(cx, offset, bytes).await?,
+            Request::SetStatOpen(handle, Some(size)) => self.upload(handle)?.set_size(size)?,
+            // There are no owners or permissions, and the timestamp is always the time of writing.
+            Request::SetStat(_, None) | Request::SetStatOpen(_, None) => {}
+            Request::Close(handle) => self.close(cx, handle).await?,
+            Request::Remove(path) => SftpLocation::remove(cx, path, false).await?,
+            Request::RemoveDirectory(path) => SftpLocation::remove(cx, path, true).await?,
+            Request::MakeDirectory(path) => {
+                let location = SftpLocation::resolve(cx, path, SftpAccess::MakeDirectory).await?;
+                location.change(cx, FileAction::MakeDirectory).await?;
+            }
+            Request::Rename(from, to) => {
+                let from = SftpLocation::resolve(cx, from, SftpAccess::Move).await?;
+                if let SftpLocation::File(to) =
+                    SftpLocation::resolve(cx, to, SftpAccess::Move).await?
+                {
+                    from.change(cx, FileAction::Move { to: to.into() }).await?;
+                }
+            }
+            Request::SetStat(_, Some(_)) | Request::Unsupported => {
+                return Err(unsupported("not supported"));
+            }
+        }
+        Ok(Response::Status(Status::Ok, String::new()))
+    }
+
+    fn next_handle(&mut self) -> u32 {
+        self.last_handle = self.last_handle.wrapping_add(1);
+        self.last_handle
+    }
+
+    async fn open_file(
+        &mut self,
+        cx: &mut TaskContext,
+        path: &str,
+        mode: Mode,
+    ) -> Result<Response, SftpError> {
+        if self.file.is_some() {
+            return Err("a session can have only one file open".into());
+        }
+        let location = SftpLocation::resolve(
+            cx,
+            path,
+            if mode.writes {
+                SftpAccess::Write
+            } else {
+                SftpAccess::Read
+            },
+        )
+        .await?;
+        let lock = FileLock::acquire(cx, &self.open, &location::absolute(path), &self.pipe).await?;
+        let file = match mode.writes {
+            true => OpenFile::Writing(SftpUpload::open(cx, location, mode).await?),
+            false => OpenFile::Reading(SftpDownload::open(cx, location).await?),
+        };
+        self.last_error.clear();
+        self.file = Some((self.next_handle(), file, lock));
+        Ok(Response::Handle(self.last_handle))
+    }
+
+    async fn open_directory(
+        &mut self,
+        cx: &mut TaskContext,
+        path: &str,
+    ) -> Result<Response, SftpError> {
+        if self.directory.is_some() {
+            return Err("a session can have only one directory open".into());
+        }
+        let entries = SftpLocation::resolve(cx, path, SftpAccess::List)
+            .await?
+            .list(cx)
+            .await?;
+        self.directory = Some((self.next_handle(), entries.into_iter()));
+        Ok(Response::Handle(self.last_handle))
+    }
+
+    fn read_directory(&mut self, handle: u32) -> Result<Response, SftpError> {
+        let (_, entries) = self
+            .directory
+            .as_mut()
+            .filter(|it| it.0 == handle)
+            .ok_or(BAD_HANDLE)?;
+        Ok(match entries.len() {
+            0 => end(),
+            _ => names(entries.take(NAMES_PER_RESPONSE)),
+        })
+    }
+
+    fn file(&mut self, handle: u32) -> Result<&mut OpenFile, SftpError> {
+        Ok(&mut self
+            .file
+            .as_mut()
+            .filter(|it| it.0 == handle)
+            .ok_or(BAD_HANDLE)?
+            .1)
+    }
+
+    fn upload(&mut self, handle: u32) -> Result<&mut SftpUpload, SftpError> {
+        match self.file(handle)? {
+            OpenFile::Writing(upload) => Ok(upload),
+            OpenFile::Reading(_) => Err("the file is open for reading".into()),
+        }
+    }
+
+    async fn close(&mut self, cx: &mut TaskContext, handle: u32) -> Result<(), SftpError> {
+        if self.directory.take_if(|it| it.0 == handle).is_some() {
+            return Ok(());
+        }
+        match self.file.take_if(|it| it.0 == handle).ok_or(BAD_HANDLE)? {
+            (_, OpenFile::Writing(upload), _lock) => upload.close(cx).await,
+            _ => Ok(()),
+        }
+    }
+}
+
+impl OpenFile {
+    const fn attributes(&self) -> Attributes {
+        match self {
+            Self::Reading(download) => download.attributes,
+            Self::Writing(upload) => Attributes {
+                size_bytes: Some(upload.received),
+                modified_unix_secs: None,
+            },
+        }
+    }
+}
+
+const fn end() -> Response {
+    Response::Status(Status::End, String::new())
+}
+
+fn names(entries: impl IntoIterator<Item = Name>) -> Response {
+    let dated = entries.into_iter().map(|entry| {
+        let time = entry
+            .attributes
+            .modified_unix_secs
+            .map(|secs| WallTime::from_secs(secs.into()));
+        (entry, time.map_or("unknown".into(), |it| it.to_string()))
+    });
+    Response::Names(dated.collect())
 }

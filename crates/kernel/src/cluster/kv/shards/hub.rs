@@ -3,7 +3,7 @@
 //! A call is resent with the same ID after a leader change or if no response arrives.
 //! Invariant: a shard executes a call at most once.
 
-use super::outbox::{PART_BYTES, ShardOutbox};
+use super::message::{PART_BYTES, ShardOutbox};
 use super::transactions::TransactionTable;
 use super::{
     Counters, NodeReport, ProposalId, ShardMessage, ShardOutcome, ShardReport, ShardsConfig,

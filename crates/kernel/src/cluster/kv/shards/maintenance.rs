@@ -1,7 +1,9 @@
 //! Background work: following the directory, reporting and cleaning up.
 
-use super::group::{ELECTION_TIMEOUT, LOG_BYTES_MIN, ShardGroup, align_to_heartbeat};
-use super::{NodeReport, Replica, ShardHub, ShardMessage, ShardReport, ShardTick, Shards};
+use super::{
+    ELECTION_TIMEOUT, LOG_BYTES_MIN, NodeReport, Replica, ShardGroup, ShardHub, ShardMessage,
+    ShardReport, ShardTick, Shards, align_to_heartbeat,
+};
 use alloc::boxed::Box;
 use alloc::rc::Rc;
 use alloc::vec::Vec;

@@ -1,9 +1,17 @@
-//! Messages about shards, encoded with `postcard`.
+//! Messages about shards, and their bundling by destination node.
 
+use super::ProposalId;
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use core::net::SocketAddr;
-use rayos_redis::sharding::{Blob, ShardId};
+use rayos_base::time::{Duration, Instant};
+use rayos_redis::sharding::{Blob, ShardId, ShardResponse};
 use serde::{Deserialize, Serialize};
+
+/// Maximum size of a bundle, and of one part of a long operation or response.
+pub const PART_BYTES: usize = 60 * 1024;
+/// How long a long response is retained for the caller to fetch its next part.
+const RESPONSE_TTL: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum ShardMessage {
@@ -69,5 +77,135 @@ impl ShardMessage {
         let (message, rest) = postcard::take_from_bytes(bundle).ok()?;
         *bundle = rest;
         Some(message)
+    }
+}
+
+pub struct ShardOutbox {
+    node: u8,
+    bytes_max: usize,
+    /// Messages from this node to itself.
+    pub loopback: VecDeque<ShardMessage>,
+    bundles: BTreeMap<u8, VecDeque<Vec<u8>>>,
+    /// Responses that are fetched in parts, with the time of the last fetch.
+    long_responses: VecDeque<(ProposalId, Instant, Vec<u8>)>,
+    pub dropped: u64,
+}
+
+impl ShardOutbox {
+    pub const fn new(node: u8, bytes_max: usize) -> Self {
+        Self {
+            node,
+            bytes_max,
+            loopback: VecDeque::new(),
+            bundles: BTreeMap::new(),
+            long_responses: VecDeque::new(),
+            dropped: 0,
+        }
+    }
+
+    pub fn send(&mut self, to: u8, message: ShardMessage) {
+        if to == self.node {
+            return self.loopback.push_back(message);
+        }
+        let bundles_max = (self.bytes_max / PART_BYTES / self.bundles.len().max(1)).max(2);
+        let (bytes, bundles) = (message.to_bytes(), self.bundles.entry(to).or_default());
+        if let Some(last) = bundles
+            .back_mut()
+            .filter(|it| it.len() + bytes.len() <= PART_BYTES)
+        {
+            last.extend_from_slice(&bytes);
+        } else if bundles.len() < bundles_max {
+            bundles.push_back(bytes);
+        } else {
+            self.dropped += 1;
+        }
+    }
+
+    pub fn flush(&mut self, send: &mut dyn FnMut(u8, &[u8]) -> bool) {
+        for (node, bundles) in &mut self.bundles {
+            while bundles.front().is_some_and(|bundle| send(*node, bundle)) {
+                bundles.pop_front();
+            }
+        }
+    }
+
+    pub fn respond(
+        &mut self,
+        now: Instant,
+        to: (ShardId, ProposalId),
+        response: &ShardResponse,
+        is_read: bool,
+    ) {
+        let bytes = postcard::to_allocvec(response).unwrap_or_default();
+        if bytes.len() <= PART_BYTES {
+            return self.send_part(to, bytes.len(), bytes);
+        }
+        while self
+            .long_responses
+            .iter()
+            .map(|it| it.2.len())
+            .sum::<usize>()
+            > self.bytes_max
+        {
+            if is_read {
+                return self.respond(now, to, &ShardResponse::Busy, true);
+            }
+            self.long_responses.pop_front();
+            self.dropped += 1;
+        }
+        // Parts of two responses to a repeated read must not be mixed.
+        if self.index_of(&to.1, to.1.number).is_none() {
+            self.long_responses.push_back((to.1, now, bytes));
+        }
+        self.respond_more(now, to, to.1.number, 0);
+    }
+
+    fn index_of(&self, proposal: &ProposalId, number: u64) -> Option<usize> {
+        self.long_responses
+            .iter()
+            .position(|(it, ..)| it.origin == proposal.origin && it.number == number)
+    }
+
+    pub fn respond_more(
+        &mut self,
+        now: Instant,
+        to: (ShardId, ProposalId),
+        of: u64,
+        offset: usize,
+    ) {
+        let Some((proposal, _, bytes)) = self
+            .index_of(&to.1, of)
+            .and_then(|it| self.long_responses.remove(it))
+        else {
+            return self.send_part(to, 0, Vec::new());
+        };
+        let rest = bytes.get(offset..).unwrap_or_default();
+        self.send_part(to, bytes.len(), rest[..rest.len().min(PART_BYTES)].into());
+        if rest.len() > PART_BYTES {
+            self.long_responses.push_back((proposal, now, bytes));
+        }
+    }
+
+    fn send_part(
+        &mut self,
+        (shard, proposal): (ShardId, ProposalId),
+        total: usize,
+        bytes: Vec<u8>,
+    ) {
+        let (origin, number, bytes) = (proposal.origin.identity, proposal.number, Blob(bytes));
+        self.send(
+            proposal.origin.node.0,
+            ShardMessage::Response {
+                shard,
+                origin,
+                number,
+                total,
+                bytes,
+            },
+        );
+    }
+
+    pub fn expire(&mut self, now: Instant) {
+        self.long_responses.retain(|it| now < it.1 + RESPONSE_TTL);
     }
 }

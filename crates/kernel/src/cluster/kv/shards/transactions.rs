@@ -1,14 +1,43 @@
-//! The transactions that this node coordinates, and those that have ended.
+//! Transactions that this node coordinates: two-phase commit and `DTXN`.
+//!
+//! The participant with the highest shard ID is the primary. The others prepare; then a single entry on the primary
+//! executes its part and records the decision; then the others commit. The coordinator stores nothing: if it dies, the
+//! participants ask the primary (`recover`).
+//!
+//! There are no deadlocks: the first attempt prepares everywhere at once and waits only at the primary, and later ones
+//! lock shard by shard. So a transaction waits only for a higher shard than those in which it has locks.
+//!
+//! Writes are buffered on this node until the commit. A serializable transaction also records the versions that it has
+//! read, and commits only if they are still current.
 
-use super::{DTXN_LOG_MAX, DTXN_MAX, ShardHub};
+use super::hub::HubHandle;
+use super::router::{error, reply};
+use super::{DTXN_BYTES_MAX, DTXN_LOG_MAX, DTXN_MAX, ShardHub};
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use rayos_base::time::{Duration, Instant};
+use rayos_redis::arguments::Arguments;
 use rayos_redis::clients::ClientId;
-use rayos_redis::sharding::{ShardId, TransactionId};
+use rayos_redis::entry::{EntryBuilder, EntryStamp, StoreEntry, WatchedKey};
+use rayos_redis::error::RedisError;
+use rayos_redis::resp::RespVersion;
+use rayos_redis::session::Failure;
+use rayos_redis::sharding::{
+    ShardId, ShardOperation, ShardResponse, TransactionId, TransactionPlan,
+};
 
 /// Long enough for a human user; an open transaction holds no locks.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+const NOT_OPEN: RedisError = RedisError::Other("ERR no such open transaction; see dtxn log");
+const TOO_MANY: RedisError =
+    RedisError::Other("TRYAGAIN too many transactions are open; see dtxn list");
+const TOO_LARGE: RedisError = RedisError::Other("ERR the transaction is too large and was aborted");
+const CONFLICT: RedisError =
+    RedisError::Other("CONFLICT a key that the transaction read has changed; begin again");
+/// Per-key overhead in a transaction's buffer.
+const KEY_OVERHEAD_BYTES: usize = 64;
 
 named_enum! {
     #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -91,6 +120,13 @@ impl TransactionTable {
     }
 }
 
+const fn to_redis_error(failure: Failure) -> RedisError {
+    RedisError::Other(failure.text())
+}
+
+/// A transaction's number, and the calling client (`None` for the shell).
+type Handle = (u64, Option<ClientId>);
+
 impl ShardHub {
     pub fn open_transactions(&self) -> impl Iterator<Item = &TransactionSummary> {
         self.transactions.open.values().map(|it| &it.summary)
@@ -171,5 +207,466 @@ impl ShardHub {
         for (number, reason) in ended.collect::<Vec<_>>() {
             self.end(number, TransactionStage::Aborted, reason);
         }
+    }
+
+    /// Looks up a pending transaction and charges `bytes` to it.
+    fn pending(
+        &mut self,
+        handle: Handle,
+        bytes: usize,
+    ) -> Result<(Isolation, &mut TransactionBuffer), RedisError> {
+        if bytes > 0 && self.pending(handle, 0)?.1.bytes + bytes > DTXN_BYTES_MAX {
+            self.end(handle.0, TransactionStage::Aborted, "too large");
+            return Err(TOO_LARGE);
+        }
+        let open = self.transactions.open.get_mut(&handle.0);
+        let open = open
+            .filter(|it| it.summary.stage == TransactionStage::Pending)
+            .ok_or(NOT_OPEN)?;
+        // An operator may use, and so abort, any client's transaction.
+        let buffer = open
+            .buffer
+            .as_mut()
+            .filter(|it| handle.1.is_none() || it.client == handle.1)
+            .ok_or(NOT_OPEN)?;
+        (buffer.last_used, buffer.bytes) = (self.now, buffer.bytes + bytes);
+        Ok((open.summary.isolation, buffer))
+    }
+
+    /// The uncommitted write of a key that a transaction sees.
+    fn buffered_write(
+        &self,
+        number: u64,
+        isolation: Isolation,
+        database: u8,
+        key: &[u8],
+    ) -> Option<&Option<Vec<u8>>> {
+        let open = &self.transactions.open;
+        let others = open
+            .values()
+            .rev()
+            .take_while(|_| isolation == Isolation::ReadUncommitted);
+        let buffers = open
+            .get(&number)
+            .into_iter()
+            .chain(others)
+            .filter_map(|it| it.buffer.as_ref());
+        buffers
+            .filter(|it| it.database == database)
+            .find_map(|it| it.writes.get(key))
+    }
+}
+
+pub enum CommitVerdict {
+    /// Carries the replies, unless some were lost in a leader change.
+    Committed(Option<Vec<u8>>),
+    Conflict,
+    Refused(RedisError),
+}
+
+struct Attempt<'a> {
+    handle: &'a HubHandle,
+    /// The transaction's number in this node's table.
+    number: u64,
+    plan: TransactionPlan<'a>,
+    since: Instant,
+    is_first: bool,
+    /// Shards that may have locks.
+    locked: Vec<ShardId>,
+}
+
+impl HubHandle {
+    /// Runs the first `count` commands as one transaction.
+    pub fn transact(
+        &self,
+        entry: &StoreEntry<'_>,
+        count: usize,
+    ) -> impl Future<Output = Result<CommitVerdict, Failure>> {
+        Box::pin(async move {
+            let since = self.now();
+            loop {
+                let number = self.hub().begin(Isolation::Serializable, None);
+                match number {
+                    Some(number) => return self.commit(number, entry, count).await,
+                    None => self.back_off(since).await?,
+                }
+            }
+        })
+    }
+
+    /// Commits transaction `number` and records the result in the table.
+    pub async fn commit(
+        &self,
+        number: u64,
+        entry: &StoreEntry<'_>,
+        count: usize,
+    ) -> Result<CommitVerdict, Failure> {
+        let result = self.try_until_decided(number, entry, count).await;
+        let (stage, reason) = match result {
+            Ok(CommitVerdict::Committed(_)) => (TransactionStage::Committed, ""),
+            Ok(CommitVerdict::Conflict) => {
+                (TransactionStage::Aborted, "a key that it read has changed")
+            }
+            Ok(CommitVerdict::Refused(_)) => (TransactionStage::Aborted, "refused"),
+            Err(Failure::Busy) => (TransactionStage::Aborted, "its keys stayed busy"),
+            Err(Failure::NoLeader) => (TransactionStage::Aborted, "a shard has no leader"),
+            Err(Failure::Unknown) => (
+                TransactionStage::Unknown,
+                "the deciding shard did not answer",
+            ),
+            Err(_) => (TransactionStage::Aborted, "a shard refused it"),
+        };
+        self.hub().end(number, stage, reason);
+        result
+    }
+
+    async fn try_until_decided(
+        &self,
+        number: u64,
+        entry: &StoreEntry<'_>,
+        count: usize,
+    ) -> Result<CommitVerdict, Failure> {
+        let (since, mut is_first) = (self.now(), true);
+        loop {
+            let directory = self.directory();
+            let plan = match TransactionPlan::new(entry, count, &directory) {
+                Ok(plan) => plan,
+                Err(rejection) => return Ok(CommitVerdict::Refused(rejection)),
+            };
+            let mut attempt = Attempt {
+                handle: self,
+                number,
+                plan,
+                since,
+                is_first,
+                locked: Vec::new(),
+            };
+            return Ok(match attempt.run().await? {
+                ShardResponse::Committed => {
+                    CommitVerdict::Committed(attempt.plan.join(self.random()))
+                }
+                ShardResponse::Conflict => CommitVerdict::Conflict,
+                ShardResponse::Full => CommitVerdict::Refused(RedisError::Full),
+                ShardResponse::TooLarge => CommitVerdict::Refused(RedisError::Other(
+                    "CROSSSLOT the values are too large to combine across shards; give their keys the same {tag}",
+                )),
+                _ => {
+                    is_first = false;
+                    self.back_off(since).await?;
+                    continue;
+                }
+            });
+        }
+    }
+
+    /// Ends a transaction that has been prepared in `shard` for too long.
+    pub async fn recover(self, shard: ShardId, id: TransactionId, primary: ShardId) {
+        let is_committed = match self.call(primary, &ShardOperation::Resolve(id)).await {
+            Ok(ShardResponse::Committed) => true,
+            Ok(ShardResponse::Aborted) => false,
+            // A shard is deleted only when it holds no commit decisions, so treat the transaction as aborted.
+            _ if self.directory().is_deleted(primary) => false,
+            _ => return,
+        };
+        let result = self
+            .call(shard, &ShardOperation::Finish { id, is_committed })
+            .await;
+        self.hub().counters.recovered += u64::from(result.is_ok());
+    }
+
+    /// Commits on all participants, so that the primary can forget its decision.
+    pub async fn complete(self, primary: ShardId, id: TransactionId, others: Vec<ShardId>) {
+        let responses = self
+            .call_all(&others, &|_| ShardOperation::Finish {
+                id,
+                is_committed: true,
+            })
+            .await;
+        if responses.iter().all(Result::is_ok) {
+            // If this fails, the decision is completed again later.
+            let _ = self.call(primary, &ShardOperation::Forget(id)).await;
+        }
+    }
+
+    pub async fn serve_dtxn(
+        &self,
+        client: Option<ClientId>,
+        entry: &StoreEntry<'_>,
+        args: Arguments<'_>,
+    ) -> Vec<u8> {
+        let number = str::from_utf8(args.at(2))
+            .ok()
+            .and_then(|it| it.parse().ok());
+        let (handle, key) = ((number.unwrap_or(0), client), args.at(3));
+        let ok = |()| reply(entry.protocol, |reply| reply.ok());
+        let result = match (&*args.at(1).to_ascii_lowercase(), args.len()) {
+            (b"begin", 2) => self.open(client, entry, b"serializable"),
+            (b"begin", 3) => self.open(client, entry, args.at(2)),
+            (b"get", 4) => self.get(handle, entry.protocol, key).await,
+            (b"put", 5) => self.put(handle, key, Some(args.at(4))).map(ok),
+            (b"del", 4) => self.put(handle, key, None).map(ok),
+            (b"commit", 3) => self.close(handle).await.map(ok),
+            (b"abort", 3) => {
+                let found = self.hub().pending(handle, 0).map(drop);
+                found
+                    .map(|()| {
+                        self.hub()
+                            .end(handle.0, TransactionStage::Aborted, "on request")
+                    })
+                    .map(ok)
+            }
+            _ => Err(RedisError::Syntax),
+        };
+        result.unwrap_or_else(|reason| error(&reason))
+    }
+
+    fn open(
+        &self,
+        client: Option<ClientId>,
+        entry: &StoreEntry<'_>,
+        level: &[u8],
+    ) -> Result<Vec<u8>, RedisError> {
+        let isolation = Isolation::ALL
+            .into_iter()
+            .find(|it| level.eq_ignore_ascii_case(it.name().as_bytes()));
+        let buffer = TransactionBuffer {
+            client,
+            database: entry.database,
+            last_used: self.now(),
+            bytes: 0,
+            reads: BTreeMap::new(),
+            writes: BTreeMap::new(),
+        };
+        let number = self
+            .hub()
+            .begin(isolation.ok_or(RedisError::Syntax)?, Some(buffer))
+            .ok_or(TOO_MANY)?;
+        Ok(reply(entry.protocol, |reply| reply.integer(number as i64)))
+    }
+
+    async fn get(
+        &self,
+        handle: Handle,
+        protocol: RespVersion,
+        key: &[u8],
+    ) -> Result<Vec<u8>, RedisError> {
+        let (isolation, database) = self
+            .hub()
+            .pending(handle, 0)
+            .map(|it| (it.0, it.1.database))?;
+        if let Some(value) = self
+            .view()
+            .buffered_write(handle.0, isolation, database, key)
+        {
+            return Ok(reply(protocol, |reply| {
+                reply.bulk_or_null(value.as_deref())
+            }));
+        }
+        let read = self.inspect(
+            protocol,
+            database,
+            [b"get", key],
+            isolation == Isolation::ReadUncommitted,
+        );
+        let (value, version) = read.await.map_err(to_redis_error)?;
+        if isolation == Isolation::Serializable {
+            let mut hub = self.hub();
+            let (_, buffer) = hub.pending(handle, KEY_OVERHEAD_BYTES + key.len())?;
+            if *buffer.reads.entry(key.into()).or_insert(version) != version {
+                hub.end(
+                    handle.0,
+                    TransactionStage::Aborted,
+                    "a key that it read has changed",
+                );
+                return Err(CONFLICT);
+            }
+        }
+        Ok(value)
+    }
+
+    fn put(&self, handle: Handle, key: &[u8], value: Option<&[u8]>) -> Result<(), RedisError> {
+        let bytes = KEY_OVERHEAD_BYTES + key.len() + value.map_or(0, <[u8]>::len);
+        self.hub()
+            .pending(handle, bytes)?
+            .1
+            .writes
+            .insert(key.into(), value.map(Vec::from));
+        Ok(())
+    }
+
+    async fn close(&self, handle: Handle) -> Result<(), RedisError> {
+        let builder = self.hub().pending(handle, 0)?.1.to_entry();
+        let entry = StoreEntry::parse(builder.bytes()).map_err(|_| RedisError::Syntax)?;
+        match self
+            .commit(handle.0, &entry, builder.len())
+            .await
+            .map_err(to_redis_error)?
+        {
+            CommitVerdict::Committed(_) => Ok(()),
+            CommitVerdict::Conflict => Err(CONFLICT),
+            CommitVerdict::Refused(reason) => Err(reason),
+        }
+    }
+}
+
+impl Attempt<'_> {
+    /// Returns `Committed`, or the reason for not committing.
+    async fn run(&mut self) -> Result<ShardResponse, Failure> {
+        let (handle, shards) = (self.handle, self.plan.participants());
+        let Some((&primary, others)) = shards.split_last() else {
+            return Ok(ShardResponse::Committed);
+        };
+        let set_stage = |number, stage| {
+            handle
+                .hub()
+                .transactions
+                .set_stage(number, stage, shards.len())
+        };
+        set_stage(self.number, TransactionStage::Preparing);
+        if others.is_empty() {
+            let response = handle
+                .call(primary, &ShardOperation::Run(self.plan.work(primary)))
+                .await?;
+            return Ok(self.record_response(primary, response));
+        }
+        let Some(id) = handle.hub().next_attempt() else {
+            return Ok(ShardResponse::Busy);
+        };
+        let decision = self.decide(id, &shards, primary, others).await;
+        if decision == Err(Failure::Unknown) {
+            return decision;
+        }
+        let is_committed = decision == Ok(ShardResponse::Committed);
+        set_stage(
+            self.number,
+            if is_committed {
+                TransactionStage::Committed
+            } else {
+                TransactionStage::RollingBack
+            },
+        );
+        let recipients = if is_committed { others } else { &self.locked };
+        let responses = handle
+            .call_all(recipients, &|_| ShardOperation::Finish { id, is_committed })
+            .await;
+        if is_committed && responses.iter().all(Result::is_ok) {
+            handle.hub().transactions.on_finished(primary, id);
+            for (shard, response) in others.iter().zip(responses) {
+                self.record_response(*shard, response?);
+            }
+        }
+        decision
+    }
+
+    fn record_response(&mut self, shard: ShardId, response: ShardResponse) -> ShardResponse {
+        let ShardResponse::Executed(replies) = response else {
+            return response;
+        };
+        self.plan.on_replies(shard, replies.0);
+        ShardResponse::Committed
+    }
+
+    async fn decide(
+        &mut self,
+        id: TransactionId,
+        all: &[ShardId],
+        primary: ShardId,
+        others: &[ShardId],
+    ) -> Result<ShardResponse, Failure> {
+        let handle = self.handle;
+        if self.plan.gathers()
+            && let Some(rejection) = self.prepare(id, primary, all).await?
+        {
+            return Ok(rejection);
+        }
+        if let Some(rejection) = self.prepare(id, primary, others).await? {
+            return Ok(rejection);
+        }
+        let finished = handle.hub().transactions.take_finished(primary);
+        let decide = ShardOperation::Decide {
+            id,
+            others: others.into(),
+            work: self.plan.work(primary),
+            finished,
+        };
+        let response = handle.call_with_retry(primary, &decide, self.since).await?;
+        Ok(self.record_response(primary, response))
+    }
+
+    /// Prepares on `shards`. Returns the first rejection, if any.
+    async fn prepare(
+        &mut self,
+        id: TransactionId,
+        primary: ShardId,
+        shards: &[ShardId],
+    ) -> Result<Option<ShardResponse>, Failure> {
+        let (handle, wants_items) = (self.handle, self.plan.gathers());
+        let operation = |shard| ShardOperation::Prepare {
+            id,
+            primary,
+            work: self.plan.work(shard),
+            wants_items,
+        };
+        let mut responses = Vec::new();
+        if self.is_first {
+            responses = handle.call_all(shards, &operation).await;
+        }
+        while let (Some(shard), None | Some(Ok(ShardResponse::Prepared { .. }))) =
+            (shards.get(responses.len()), responses.last())
+        {
+            responses.push(
+                handle
+                    .call_with_retry(*shard, &operation(*shard), self.since)
+                    .await,
+            );
+        }
+        let (mut all, mut now_ms, mut result) = (Vec::new(), 0, Ok(None));
+        for (shard, response) in shards.iter().zip(responses) {
+            match response {
+                Ok(ShardResponse::Prepared { items, clock }) => {
+                    all.extend(items.0);
+                    now_ms = clock.max(now_ms);
+                    self.locked.push(*shard);
+                }
+                // Nothing was decided. If the shard has prepared, it asks the primary later.
+                Err(Failure::Unknown) => result = Ok(Some(ShardResponse::Aborted)),
+                rejection => result = rejection.map(Some),
+            }
+        }
+        if wants_items && result == Ok(None) {
+            let (seed, quota) = (handle.random(), handle.view().config.quota);
+            self.plan
+                .compute(
+                    &all,
+                    EntryStamp {
+                        now_ms,
+                        seed,
+                        quota,
+                    },
+                )
+                .ok_or(Failure::Busy)?;
+        }
+        result
+    }
+}
+
+impl TransactionBuffer {
+    /// Builds the entry that `WATCH` and `MULTI` would produce.
+    fn to_entry(&self) -> EntryBuilder {
+        let database = self.database;
+        let watched = self.reads.iter().map(|(key, &version)| WatchedKey {
+            key: key[..].into(),
+            database,
+            version,
+        });
+        let mut builder =
+            EntryBuilder::transaction(RespVersion::Resp2, database, &watched.collect::<Vec<_>>());
+        for (key, value) in &self.writes {
+            match value {
+                Some(value) => builder.push_args(&[b"set", key, value]),
+                None => builder.push_args(&[b"del", key]),
+            }
+        }
+        builder
     }
 }

@@ -4,14 +4,13 @@ pub mod netio;
 pub mod network;
 mod tables;
 
-use super::classes::RateShaper;
 use super::cores::ForwardingCore;
 use super::flows::FlowCache;
 use super::path::DataPath;
+use super::queues::RateShaper;
 use super::{Fabric, NICS, ROUTED_CONNECTIONS_MAX};
 use crate::net::network::Network;
-use crate::subsystem::CommandResult;
-use crate::subsystem::{Call, CommandOutcome, KernelContext};
+use crate::subsystem::{Call, CommandOutcome, CommandResult, KernelContext};
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;

@@ -2,12 +2,12 @@
 
 use super::network::ON_OR_OFF;
 use super::{NO_MEMORY, RATE, check_memory, configure, fabric, parse_rate, required_arguments};
-use crate::net::fabric::classes::{QUEUE_MARKS, RateShaper, TrafficClass};
-use crate::net::fabric::decide::FlowAction;
-use crate::net::fabric::flows::CachedFlow;
-use crate::net::fabric::port::NODE;
-use crate::net::fabric::queues::{ClassShare, QueueDiscipline};
+use crate::net::fabric::flows::{CachedFlow, FlowAction};
+use crate::net::fabric::queues::{
+    ClassShare, QUEUE_MARKS, QueueDiscipline, RateShaper, TrafficClass,
+};
 use crate::net::fabric::setup::NO_NIC;
+use crate::net::fabric::switch::NODE;
 use crate::net::fabric::{Fabric, NICS, POOL, PathCounters, bench};
 use crate::net::network::Network;
 use crate::subsystem::*;

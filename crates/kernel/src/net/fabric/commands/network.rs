@@ -2,13 +2,11 @@
 
 use super::{RATE, check_memory, configure, parse_rate, required_arguments, tables};
 use crate::net::fabric::PORT_FORWARDS_MAX;
-use crate::net::fabric::classes::TrafficClass;
-use crate::net::fabric::mirror::MirrorRing;
 use crate::net::fabric::path::DataPath;
-use crate::net::fabric::port::{PortKind, PortSettings};
+use crate::net::fabric::queues::TrafficClass;
 use crate::net::fabric::router::PortForward;
 use crate::net::fabric::setup::{NO_PORT, NetworkSpec, refuse_if};
-use crate::net::fabric::switch::NetworkState;
+use crate::net::fabric::switch::{MirrorRing, NetworkState, PortKind, PortSettings};
 use crate::subsystem::*;
 use alloc::format;
 use alloc::vec::Vec;

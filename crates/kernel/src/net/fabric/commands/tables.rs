@@ -1,10 +1,10 @@
 //! The read-only actions of the `network` command.
 
 use super::fabric;
+use crate::net::fabric::Fabric;
 use crate::net::fabric::headers::Mac;
-use crate::net::fabric::port::SwitchPort;
-use crate::net::fabric::switch::{Switch, uplink_of};
-use crate::net::fabric::{Fabric, classes::TrafficClass};
+use crate::net::fabric::queues::TrafficClass;
+use crate::net::fabric::switch::{Switch, SwitchPort, uplink_of};
 use crate::net::network::Network;
 use crate::subsystem::{Call, KernelContext};
 use alloc::format;

@@ -1,17 +1,16 @@
 //! `log`: shows the kernel log, and sets what is logged.
 
 mod filter;
-mod lines;
 
 use crate::observe::exporter::Exporter;
 use crate::subsystem::*;
+use core::fmt;
 use filter::LogFilter;
-use lines::{json_line, text_line};
 use rayos_base::fixed::Text;
+use rayos_base::json::Quoted;
 use rayos_base::limits::LOG_RECORDS_MAX;
 use rayos_base::log::{Level, Log, Record};
-use rayos_base::report::Report;
-use rayos_base::report::Value;
+use rayos_base::report::{Report, Value};
 use rayos_base::wall_time::WallTime;
 
 const LEVELS: &[&str] = &Level::NAMES;
@@ -164,4 +163,32 @@ fn level(call: &Call, cx: &mut KernelContext, out: &mut Report) -> CommandResult
     out.text("").line(format_args!("logging {levels}"));
     log.set_levels(levels);
     Ok(CommandOutcome::Done)
+}
+
+pub fn json_line(record: &Record, time: Option<WallTime>) -> impl fmt::Display {
+    fmt::from_fn(move |f| {
+        write!(f, "{{\"number\":{},\"time\":", record.number)?;
+        match time {
+            Some(time) => write!(f, "\"{time}\"")?,
+            None => f.write_str("null")?,
+        }
+        write!(f, ",\"at_ns\":{}", record.at.as_nanos())?;
+        write!(f, ",\"level\":\"{}\"", record.level.name())?;
+        write!(f, ",\"source\":{}", Quoted(record.source))?;
+        if let Some(trace) = record.trace {
+            write!(f, ",\"trace\":\"{trace}\"")?;
+        }
+        write!(f, ",\"text\":{}}}", Quoted(&record.text))
+    })
+}
+
+pub fn text_line(record: &Record, time: Option<WallTime>) -> impl fmt::Display {
+    fmt::from_fn(move |f| {
+        match time {
+            Some(time) => write!(f, "{time}")?,
+            None => write!(f, "{} s", record.at)?,
+        }
+        let (level, source, text) = (record.level.name(), record.source, &record.text);
+        write!(f, " {level} {source}: {text}")
+    })
 }

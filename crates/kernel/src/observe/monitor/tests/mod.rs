@@ -1,5 +1,4 @@
 //! Monitoring tests with synthetic measurements.
 
-mod payload;
 mod watcher;
 mod webhook;

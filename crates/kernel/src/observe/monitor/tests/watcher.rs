@@ -1,8 +1,9 @@
 //! Tests of the conditions under which alerts fire and resolve.
 
 use crate::config::alert_rule::{AlertRule, Severity};
-use crate::observe::monitor::series::AlertPhase;
-use crate::observe::monitor::watcher::{AlertEvaluator, EVALUATION_INTERVAL, RuleOrigin};
+use crate::observe::monitor::watcher::{
+    AlertEvaluator, AlertPhase, EVALUATION_INTERVAL, RuleOrigin,
+};
 use crate::observe::monitor::{ALERT_RULES_MAX, ALERT_SERIES_MAX};
 use rayos_base::histogram::Histogram;
 use rayos_base::measurement::{Labels, Measurement, Value};

@@ -4,22 +4,13 @@
 //! Invariants: each violation has one start and one end, each with an entry in the trail; a
 //! requirement whose facts are unknown is never reported as met.
 
-mod facts;
-mod requirements;
-#[cfg(test)]
-mod tests;
-
-pub use facts::{
-    AnchorFacts, BootFacts, ComplianceFacts, DefaultFacts, Denials, PolicyFacts, SecretFacts,
-    VerificationFacts,
-};
-pub use requirements::{ComplianceStatus, Requirement, SECRET_BYTES_MIN};
-
 use super::AuditTrail;
-use super::event::TrailEvent;
-use super::vocabulary::{Kind, Level, Outcome, Verb};
+use super::entry::{Kind, Level, Outcome, TrailEvent, Verb};
+use crate::security::audit::anchors::{ANCHOR_ENTRIES, ANCHOR_PERIOD};
+use crate::security::audit::verify::VERIFY_PERIOD;
 use crate::security::limits::COMPLIANCE_VIOLATIONS_MAX;
 use alloc::collections::VecDeque;
+use rayos_base::digest::Digest;
 use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 
@@ -27,6 +18,14 @@ use rayos_base::time::{Duration, Instant};
 const STEP_PERIOD_MIN: Duration = Duration::from_secs(1);
 /// The longest time between two evaluations.
 const STEP_PERIOD_MAX: Duration = Duration::from_secs(10);
+
+/// The last verification may be as old as three periods.
+const VERIFIED_WITHIN: Duration = Duration::from_nanos(VERIFY_PERIOD.as_nanos() * 3);
+/// Grace period for an anchor that is due, and how many entries may arrive meanwhile.
+const ANCHOR_GRACE: Duration = Duration::from_secs(120);
+const ANCHOR_GRACE_ENTRIES: u64 = ANCHOR_ENTRIES / 8;
+/// Shorter secrets can be brute-forced.
+pub const SECRET_BYTES_MIN: usize = 16;
 
 /// The current state of a requirement, and its history.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -189,3 +188,208 @@ impl AuditTrail {
         });
     }
 }
+
+/// Inputs of an evaluation. An unknown fact is `None`, and makes the requirement that needs it unknown.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct ComplianceFacts {
+    pub denials: Option<Denials>,
+    pub boot: Option<BootFacts>,
+    pub verification: Option<VerificationFacts>,
+    pub anchors: Option<AnchorFacts>,
+    pub policy: Option<PolicyFacts>,
+    /// Tenants other than the kernel that hold ADMIN.
+    pub tenants_with_admin: Option<u32>,
+    pub defaults: Option<DefaultFacts>,
+    pub secrets: Option<SecretFacts>,
+}
+
+/// Denied operations.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Denials {
+    /// As counted by the gate and the device handlers.
+    pub counted: u64,
+    /// As found in the trail: `AuditTrail::operations_denied`.
+    pub recorded: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct BootFacts {
+    pub has_tpm: bool,
+    /// There was a TPM, but it failed.
+    pub is_lost: bool,
+    /// A part of the boot is missing from the measurements or the log.
+    pub is_incomplete: bool,
+    /// Boot phases that have not been measured.
+    pub phases_unmeasured: u32,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct VerificationFacts {
+    /// When the last verification ended.
+    pub at: Instant,
+    pub has_finding: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct AnchorFacts {
+    /// Whether any anchor has succeeded.
+    pub is_anchored: bool,
+    pub entries_unanchored: u64,
+    /// The time of the newest anchor, or the boot time if there is no anchor yet.
+    pub at: Instant,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct PolicyFacts {
+    pub active: Digest,
+    /// The newest policy that was measured into PCR 10.
+    pub measured: Option<Digest>,
+}
+
+/// The result of checking every device capability for every tenant without grants.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct DefaultFacts {
+    pub tried: u32,
+    pub allowed: u32,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SecretFacts {
+    /// The length of the shortest secret; `None` without secrets.
+    pub shortest_bytes: Option<usize>,
+    /// Whether an HTTP client can make changes without a token.
+    pub is_open_without_token: bool,
+}
+
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum Requirement {
+        DenialsRecorded => "denials-recorded",
+        BootAttested => "boot-attested",
+        TrailVerified => "trail-verified",
+        TrailAnchored => "trail-anchored",
+        PolicyMeasured => "policy-measured",
+        TenantsUnprivileged => "tenants-unprivileged",
+        TenantsDeniedByDefault => "tenants-denied-by-default",
+        SecretsStrong => "secrets-strong",
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ComplianceStatus {
+    Met,
+    Violated(&'static str),
+    /// The required facts are unknown.
+    Unknown,
+}
+
+impl ComplianceStatus {
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Met => "met",
+            Self::Violated(_) => "violated",
+            Self::Unknown => "unknown",
+        }
+    }
+
+    fn of(is_met: bool, otherwise: &'static str) -> Self {
+        match is_met {
+            true => Self::Met,
+            false => Self::Violated(otherwise),
+        }
+    }
+}
+
+impl Requirement {
+    pub const fn description(self) -> &'static str {
+        match self {
+            Self::DenialsRecorded => "every denied operation is in the audit trail",
+            Self::BootAttested => "a TPM is present and every boot phase is measured",
+            Self::TrailVerified => "the trail was verified in the last 15 minutes",
+            Self::TrailAnchored => {
+                "no entry stays unanchored for more than an hour or 4096 entries"
+            }
+            Self::PolicyMeasured => "the policy in force is measured into PCR 10",
+            Self::TenantsUnprivileged => "no tenant holds ADMIN",
+            Self::TenantsDeniedByDefault => "tenants without grants cannot use any device",
+            Self::SecretsStrong => "secrets have at least 16 bytes, and changes require one",
+        }
+    }
+
+    pub fn evaluate(self, now: Instant, facts: &ComplianceFacts) -> ComplianceStatus {
+        let status = match self {
+            Self::DenialsRecorded => facts.denials.map(|denials| {
+                let is_met = denials.counted == denials.recorded;
+                ComplianceStatus::of(is_met, "denials are missing from the trail")
+            }),
+            Self::BootAttested => facts.boot.map(|boot| match (boot.has_tpm, boot.is_lost) {
+                (false, false) => ComplianceStatus::Violated("no TPM"),
+                (false, true) => ComplianceStatus::Violated("the TPM failed"),
+                (true, _) if boot.is_incomplete => ComplianceStatus::Violated(
+                    "the PCRs do not cover the whole boot; see tpm status",
+                ),
+                (true, _) => ComplianceStatus::of(
+                    boot.phases_unmeasured == 0,
+                    "a boot phase is not measured",
+                ),
+            }),
+            Self::TrailVerified => facts.verification.map(|last| {
+                let is_fresh = now.since(last.at) <= VERIFIED_WITHIN;
+                match last.has_finding {
+                    true => ComplianceStatus::Violated("the last verification failed"),
+                    false => ComplianceStatus::of(is_fresh, "the last verification is too old"),
+                }
+            }),
+            Self::TrailAnchored => return evaluate_anchors(now, facts),
+            Self::PolicyMeasured => facts.policy.map(|policy| {
+                let is_met = policy.measured == Some(policy.active);
+                ComplianceStatus::of(is_met, "the policy in force was not measured")
+            }),
+            Self::TenantsUnprivileged => facts
+                .tenants_with_admin
+                .map(|count| ComplianceStatus::of(count == 0, "a tenant holds ADMIN")),
+            Self::TenantsDeniedByDefault => {
+                let known = facts.defaults.filter(|defaults| defaults.tried > 0);
+                known.map(|defaults| {
+                    ComplianceStatus::of(
+                        defaults.allowed == 0,
+                        "a tenant without grants can use a device",
+                    )
+                })
+            }
+            Self::SecretsStrong => facts.secrets.map(|secrets| {
+                let is_long = |bytes| bytes >= SECRET_BYTES_MIN;
+                match secrets.is_open_without_token {
+                    true => ComplianceStatus::Violated("changes are possible without a token"),
+                    false => ComplianceStatus::of(
+                        secrets.shortest_bytes.is_none_or(is_long),
+                        "a secret is shorter than 16 bytes",
+                    ),
+                }
+            }),
+        };
+        status.unwrap_or(ComplianceStatus::Unknown)
+    }
+}
+
+/// The result is unknown until the first anchor, unless the first anchor is overdue.
+fn evaluate_anchors(now: Instant, facts: &ComplianceFacts) -> ComplianceStatus {
+    let Some(anchors) = facts.anchors else {
+        return ComplianceStatus::Unknown;
+    };
+    let is_old = now > anchors.at + ANCHOR_PERIOD + ANCHOR_GRACE;
+    if anchors.entries_unanchored > ANCHOR_ENTRIES + ANCHOR_GRACE_ENTRIES {
+        return ComplianceStatus::Violated("too many entries are not anchored");
+    }
+    match (
+        anchors.entries_unanchored > 0 && is_old,
+        anchors.is_anchored,
+    ) {
+        (true, _) => ComplianceStatus::Violated("the last anchor is too old"),
+        (false, true) => ComplianceStatus::Met,
+        (false, false) => ComplianceStatus::Unknown,
+    }
+}
+
+#[cfg(test)]
+mod tests;

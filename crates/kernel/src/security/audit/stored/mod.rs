@@ -3,15 +3,16 @@
 //! This module does no I/O. A record is either the start of a run of entries, which says
 //! where the run continues from, or an entry with the hash after it.
 
-mod check;
 mod record;
-#[cfg(test)]
-mod tests;
 
-pub use check::{StoredTrailCheck, StoredTrailFinding, StoredTrailSummary};
 pub use record::{EntryBytes, RecordBytes, TrailRecord, encode_entry, encode_start};
 
 use super::entry::ChainLink;
+use crate::security::audit::AuditChain;
+use crate::security::audit::entry::Verb;
+use crate::security::limits::AUDIT_TEXT_MAX;
+use rayos_base::digest::{Digest, Hex, sha256};
+use rayos_base::fixed::Text;
 
 /// Whether the run that starts at `from` belongs to the same boot as the run that ended at `before`. Entries between
 /// them may be missing.
@@ -26,3 +27,163 @@ pub struct TrailPosition {
     pub boot: u64,
     pub link: ChainLink,
 }
+
+/// A summary of the stored trail, collected without verifying hashes.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct StoredTrailSummary {
+    /// The end of the stored trail.
+    pub last: Option<TrailPosition>,
+    pub entries: u64,
+    pub boots: u64,
+    /// Records that cannot be parsed.
+    pub malformed: u64,
+}
+
+/// A problem in the stored trail.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum StoredTrailFinding {
+    #[error("entry {number} of boot {boot} was modified")]
+    Changed { boot: u64, number: u64 },
+    #[error("entry {number} of boot {boot} is missing")]
+    Missing { boot: u64, number: u64 },
+    /// A boot does not continue where the previous one ended.
+    #[error("boot {boot} does not continue the trail of the previous boot")]
+    Discontinuous { boot: u64 },
+    /// The `join` entry of a boot names a different end of the previous boot.
+    #[error("boot {boot} names a different end of the previous boot")]
+    JoinMismatch { boot: u64 },
+    /// The newest stored entry differs from the one in memory.
+    #[error("entry {number} of boot {boot} differs from the one in memory")]
+    MemoryMismatch { boot: u64, number: u64 },
+    #[error("record {record} is not an audit record")]
+    Malformed { record: u64 },
+}
+
+/// A verification in progress, one record per step.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct StoredTrailCheck {
+    at: Option<TrailPosition>,
+    /// The end of the boot before the current one.
+    before: Option<TrailPosition>,
+    pub entries: u64,
+    pub boots: u64,
+}
+
+impl StoredTrailSummary {
+    pub fn replay(&mut self, record: &[u8]) {
+        match TrailRecord::parse(record) {
+            None => self.malformed += 1,
+            Some(TrailRecord::Start { from, before }) => {
+                let is_first = self.last.is_none() || !is_same_boot(&from, before.as_ref());
+                self.boots += u64::from(is_first);
+                self.last = Some(from);
+            }
+            Some(TrailRecord::Entry { hash, bytes }) => {
+                self.entries += 1;
+                // The start of this boot was dropped from the log, so only its entries are
+                // known.
+                let boot = self.last.map_or(0, |last| last.boot);
+                self.boots += u64::from(self.last.is_none());
+                let entries = bytes.number.saturating_add(1);
+                self.last = Some(TrailPosition {
+                    boot,
+                    link: ChainLink { entries, hash },
+                });
+            }
+        }
+    }
+
+    /// The text of the `join` entry that continues from `point`. It is compared with texts on
+    /// disk, so it must never change.
+    pub fn join_text(point: &TrailPosition) -> Text<AUDIT_TEXT_MAX> {
+        let (hash, entries) = (Hex(&point.link.hash), point.link.entries);
+        Text::format(format_args!("{hash} behind {entries} entries"))
+    }
+}
+
+impl StoredTrailCheck {
+    pub fn step(&mut self, lsn: u64, record: &[u8]) -> Result<(), StoredTrailFinding> {
+        match TrailRecord::parse(record) {
+            None => Err(StoredTrailFinding::Malformed { record: lsn }),
+            Some(TrailRecord::Start { from, before }) => self.begin(from, before),
+            Some(TrailRecord::Entry { hash, bytes }) => self.check_entry(hash, &bytes),
+        }
+    }
+
+    fn begin(
+        &mut self,
+        from: TrailPosition,
+        before: Option<TrailPosition>,
+    ) -> Result<(), StoredTrailFinding> {
+        let boot = from.boot;
+        // Dropped records cannot be compared. A boot whose start was dropped has number 0.
+        if let Some(at) = self.at {
+            let is_same = before.is_some_and(|before| before.link == at.link);
+            let is_named = at.boot == 0 || before.is_some_and(|before| before.boot == at.boot);
+            if !is_same || !is_named {
+                return Err(StoredTrailFinding::Discontinuous { boot });
+            }
+        }
+        let continues = is_same_boot(&from, before.as_ref());
+        if self.at.is_none() || !continues {
+            self.boots += 1;
+            // The previous boot is named only at the start of a boot.
+            self.before = before.filter(|_| !continues);
+        }
+        self.at = Some(from);
+        Ok(())
+    }
+
+    fn check_entry(
+        &mut self,
+        hash: Digest,
+        bytes: &EntryBytes<'_>,
+    ) -> Result<(), StoredTrailFinding> {
+        let number = bytes.number;
+        let boot = self.at.map_or(0, |at| at.boot);
+        match self.at {
+            // The oldest stored entry: the one before it was dropped.
+            None => self.boots += 1,
+            Some(at) if at.link.entries != number => {
+                let number = at.link.entries;
+                return Err(StoredTrailFinding::Missing { boot, number });
+            }
+            Some(at) if sha256(&[&at.link.hash, bytes.all]) != hash => {
+                return Err(StoredTrailFinding::Changed { boot, number });
+            }
+            Some(_) => {}
+        }
+        if bytes.texts[3] == Verb::Join.name() && boot > 0 {
+            let named = self
+                .before
+                .map(|before| StoredTrailSummary::join_text(&before));
+            if named.is_some_and(|named| named.as_str() != bytes.texts[6]) {
+                return Err(StoredTrailFinding::JoinMismatch { boot });
+            }
+        }
+        self.entries += 1;
+        let entries = number.saturating_add(1);
+        self.at = Some(TrailPosition {
+            boot,
+            link: ChainLink { entries, hash },
+        });
+        Ok(())
+    }
+
+    /// Compares the end of the stored trail with the trail in memory, if it is of this boot.
+    pub fn end(&self, boot: u64, chain: &AuditChain) -> Result<(), StoredTrailFinding> {
+        let Some(at) = self.at.filter(|at| at.boot == boot) else {
+            return Ok(());
+        };
+        match chain.hash_at(at.link.entries) {
+            Some(hash) if *hash != at.link.hash => {
+                let number = at.link.entries.saturating_sub(1);
+                Err(StoredTrailFinding::MemoryMismatch { boot, number })
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

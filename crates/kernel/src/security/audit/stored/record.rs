@@ -1,7 +1,7 @@
 //! The encoding of the records on disk.
 
 use super::TrailPosition;
-use crate::security::audit::chain::SealedEntry;
+use crate::security::audit::SealedEntry;
 use crate::security::audit::entry::{ChainLink, ENCODED_BYTES_MAX};
 use rayos_base::digest::Digest;
 use rayos_base::fixed::Vec;

@@ -6,7 +6,7 @@ use crate::workloads::containers::program::ProgramError;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_peer::bulk::{BulkId, BulkService, BulkStreams};
-use rayos_wasi::pages::PageBatch;
+use rayos_wasi::transit::PageBatch;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 

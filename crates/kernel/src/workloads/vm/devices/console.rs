@@ -1,11 +1,10 @@
 //! One terminal for the serial line and virtio console (virtio 1.2, 5.3).
 
-use super::VmDeviceKind;
-use super::account::{BATCH, VmAccount};
+use super::{BATCH, VmAccount, VmDeviceKind};
 use crate::handlers::Operation;
 use crate::security::Security;
 use crate::subsystem::KernelContext;
-use crate::workloads::containers::stdout::StdoutBuffer;
+use crate::workloads::containers::container::StdoutBuffer;
 use crate::workloads::vm::machine::VmBoard;
 use alloc::string::String;
 use rayos_base::capability::{Capability, CapabilityRequest};

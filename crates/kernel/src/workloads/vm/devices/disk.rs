@@ -2,9 +2,8 @@
 //!
 //! Data is copied once: a volume checksums it, so the guest must not be able to change it meanwhile.
 
-use super::VmDeviceKind;
-use super::account::{Admitted, BATCH, VmAccount, VmDenial};
 use super::virtio::DescriptorChain;
+use super::{Admitted, BATCH, VmAccount, VmDenial, VmDeviceKind};
 use crate::handlers::Operation;
 use crate::storage::Storage;
 use crate::subsystem::KernelContext;

@@ -1,7 +1,6 @@
 //! The guest's entropy device (virtio 1.2, 5.4).
 
-use super::VmDeviceKind;
-use super::account::{BATCH, VmAccount};
+use super::{BATCH, VmAccount, VmDeviceKind};
 use crate::subsystem::KernelContext;
 use crate::workloads::vm::machine::VmBoard;
 

@@ -4,8 +4,7 @@
 //!
 //! Limits: `RESOURCES_MAX` resources, each backed by `RUNS_MAX` runs of memory.
 
-use super::account::{Admitted, BATCH, VmAccount};
-use super::{VmDeviceKind, bytes_of, words_of};
+use super::{Admitted, BATCH, VmAccount, VmDeviceKind, bytes_of, words_of};
 use crate::handlers::Operation;
 use crate::subsystem::KernelContext;
 use crate::workloads::vm::machine::VmBoard;

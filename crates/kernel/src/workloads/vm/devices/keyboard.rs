@@ -1,7 +1,6 @@
 //! The guest's keyboard (virtio 1.2, 5.8).
 
-use super::account::{Admitted, BATCH, VmAccount};
-use super::{VmDeviceKind, bytes_of};
+use super::{Admitted, BATCH, VmAccount, VmDeviceKind, bytes_of};
 use crate::handlers::{InputKind, Operation};
 use crate::subsystem::KernelContext;
 use crate::workloads::vm::machine::VmBoard;

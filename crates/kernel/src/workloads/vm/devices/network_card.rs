@@ -1,16 +1,29 @@
 //! The guest's network card (virtio 1.2, 5.1), with segmentation offload.
 //!
 //! Invariant: a frame is only sent with the card's own source address, and the guest cannot modify it after the check.
+//!
+//! Invariant: a frequently hit rule moves ahead only of rules with the same verdict, so reordering never changes a
+//! decision.
 
-use super::filter::GuestFilter;
-use super::packet::{self, FRAME_BYTES_MAX, PacketLayout};
+use super::packet::{self, ETHERNET_BYTES, FRAME_BYTES_MAX, PacketLayout, ip_header};
 use super::virtio::{DescriptorChain, GuestTransport};
+use super::{VmAccount, VmDenial, VmDeviceKind};
+use crate::handlers::Operation;
+use crate::net::frame_port::remote_port;
+use crate::net::network::Network;
 use crate::net::vm_nics::VmFrame;
+use crate::subsystem::KernelContext;
+use crate::workloads::vm::machine::VmBoard;
+use crate::workloads::vm::settings::VmSettings;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use core::cmp::Reverse;
 use rayos_base::network_port::Offload;
+use rayos_base::tenant::Tenant;
+use rayos_firewall::{Rule, Tuple, Verdict};
 use rayos_platform::memory::guest::GuestMemory;
 use rayos_socket::packet::Direction;
+use rayos_socket::packet::protocol::{TCP, UDP};
 use serde::{Deserialize, Serialize};
 
 const HOST_TSO: u64 = 1 | 1 << 11 | 1 << 12;
@@ -30,6 +43,10 @@ pub const FRAMES_MAX: usize = 64;
 const BYTES_MAX: usize = 256 << 10;
 /// Receive buffers per frame.
 const BUFFERS_MAX: usize = 64;
+
+/// The rules are re-sorted after this many packets.
+const SORT_EVERY: u64 = 256;
+const ARP: [u8; 2] = [8, 6];
 
 #[derive(Default, Serialize, Deserialize)]
 pub struct NetworkCard {
@@ -202,4 +219,211 @@ fn header(offload: Offload, buffers: u16) -> [u8; HEADER_BYTES] {
         }
     }
     header
+}
+
+pub struct GuestLink {
+    mac: [u8; 6],
+    /// Frames waiting for quota, or forwarded from another node during a migration.
+    pub rx_queue: VecDeque<VmFrame>,
+    /// Admitted frames waiting for the NIC.
+    tx_queue: VecDeque<VmFrame>,
+    /// Whether a full card or the quota blocks reception.
+    is_blocked: bool,
+    /// Bytes passed to the card since this counter was last reset.
+    pub received_bytes: usize,
+}
+
+impl GuestLink {
+    pub fn attach(
+        cx: &mut KernelContext,
+        settings: &VmSettings,
+        board: &mut VmBoard,
+    ) -> Result<Self, &'static str> {
+        let (network, mac) = (cx.get_mut::<Network>(), settings.mac.unwrap_or_default());
+        network.attach_workload(&settings.name, &settings.port, mac)?;
+        let devices = &mut board.chipset.devices;
+        devices.card.segments_bytes_max = network.vm_tso_bytes_max(mac);
+        if core::mem::replace(&mut devices.card.mac, mac) != mac {
+            devices
+                .transport(VmDeviceKind::Network)
+                .on_configuration_changed();
+        }
+        Ok(Self {
+            mac,
+            rx_queue: VecDeque::new(),
+            tx_queue: VecDeque::new(),
+            is_blocked: false,
+            received_bytes: 0,
+        })
+    }
+
+    pub fn detach(&self, cx: &mut KernelContext) {
+        cx.get_mut::<Network>().detach_vm_nic(self.mac);
+    }
+
+    /// Announces the card's new location to switches with a RARP request, as QEMU does.
+    pub fn announce(&mut self) {
+        let own = &self.mac[..];
+        let frame = [
+            &[0xff; 6],
+            own,
+            &[0x80, 0x35, 0, 1, 8, 0, 6, 4, 0, 3],
+            own,
+            &[0; 4],
+            own,
+            &[0; 22],
+        ];
+        self.tx_queue.push_back(without_offload(frame.concat()));
+    }
+
+    pub fn has_pending_rx(&self, network: &Network) -> bool {
+        !self.is_blocked && (!self.rx_queue.is_empty() || network.has_vm_frame(self.mac))
+    }
+
+    /// Takes all frames not yet delivered to the guest.
+    pub fn take_undelivered(
+        &mut self,
+        cx: &mut KernelContext,
+        board: &mut VmBoard,
+    ) -> Vec<VmFrame> {
+        let waiting = core::iter::from_fn(|| cx.get_mut::<Network>().take_vm_frame(self.mac));
+        board
+            .chipset
+            .devices
+            .card
+            .received
+            .drain(..)
+            .chain(self.rx_queue.drain(..))
+            .chain(waiting)
+            .collect()
+    }
+
+    pub fn serve(&mut self, cx: &mut KernelContext, account: &mut VmAccount, board: &mut VmBoard) {
+        let card = &mut board.chipset.devices.card;
+        let before = (is_full(&card.sent), card.received.len());
+        let may_send = self.tx_queue.is_empty();
+        while may_send && let Some(frame) = card.sent.front() {
+            let operation = Operation::NetworkSend {
+                bytes: frame.bytes.len(),
+            };
+            match account.admit_frame(cx, operation, || remote_port(&frame.bytes, Direction::Out)) {
+                Ok(_) => self.tx_queue.extend(card.sent.pop_front()),
+                Err(VmDenial::Refused) => drop(card.sent.pop_front()),
+                Err(VmDenial::Throttled) => break,
+            }
+        }
+        if !may_send {
+            account.retry_soon(cx);
+        }
+        for _ in 0..FRAMES_MAX {
+            self.is_blocked = !card.can_receive();
+            if self.is_blocked {
+                break;
+            }
+            let next = self
+                .rx_queue
+                .pop_front()
+                .or_else(|| cx.get_mut::<Network>().take_vm_frame(self.mac));
+            let Some(frame) = next else {
+                break;
+            };
+            let operation = Operation::NetworkReceive {
+                bytes: frame.bytes.len(),
+            };
+            match account.admit_frame(cx, operation, || remote_port(&frame.bytes, Direction::In)) {
+                Ok(_) => {
+                    self.received_bytes += frame.bytes.len();
+                    card.received.push_back(frame);
+                }
+                Err(VmDenial::Refused) => {}
+                Err(VmDenial::Throttled) => {
+                    self.rx_queue.push_front(frame);
+                    self.is_blocked = true;
+                    break;
+                }
+            }
+        }
+        board.chipset.devices.has_work |= before != (is_full(&card.sent), card.received.len());
+    }
+
+    /// Sends the frames that `serve` admitted; does not need the VM's lock.
+    pub fn transmit(&mut self, cx: &mut KernelContext, account: &mut VmAccount) {
+        while let Some(VmFrame { bytes, offload }) = self.tx_queue.front() {
+            let is_sent = cx.with(|network: &mut Network, cx| {
+                network.send_from_vm(cx.now(), &mut cx.machine, &mut cx.handlers, bytes, *offload)
+            });
+            if !is_sent {
+                return account.retry_soon(cx);
+            }
+            self.tx_queue.pop_front();
+        }
+    }
+}
+
+#[derive(Clone, Copy, Default)]
+pub struct FilterLoad {
+    pub packets: u64,
+    pub denied: u64,
+    pub comparisons: u64,
+}
+
+#[derive(Default)]
+pub struct GuestFilter {
+    /// Rules and their recent hit counts.
+    rules: Vec<(Rule, u32)>,
+    pub load: FilterLoad,
+}
+
+impl GuestFilter {
+    pub fn set(&mut self, rules: &[Rule]) {
+        self.rules = rules.iter().map(|rule| (*rule, 0)).collect();
+    }
+
+    /// The first matching rule decides. Frames that cannot be inspected, such as VLAN frames, are denied.
+    pub fn allows(&mut self, frame: &[u8], direction: Direction) -> bool {
+        if self.rules.is_empty() || frame.get(12..ETHERNET_BYTES) == Some(&ARP) {
+            return true;
+        }
+        let is_allowed = tuple(frame, direction).is_some_and(|tuple| {
+            let found = self.rules.iter().position(|(rule, _)| rule.matches(&tuple));
+            self.load.comparisons += found.map_or(self.rules.len(), |index| index + 1) as u64;
+            found.is_none_or(|index| {
+                self.rules[index].1 += 1;
+                self.rules[index].0.verdict == Verdict::Allow
+            })
+        });
+        self.load.packets += 1;
+        self.load.denied += u64::from(!is_allowed);
+        if self.load.packets.is_multiple_of(SORT_EVERY) {
+            for run in self
+                .rules
+                .chunk_by_mut(|one, other| one.0.verdict == other.0.verdict)
+            {
+                run.sort_unstable_by_key(|(_, hits)| Reverse(*hits));
+                run.iter_mut().for_each(|(_, hits)| *hits /= 2);
+            }
+        }
+        is_allowed
+    }
+}
+
+fn tuple(frame: &[u8], direction: Direction) -> Option<Tuple> {
+    let ip = ip_header(frame)?;
+    let has_ports = matches!(ip.protocol, TCP | UDP) && ip.fragment.is_none_or(|it| it.offset == 0);
+    let payload = frame[ETHERNET_BYTES..].get(ip.payload_start..ip.end)?;
+    let ports = if has_ports {
+        u32::from_be_bytes(*payload.first_chunk()?)
+    } else {
+        0
+    };
+    Some(Tuple {
+        direction,
+        interface: 0,
+        tenant: Tenant::KERNEL,
+        source: ip.source,
+        destination: ip.destination,
+        protocol: ip.protocol,
+        source_port: (ports >> 16) as u16,
+        destination_port: ports as u16,
+    })
 }

@@ -1,7 +1,7 @@
 //! Device tests with well-behaved and malicious drivers.
 
 use super::disk::GuestDisk;
-use super::filter::GuestFilter;
+use super::network_card::GuestFilter;
 use super::packet::PacketLayout;
 use super::*;
 use crate::net::vm_nics::VmFrame;

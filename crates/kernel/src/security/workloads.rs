@@ -1,0 +1,194 @@
+//! Security of workloads: their launch, tenants and access checks.
+//!
+//! Invariant: a leased tenant inherits no capability or quota from its previous lease.
+
+use super::Security;
+use super::audit::{Kind, Level, Outcome, TrailEvent, Verb as AuditVerb};
+use super::measured::Measurement;
+use crate::handlers::DeviceHandlers;
+use crate::subsystem::KernelContext;
+use alloc::format;
+use alloc::string::{String, ToString};
+use core::fmt;
+use rayos_base::capability::{CapabilityDenial, CapabilityRequest, CapabilitySet};
+use rayos_base::digest::{Digest, Hex};
+use rayos_base::subject::Subject;
+use rayos_base::tenant::Tenant;
+use rayos_base::time::Instant;
+use rayos_policy::{Effect, Object, Verb};
+
+const DENIED: &str = "the security policy does not allow that tenant to execute file:load; see security check TENANT execute file:load --why";
+
+impl Security {
+    /// Checks that the policy allows the access.
+    pub fn check_access(
+        &mut self,
+        now: Instant,
+        subject: Subject,
+        verb: Verb,
+        object: &Object<'_>,
+        workload: &str,
+    ) -> Result<(), String> {
+        let decision = self.policy.check(subject, verb, object);
+        self.policy.count(&decision);
+        let event = || {
+            let event = TrailEvent::new(Kind::Security, AuditVerb::Use, &object.to_string());
+            event.by(subject).text(format_args!("{verb} by {workload}"))
+        };
+        if !decision.is_allowed() {
+            self.record_denial(now, event());
+            return Err(format!(
+                "denied by the security policy; see security check {subject} {verb} {object} --why"
+            ));
+        }
+        if decision.effect == Effect::Audit {
+            self.audit.append(now, event().outcome(Outcome::Allowed));
+        }
+        Ok(())
+    }
+
+    /// Checks that the subject holds the capability, without consuming any of its limits.
+    pub fn check_capability(
+        &mut self,
+        now: Instant,
+        handlers: &mut DeviceHandlers,
+        request: &CapabilityRequest,
+        workload: &str,
+    ) -> Result<(), String> {
+        self.enforce(handlers);
+        let (subject, name) = (request.subject, request.capability.name());
+        let why = match handlers.grants().explain(now, request) {
+            // These two errors are transient.
+            Ok(_) | Err(CapabilityDenial::Concurrency | CapabilityDenial::Bandwidth { .. }) => {
+                return Ok(());
+            }
+            Err(CapabilityDenial::NotHeld) => format!(
+                "{subject} does not hold {name}; grant it with cap grant {subject} {name} 1h"
+            ),
+            Err(denial) => format!("{subject} cannot use {name}: {denial}"),
+        };
+        let event = TrailEvent::new(Kind::Security, AuditVerb::Use, name).by(subject);
+        self.record_denial(now, event.text(format_args!("needed by {workload}")));
+        Err(why)
+    }
+
+    pub(super) fn record_denial(&mut self, now: Instant, event: TrailEvent) {
+        self.gate.denied += 1;
+        self.audit
+            .append(now, event.level(Level::Warning).outcome(Outcome::Denied));
+    }
+
+    /// Checks whether the subject may execute the program, measures it, and moves the subject
+    /// along the domain transition. A workload that cannot be measured does not run.
+    pub fn launch(
+        &mut self,
+        now: Instant,
+        subject: Subject,
+        program: &Object<'_>,
+        what: fmt::Arguments<'_>,
+    ) -> Result<(), &'static str> {
+        let event = TrailEvent::new(Kind::Security, AuditVerb::Run, program.name)
+            .by(subject)
+            .text(what);
+        let decision = self.policy.check(subject, Verb::Execute, program);
+        self.policy.count(&decision);
+        if !decision.is_allowed() {
+            self.record_denial(now, event);
+            return Err(DENIED);
+        }
+        self.measure_launch(now, subject, program.name, what)?;
+        self.policy.execute(subject, program);
+        Ok(())
+    }
+
+    /// Measures a workload that the subject may start.
+    fn measure_launch(
+        &mut self,
+        now: Instant,
+        subject: Subject,
+        program: &str,
+        what: fmt::Arguments<'_>,
+    ) -> Result<(), &'static str> {
+        let event = TrailEvent::new(Kind::Security, AuditVerb::Run, program).by(subject);
+        let measurement = Measurement::launch(subject, what);
+        if let Err(error) = self.measured.measure(now, measurement) {
+            let failed = event.level(Level::Error).outcome(Outcome::Failed);
+            let failed = failed.text(format_args!("{}", error.reason()));
+            self.audit.append(now, failed);
+            return Err(error.reason());
+        }
+        let allowed = event.text(what).outcome(Outcome::Allowed);
+        self.audit.append(now, allowed);
+        Ok(())
+    }
+
+    /// Audits the start of a virtual machine. The event log is bounded, so it gets each digest only once.
+    pub fn measure_machine(
+        &mut self,
+        now: Instant,
+        subject: Subject,
+        name: &str,
+        digest: &Digest,
+    ) -> Result<(), &'static str> {
+        let what = format_args!("vm={name} sha256={}", Hex(digest));
+        if self.programs.contains(digest) {
+            let event = TrailEvent::new(Kind::Security, AuditVerb::Run, "vm").by(subject);
+            self.audit
+                .append(now, event.text(what).outcome(Outcome::Allowed));
+            return Ok(());
+        }
+        self.measure_launch(now, subject, "vm", what)?;
+        self.programs.insert(*digest);
+        Ok(())
+    }
+
+    /// Measures code that becomes a part of the kernel, once. If that fails, the code must not run.
+    pub fn measure_program(&mut self, now: Instant, code: &Digest) -> Result<(), &'static str> {
+        if self.programs.contains(code) {
+            return Ok(());
+        }
+        let what = format_args!("code sha256={}", Hex(code));
+        let measurement = Measurement::launch(Subject::KERNEL, what);
+        let measured = self.measured.measure(now, measurement);
+        measured.map_err(|error| error.reason())?;
+        self.programs.insert(*code);
+        Ok(())
+    }
+
+    /// Leases a free tenant with these standing capabilities and the default quotas.
+    pub fn lease_tenant(
+        cx: &mut KernelContext,
+        capabilities: CapabilitySet,
+    ) -> Result<Tenant, &'static str> {
+        let leased = &mut cx.get_mut::<Self>().leased;
+        let free = Tenant::all().find(|it| it.is_leased() && !leased.contains(it));
+        let tenant = free.ok_or("all tenants are in use; remove a pod or a virtual machine")?;
+        leased.insert(tenant);
+        reset(cx, tenant, capabilities);
+        Ok(tenant)
+    }
+
+    /// Ends a lease, and all rights of the tenant.
+    pub fn release_tenant(cx: &mut KernelContext, tenant: Tenant) {
+        if cx.get_mut::<Self>().leased.remove(&tenant) {
+            reset(cx, tenant, CapabilitySet::NONE);
+        }
+    }
+}
+
+fn reset(cx: &mut KernelContext, tenant: Tenant, capabilities: CapabilitySet) {
+    let (now, subject) = (cx.now(), Subject::Tenant(tenant));
+    let grants = cx.handlers.grants_mut();
+    let held = grants.rights().filter(|right| right.to == subject);
+    for number in held
+        .map(|right| right.number)
+        .collect::<alloc::vec::Vec<_>>()
+    {
+        // Revocation fails only if the right has just expired.
+        let _ = grants.revoke(now, subject, number);
+    }
+    let set = grants.set_standing(now, Subject::KERNEL, subject, capabilities);
+    invariant!(set.is_ok(), "a tenant counts as the last administrator");
+    cx.handlers.reset_quotas(tenant, tenant);
+    cx.with(|security: &mut Security, cx| security.enforce(&mut cx.handlers));
+}

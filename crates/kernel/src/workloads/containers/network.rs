@@ -1,0 +1,313 @@
+//! A container's network access: its ports and outgoing connections.
+
+use super::Counters;
+use super::container::{Container, InstanceSlot, State};
+use super::links::{Link, Pipe};
+use super::program::ProgramError;
+use crate::clients::NetClients;
+use crate::net::network::Network;
+use crate::subsystem::KernelContext;
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::fmt;
+use core::net::IpAddr;
+use rayos_base::evidence::{Suspect, SuspectAction, fingerprint};
+use rayos_base::log::Level;
+use rayos_base::oneshot::{Receiver, channel};
+use rayos_base::tenant::Tenant;
+use rayos_base::time::{Duration, Instant};
+use rayos_socket::packet::Endpoint;
+use rayos_socket::stream::{ConnectError, StreamId};
+use rayos_tcp::{ServicePorts, TcpStreams};
+use rayos_wasi::{DialState, Errno, HostLookup, WasiConnections};
+
+/// Delay after a denial, so that a program cannot flood the log and the audit trail.
+const PENALTY: Duration = Duration::from_secs(1);
+
+/// How long a connection may wait for its first byte.
+const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A value of `--connect`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Destination {
+    host: String,
+    port: u16,
+}
+
+impl Destination {
+    pub fn parse(word: &str) -> Option<Self> {
+        let (host, port) = word.rsplit_once(':')?;
+        let destination = Self {
+            host: host.to_ascii_lowercase(),
+            port: port.parse().ok().filter(|port| *port != 0)?,
+        };
+        (destination.address().is_some() || rayos_dns::DomainName::parse(host).is_some())
+            .then_some(destination)
+    }
+
+    fn address(&self) -> Option<IpAddr> {
+        self.host.trim_matches(['[', ']']).parse().ok()
+    }
+}
+
+impl fmt::Display for Destination {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", self.host, self.port)
+    }
+}
+
+#[derive(Default)]
+pub struct Outgoing {
+    lookup: Option<(String, Receiver<Result<IpAddr, rayos_dns::DnsError>>)>,
+    /// The address that the program was last given for each allowed name.
+    pub(super) resolved: BTreeMap<String, IpAddr>,
+    held_until: Option<Instant>,
+}
+
+impl Outgoing {
+    pub fn next_deadline(&self) -> Option<Instant> {
+        let is_ready = self.lookup.as_ref().is_some_and(|it| it.1.is_ready());
+        is_ready.then_some(Instant::ZERO).or(self.held_until)
+    }
+}
+
+/// The node's side of the containers' ports and connections.
+#[derive(Default)]
+pub struct ContainerNetwork {
+    pub ports: ServicePorts,
+}
+
+impl Container {
+    fn connections(&mut self) -> Option<&mut WasiConnections> {
+        match (&mut self.instance, self.state) {
+            (InstanceSlot::Idle(instance), State::Running) => {
+                Some(&mut instance.wasi_mut().connections)
+            }
+            _ => None,
+        }
+    }
+
+    /// Takes the program's next connect request.
+    fn take_dialed(&mut self, now: Instant) -> Option<(usize, Endpoint)> {
+        self.outgoing.held_until.take_if(|until| *until <= now);
+        match self.outgoing.held_until {
+            Some(_) => None,
+            None => self.connections()?.dialed.pop_front(),
+        }
+    }
+
+    /// Resolves the name that the program is waiting for. Only allowed names are sent to DNS, because a query could
+    /// leak data.
+    fn look_up(&mut self, cx: &mut KernelContext) -> Option<()> {
+        let HostLookup::Requested(host) = &self.connections()?.lookup else {
+            return None;
+        };
+        let (host, now) = (host.clone(), cx.now());
+        let (_, receiver) = self.outgoing.lookup.get_or_insert_with(|| {
+            let (sender, receiver) = channel();
+            let neighbour = self
+                .attachment
+                .as_ref()
+                .and_then(|it| cx.get::<Network>().find_neighbour(it, &host));
+            let is_allowed = self.settings.destinations.iter().any(|it| it.host == host);
+            // A host in the virtual network must not shadow a name that an operator has allowed.
+            if let Some(address) = neighbour.filter(|_| !is_allowed) {
+                sender.send(Ok(address));
+            } else if is_allowed && let Some(name) = rayos_dns::DomainName::parse(&host) {
+                // On failure the sender is dropped, which ends the lookup.
+                let _ = cx
+                    .get_mut::<NetClients>()
+                    .resolve(now, Box::new(name), sender);
+            }
+            (host, receiver)
+        });
+        let address = receiver.try_recv()?.ok().and_then(Result::ok);
+        let (host, _) = self.outgoing.lookup.take()?;
+        let is_listed = self.settings.destinations.iter().any(|it| it.host == host);
+        self.outgoing
+            .resolved
+            .extend(address.filter(|_| is_listed).map(|it| (host.clone(), it)));
+        self.connections()?.lookup = HostLookup::Done(host, address);
+        self.due = Some(now);
+        Some(())
+    }
+
+    /// Opens the ports; they stay open across restarts.
+    pub fn open_ports(
+        &mut self,
+        now: Instant,
+        network: &mut Network,
+        ports: &mut ServicePorts,
+    ) -> Result<(), ProgramError> {
+        let settings = &self.settings;
+        if let (Some(name), None) = (&settings.network, &self.attachment) {
+            let own: Vec<_> = settings.listeners().collect();
+            let attachment = network.join(now, name, &settings.name, &own, FIRST_BYTE_TIMEOUT);
+            self.attachment = Some(
+                attachment
+                    .map_err(|why| format!("network {name}: {why}"))?
+                    .into(),
+            );
+        }
+        for (index, port) in settings
+            .ports
+            .iter()
+            .enumerate()
+            .filter(|_| !self.has_ports)
+        {
+            if let Err(reason) = network.open_service(ports, *port, FIRST_BYTE_TIMEOUT) {
+                settings.ports[..index]
+                    .iter()
+                    .for_each(|it| network.close_service(ports, *it));
+                return Err(format!("port {port}: {reason}"));
+            }
+        }
+        self.has_ports = true;
+        Ok(())
+    }
+
+    pub fn close_ports(&mut self, now: Instant, network: &mut Network, ports: &mut ServicePorts) {
+        if core::mem::take(&mut self.has_ports) {
+            self.settings
+                .ports
+                .iter()
+                .for_each(|it| network.close_service(ports, *it));
+        }
+        if let Some(attachment) = self.attachment.take() {
+            network.leave(now, *attachment);
+        }
+    }
+
+    /// Accepts connections to the container's own address.
+    pub fn accept_neighbours(&mut self, now: Instant, network: &mut Network) {
+        if let (Some(attachment), InstanceSlot::Idle(instance), State::Running) =
+            (&self.attachment, &mut self.instance, self.state)
+            && self.probes.is_ready()
+        {
+            // Bypass the TLS layer, which would return the node's own clients on the same port number.
+            let streams = &mut TcpStreams {
+                now,
+                tcp: network.tcp_mut(),
+                ports: &attachment.listeners,
+                source_of: &mut |_| None,
+            };
+            if self.links.accept(
+                &mut instance.wasi_mut().connections,
+                &attachment.ports,
+                streams,
+            ) {
+                self.due = Some(now);
+            }
+        }
+    }
+}
+
+impl ContainerNetwork {
+    /// Opens the connections that programs have asked for, or refuses them.
+    pub(super) fn dial(
+        &self,
+        all: &mut [Container],
+        counters: &mut Counters,
+        cx: &mut KernelContext,
+    ) {
+        let now = cx.now();
+        for index in 0..all.len() {
+            all[index].watch_uploads(now, &mut cx.evidence);
+            all[index].look_up(cx);
+            while let Some((slot, to)) = all[index].take_dialed(now) {
+                let port = to.port;
+                let dial = match to.address.is_loopback() {
+                    true => Self::open_pipe(all, index, port).map(|pipe| {
+                        all[index].links.add_pipe(slot, pipe);
+                        DialState::Done
+                    }),
+                    false => self
+                        .open_stream(&mut all[index], counters, to, cx)
+                        .map(|stream| {
+                            all[index].links.add_stream(Link { slot, stream, port });
+                            DialState::Connecting
+                        }),
+                };
+                let container = &mut all[index];
+                container.due = Some(now);
+                if let Some(Ok(connection)) = container.connections().map(|it| it.get(slot)) {
+                    connection.dial = dial.unwrap_or(DialState::Refused);
+                    (connection.error, connection.is_broken) = (dial.err(), dial.is_err());
+                }
+            }
+        }
+    }
+
+    /// The loopback address is the pod's, never the node's.
+    fn open_pipe(all: &mut [Container], from: usize, port: u16) -> Result<Pipe, Errno> {
+        let own = &all[from].settings;
+        let found = all.iter().enumerate().find_map(|(index, other)| {
+            let listener = other.settings.listeners().position(|it| it == port)?;
+            let is_up = matches!(other.state, State::Running | State::Paused);
+            (is_up && own.shares_with(&other.settings)).then_some((index, listener))
+        });
+        let pipe = found.and_then(|(index, listener)| all[index].links.connect(listener));
+        pipe.ok_or(Errno::ConnectionRefused)
+    }
+
+    fn open_stream(
+        &self,
+        from: &mut Container,
+        counters: &mut Counters,
+        to: Endpoint,
+        cx: &mut KernelContext,
+    ) -> Result<StreamId, Errno> {
+        let now = cx.now();
+        let Container {
+            settings,
+            outgoing,
+            attachment,
+            ..
+        } = &*from;
+        let is_listed = settings.destinations.iter().any(|it| {
+            let address = it.address().or(outgoing.resolved.get(&it.host).copied());
+            (address, it.port) == (Some(to.address), to.port)
+        });
+        let network_address = attachment
+            .as_ref()
+            .filter(|it| cx.get::<Network>().is_neighbour(it, to))
+            .map(|it| it.address.into());
+        let allowed = match is_listed || network_address.is_some() {
+            true => from.check_destination(cx, to),
+            false => Err(format!("connection denied; allow it with --connect {to}")),
+        };
+        if let Err(why) = allowed {
+            counters.connections_denied += 1;
+            let action =
+                SuspectAction::DeniedConnection(fingerprint(&[format!("{to}").as_bytes()]));
+            let suspect = Suspect::Container(settings.name.clone());
+            cx.evidence.push(now, suspect, action);
+            cx.write_log(
+                Level::Warn,
+                "containers",
+                format_args!("{}: {why}", settings.owner()),
+            );
+            from.outgoing.held_until = Some(now + PENALTY);
+            return Err(Errno::Access);
+        }
+        let mut opened = Err(ConnectError::Full);
+        let source = network_address.or_else(|| from.floating_source(to.address, cx));
+        cx.with(|network: &mut Network, cx| {
+            if let Some(source) = source {
+                let stream = network.tcp_mut().connect(now, Tenant::KERNEL, source, to);
+                return opened = stream.map_err(|_| ConnectError::Full);
+            }
+            let outside = (&mut cx.machine as _, &mut *cx.handlers);
+            network.with_sockets(now, outside, &self.ports, |streams, _| {
+                opened = streams.connect(to)
+            });
+        });
+        opened.map_err(|error| match error {
+            ConnectError::Full => Errno::TooManyOpen,
+            ConnectError::Unreachable => Errno::NetworkUnreachable,
+        })
+    }
+}
