@@ -1,7 +1,7 @@
 //! A real kernel detects hardware faults, and its recovery strategies take effect.
 
 use anyhow::{Result, ensure};
-use rayos_tests::lab::containers::{Node, WITHIN};
+use rayos_tests::lab::containers::{Node, TIMEOUT};
 use rayos_tests::{form, poll};
 use xtask::drill::MachineDrill;
 use xtask::workspace::Scratch;
@@ -30,7 +30,7 @@ fn a_busy_container_is_throttled_shed_and_resumed() -> Result<()> {
     )?;
     let mut node = Node::boot_shaped("interpreter", &[path], |shape| shape.cores(2))?;
     node.run("spin", "spin", "")?;
-    poll::until("a busy container", WITHIN, || {
+    poll::until("a busy container", TIMEOUT, || {
         Ok(node.guest.attempt("recover run throttle")?.0.then_some(()))
     })?;
     node.guest.ask("recover run shed-load spin")?;

@@ -107,7 +107,7 @@ pub fn links(line: &str) -> Vec<&str> {
 }
 
 /// The spans in `backticks` in a line.
-pub fn quoted(line: &str) -> impl Iterator<Item = &str> {
+pub fn code_spans(line: &str) -> impl Iterator<Item = &str> {
     line.split('`').skip(1).step_by(2)
 }
 
@@ -140,6 +140,6 @@ mod tests {
     fn links_and_quotes_are_found_in_a_line() {
         let line = "see [a](a.md#b) and [b](https://b), or `c d` and `e`";
         assert_eq!(links(line), ["a.md#b", "https://b"]);
-        assert_eq!(quoted(line).collect::<Vec<_>>(), ["c d", "e"]);
+        assert_eq!(code_spans(line).collect::<Vec<_>>(), ["c d", "e"]);
     }
 }

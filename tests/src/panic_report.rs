@@ -96,12 +96,12 @@ impl PanicReport {
     }
 
     /// Number of events in the report's trace section.
-    pub fn trace_events(&self) -> anyhow::Result<usize> {
+    pub fn trace_event_count(&self) -> anyhow::Result<usize> {
         Ok(self.section("trace:")?.len())
     }
 
     /// The last line, which says whether the kernel halts or reboots.
-    pub fn end(&self) -> Option<&str> {
+    pub fn last_line(&self) -> Option<&str> {
         self.text.lines().last()
     }
 }
@@ -170,8 +170,8 @@ mod tests {
         assert_eq!(report.reason().unwrap(), "page fault");
         assert_eq!(report.register("rbx").unwrap(), 42);
         assert_eq!(report.register("cr2").unwrap(), 0xdead_0000);
-        assert_eq!(report.trace_events().unwrap(), 1);
-        assert_eq!(report.end(), Some("halted"));
+        assert_eq!(report.trace_event_count().unwrap(), 1);
+        assert_eq!(report.last_line(), Some("halted"));
         let frame = report.frame_of("a::b").unwrap();
         let location = ("crates/kernel/src/lib.rs".to_string(), 1);
         assert_eq!(
@@ -187,7 +187,7 @@ mod tests {
         let report = PanicReport::of("panic: x\nrebooting\n");
         assert!(report.frames().is_err());
         assert!(report.register("rax").is_err());
-        assert!(report.trace_events().is_err());
+        assert!(report.trace_event_count().is_err());
         assert!(PanicReport::of("").reason().is_err());
     }
 }

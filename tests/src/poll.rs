@@ -20,7 +20,7 @@ pub fn until<T>(
     let mut pause = PAUSE_MIN;
     loop {
         // Checked before probing, so one probe always starts after the deadline and a slow probe causes no timeout.
-        let is_over = deadline.is_over();
+        let is_over = deadline.is_expired();
         if let Some(found) = probe()? {
             return Ok(found);
         }

@@ -19,14 +19,14 @@ const DIFFERENCE_MAX: u32 = 2500;
 const DUMP_WITHIN: Duration = Duration::from_secs(60);
 
 /// A picture of the screen, in grey.
-pub struct Picture {
+pub struct Screenshot {
     width: usize,
     pixels: Vec<u8>,
 }
 
-impl Picture {
+impl Screenshot {
     /// Parses a PPM image with three bytes per pixel.
-    pub fn parse(bytes: &[u8]) -> anyhow::Result<Picture> {
+    pub fn parse(bytes: &[u8]) -> anyhow::Result<Screenshot> {
         let mut rest = bytes;
         let mut word = || {
             let end = rest.iter().position(u8::is_ascii_whitespace)?;
@@ -41,7 +41,7 @@ impl Picture {
         }
         // Use the brightest channel, so that red text is as legible as white.
         let grey = |pixel: &[u8]| pixel.iter().copied().max().unwrap_or_default();
-        Ok(Picture {
+        Ok(Screenshot {
             width,
             pixels: rest.chunks_exact(3).map(grey).collect(),
         })
@@ -146,7 +146,7 @@ pub fn wait_for_text(
             .qmp()
             .screendump(&dump, Deadline::after(DUMP_WITHIN));
         answer.context("the screen cannot be dumped")?;
-        seen = Picture::parse(&std::fs::read(&dump)?)?.text();
+        seen = Screenshot::parse(&std::fs::read(&dump)?)?.text();
         Ok(wanted.iter().all(|it| seen.contains(it)).then_some(()))
     });
     save_screenshot(machine, &dump, &screenshot)?;
@@ -212,7 +212,7 @@ mod tests {
             RasterHeight::Size24,
         ] {
             let lines = ["rayos> version", "", "0123456789 {}[]()", "Il1|O0 .,:;"];
-            let text = Picture::parse(&paint(&lines, size, 640, 240))
+            let text = Screenshot::parse(&paint(&lines, size, 640, 240))
                 .unwrap()
                 .text();
             assert_eq!(text.lines().take(4).collect::<Vec<_>>(), lines);
@@ -221,7 +221,7 @@ mod tests {
 
     #[test]
     fn an_empty_screen_has_no_text() {
-        let text = Picture::parse(&paint(&[], RasterHeight::Size16, 320, 200))
+        let text = Screenshot::parse(&paint(&[], RasterHeight::Size16, 320, 200))
             .unwrap()
             .text();
         assert_eq!(text.trim(), "");
@@ -230,7 +230,7 @@ mod tests {
     #[test]
     fn a_broken_picture_is_an_error() {
         for bytes in [&b""[..], b"P6\n2 2\n255\nxx", b"P5\n1 1\n255\nxxx"] {
-            assert!(Picture::parse(bytes).is_err());
+            assert!(Screenshot::parse(bytes).is_err());
         }
     }
 }

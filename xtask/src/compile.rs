@@ -12,7 +12,7 @@ use sha2::{Digest, Sha256};
 use crate::deadline::Deadline;
 use crate::doctor::{self, Purpose};
 use crate::outcome::Outcome;
-use crate::toolchain::wasi::{self, Wasi};
+use crate::toolchain::wasi::{self, WasiToolchain};
 use crate::{process, progress, workspace};
 
 const BUILD_TIMEOUT: Duration = Duration::from_secs(60 * 60);
@@ -61,8 +61,8 @@ pub fn host_compiler() -> anyhow::Result<&'static Path> {
 
 /// Builds the compiler that nodes run.
 pub fn compiler() -> anyhow::Result<Compiled> {
-    doctor::provide(&[Purpose::Programs])?;
-    build(Wasi::prepare()?.cargo_build())?;
+    doctor::ensure_installed(&[Purpose::Programs])?;
+    build(WasiToolchain::prepare()?.cargo_build())?;
     let target = build(host_build("release"))?;
     let module = target
         .join(wasi::TARGET)

@@ -23,7 +23,7 @@ impl Deadline {
             .filter(|left| !left.is_zero())
     }
 
-    pub fn is_over(self) -> bool {
+    pub fn is_expired(self) -> bool {
         self.remaining().is_none()
     }
 
@@ -38,7 +38,7 @@ mod tests {
 
     #[test]
     fn nothing_is_left_of_a_deadline_that_is_over() {
-        assert!(Deadline::after(Duration::ZERO).is_over());
+        assert!(Deadline::after(Duration::ZERO).is_expired());
     }
 
     #[test]
@@ -51,7 +51,7 @@ mod tests {
     fn the_earlier_of_two_deadlines_holds() {
         let soon = Deadline::after(Duration::ZERO);
         let late = Deadline::after(Duration::from_secs(60));
-        assert!(late.earlier(soon).is_over());
-        assert!(soon.earlier(late).is_over());
+        assert!(late.earlier(soon).is_expired());
+        assert!(soon.earlier(late).is_expired());
     }
 }

@@ -133,7 +133,7 @@ impl MachineDrill {
             if wanted.as_array().into_iter().flatten().any(is_same) {
                 return Ok(());
             }
-            ensure!(!deadline.is_over(), "{row} has none of {wanted}");
+            ensure!(!deadline.is_expired(), "{row} has none of {wanted}");
             std::thread::sleep(POLL_INTERVAL);
         }
     }

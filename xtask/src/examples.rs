@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::bail;
 
-use crate::toolchain::wasi::Wasi;
+use crate::toolchain::wasi::WasiToolchain;
 use crate::{process, workspace};
 
 const TIMEOUT: Duration = Duration::from_secs(15 * 60);
@@ -28,7 +28,7 @@ pub fn build(source: &str, directory: &Path) -> anyhow::Result<PathBuf> {
         ),
         Some("ts") => tool(assemblyscript()?, "--runtime stub --use abort="),
         Some("rs") => tool(
-            Wasi::prepare()?.rustc(),
+            WasiToolchain::prepare()?.rustc(),
             "--edition 2024 -O -Cstrip=symbols -Clink-arg=-zstack-size=65536",
         ),
         _ => bail!("no compiler is known for {source}"),

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 
-use crate::outcome::Unusable;
+use crate::outcome::UserError;
 use crate::suite::parse_duration;
 use crate::table::Table;
 use crate::{process, workspace};
@@ -42,12 +42,12 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     };
     if !targets.contains_key(target) {
-        bail!(Unusable(format!(
+        bail!(UserError(format!(
             "unknown target \"{target}\"; `cargo xtask fuzz` lists them"
         )));
     }
     if std::env::var_os("CXX").is_none() && process::find_program("c++").is_none() {
-        bail!(Unusable(
+        bail!(UserError(
             "libFuzzer needs a C++ compiler; install g++".into()
         ));
     }

@@ -103,7 +103,7 @@ pub fn make(system: System, directory: &Path) -> anyhow::Result<()> {
     let _lock = workspace::lock("guest")?;
     let (kernel, ram_disk) = match system {
         System::Debian => {
-            let guest = Guest::with(|version| make_ram_disk(version, GUEST_MODULES))?;
+            let guest = Guest::with_initramfs(|version| make_ram_disk(version, GUEST_MODULES))?;
             (guest.kernel, fs::read(guest.initramfs)?)
         }
         System::Graphical => {
@@ -176,7 +176,7 @@ pub fn make_disk(
         .virtio(Device::disk(image));
     shape.build = build;
     let mut session = Session::boot(&shape)?;
-    cluster::lay_out(&mut session)?;
+    cluster::format_disk(&mut session)?;
     let mut run = |command: &str| {
         let answer = session.run_within(command, TIMEOUT)?;
         ensure!(answer.ok, "{command}: {}", answer.output);

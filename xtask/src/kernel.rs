@@ -11,10 +11,10 @@ use anyhow::{Context, bail};
 
 use crate::deadline::Deadline;
 use crate::doctor::{self, Purpose};
-use crate::outcome::{Outcome, Unusable};
+use crate::outcome::{Outcome, UserError};
 use crate::progress;
 use crate::symbols;
-use crate::toolchain::{self, Search};
+use crate::toolchain::{self, SearchOutcome};
 use crate::workspace;
 
 /// Names a kernel to boot instead of the one that would be built.
@@ -112,7 +112,7 @@ pub fn ensure(build: Build) -> anyhow::Result<PathBuf> {
     static BUILT: Mutex<Vec<Build>> = Mutex::new(Vec::new());
     if let Some(path) = std::env::var_os(KERNEL_VARIABLE).map(PathBuf::from) {
         if !path.is_file() {
-            return Err(Unusable(format!(
+            return Err(UserError(format!(
                 "{KERNEL_VARIABLE} is set to {}, which does not exist",
                 path.display()
             ))
@@ -176,7 +176,9 @@ fn run_cargo(build: Build, is_own: bool) -> anyhow::Result<()> {
         Search::LinkerMissing(_) | Search::CoreMissing => {
             doctor::require(&[Purpose::Build])?;
             // The toolchain appeared between the two checks; the next build finds it.
-            bail!(Unusable("the toolchain has changed; try again".to_string()))
+            bail!(UserError(
+                "the toolchain has changed; try again".to_string()
+            ))
         }
     };
     if !is_own {

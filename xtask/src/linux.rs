@@ -137,11 +137,15 @@ pub struct Guest {
 
 impl Guest {
     pub fn prepare() -> anyhow::Result<Guest> {
-        Guest::with(|version| make_initramfs("initramfs", version, &[], &[], INIT, |_| Ok(())))
+        Guest::with_initramfs(|version| {
+            make_initramfs("initramfs", version, &[], &[], INIT, |_| Ok(()))
+        })
     }
 
     /// Creates a guest whose initramfs is built by `make`, which receives the kernel version.
-    pub fn with(make: impl FnOnce(&str) -> anyhow::Result<PathBuf>) -> anyhow::Result<Guest> {
+    pub fn with_initramfs(
+        make: impl FnOnce(&str) -> anyhow::Result<PathBuf>,
+    ) -> anyhow::Result<Guest> {
         let missing = "the Linux guest is missing; `cargo xtask doctor --install` fetches it";
         let (kernel, version) = match has_hardware() {
             true => generic_kernel()?,

@@ -14,7 +14,7 @@ use anyhow::{Context, bail};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use crate::deadline::Deadline;
-use crate::outcome::Unusable;
+use crate::outcome::UserError;
 use crate::process;
 
 const CREATE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -34,7 +34,7 @@ impl Namespace {
     /// Creates a namespace with only the loopback interface, which is up.
     pub fn new() -> anyhow::Result<Namespace> {
         make().map_err(|error| {
-            anyhow::Error::from(Unusable(format!(
+            anyhow::Error::from(UserError(format!(
                 "no network namespace can be made: {error:#}; {REMEDY}"
             )))
         })
@@ -86,7 +86,7 @@ impl Namespace {
     /// Like `add_tap`, with extra `ip tuntap add` flags such as `multi_queue`.
     pub fn add_tap_with(&self, name: &str, flags: &str) -> anyhow::Result<()> {
         self.ip(format!("tuntap add dev {name} mode tap vnet_hdr {flags}").trim_end())
-            .map_err(|error| anyhow::Error::from(Unusable(format!("{error:#}; {REMEDY}"))))?;
+            .map_err(|error| anyhow::Error::from(UserError(format!("{error:#}; {REMEDY}"))))?;
         self.ip(&format!("link set {name} up")).map(|_| ())
     }
 
@@ -186,7 +186,7 @@ impl Namespace {
                     message.trim()
                 );
             }
-            if deadline.is_over() {
+            if deadline.is_expired() {
                 bail!("unshare makes none in time");
             }
             // There is no notification, so poll.

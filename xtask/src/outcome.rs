@@ -24,15 +24,15 @@ impl From<Outcome> for ExitCode {
 
 /// An error that the user must fix before retrying.
 #[derive(Debug)]
-pub struct Unusable(pub String);
+pub struct UserError(pub String);
 
-impl fmt::Display for Unusable {
+impl fmt::Display for UserError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(&self.0)
     }
 }
 
-impl std::error::Error for Unusable {}
+impl std::error::Error for UserError {}
 
 /// Ends `main`: prints the error, if there is one.
 pub fn exit_code(result: anyhow::Result<ExitCode>) -> ExitCode {
@@ -44,7 +44,7 @@ pub fn exit_code(result: anyhow::Result<ExitCode>) -> ExitCode {
 
 /// The exit code of an error that reached `main`.
 pub fn of_error(error: &anyhow::Error) -> Outcome {
-    if error.is::<Unusable>() {
+    if error.is::<UserError>() {
         Outcome::Unusable
     } else {
         Outcome::Failure

@@ -14,7 +14,7 @@ use crate::deadline::Deadline;
 use crate::process;
 
 /// How often callers should call [`Task::update`]. Tasks that finish sooner are not shown.
-pub const REFRESH: Duration = Duration::from_secs(1);
+pub const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
 const CLEAR_LINE: &str = "\r\x1b[K";
 
@@ -33,7 +33,7 @@ impl Task {
         Task {
             label: label.to_string(),
             started: Instant::now(),
-            next_log: REFRESH,
+            next_log: REFRESH_INTERVAL,
         }
     }
 
@@ -44,10 +44,14 @@ impl Task {
     /// Shows what the task is doing now.
     pub fn update(&mut self, detail: &str) {
         let elapsed = self.elapsed();
-        if elapsed < REFRESH {
+        if elapsed < REFRESH_INTERVAL {
             return;
         }
-        let text = format!("{} [{}] {detail:.120}", self.label, clock(elapsed));
+        let text = format!(
+            "{} [{}] {detail:.120}",
+            self.label,
+            format_duration(elapsed)
+        );
         if io::stderr().is_terminal() {
             let mut status = status();
             match status.iter_mut().find(|(label, _)| *label == self.label) {
@@ -79,7 +83,7 @@ pub fn print(line: &str) {
 }
 
 /// Formats a duration as `m:ss`.
-pub fn clock(duration: Duration) -> String {
+pub fn format_duration(duration: Duration) -> String {
     format!("{}:{:02}", duration.as_secs() / 60, duration.as_secs() % 60)
 }
 
@@ -122,8 +126,8 @@ pub fn capture(
     let (mut child, lines) = spawn(command)?;
     let mut task = Task::start(label);
     let (mut output, mut detail) = (String::new(), String::new());
-    while !deadline.is_over() {
-        match lines.recv_timeout(REFRESH) {
+    while !deadline.is_expired() {
+        match lines.recv_timeout(REFRESH_INTERVAL) {
             Ok(line) => {
                 detail = cargo_progress(&line).unwrap_or_else(|| {
                     output.push_str(&line);
@@ -143,8 +147,8 @@ pub fn capture(
     };
     let elapsed = task.elapsed();
     drop(task);
-    if status.success() && elapsed >= REFRESH {
-        print(&format!("{label}: done in {}", clock(elapsed)));
+    if status.success() && elapsed >= REFRESH_INTERVAL {
+        print(&format!("{label}: done in {}", format_duration(elapsed)));
     }
     Ok((status.success(), output))
 }

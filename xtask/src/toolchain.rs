@@ -55,7 +55,7 @@ pub struct Toolchain {
 
 /// The result of searching for a toolchain.
 #[derive(Clone, Debug)]
-pub enum Search {
+pub enum SearchOutcome {
     Found(Toolchain),
     /// A compiler and a core library, but no linker.
     LinkerMissing(CoreOrigin),
@@ -73,7 +73,7 @@ struct Compiler {
 }
 
 /// Looks for a way to build the kernel.
-pub fn search() -> Search {
+pub fn search() -> SearchOutcome {
     let active = active_compiler();
     let debian = debian_compiler();
     choose(
@@ -102,7 +102,11 @@ pub(crate) fn rustup_home() -> Option<PathBuf> {
 }
 
 /// Chooses among the detected compilers and linkers.
-fn choose(active: Option<&Compiler>, debian: Option<&Compiler>, linkers: &[PathBuf]) -> Search {
+fn choose(
+    active: Option<&Compiler>,
+    debian: Option<&Compiler>,
+    linkers: &[PathBuf],
+) -> SearchOutcome {
     let candidates = [
         active
             .filter(|it| it.has_target())

@@ -10,7 +10,10 @@ type Row = [u8; WORD_CHARS_MAX + 1];
 /// Returns the candidate with the smallest edit distance from `word`, if it is close enough.
 ///
 /// Ties go to the first candidate. ASCII case is ignored.
-pub fn closest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+pub fn closest_match<'a>(
+    word: &str,
+    candidates: impl IntoIterator<Item = &'a str>,
+) -> Option<&'a str> {
     let word = letters(word)?;
     let allowed = allowed_edits(word.len());
     let mut best = None;
@@ -104,7 +107,7 @@ mod tests {
             ("a_word_that_is_far_longer_than_any_command", None),
         ];
         for (word, expected) in cases {
-            assert_eq!(closest(word, COMMANDS), expected, "{word}");
+            assert_eq!(closest_match(word, COMMANDS), expected, "{word}");
         }
     }
 

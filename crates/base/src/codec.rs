@@ -125,7 +125,7 @@ impl<'a> WireReader<'a> {
         }
     }
 
-    pub fn end(&self) -> Result<(), DecodeError> {
+    pub fn expect_end(&self) -> Result<(), DecodeError> {
         match self.is_empty() {
             true => Ok(()),
             false => Err(DecodeError::Malformed),

@@ -3,7 +3,7 @@
 use crate::time::Instant;
 
 /// The byte that `Console::read` inserts where input was lost; it never occurs in UTF-8.
-pub const LOST: u8 = 0xff;
+pub const INPUT_LOST: u8 = 0xff;
 
 /// The device of a shell session: a serial line, or a screen with a keyboard.
 pub trait Console {

@@ -64,7 +64,7 @@ fn record(location: &'static Location<'static>, waited: Duration) {
     site.longest_nanos.fetch_max(nanos, Relaxed);
 }
 
-pub fn sites() -> impl Iterator<Item = LockWaits> {
+pub fn wait_sites() -> impl Iterator<Item = LockWaits> {
     let used = SITES.iter().filter(|site| site.waits.load(Relaxed) > 0);
     used.map(|site| LockWaits {
         location: site.location.get().copied(),
@@ -85,7 +85,7 @@ mod tests {
             record(location, Duration::from_millis(millis));
         }
         let at = |location| {
-            sites()
+            wait_sites()
                 .find(|site| site.location == Some(location))
                 .unwrap()
         };

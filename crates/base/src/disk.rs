@@ -47,7 +47,7 @@ pub struct DiskView {
 
 impl DiskView {
     /// Counts a completed request.
-    pub fn count(&mut self, done: &DiskCompletion) {
+    pub fn record_completion(&mut self, done: &DiskCompletion) {
         let bytes = done.request.sectors.saturating_mul(SECTOR_BYTES as u64);
         match (&done.result, done.request.operation) {
             (Err(_), _) => self.failed += 1,
@@ -113,7 +113,7 @@ pub struct DiskSegments(pub Vec<(Buffer, usize), IO_PIECES_MAX>);
 
 impl DiskPayload {
     /// Returns the buffer of a single-buffer payload.
-    pub fn into_one(self) -> Option<Buffer> {
+    pub fn into_single(self) -> Option<Buffer> {
         match self {
             Self::One(buffer) => Some(buffer),
             Self::None | Self::Many(_) => None,
@@ -133,7 +133,7 @@ impl DiskPayload {
     }
 
     /// The number of bytes available for the transfer.
-    pub fn bytes(&self) -> usize {
+    pub fn byte_count(&self) -> usize {
         match self {
             Self::None => 0,
             Self::One(buffer) => buffer.capacity(),

@@ -24,7 +24,7 @@ impl Failure {
 
     /// The error for an invalid limit value; `unit` names the expected unit.
     pub fn invalid_limit(word: &str, unit: &str) -> Self {
-        let word = shown(word);
+        let word = excerpt(word);
         Self::new(format_args!(
             "invalid limit \"{word}\"; use a number ({unit}) or none"
         ))
@@ -52,6 +52,6 @@ impl<E: fmt::Display> From<E> for Failure {
 pub type Excerpt = Text<32>;
 
 /// Shortens an argument for an error message.
-pub fn shown(word: &str) -> Excerpt {
+pub fn excerpt(word: &str) -> Excerpt {
     Text::truncated(word)
 }

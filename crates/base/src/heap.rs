@@ -13,7 +13,7 @@ pub const RESERVE_BYTES: u64 = 2 << 20;
 static FREE_BYTES: Once<fn() -> u64> = Once::new();
 
 /// Registers the allocator's measure of free memory. Until then, it counts as unlimited.
-pub fn register(free_bytes: fn() -> u64) {
+pub fn set_free_bytes_fn(free_bytes: fn() -> u64) {
     FREE_BYTES.call_once(|| free_bytes);
 }
 

@@ -29,7 +29,7 @@ impl Default for Histogram {
 impl Histogram {
     pub fn add(&mut self, sample: Duration) {
         self.buckets[bucket_of(sample.as_nanos())] += 1;
-        self.sum = self.sum.plus(sample);
+        self.sum = self.sum.saturating_add(sample);
         self.longest = self.longest.max(sample);
     }
 
@@ -38,7 +38,7 @@ impl Histogram {
         for (own, others) in self.buckets.iter_mut().zip(other.buckets) {
             *own += others;
         }
-        self.sum = self.sum.plus(other.sum);
+        self.sum = self.sum.saturating_add(other.sum);
         self.longest = self.longest.max(other.longest);
         self
     }
@@ -53,7 +53,7 @@ impl Histogram {
     }
 
     /// The number of samples below 2^`power` ns.
-    pub fn below_power(&self, power: u32) -> u64 {
+    pub fn count_below_pow2(&self, power: u32) -> u64 {
         let buckets = self.buckets.iter();
         buckets.take(bucket_of(1 << power)).sum()
     }
@@ -76,7 +76,7 @@ impl Histogram {
     }
 
     /// The quantile at `share` / 1000; `None` if there are no samples.
-    pub fn per_mille(&self, share: u64) -> Option<Duration> {
+    pub fn quantile_per_mille(&self, share: u64) -> Option<Duration> {
         let wanted = (self.count() * share.min(1000)).div_ceil(1000).max(1);
         let mut seen = 0;
         for (index, count) in self.buckets.iter().enumerate() {
@@ -137,7 +137,10 @@ mod tests {
         for nanos in [1023, 1024, 5000] {
             histogram.add(Duration::from_nanos(nanos));
         }
-        assert_eq!([10, 11, 20].map(|it| histogram.below_power(it)), [1, 2, 3]);
+        assert_eq!(
+            [10, 11, 20].map(|it| histogram.count_below_pow2(it)),
+            [1, 2, 3]
+        );
         let twice = histogram.clone().merged(&histogram);
         assert_eq!((twice.count(), twice.sum().as_nanos()), (6, 2 * 7047));
     }
@@ -148,13 +151,13 @@ mod tests {
         let (early, late) = (Duration::from_millis(10), Duration::from_micros(10));
         histogram.add(early);
         let before = histogram.clone();
-        assert_eq!(histogram.since(&before).per_mille(990), None);
+        assert_eq!(histogram.since(&before).quantile_per_mille(990), None);
         histogram.add(late);
         let since = histogram.since(&before);
         assert_eq!(since.count(), 1);
         assert!(
             since
-                .per_mille(990)
+                .quantile_per_mille(990)
                 .is_some_and(|estimate| estimate < early)
         );
     }
@@ -163,7 +166,7 @@ mod tests {
     fn a_percentile_is_at_most_a_quarter_above_the_true_one() {
         let mut prng = Prng::new(7);
         let mut histogram = Histogram::default();
-        assert_eq!(histogram.per_mille(500), None);
+        assert_eq!(histogram.quantile_per_mille(500), None);
         let mut values: Vec<u64> = (0..5000).map(|_| prng.below(1 << 30)).collect();
         for value in &values {
             histogram.add(Duration::from_nanos(*value));
@@ -171,7 +174,9 @@ mod tests {
         values.sort_unstable();
         for share in [10, 500, 990, 1000] {
             let exact = values[(values.len() * share).div_ceil(1000) - 1];
-            let estimate = histogram.per_mille(share as u64).expect("it has values");
+            let estimate = histogram
+                .quantile_per_mille(share as u64)
+                .expect("it has values");
             let estimate = estimate.as_nanos();
             assert!(
                 estimate >= exact && estimate <= exact + exact / 4 + 1,

@@ -4,11 +4,11 @@ use core::fmt;
 
 /// Codes from <linux/input-event-codes.h>, which virtio also uses.
 pub mod event {
-    pub const SYNCHRONIZE: u16 = 0;
-    pub const KEY: u16 = 1;
-    pub const RELATIVE: u16 = 2;
-    pub const ABSOLUTE: u16 = 3;
-    pub const LED: u16 = 0x11;
+    pub const EV_SYN: u16 = 0;
+    pub const EV_KEY: u16 = 1;
+    pub const EV_REL: u16 = 2;
+    pub const EV_ABS: u16 = 3;
+    pub const EV_LED: u16 = 0x11;
     /// Codes below this are keyboard keys; the rest are pointer buttons.
     pub(crate) const FIRST_BUTTON: u16 = 0x100;
     pub(crate) const TOUCH_BUTTON: u16 = 0x14a;
@@ -35,10 +35,10 @@ pub enum InputClass {
 impl InputEvent {
     pub const fn class(&self) -> InputClass {
         match (self.kind, self.code) {
-            (event::KEY, 0..event::FIRST_BUTTON) => InputClass::Keyboard,
-            (event::KEY, event::TOUCH_BUTTON) => InputClass::Touch,
-            (event::ABSOLUTE, event::FIRST_TOUCH_AXIS..) => InputClass::Touch,
-            (event::KEY | event::RELATIVE | event::ABSOLUTE, _) => InputClass::Pointer,
+            (event::EV_KEY, 0..event::FIRST_BUTTON) => InputClass::Keyboard,
+            (event::EV_KEY, event::TOUCH_BUTTON) => InputClass::Touch,
+            (event::EV_ABS, event::FIRST_TOUCH_AXIS..) => InputClass::Touch,
+            (event::EV_KEY | event::EV_REL | event::EV_ABS, _) => InputClass::Pointer,
             _ => InputClass::Other,
         }
     }

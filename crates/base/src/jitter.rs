@@ -15,7 +15,7 @@ const ACCESSES: [usize; 3] = [32, 256, 2048];
 const LAG_MAX: usize = 64;
 
 /// Times a loop with the cycle counter. Returns `None` if the timings are predictable, as in a deterministic emulator.
-pub fn collect(mut counter: impl FnMut() -> u64) -> Option<Seed> {
+pub fn collect_seed(mut counter: impl FnMut() -> u64) -> Option<Seed> {
     let (mut memory, mut index) = (vec![0_u8; MEMORY_BYTES], 0);
     let mut samples = vec![[0; 2]; SAMPLES];
     ACCESSES.into_iter().find_map(|accesses| {
@@ -47,7 +47,7 @@ mod tests {
 
     fn with_steps(mut step: impl FnMut(u64) -> u64) -> Option<Seed> {
         let (mut now, mut calls) = (0, 0);
-        collect(|| {
+        collect_seed(|| {
             calls += 1;
             now += step(calls);
             now

@@ -3,20 +3,20 @@
 use core::fmt::{self, Write};
 
 /// Displays text as a JSON string literal.
-pub struct Quoted<'a>(pub &'a str);
+pub struct JsonString<'a>(pub &'a str);
 
-impl fmt::Display for Quoted<'_> {
+impl fmt::Display for JsonString<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_char('"')?;
-        Escaping(f).write_str(self.0)?;
+        JsonEscaper(f).write_str(self.0)?;
         f.write_char('"')
     }
 }
 
 /// A writer that escapes quotation marks, backslashes and control characters.
-pub struct Escaping<'a, 'b>(pub &'a mut (dyn Write + 'b));
+pub struct JsonEscaper<'a, 'b>(pub &'a mut (dyn Write + 'b));
 
-impl Write for Escaping<'_, '_> {
+impl Write for JsonEscaper<'_, '_> {
     fn write_str(&mut self, text: &str) -> fmt::Result {
         let must_escape = |character: char| character.is_control() || "\"\\".contains(character);
         let mut rest = text;

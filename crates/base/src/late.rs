@@ -1,17 +1,17 @@
 //! A static that is initialised late and is all zeros until then.
 //!
 //! `Option` may encode `None` in a non-zero niche of the value. A large static then ends up in the kernel image, and is
-//! loaded and measured before boot starts. `Late` has an explicit tag that is 0 when empty, so the static goes into
+//! loaded and measured before boot starts. `LateInit` has an explicit tag that is 0 when empty, so the static goes into
 //! `.bss`.
 
 /// Like an `Option`, but all zeros while it is empty.
 #[repr(u8)]
-pub enum Late<T> {
+pub enum LateInit<T> {
     Absent = 0,
     Present(T) = 1,
 }
 
-impl<T> Late<T> {
+impl<T> LateInit<T> {
     pub const fn new() -> Self {
         Self::Absent
     }
@@ -43,7 +43,7 @@ impl<T> Late<T> {
     }
 }
 
-impl<T> Default for Late<T> {
+impl<T> Default for LateInit<T> {
     fn default() -> Self {
         Self::new()
     }
@@ -55,7 +55,7 @@ mod tests {
 
     #[test]
     fn holds_a_value_between_set_and_take() {
-        let mut late = Late::new();
+        let mut late = LateInit::new();
         assert_eq!(late.take(), None);
         late.set(1);
         late.as_mut().into_iter().for_each(|value| *value += 1);

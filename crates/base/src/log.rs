@@ -101,11 +101,11 @@ impl LogFilter {
     }
 
     pub fn is_enabled(&self, level: Level, source: &str) -> bool {
-        level <= self.of(source).unwrap_or(self.default)
+        level <= self.level_of(source).unwrap_or(self.default)
     }
 
     /// The source's own level.
-    pub fn of(&self, source: &str) -> Option<Level> {
+    pub fn level_of(&self, source: &str) -> Option<Level> {
         let mut sources = self.sources.iter();
         let own = sources.find(|(name, _)| name.as_str() == source);
         own.map(|(_, level)| *level)
@@ -219,7 +219,7 @@ impl Log {
     }
 
     /// Calls `visit` for each call site that is currently rate-limited.
-    pub fn visit_flooding(&self, visit: impl FnMut(&LogSite)) {
+    pub fn visit_rate_limited(&self, visit: impl FnMut(&LogSite)) {
         self.state
             .with(|state| state.sites.flooding().for_each(visit));
     }

@@ -28,7 +28,7 @@ struct Offender {
 }
 
 #[derive(Default)]
-pub struct Offenders {
+pub struct LoginThrottle {
     known: Table<Offender, OFFENDERS_MAX>,
     /// Evidence for the threat monitor.
     pub evidence: EvidenceQueue,
@@ -36,7 +36,7 @@ pub struct Offenders {
     last_success: Option<(IpAddr, Instant)>,
 }
 
-impl Offenders {
+impl LoginThrottle {
     /// Earliest time to check a password from `address`; `None` means now.
     pub fn next_try(&self, address: IpAddr, now: Instant) -> Option<Instant> {
         let address = client_prefix(address);
@@ -114,7 +114,10 @@ mod tests {
 
     #[test]
     fn an_address_is_throttled_after_five_wrong_passwords() {
-        let (mut offenders, bad) = (Offenders::default(), IpAddr::V4(Ipv4Addr::new(1, 2, 3, 4)));
+        let (mut offenders, bad) = (
+            LoginThrottle::default(),
+            IpAddr::V4(Ipv4Addr::new(1, 2, 3, 4)),
+        );
         for _ in 0..5 {
             assert_eq!(offenders.next_try(bad, at(0)), None);
             assert!(!offenders.on_failure(bad, at(0)));
@@ -132,7 +135,7 @@ mod tests {
 
     #[test]
     fn one_ipv6_network_is_one_address() {
-        let mut offenders = Offenders::default();
+        let mut offenders = LoginThrottle::default();
         for host in 0..5 {
             let address = Ipv6Addr::new(0x2001, 0xdb8, 0, 1, 0, 0, 0, host);
             offenders.on_failure(IpAddr::V6(address), at(0));
@@ -143,7 +146,7 @@ mod tests {
 
     #[test]
     fn a_full_table_evicts_the_least_recently_seen_address() {
-        let mut offenders = Offenders::default();
+        let mut offenders = LoginThrottle::default();
         let address = |number: u32| IpAddr::V4(Ipv4Addr::from(number));
         for number in 0..=OFFENDERS_MAX as u32 {
             for _ in 0..5 {

@@ -1,9 +1,9 @@
 //! Parses command options such as `--weight 2` and `mem=64M`.
 
-use crate::failure::{Failure, shown};
+use crate::failure::{Failure, excerpt};
 
 /// An option: its name, a description of its value, and a setter.
-pub struct Choice<T> {
+pub struct OptionSpec<T> {
     /// Ends with `=` if the value follows in the same word.
     pub name: &'static str,
     /// Empty for a flag, which has no value.
@@ -14,7 +14,7 @@ pub struct Choice<T> {
 /// Parses options and their values into `settings`.
 pub fn read<T>(
     arguments: &[&str],
-    choices: &[&[Choice<T>]],
+    choices: &[&[OptionSpec<T>]],
     settings: &mut T,
 ) -> Result<(), Failure> {
     let mut arguments = arguments.iter();
@@ -25,7 +25,7 @@ pub fn read<T>(
             let names: alloc::vec::Vec<_> = choices.map(|choice| choice.name).collect();
             return Err(Failure::malformed(format_args!(
                 "unexpected \"{}\"; options are {}",
-                shown(word),
+                excerpt(word),
                 names.join(", ")
             )));
         };
@@ -38,7 +38,7 @@ pub fn read<T>(
             value.ok_or_else(|| Failure::malformed(format_args!("{name} needs a value")))?;
         (choice.set)(settings, value).ok_or_else(|| {
             let name = name.trim_end_matches(['>', '=']);
-            let (value, expected) = (shown(value), choice.expected);
+            let (value, expected) = (excerpt(value), choice.expected);
             Failure::malformed(format_args!(
                 "invalid {name} \"{value}\"; expected {expected}"
             ))
@@ -50,7 +50,7 @@ pub fn read<T>(
 /// Offers option names for completion, unless a value is expected next.
 pub fn complete_options<T>(
     arguments: &[&str],
-    choices: &[&[Choice<T>]],
+    choices: &[&[OptionSpec<T>]],
     offer: &mut dyn FnMut(&'static str),
 ) {
     let choices = choices.iter().copied().flatten();
@@ -67,7 +67,7 @@ pub fn complete_options<T>(
 /// Like [`complete_options`], but omits the options that were already given.
 pub fn complete_unused<T>(
     arguments: &[&str],
-    choices: &[&[Choice<T>]],
+    choices: &[&[OptionSpec<T>]],
     offer: &mut dyn FnMut(&'static str),
 ) {
     complete_options(arguments, choices, &mut |name| {
@@ -86,7 +86,7 @@ pub fn split(word: &str) -> (&str, &str) {
 #[macro_export]
 macro_rules! choices {
     ($settings:ident, $word:ident; $( $name:literal $expected:expr => $set:expr; )+) => {
-        &[$( $crate::options::Choice {
+        &[$( $crate::options::OptionSpec {
             name: $name,
             expected: $expected,
             set: |$settings, $word| {

@@ -57,7 +57,8 @@ impl PauseDetector {
         let last = self.last.replace(now);
         if now.since(self.due.replace(now)) > GAP_MAX {
             // The pause may have begun at any point of a sleep, so the whole sleep is included.
-            self.total.update(|it| it.plus(now.since(last + GAP_MAX)));
+            self.total
+                .update(|it| it.saturating_add(now.since(last + GAP_MAX)));
         }
         let taken = core::mem::replace(&mut cursor.0, self.total.get());
         let length = Duration::from_nanos(cursor.0.as_nanos() - taken.as_nanos());

@@ -86,7 +86,7 @@ impl Quantity {
     }
 
     /// The integer part; `None` if it is negative.
-    pub fn whole(self) -> Option<u64> {
+    pub fn integer_part(self) -> Option<u64> {
         let divisor = i128::from(self.denominator);
         u64::try_from(self.numerator / divisor.max(1)).ok()
     }
@@ -104,7 +104,7 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
         }),
         _ => Quantity::parse(text, Unit::Duration(1)),
     };
-    quantity?.whole().map(Duration::from_nanos)
+    quantity?.integer_part().map(Duration::from_nanos)
 }
 
 /// The factor that converts the named unit to the column's base unit, as a fraction.

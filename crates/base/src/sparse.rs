@@ -5,7 +5,7 @@ use core::ops::{Index, IndexMut};
 
 /// A sparse table in which unmodified entries read as a shared blank value. Indexes must be below 65,535.
 #[derive(Default)]
-pub struct Sparse<T> {
+pub struct SparseTable<T> {
     /// For each index, where its entry is in `entries`.
     slots: Vec<u16>,
     entries: Vec<T>,
@@ -14,7 +14,7 @@ pub struct Sparse<T> {
 
 const ABSENT: u16 = u16::MAX;
 
-impl<T> Sparse<T> {
+impl<T> SparseTable<T> {
     pub const fn new(blank: T) -> Self {
         Self {
             slots: Vec::new(),
@@ -38,7 +38,7 @@ impl<T> Sparse<T> {
     }
 }
 
-impl<T: Clone> Sparse<T> {
+impl<T: Clone> SparseTable<T> {
     #[cold]
     fn add(&mut self, index: usize) -> u16 {
         self.slots.resize(self.slots.len().max(index + 1), ABSENT);
@@ -48,7 +48,7 @@ impl<T: Clone> Sparse<T> {
     }
 }
 
-impl<T> Index<usize> for Sparse<T> {
+impl<T> Index<usize> for SparseTable<T> {
     type Output = T;
 
     fn index(&self, index: usize) -> &T {
@@ -56,7 +56,7 @@ impl<T> Index<usize> for Sparse<T> {
     }
 }
 
-impl<T: Clone> IndexMut<usize> for Sparse<T> {
+impl<T: Clone> IndexMut<usize> for SparseTable<T> {
     fn index_mut(&mut self, index: usize) -> &mut T {
         let slot = match self.slots.get(index) {
             None | Some(&ABSENT) => self.add(index),
@@ -72,7 +72,7 @@ mod tests {
 
     #[test]
     fn only_changed_entries_are_stored() {
-        let mut table = Sparse::new(7);
+        let mut table = SparseTable::new(7);
         table[200] += 1;
         table[3] += 2;
         table[200] += 3;

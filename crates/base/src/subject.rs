@@ -61,7 +61,7 @@ impl Subject {
     /// Whether the subject is listed even if it never held a right.
     pub const fn is_standard(self) -> bool {
         match self {
-            Self::Tenant(tenant) => tenant.index() < Tenant::STANDARD,
+            Self::Tenant(tenant) => tenant.index() < Tenant::STANDARD_COUNT,
             _ => true,
         }
     }

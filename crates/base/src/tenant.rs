@@ -13,7 +13,7 @@ impl Tenant {
     pub const KERNEL: Self = Self(0);
     pub const LAST: Self = Self((TENANTS_MAX - 1) as u8);
     /// Number of tenants that are always listed; the others take memory only once they are used.
-    pub const STANDARD: usize = 8;
+    pub const STANDARD_COUNT: usize = 8;
     /// Tenants from this number on are leased to pods and virtual machines.
     pub(crate) const FIRST_LEASED: usize = 64;
 

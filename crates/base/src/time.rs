@@ -76,7 +76,7 @@ impl Duration {
     }
 
     #[inline]
-    pub const fn plus(self, other: Self) -> Self {
+    pub const fn saturating_add(self, other: Self) -> Self {
         Self(self.0.saturating_add(other.0))
     }
 

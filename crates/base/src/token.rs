@@ -11,7 +11,7 @@ use core::hint::black_box;
 /// Shorter tokens could be brute-forced.
 pub(crate) const TOKEN_BYTES_MIN: usize = 8;
 /// The placeholder for a secret wherever settings are shown.
-pub const HIDDEN: &str = "(hidden)";
+pub const REDACTED: &str = "(hidden)";
 /// Settings whose values are secrets.
 const SECRET_KEYS: [&str; 6] = [
     "token",
@@ -100,7 +100,7 @@ fn is_valid(text: &str) -> bool {
 
 impl fmt::Debug for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(HIDDEN)
+        f.write_str(REDACTED)
     }
 }
 
@@ -116,7 +116,7 @@ pub fn redacted<const N: usize>(settings: &str) -> Text<N> {
         let (before, secret) = rest.split_at(at);
         let end = secret.find(char::is_whitespace).unwrap_or(secret.len());
         // Writing to a `Text` truncates and never fails.
-        let _ = write!(shown, "{before}{HIDDEN}");
+        let _ = write!(shown, "{before}{REDACTED}");
         rest = &secret[end..];
     }
     shown.push_truncated(rest);

@@ -11,7 +11,7 @@ use rayos_base::fixed::Text;
 use rayos_base::limits::DISKS_MAX;
 use rayos_base::measurement::{Value, Visit, emit};
 use rayos_base::metric::Usage;
-use rayos_base::sparse::Sparse;
+use rayos_base::sparse::SparseTable;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
 
@@ -44,7 +44,7 @@ pub struct BlockQueues {
     facts: [Option<DiskInfo>; DISKS_MAX],
     policies: [IoPolicy; DISKS_MAX],
     /// Each tenant's limit per disk, in bytes per second.
-    limits: Sparse<Option<u64>>,
+    limits: SparseTable<Option<u64>>,
     /// Tenants whose default-priority requests are promoted to real time.
     pub real_time_tenants: Vec<Tenant>,
 }
@@ -55,7 +55,7 @@ impl Default for BlockQueues {
             queues: Default::default(),
             facts: [None; DISKS_MAX],
             policies: [DEFAULT_POLICY; DISKS_MAX],
-            limits: Sparse::default(),
+            limits: SparseTable::default(),
             real_time_tenants: Vec::new(),
         }
     }

@@ -12,14 +12,14 @@ pub struct DiskRegion {
 
 impl DiskRegion {
     /// Translates a relative range to its absolute first sector; `None` if it is out of bounds.
-    pub fn at(&self, sector: u64, sectors: u64) -> Option<u64> {
+    pub fn absolute_sector(&self, sector: u64, sectors: u64) -> Option<u64> {
         let end = sector.checked_add(sectors)?;
         (end <= self.sectors).then(|| self.first + sector)
     }
 
     /// Returns a subregion; `None` if it is out of bounds.
-    pub fn part(&self, sector: u64, sectors: u64) -> Option<Self> {
-        let first = self.at(sector, sectors)?;
+    pub fn subregion(&self, sector: u64, sectors: u64) -> Option<Self> {
+        let first = self.absolute_sector(sector, sectors)?;
         Some(Self {
             disk: self.disk,
             first,
@@ -39,11 +39,14 @@ mod tests {
             first: 100,
             sectors: 10,
         };
-        assert_eq!(region.at(0, 10), Some(100));
-        assert_eq!(region.at(3, 7), Some(103));
-        assert_eq!(region.at(3, 8), None);
-        assert_eq!(region.at(u64::MAX, 2), None);
-        let part = region.part(4, 6).expect("it is inside");
-        assert_eq!((part.first, part.sectors, part.at(0, 7)), (104, 6, None));
+        assert_eq!(region.absolute_sector(0, 10), Some(100));
+        assert_eq!(region.absolute_sector(3, 7), Some(103));
+        assert_eq!(region.absolute_sector(3, 8), None);
+        assert_eq!(region.absolute_sector(u64::MAX, 2), None);
+        let part = region.subregion(4, 6).expect("it is inside");
+        assert_eq!(
+            (part.first, part.sectors, part.absolute_sector(0, 7)),
+            (104, 6, None)
+        );
     }
 }

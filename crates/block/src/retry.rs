@@ -33,7 +33,7 @@ impl DiskBackoff {
     }
 
     /// Records an attempt; returns whether the disk may still recover by itself.
-    pub const fn begin(&mut self, now: Instant) -> bool {
+    pub const fn record_attempt(&mut self, now: Instant) -> bool {
         self.due = None;
         self.last_at = now;
         self.tries = self.tries.saturating_add(1);
@@ -59,7 +59,7 @@ mod tests {
             assert_eq!(due, Some(now + Duration::from_secs(wait)));
             now = now + Duration::from_secs(wait);
             assert!(retry.is_due(now));
-            assert_eq!(retry.begin(now), wait < 64);
+            assert_eq!(retry.record_attempt(now), wait < 64);
         }
         now = now + RESET_AFTER;
         assert!(!retry.is_due(now));

@@ -112,7 +112,7 @@ impl DhcpClients {
     /// Runs a user command on the interface's client, or returns why it cannot.
     ///
     /// `static_address` is the interface's address if it has one without a lease.
-    pub fn command(
+    pub fn run_command(
         &mut self,
         interface: usize,
         command: DhcpCommand,
@@ -136,7 +136,7 @@ impl DhcpClients {
     }
 
     /// The interfaces whose clients are due for `DhcpInput::Timer`.
-    pub fn due(&self, now: Instant) -> DhcpInterfaces {
+    pub fn due_interfaces(&self, now: Instant) -> DhcpInterfaces {
         let is_due = |entry: &&Entry| entry.client.next_deadline().is_some_and(|at| at <= now);
         let due = self.entries.iter().filter(is_due);
         collect(due.map(|entry| entry.interface))

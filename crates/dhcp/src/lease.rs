@@ -72,7 +72,7 @@ impl Lease {
     fn drop_own_address(&mut self, errors: &mut DhcpErrorCounts) {
         let mut is_other = |router| {
             if router == self.address {
-                errors.count(DhcpError::ServerAddress);
+                errors.increment(DhcpError::ServerAddress);
             }
             router != self.address
         };
@@ -150,7 +150,7 @@ impl LeaseTimes {
             ),
             (None, None) => default_timers(lease),
             _ => {
-                errors.count(DhcpError::Timers);
+                errors.increment(DhcpError::Timers);
                 default_timers(lease)
             }
         };

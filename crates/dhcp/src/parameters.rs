@@ -55,7 +55,7 @@ impl DhcpParameters {
         let mtu = options.array(code::INTERFACE_MTU, errors);
         let mtu = mtu.map(u16::from_be_bytes);
         if mtu.is_some_and(|mtu| mtu < MTU_MIN) {
-            errors.count(DhcpError::Mtu);
+            errors.increment(DhcpError::Mtu);
         }
         Self {
             subnet_mask,
@@ -93,15 +93,15 @@ fn addresses(options: &Options<'_>, code: u8, errors: &mut DhcpErrorCounts) -> L
     };
     let (chunks, rest) = value.as_chunks::<4>();
     if chunks.is_empty() || !rest.is_empty() {
-        errors.count(DhcpError::OptionLength);
+        errors.increment(DhcpError::OptionLength);
         return list;
     }
     for chunk in chunks {
         let address = Ipv4Addr::from(*chunk);
         if !is_host_address(address) {
-            errors.count(DhcpError::ServerAddress);
+            errors.increment(DhcpError::ServerAddress);
         } else if !list.contains(&address) && list.push(address).is_err() {
-            errors.count(DhcpError::OptionCount);
+            errors.increment(DhcpError::OptionCount);
         }
     }
     list
@@ -118,7 +118,7 @@ fn name(options: &Options<'_>, code: u8, errors: &mut DhcpErrorCounts) -> LeaseN
     match core::str::from_utf8(bytes) {
         Ok(text) if is_name && text.len() <= LEASE_NAME_MAX => LeaseName::truncated(text),
         _ => {
-            errors.count(DhcpError::OptionText);
+            errors.increment(DhcpError::OptionText);
             LeaseName::new()
         }
     }
@@ -135,7 +135,7 @@ fn search_domains(
     for name in domain_names::parse(&value) {
         let pushed = name.and_then(|name| list.push(name).map_err(|_| DhcpError::OptionCount));
         if let Err(error) = pushed {
-            errors.count(error);
+            errors.increment(error);
         }
     }
     list
@@ -154,7 +154,7 @@ fn routes(
     while let Ok(prefix) = reader.u8() {
         let significant = reader.bytes(prefix.div_ceil(8).into());
         let (..=32, Ok(significant), Ok(router)) = (prefix, significant, reader.u32()) else {
-            errors.count(DhcpError::OptionLength);
+            errors.increment(DhcpError::OptionLength);
             return list;
         };
         let mut destination = [0; 4];
@@ -165,9 +165,9 @@ fn routes(
             router: Ipv4Addr::from(router),
         };
         if !route.router.is_unspecified() && !is_host_address(route.router) {
-            errors.count(DhcpError::ServerAddress);
+            errors.increment(DhcpError::ServerAddress);
         } else if list.push(route).is_err() {
-            errors.count(DhcpError::OptionCount);
+            errors.increment(DhcpError::OptionCount);
         }
     }
     list

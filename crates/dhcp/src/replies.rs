@@ -26,7 +26,7 @@ impl DhcpClient {
     ) {
         let message = match DhcpMessage::parse(bytes, &mut self.errors) {
             Ok(message) => message,
-            Err(error) => return self.errors.count(error),
+            Err(error) => return self.errors.increment(error),
         };
         let reply = Reply {
             message: &message,
@@ -40,9 +40,9 @@ impl DhcpClient {
         let is_known = own == Some(message.transaction) || inform.is_some();
         let is_ours = message.hardware_address == self.identity.hardware_address;
         match (is_known, is_ours) {
-            (false, false) => return self.errors.count(DhcpError::OtherClient),
-            (true, false) => return self.errors.count(DhcpError::HardwareAddress),
-            (false, true) => return self.errors.count(DhcpError::Transaction),
+            (false, false) => return self.errors.increment(DhcpError::OtherClient),
+            (true, false) => return self.errors.increment(DhcpError::HardwareAddress),
+            (false, true) => return self.errors.increment(DhcpError::Transaction),
             (true, true) => self.messages.count(message.kind),
         }
         if inform.is_some() {
@@ -57,7 +57,7 @@ impl DhcpClient {
 
     /// Counts the error and leaves the state unchanged.
     fn reject(&mut self, error: DhcpError, state: State) -> State {
-        self.errors.count(error);
+        self.errors.increment(error);
         state
     }
 
@@ -195,10 +195,10 @@ impl DhcpClient {
     fn on_inform_reply(&mut self, reply: &Reply<'_>, out: &mut DhcpOutputs) {
         let now = reply.now;
         if reply.message.kind != DhcpMessageType::Ack {
-            return self.errors.count(DhcpError::Unexpected);
+            return self.errors.increment(DhcpError::Unexpected);
         }
         let Some(inform) = self.inform.filter(|_| reply.message.server.is_some()) else {
-            return self.errors.count(DhcpError::Server);
+            return self.errors.increment(DhcpError::Server);
         };
         self.inform = None;
         let (kind, address) = (DhcpEventKind::Acknowledged, Some(inform.address));
@@ -269,7 +269,7 @@ named_enum! {
 pub struct DhcpErrorCounts([u64; DhcpError::ALL.len()]);
 
 impl DhcpErrorCounts {
-    pub const fn count(&mut self, error: DhcpError) {
+    pub const fn increment(&mut self, error: DhcpError) {
         self.0[error as usize] += 1;
     }
 
@@ -293,7 +293,7 @@ mod tests {
         let mut errors = DhcpErrorCounts::default();
         for (index, error) in DhcpError::ALL.into_iter().enumerate() {
             assert_eq!(error as usize, index);
-            errors.count(error);
+            errors.increment(error);
             assert_eq!((errors.of(error), errors.nonzero().count()), (1, index + 1));
         }
     }

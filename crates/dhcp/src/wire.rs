@@ -224,7 +224,7 @@ fn bounded<const N: usize>(
     if let Some(value) = options.value(code, errors)
         && bytes.extend_from_slice(&value).is_err()
     {
-        errors.count(DhcpError::OptionLength);
+        errors.increment(DhcpError::OptionLength);
     }
     bytes
 }
@@ -282,14 +282,14 @@ impl<'a> Options<'a> {
                 [1] => fields = [options, file, &[]],
                 [2] => fields = [options, &[], server_name],
                 [3] => fields = [options, file, server_name],
-                _ => errors.count(DhcpError::Overload),
+                _ => errors.increment(DhcpError::Overload),
             }
         }
         for field in &fields[1..] {
             check(field)?;
             // A nested overload option has no effect: each field is read only once.
             if values(field, code::OVERLOAD).next().is_some() {
-                errors.count(DhcpError::Overload);
+                errors.increment(DhcpError::Overload);
             }
         }
         Ok(Self { fields })
@@ -302,7 +302,7 @@ impl<'a> Options<'a> {
             for part in values(field, code) {
                 let joined = joined.get_or_insert_with(Value::new);
                 if joined.extend_from_slice(part).is_err() {
-                    errors.count(DhcpError::OptionTooLong);
+                    errors.increment(DhcpError::OptionTooLong);
                     return None;
                 }
             }
@@ -319,7 +319,7 @@ impl<'a> Options<'a> {
         let value = self.value(code, errors)?;
         let array = value[..].try_into();
         if array.is_err() {
-            errors.count(DhcpError::OptionLength);
+            errors.increment(DhcpError::OptionLength);
         }
         array.ok()
     }

@@ -154,7 +154,7 @@ impl Exchange {
             return Ok(());
         }
         let socket = cx.datagrams.open().ok_or(DnsError::Full)?;
-        let query = message::query(self.id, &self.name, self.kind);
+        let query = message::build_query(self.id, &self.name, self.kind);
         let to = endpoint(server);
         // A query dropped during neighbour resolution is treated as lost.
         cx.datagrams.send(socket, to, &query);
@@ -213,7 +213,7 @@ impl Exchange {
     ) -> Option<DnsReply> {
         let state = cx.streams.state(id);
         if !is_sent && state == StreamState::Open {
-            let query = message::query(self.id, &self.name, self.kind);
+            let query = message::build_query(self.id, &self.name, self.kind);
             if cx.streams.write_space(id) < LENGTH_BYTES + query.len() {
                 return None;
             }

@@ -32,7 +32,7 @@ pub(crate) const LABEL_MAX: usize = 63;
 
 pub type Query = Vec<u8, QUERY_MAX>;
 
-pub fn query(id: u16, name: &DomainName, kind: DnsRecordType) -> Query {
+pub fn build_query(id: u16, name: &DomainName, kind: DnsRecordType) -> Query {
     let mut query = Query::new();
     let mut add = |bytes: &[u8]| {
         let pushed = query.extend_from_slice(bytes);

@@ -172,7 +172,7 @@ impl Resolver {
         }
     }
 
-    pub fn cached(&self, now: Instant) -> usize {
+    pub fn cached_count(&self, now: Instant) -> usize {
         self.cache.len(now)
     }
 

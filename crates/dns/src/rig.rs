@@ -10,7 +10,7 @@ use rayos_socket::stream::memory::MemoryStreams;
 use std::collections::VecDeque;
 use std::vec::Vec;
 
-pub const FIRST: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 2, 3));
+pub const FIRST_SERVER: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 2, 3));
 pub(crate) const SECOND: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 2, 4));
 
 #[derive(Default)]
@@ -78,7 +78,7 @@ impl Default for Rig {
             resolver: Resolver::new(1),
             wire: Wire::default(),
             streams: MemoryStreams::default(),
-            servers: [FIRST, SECOND].into(),
+            servers: [FIRST_SERVER, SECOND].into(),
         }
     }
 }
@@ -141,7 +141,7 @@ pub fn name(text: &str) -> Vec<u8> {
     bytes
 }
 
-pub fn a(owner: &str, ttl: u32, last: u8) -> Record<'_> {
+pub fn a_record(owner: &str, ttl: u32, last: u8) -> Record<'_> {
     (owner, 1, ttl, [192, 0, 2, last].into())
 }
 

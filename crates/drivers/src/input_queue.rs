@@ -71,7 +71,7 @@ mod tests {
         let capacity = INPUT_TENANT_EVENTS_MAX as i32;
         for value in 0..capacity + 3 {
             queue.push(InputEvent {
-                kind: event::RELATIVE,
+                kind: event::EV_REL,
                 code: 0,
                 value,
             });

@@ -2,13 +2,13 @@
 //!
 //! Limits: the queues hold `SERIAL_RECEIVE_BYTES` and `SERIAL_TRANSMIT_BYTES`.
 //! Invariants: a full queue leaves received bytes in the UART and the peer is throttled, so a line with flow control
-//! loses nothing; any loss is marked with `LOST`. Writes beyond the free space are refused: nothing blocks on the peer.
+//! loses nothing; any loss is marked with `INPUT_LOST`. Writes beyond the free space are refused: nothing blocks on the peer.
 
 use crate::limits::{SERIAL_RECEIVE_BYTES, SERIAL_TRANSMIT_BYTES};
 use crate::serial_flow::SerialFlow;
-use rayos_base::console::{Console, ConsoleView, LOST};
+use rayos_base::console::{Console, ConsoleView, INPUT_LOST};
 use rayos_base::fixed::Queue;
-use rayos_base::late::Late;
+use rayos_base::late::LateInit;
 use rayos_base::metric::Usage;
 use rayos_base::sync::IrqLock;
 use rayos_base::time::Instant;
@@ -49,7 +49,7 @@ struct Line {
     view: ConsoleView,
 }
 
-static LINE: IrqLock<Late<Line>> = IrqLock::new(Late::new());
+static LINE: IrqLock<LateInit<Line>> = IrqLock::new(LateInit::new());
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SerialError {
@@ -139,18 +139,18 @@ impl Line {
             let is_garbled = status.intersects(LSR::PARITY_ERROR | LSR::FRAMING_ERROR);
             self.view.line_errors += u64::from(is_break || is_garbled);
             if !is_break {
-                self.enqueue(if is_garbled { LOST } else { byte });
+                self.enqueue(if is_garbled { INPUT_LOST } else { byte });
             }
         }
         self.control_flow();
     }
 
-    /// Queues `LOST` after an overrun. Called once the UART is empty, which is where the loss occurred.
+    /// Queues `INPUT_LOST` after an overrun. Called once the UART is empty, which is where the loss occurred.
     fn maybe_mark_overrun(&mut self) {
         if core::mem::take(&mut self.has_overrun) {
             self.view.receive_dropped_bytes += 1;
             self.flow.on_overrun();
-            self.enqueue(LOST);
+            self.enqueue(INPUT_LOST);
         }
     }
 
@@ -180,7 +180,7 @@ impl Line {
         self.urgent
             .take_if(|byte| self.uart.try_send_byte(*byte).is_ok());
         while !self.to_send.is_empty() {
-            let count = self.uart.send_bytes(self.to_send.oldest());
+            let count = self.uart.send_bytes(self.to_send.front_slice());
             if count == 0 {
                 break;
             }
@@ -250,7 +250,7 @@ impl Console for SerialConsole {
 
     fn write(&mut self, bytes: &[u8]) -> usize {
         with(|line| {
-            let count = line.to_send.push_some(bytes);
+            let count = line.to_send.push_partial(bytes);
             line.send();
             count
         })

@@ -5,7 +5,7 @@ use crate::render::{HumanValue, name_of_key};
 use alloc::boxed::Box;
 use core::cmp::Ordering;
 use core::fmt::Write;
-use rayos_base::closest::closest;
+use rayos_base::closest::closest_match;
 use rayos_base::fixed::Text;
 use rayos_base::limits::{LINE_MAX, REPORT_ERROR_MAX};
 use rayos_base::quantity::Quantity;
@@ -317,7 +317,7 @@ fn compare(cell: Value<'_>, unit: Unit, typed: &str) -> Option<Ordering> {
         Value::Text(cell) => Some(cell.cmp(typed)),
         _ => {
             let quantity = Quantity::parse(typed, unit)?;
-            cell.compare(quantity.numerator, quantity.denominator)
+            cell.cmp_ratio(quantity.numerator, quantity.denominator)
         }
     }
 }
@@ -349,7 +349,7 @@ fn has_column(column: &str, report: &mut Report) -> bool {
         blocks.flat_map(|block| block.columns().iter().copied())
     };
     let mut reason = Reason::format(format_args!("unknown column \"{column}\"; "));
-    if let Some(suggestion) = closest(column, columns()) {
+    if let Some(suggestion) = closest_match(column, columns()) {
         // Writing to a `Text` truncates and never fails.
         let _ = write!(reason, "did you mean \"{suggestion}\"?");
         report.fail(format_args!("{reason}"));

@@ -85,7 +85,7 @@ impl History {
     }
 
     /// Number of lines dropped for lack of space.
-    pub const fn evicted(&self) -> u64 {
+    pub const fn evicted_count(&self) -> u64 {
         self.evicted
     }
 }
@@ -128,7 +128,7 @@ mod tests {
         for number in 0..HISTORY_MAX + 2 {
             history.add(&std::format!("line {number}"));
         }
-        assert_eq!((history.len(), history.evicted()), (HISTORY_MAX, 2));
+        assert_eq!((history.len(), history.evicted_count()), (HISTORY_MAX, 2));
         assert_eq!(history.oldest_first().next(), Some("line 2"));
         history.add(&"x".repeat(HISTORY_BYTES - 1));
         assert_eq!(history.len(), 1);

@@ -9,7 +9,7 @@ use crate::lexer::{LexerState, Token};
 use crate::limits::{FILTERS_MAX, LINE_COMMANDS_MAX, LINE_FILTERS_MAX, LINE_TOKENS_MAX, WORDS_MAX};
 use core::fmt;
 use core::ops::Range;
-use rayos_base::closest::closest;
+use rayos_base::closest::closest_match;
 use rayos_base::fixed::{Text, Vec};
 use rayos_base::limits::LINE_MAX;
 use rayos_base::time::Duration;
@@ -293,7 +293,7 @@ impl ParseError {
     pub(crate) fn unknown_filter(name: &str) -> Self {
         Self::UnknownFilter {
             name: excerpt(name),
-            suggestion: closest(name, FILTER_NAMES),
+            suggestion: closest_match(name, FILTER_NAMES),
         }
     }
 }

@@ -40,7 +40,7 @@ impl VerdictReason {
     /// Number of variants; all rules count as one.
     pub(crate) const KINDS: usize = 12;
 
-    pub const fn kind(self) -> usize {
+    pub const fn index(self) -> usize {
         match self {
             Self::Flow => 0,
             Self::Related => 1,
@@ -74,7 +74,7 @@ impl VerdictReason {
     ];
 
     pub const fn name(self) -> &'static str {
-        Self::NAMES[self.kind()]
+        Self::NAMES[self.index()]
     }
 
     /// The verdict when no rule decides.

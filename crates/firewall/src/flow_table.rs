@@ -278,7 +278,7 @@ impl FlowTable {
             | (key.tenant.index() as u64) << 40
             | (key.interface as u64) << 48;
         let hash = self.seed.address(key.remote.address);
-        hash.address(key.local.address).word(rest)
+        hash.address(key.local.address).mix(rest)
     }
 }
 

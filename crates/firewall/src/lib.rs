@@ -157,7 +157,7 @@ impl Firewall {
             Verdict::Deny => self.counts.denied += 1,
             Verdict::Reject => self.counts.rejected += 1,
         }
-        self.counts.by_reason[reason.kind()].add(now, facts.bytes);
+        self.counts.by_reason[reason.index()].add(now, facts.bytes);
         if let VerdictReason::Rule(index) = reason {
             self.rules.record_hit(index, now, facts.bytes);
         }
@@ -349,12 +349,12 @@ impl Firewall {
     }
 
     /// Rule lookups by path, for packets without a flow.
-    pub const fn paths(&self) -> RuleLookupCounts {
+    pub const fn lookup_counts(&self) -> RuleLookupCounts {
         self.rules.paths()
     }
 
     /// The number of checks that needed no search, and the total.
-    pub fn fast_path(&self) -> (u64, u64) {
+    pub fn fast_path_hits(&self) -> (u64, u64) {
         let checks = self.counts.checks();
         (checks - self.rules.paths().search.min(checks), checks)
     }
@@ -365,7 +365,7 @@ impl Firewall {
     }
 
     /// The numbers of hosts on the deny list and of tuples in the verdict cache.
-    pub const fn fast_path_used(&self) -> (usize, usize) {
+    pub const fn fast_path_occupancy(&self) -> (usize, usize) {
         self.rules.fast_path_used()
     }
 

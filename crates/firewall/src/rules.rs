@@ -197,7 +197,7 @@ impl Rules {
     }
 
     fn hash_host(&self, host: &Host) -> SeededHash {
-        self.seed.address(host.source).word(host.direction as u64)
+        self.seed.address(host.source).mix(host.direction as u64)
     }
 
     /// Rebuilds the lookup structures for the rules from index `changed` on.

@@ -51,15 +51,15 @@ impl SeededHash {
 
     /// A folded multiplication: every bit of `word` reaches the upper and lower half.
     #[inline]
-    pub const fn word(self, word: u64) -> Self {
+    pub const fn mix(self, word: u64) -> Self {
         let product = (self.0 ^ word) as u128 * 0xa076_1d64_78bd_642f_u128;
         Self((product >> 64) as u64 ^ product as u64)
     }
 
     pub(crate) const fn address(self, address: IpAddr) -> Self {
         let bits = bits(address);
-        self.word(bits as u64)
-            .word((bits >> 64) as u64 ^ address.is_ipv6() as u64)
+        self.mix(bits as u64)
+            .mix((bits >> 64) as u64 ^ address.is_ipv6() as u64)
     }
 
     pub(crate) const fn tuple(self, tuple: &Tuple) -> Self {
@@ -70,7 +70,7 @@ impl SeededHash {
             | (tuple.interface as u64) << 56;
         self.address(tuple.source)
             .address(tuple.destination)
-            .word(ports | rest)
+            .mix(ports | rest)
     }
 
     /// An index into a table of `size` buckets.
@@ -90,7 +90,7 @@ mod tests {
         let address = SeededHash::new(7).address([10, 77, 0, 66].into());
         let mut counts = [0; BUCKETS];
         for port in 0..BUCKETS as u64 * 8 {
-            counts[address.word(port << 16 | 80).bucket(BUCKETS)] += 1;
+            counts[address.mix(port << 16 | 80).bucket(BUCKETS)] += 1;
         }
         // With a random hash, the fullest bucket would hold about 22.
         assert!(counts.iter().all(|count| *count < 32), "{counts:?}");

@@ -11,7 +11,7 @@ use rayos_base::tenant::Tenant;
 use rayos_socket::packet::{Direction, PacketFacts, protocol};
 
 /// Adding more rules would exceed a command's time budget.
-pub const RULES: usize = 256;
+pub const RULE_COUNT: usize = 256;
 const LOCAL: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 2, 15));
 const SERVER: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 7));
 const SCANNER: IpAddr = IpAddr::V4(Ipv4Addr::new(203, 0, 113, 9));
@@ -20,7 +20,7 @@ const DENIED_PORTS: u16 = 1_000;
 const CONNECTIONS: u32 = 64;
 const PACKETS_EACH_WAY: u32 = 12;
 
-/// A fresh firewall with `RULES` rules.
+/// A fresh firewall with `RULE_COUNT` rules.
 pub fn firewall(seed: u64) -> Firewall {
     let mut firewall = Firewall::new(seed, 0);
     let mut scanner = Rule::any(Verdict::Deny);
@@ -31,7 +31,7 @@ pub fn firewall(seed: u64) -> Firewall {
         rule.destination.ports = PortRange::new(port, port);
         rule
     });
-    for rule in [scanner].into_iter().chain(ports).take(RULES) {
+    for rule in [scanner].into_iter().chain(ports).take(RULE_COUNT) {
         let added = firewall.add(rule, None);
         invariant!(added.is_ok(), "a new firewall has no room for its rules");
     }
@@ -61,7 +61,7 @@ pub fn packet(number: u32) -> PacketFacts {
 
 /// A packet from a new host that only the last rule matches.
 pub fn last_rule_packet(number: u32) -> PacketFacts {
-    let port = DENIED_PORTS + RULES as u16 - 2;
+    let port = DENIED_PORTS + RULE_COUNT as u16 - 2;
     incoming(unknown_host(number), 9, port, SYN)
 }
 

@@ -119,11 +119,11 @@ impl ResponseHeader<'_> {
         add(out, self.date);
         add(out, self.headers);
         if let Some(alt_svc) = alt_svc {
-            add(out, &alt_svc.line());
+            add(out, &alt_svc.header_line());
         }
         if let Some(trace) = self.trace {
             add(out, "traceparent: ");
-            add(out, &trace.header());
+            add(out, &trace.traceparent());
             add(out, "\r\n");
         }
         add(
@@ -296,7 +296,7 @@ impl AltSvc {
         Self(port.unwrap_or(443))
     }
 
-    pub fn line(self) -> Text<32> {
+    pub fn header_line(self) -> Text<32> {
         Text::format(format_args!("Alt-Svc: h3=\":{}\"\r\n", self.0))
     }
 }

@@ -37,7 +37,7 @@ pub struct WebSocketHandshake<'a> {
 }
 
 impl<'a> WebSocketHandshake<'a> {
-    pub fn offered(&self) -> impl Iterator<Item = &'a [u8]> {
+    pub fn offered_protocols(&self) -> impl Iterator<Item = &'a [u8]> {
         let list = self.protocols.unwrap_or_default();
         list.split(|byte| *byte == b',').map(<[u8]>::trim_ascii)
     }
@@ -50,7 +50,7 @@ impl<'a> WebSocketHandshake<'a> {
         let digest = Sha1::digest([key, b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"].concat());
         let mut head = String::from(StatusCode::SWITCHING_PROTOCOLS.line());
         head.push_str("Upgrade: websocket\r\nConnection: Upgrade\r\n");
-        if self.offered().any(|it| it == protocol.as_bytes()) {
+        if self.offered_protocols().any(|it| it == protocol.as_bytes()) {
             head.extend(["Sec-WebSocket-Protocol: ", protocol, "\r\n"]);
         }
         head.extend(["Sec-WebSocket-Accept: ", &base64(&digest), "\r\n\r\n"]);

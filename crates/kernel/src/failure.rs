@@ -170,7 +170,7 @@ fn become_reporter() {
     }
     let others = || core_local::online().filter(move |(index, _)| *index != own);
     for (_, cells) in others() {
-        apic::send_non_maskable(cells.apic_id.load(Relaxed));
+        apic::send_nmi(cells.apic_id.load(Relaxed));
     }
     for (_, cells) in others() {
         let _ = (0..1_000_000).any(|_| {

@@ -258,7 +258,7 @@ impl Kernel {
                 && let Attachment::Machine(index) = attachment
                 && let Some(by) = Subject::console(*index)
             {
-                self.cx.each(|it, cx| it.on_line(cx, by, line));
+                self.cx.for_each(|it, cx| it.on_line(cx, by, line));
             }
         }
     }

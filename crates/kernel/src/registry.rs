@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn log_areas_do_not_overlap() {
-        let mut owners = [""; LogArea::PARTS as usize];
+        let mut owners = [""; LogArea::PART_COUNT as usize];
         let logs = REGISTRY.iter().flat_map(|entry| entry.logs);
         for area in logs.chain([&LogArea::VOLUMES]) {
             for owner in &mut owners[area.first as usize..][..area.parts as usize] {

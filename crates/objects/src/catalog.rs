@@ -32,7 +32,7 @@ pub use rayos_redis::state::value::Hash as Catalog;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-pub const MAP: &str = "map";
+pub const MAP_FIELD: &str = "map";
 const NEXT: &str = "next";
 /// The first byte of every record and message.
 const FORMAT: u8 = 1;
@@ -117,7 +117,7 @@ pub struct SpaceMap {
 
 impl SpaceMap {
     pub fn of(catalog: &Catalog) -> ObjectStoreResult<Self> {
-        let map: PlacementMap = get(catalog, MAP)?.ok_or(ObjectStoreError::NoCatalog)?;
+        let map: PlacementMap = get(catalog, MAP_FIELD)?.ok_or(ObjectStoreError::NoCatalog)?;
         let rest = get(catalog, NEXT)?.unwrap_or(0)..map.arena.end;
         let mut unverified: Vec<_> = map.volumes.values().map(|it| it.extent.chunks()).collect();
         let mut used = Vec::new();
@@ -191,7 +191,8 @@ impl CatalogEdit<'_> {
         &mut self,
         change: &mut dyn FnMut(&mut Self, &mut PlacementMap) -> ObjectStoreResult<()>,
     ) -> ObjectStoreResult<()> {
-        let mut map: PlacementMap = get(self.catalog, MAP)?.ok_or(ObjectStoreError::NoCatalog)?;
+        let mut map: PlacementMap =
+            get(self.catalog, MAP_FIELD)?.ok_or(ObjectStoreError::NoCatalog)?;
         if map.shards.len() != DISTSTORE_SHARDS || map.epoch == u64::MAX {
             return Err(ObjectStoreError::OtherVersion);
         }
@@ -199,8 +200,8 @@ impl CatalogEdit<'_> {
         let before = map.clone();
         change(self, &mut map)?;
         if map != before {
-            self.depend_on(MAP);
-            self.set(MAP, &map);
+            self.depend_on(MAP_FIELD);
+            self.set(MAP_FIELD, &map);
         }
         Ok(())
     }

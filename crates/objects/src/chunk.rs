@@ -15,7 +15,7 @@ pub(crate) const CHUNK_BLOCKS: usize = 16;
 pub const CHUNK_BYTES: usize = CHUNK_BLOCKS * BLOCK_BYTES;
 pub const STORED_BLOCKS: u64 = CHUNK_BLOCKS as u64 + 1;
 /// The address space: 8 TiB.
-pub const CHUNKS: u64 = 1 << 27;
+pub const CHUNK_COUNT: u64 = 1 << 27;
 /// Consecutive chunks in the same shard; they fill about one page of the volume's block map.
 const STRIPE_CHUNKS: u64 = 16;
 
@@ -60,7 +60,8 @@ pub(crate) fn stripes(ranges: &[Range<u64>], shard: usize) -> impl Iterator<Item
 }
 
 pub(crate) fn is_stripe(chunks: &Range<u64>) -> bool {
-    chunks.end <= CHUNKS && (1..=STRIPE_CHUNKS).contains(&chunks.end.saturating_sub(chunks.start))
+    chunks.end <= CHUNK_COUNT
+        && (1..=STRIPE_CHUNKS).contains(&chunks.end.saturating_sub(chunks.start))
 }
 
 /// The finalizer of SplitMix64.
@@ -97,7 +98,7 @@ impl ChunkSpan {
     }
 
     pub(crate) const fn is_valid(self) -> bool {
-        self.chunk < CHUNKS && self.first.saturating_add(self.count) <= CHUNK_BLOCKS
+        self.chunk < CHUNK_COUNT && self.first.saturating_add(self.count) <= CHUNK_BLOCKS
     }
 }
 

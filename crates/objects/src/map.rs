@@ -5,7 +5,7 @@
 //! Invariant: a shard changes one member at a time, and meanwhile needs majorities of both the old and the new members.
 
 use crate::DISTSTORE_SHARDS;
-use crate::chunk::{CHUNK_BYTES, CHUNKS, mix};
+use crate::chunk::{CHUNK_BYTES, CHUNK_COUNT, mix};
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec;
@@ -37,9 +37,9 @@ pub struct ChunkArena {
 
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
 pub struct ChunkExtent {
-    #[serde(deserialize_with = "at_most::<CHUNKS, _>")]
+    #[serde(deserialize_with = "at_most::<CHUNK_COUNT, _>")]
     pub first: u64,
-    #[serde(deserialize_with = "at_most::<{ CHUNKS * CHUNK_BYTES as u64 }, _>")]
+    #[serde(deserialize_with = "at_most::<{ CHUNK_COUNT * CHUNK_BYTES as u64 }, _>")]
     pub bytes: u64,
     /// The arena's epoch. Blocks with an older stamp belong to a previous owner.
     pub epoch: u64,

@@ -4,7 +4,7 @@
 //! `async` functions. They wait for conditions on the state, and all are polled, oldest first, after any event.
 //! Invariant: a task is never cancelled, except with the whole engine.
 
-use crate::catalog::{self, Catalog, CatalogClient, MAP};
+use crate::catalog::{self, Catalog, CatalogClient, MAP_FIELD};
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::maintenance::{GarbageCollector, PlacementPlanner};
 use crate::map::{PlacementMap, ShardMember, ShardSet};
@@ -325,7 +325,7 @@ impl ObjectNode {
 }
 
 fn map_of(catalog: &Catalog) -> Option<Rc<PlacementMap>> {
-    catalog::get::<PlacementMap>(catalog, MAP)
+    catalog::get::<PlacementMap>(catalog, MAP_FIELD)
         .ok()?
         .filter(|it| it.shards.len() == DISTSTORE_SHARDS)
         .map(Rc::new)
@@ -380,7 +380,7 @@ impl ObjectStoreEngine {
     /// Adopts a newer map. Returns `None` if the catalog is older than this node's map.
     fn update_map(&self, catalog: &Catalog) -> Option<()> {
         let ((id, epoch), known) = (
-            catalog::get::<(u32, u64)>(catalog, MAP).ok()??,
+            catalog::get::<(u32, u64)>(catalog, MAP_FIELD).ok()??,
             self.node.map(),
         );
         if id == known.id && epoch > known.epoch {

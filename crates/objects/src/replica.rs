@@ -24,7 +24,7 @@ use rayos_base::time::{Duration, Instant};
 pub const LOCKS_MAX: usize = 12;
 /// Delay before repairing a chunk, because a write that the damaged replica acknowledged may not have reached a
 /// majority yet.
-const REPAIR_AFTER: Duration = ROUND_TIMEOUT.plus(Duration::from_secs(1));
+const REPAIR_AFTER: Duration = ROUND_TIMEOUT.saturating_add(Duration::from_secs(1));
 
 /// An exclusive lock on a range of local chunks.
 struct Lock {

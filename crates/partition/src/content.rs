@@ -282,7 +282,7 @@ pub(crate) fn identify(bytes: &[u8]) -> Option<&'static str> {
 mod tests {
     use super::*;
     use crate::content::PROBE_SECTORS;
-    use crate::gpt::{self, Guid};
+    use crate::gpt::Guid;
     use std::{vec, vec::Vec};
 
     const SECTORS: u64 = 65_536;

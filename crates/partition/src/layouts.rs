@@ -176,7 +176,7 @@ impl DiskLayouts {
             }
         }
         if self.has_unreadable() && self.retry.is_due(now) {
-            self.retry.begin(now);
+            self.retry.record_attempt(now);
             let unreadable = disks.iter().filter(|state| state.get().is_unreadable());
             unreadable.for_each(|state| state.set(DiskState::Probing));
         }

@@ -137,7 +137,7 @@ impl DiskLayout {
     /// The region of a log within the log partition.
     pub(crate) fn log_area(&self, area: &LogArea) -> DiskRegion {
         // Whole pages of 4 KiB.
-        let at = |part| self.log.sectors / 8 / 8 * 8 * part / (LogArea::PARTS / 8) / 8 * 8;
+        let at = |part| self.log.sectors / 8 / 8 * 8 * part / (LogArea::PART_COUNT / 8) / 8 * 8;
         let first = at(area.first);
         DiskRegion {
             disk: self.log.disk,
@@ -166,7 +166,7 @@ pub(crate) fn initial_images(layout: &DiskLayout, prng: &mut Prng) -> FormatImag
     let mut images: FormatImages = vec![(layout.exchange.first, Box::new(volume))];
     let logs = [LogArea::VOLUMES, LogArea::AUDIT, LogArea::MESSAGES];
     // Format the unassigned areas too, so that subsystems do not find old logs there.
-    let free = (LogArea::FREE_FIRST..LogArea::PARTS).map(|part| LogArea::small("", part, 1));
+    let free = (LogArea::FREE_FIRST..LogArea::PART_COUNT).map(|part| LogArea::small("", part, 1));
     for area in logs.into_iter().chain(free) {
         let setup = setup(layout, &area);
         // A planned layout has space for every log.
@@ -207,7 +207,8 @@ mod tests {
             assert_eq!(DiskLayout::of(2, &layout.table(&mut id())), Some(layout));
             let mut end = log.first;
             let logs = [LogArea::VOLUMES, LogArea::AUDIT, LogArea::MESSAGES];
-            let free = (LogArea::FREE_FIRST..LogArea::PARTS).map(|it| LogArea::small("", it, 1));
+            let free =
+                (LogArea::FREE_FIRST..LogArea::PART_COUNT).map(|it| LogArea::small("", it, 1));
             for area in logs.into_iter().chain(free) {
                 let region = layout.log_area(&area);
                 assert_eq!(region.first, end, "{area:?}");

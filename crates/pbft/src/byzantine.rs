@@ -118,12 +118,16 @@ impl ByzantineInjector {
             return vec![bytes];
         };
         match fault {
-            ByzantineFault::Equivocate if is_other_half => vec![self.equivocate(message).bytes()],
+            ByzantineFault::Equivocate if is_other_half => {
+                vec![self.equivocate(message).to_bytes()]
+            }
             ByzantineFault::ProposeTwice => match message {
-                BftMessage::Proposal(..) => vec![self.equivocate(message).bytes(), bytes],
+                BftMessage::Proposal(..) => vec![self.equivocate(message).to_bytes(), bytes],
                 _ => vec![bytes],
             },
-            ByzantineFault::Contradict if is_other_half => vec![self.contradict(message).bytes()],
+            ByzantineFault::Contradict if is_other_half => {
+                vec![self.contradict(message).to_bytes()]
+            }
             ByzantineFault::Withhold if is_other_half => Vec::new(),
             ByzantineFault::Silence => Vec::new(),
             ByzantineFault::Delay => {
@@ -238,7 +242,7 @@ impl ByzantineInjector {
         };
         let change = |view, prepared| {
             let change = ViewChange::new(self.me, view, first.clone(), prepared, &*self.keys);
-            BftMessage::ViewChange(Arc::new(change)).bytes()
+            BftMessage::ViewChange(Arc::new(change)).to_bytes()
         };
         match message {
             // Claim that nothing was prepared.
@@ -254,35 +258,38 @@ impl ByzantineInjector {
                 };
                 prepared.proof = self.forged_proof(&prepared.statement());
                 let changed = change(vote.statement.view + 1, vec![prepared]);
-                vec![BftMessage::Vote(vote).bytes(), changed]
+                vec![BftMessage::Vote(vote).to_bytes(), changed]
             }
             BftMessage::StatusMessage(status) => {
                 let members = self.sizes.members as u64;
                 let others = || (0..members as u8).map(Signer);
                 let wanted = others().map(|it| change_of(it, status.view + 1));
-                let wanted = wanted.map(|it| BftMessage::ViewChange(it).bytes());
+                let wanted = wanted.map(|it| BftMessage::ViewChange(it).to_bytes());
                 // This member's turn as leader two rotations from now.
                 let later =
                     status.view - status.view % members + 2 * members + u64::from(self.me.0);
                 let changes = others().take(self.sizes.quorum);
                 let changes: Vec<_> = changes.map(|it| change_of(it, later)).collect();
                 let new = NewView::new(self.me, later, &changes, &*self.keys);
-                let begun = BftMessage::NewView(Arc::new(new)).bytes();
-                [message.bytes(), begun].into_iter().chain(wanted).collect()
+                let begun = BftMessage::NewView(Arc::new(new)).to_bytes();
+                [message.to_bytes(), begun]
+                    .into_iter()
+                    .chain(wanted)
+                    .collect()
             }
-            unchanged => vec![unchanged.bytes()],
+            unchanged => vec![unchanged.to_bytes()],
         }
     }
 
     fn forge_checkpoint(&self, message: BftMessage) -> Vec<Arc<[u8]>> {
         if let BftMessage::ReadIndex(number, _) = message {
-            return vec![BftMessage::ReadIndex(number, 0).bytes()];
+            return vec![BftMessage::ReadIndex(number, 0).to_bytes()];
         }
         let BftMessage::Vote(vote) = &message else {
-            return vec![message.bytes()];
+            return vec![message.to_bytes()];
         };
         if vote.statement.kind != StatementKind::Executed {
-            return vec![message.bytes()];
+            return vec![message.to_bytes()];
         }
         let mut checkpoint = LedgerCheckpoint::clone(&self.first);
         checkpoint.state.sequence = vote.statement.sequence + 100;
@@ -290,19 +297,19 @@ impl ByzantineInjector {
         let wrong = self.sign(checkpoint.state.statement());
         let checkpoint = Arc::new(checkpoint);
         vec![
-            BftMessage::Vote(wrong).bytes(),
-            BftMessage::Decided(RequestBatch::new(Vec::new()), checkpoint.clone()).bytes(),
-            BftMessage::Checkpoint(checkpoint).bytes(),
+            BftMessage::Vote(wrong).to_bytes(),
+            BftMessage::Decided(RequestBatch::new(Vec::new()), checkpoint.clone()).to_bytes(),
+            BftMessage::Checkpoint(checkpoint).to_bytes(),
         ]
     }
 
     /// Copies a vote or request in the name of every member.
     fn impersonate(&self, message: BftMessage) -> Vec<Arc<[u8]>> {
-        let bytes = message.bytes();
+        let bytes = message.to_bytes();
         let signers = (0..self.sizes.members as u8).map(Signer);
         let forge = |signer| match &message {
             BftMessage::Vote(vote) | BftMessage::Proposal(vote, _) => {
-                Some(BftMessage::Vote(SignedStatement { signer, ..*vote }).bytes())
+                Some(BftMessage::Vote(SignedStatement { signer, ..*vote }).to_bytes())
             }
             BftMessage::Request(request) => {
                 let author = signer;
@@ -310,7 +317,7 @@ impl ByzantineInjector {
                     author,
                     ..request.clone()
                 };
-                Some(BftMessage::Request(request).bytes())
+                Some(BftMessage::Request(request).to_bytes())
             }
             _ => None,
         };

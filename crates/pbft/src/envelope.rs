@@ -19,7 +19,7 @@ pub enum BftEnvelope<'a> {
 }
 
 impl<'a> BftEnvelope<'a> {
-    pub fn bytes(&self) -> Vec<u8> {
+    pub fn to_bytes(&self) -> Vec<u8> {
         // Enough for a vote.
         let mut bytes = Vec::with_capacity(144);
         let mut out = WireWriter::new(&mut bytes, VERSION);
@@ -41,7 +41,7 @@ impl<'a> BftEnvelope<'a> {
             (3, epoch) => Self::History(epoch, reader.rest()),
             _ => return Err(DecodeError::Malformed),
         };
-        reader.end()?;
+        reader.expect_end()?;
         Ok(envelope)
     }
 }

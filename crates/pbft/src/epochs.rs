@@ -137,7 +137,7 @@ impl LedgerEpoch {
             .agreed_change
             .and_then(|it| it.apply(&self.members).ok());
         let members = members.unwrap_or_else(|| self.members.clone());
-        let number = |member| last.number(self.signer(member));
+        let number = |member| last.last_number(self.signer(member));
         let state = LedgerState {
             numbers: members.list().iter().map(number).collect(),
             epoch: self.number().saturating_add(1),

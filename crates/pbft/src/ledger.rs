@@ -158,7 +158,7 @@ impl LedgerState {
     }
 
     /// The number of that member's last entry.
-    pub fn number(&self, author: Signer) -> u64 {
+    pub fn last_number(&self, author: Signer) -> u64 {
         self.numbers.get(author.index()).copied().unwrap_or(0)
     }
 
@@ -347,7 +347,7 @@ impl EntryCertificate {
     }
 
     /// The entry's index in the ledger, starting at 1.
-    pub fn entry(&self) -> u64 {
+    pub fn entry_index(&self) -> u64 {
         (self.checkpoint.state.entries).saturating_sub(self.following.len() as u64)
     }
 

@@ -48,7 +48,7 @@ pub struct StatusMessage {
 }
 
 impl BftMessage {
-    pub fn bytes(&self) -> Arc<[u8]> {
+    pub fn to_bytes(&self) -> Arc<[u8]> {
         let mut bytes = Vec::new();
         self.emit(&mut WireWriter::new(&mut bytes, VERSION));
         bytes.into()
@@ -115,7 +115,7 @@ impl BftMessage {
             11 => Self::ReadIndex(reader.u64()?, reader.number()?),
             _ => return Err(DecodeError::Malformed),
         };
-        reader.end()?;
+        reader.expect_end()?;
         Ok(message)
     }
 }

@@ -148,7 +148,7 @@ impl BftNode {
         if self.try_charge(node, PeerCost::Query)
             && let Some(message) = self.bft.history(epoch, certified)
         {
-            let past = BftEnvelope::History(epoch, &message.bytes()).bytes();
+            let past = BftEnvelope::History(epoch, &message.to_bytes()).to_bytes();
             self.ready.push_back((node, past));
         }
     }
@@ -156,7 +156,7 @@ impl BftNode {
     fn send_position(&mut self, node: u8) {
         if self.try_charge(node, PeerCost::Query) {
             let position = BftEnvelope::Position(self.bft.state.epoch, self.bft.ledger.sequence());
-            self.ready.push_back((node, position.bytes()));
+            self.ready.push_back((node, position.to_bytes()));
         }
     }
 
@@ -192,7 +192,7 @@ impl BftNode {
     fn send_authenticated(&mut self, to: Signer, message: &[u8]) {
         let epoch = self.bft.epochs.current();
         let tag = self.bft.keys.tag(self.bft.me, to, message);
-        let envelope = BftEnvelope::Authenticated(epoch.number(), tag, message).bytes();
+        let envelope = BftEnvelope::Authenticated(epoch.number(), tag, message).to_bytes();
         self.ready
             .extend(epoch.members.node(to).zip(Some(envelope)));
     }

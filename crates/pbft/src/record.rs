@@ -107,7 +107,7 @@ impl BftRecord {
             ),
             _ => return Err(DecodeError::Malformed),
         };
-        reader.end()?;
+        reader.expect_end()?;
         Ok(record)
     }
 }
@@ -193,7 +193,7 @@ impl BftRecovery {
         (self.accepted).retain(|(_, it)| it.sequence > newest.sequence);
         self.prepared.retain(|it| it.sequence > newest.sequence);
         self.requests
-            .retain(|it| it.number > newest.number(it.author));
+            .retain(|it| it.number > newest.last_number(it.author));
         Ok(())
     }
 

@@ -232,7 +232,7 @@ impl Bft {
         if text.len() > BFT_TEXT_BYTES_MAX {
             return Err(BftError::TooLong);
         }
-        let executed = self.state.number(self.me);
+        let executed = self.state.last_number(self.me);
         let number = self.requests.last_number(self.me);
         let number = number.unwrap_or_default().max(executed) + 1;
         let request = LedgerRequest::new(self.me, number, text.into(), &*self.keys);
@@ -467,15 +467,15 @@ impl Bft {
             signer,
             member: *member,
             agrees_to: consents.iter().find(|it| it.0 == signer).map(|it| it.1),
-            entries: self.entries_of(signer),
+            entries: self.entry_count_of(signer),
             requested_view: self.view_changes[signer.index()].as_ref().map(|it| it.view),
             has_equivocated: self.equivocators >> signer.0 & 1 == 1,
         })
     }
 
     /// How many entries of a member are in the ledger.
-    pub fn entries_of(&self, author: Signer) -> u64 {
-        self.ledger.newest().state.number(author)
+    pub fn entry_count_of(&self, author: Signer) -> u64 {
+        self.ledger.newest().state.last_number(author)
     }
 }
 
@@ -531,7 +531,7 @@ impl BftOutbox {
     /// Sends a message that promises nothing new. It is dropped if the queue is full.
     pub(crate) fn send_now(&mut self, to: Recipients, message: &BftMessage) {
         match self.ready.len() < BFT_REPLIES_MAX {
-            true => self.ready.push_back((to, message.bytes())),
+            true => self.ready.push_back((to, message.to_bytes())),
             false => self.replies_dropped += 1,
         }
     }
@@ -570,7 +570,7 @@ impl BftOutbox {
         {
             let Waiting { to, message, .. } = self.waiting.pop_front()?;
             let is_for_all = to == Recipients::All;
-            self.ready.push_back((to, message.bytes()));
+            self.ready.push_back((to, message.to_bytes()));
             if is_for_all {
                 return Some(message);
             }

@@ -46,7 +46,7 @@ pub struct VerifiedMessages {
 }
 
 impl VerifyJob {
-    pub fn signatures(&self) -> usize {
+    pub fn signature_count(&self) -> usize {
         self.messages.iter().map(|it| it.claims.len()).sum()
     }
 
@@ -162,7 +162,7 @@ impl Bft {
             epoch: self.state.epoch,
             messages: Vec::new(),
         };
-        while job.signatures() < SIGNATURES_PER_JOB
+        while job.signature_count() < SIGNATURES_PER_JOB
             && let Some(next) = self.verify_queue.waiting.pop_front()
         {
             job.messages.push(next);

@@ -268,7 +268,9 @@ impl PeerSendQueue {
     fn resend_at(&self) -> Option<Instant> {
         let first = self.in_flight.first()?;
         let once = match self.round_trip.smoothed() {
-            Some(span) => Duration::from_nanos(span.as_nanos().saturating_mul(3)).plus(ACK_DELAY),
+            Some(span) => {
+                Duration::from_nanos(span.as_nanos().saturating_mul(3)).saturating_add(ACK_DELAY)
+            }
             None => INITIAL_RTO,
         };
         Some(first.at + once.doubled(self.timeouts.min(5)))

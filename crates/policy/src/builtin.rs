@@ -19,7 +19,7 @@ const VISITOR: ContextId = ContextId::at(3);
 pub(crate) const LOAD: ContextId = ContextId::at(4);
 const TENANT_1: usize = CONTEXT_NAMES.len();
 /// The number of built-in contexts; they cannot be removed.
-pub(crate) const CONTEXTS: usize = CONTEXT_NAMES.len() + Tenant::STANDARD - 1;
+pub(crate) const CONTEXTS: usize = CONTEXT_NAMES.len() + Tenant::STANDARD_COUNT - 1;
 
 /// The object that is executed when a load starts.
 pub const LOAD_PROGRAM: &str = "load";
@@ -43,7 +43,7 @@ pub(crate) const fn default_context(subject: Subject) -> ContextId {
     match subject {
         Subject::Tenant(tenant) => match tenant.index() {
             0 => KERNEL,
-            number @ 1..Tenant::STANDARD => ContextId::at(TENANT_1 + number - 1),
+            number @ 1..Tenant::STANDARD_COUNT => ContextId::at(TENANT_1 + number - 1),
             number => ContextId::at(POLICY_CONTEXTS_MAX + number),
         },
         Subject::Console(_) | Subject::Ssh => OPERATOR,
@@ -80,7 +80,9 @@ pub(crate) fn contexts() -> impl Iterator<Item = SecurityContext> {
         ),
         of(load, SensitivityLevel::Private, 900, DEVICES, false),
     ];
-    fixed.into_iter().chain((1..Tenant::STANDARD).map(tenant))
+    fixed
+        .into_iter()
+        .chain((1..Tenant::STANDARD_COUNT).map(tenant))
 }
 
 fn tenant(number: usize) -> SecurityContext {

@@ -190,7 +190,7 @@ impl Policy {
     }
 
     /// Returns the subject to its own context; true if it was in another one.
-    pub fn leave(&mut self, subject: Subject) -> bool {
+    pub fn reset_context(&mut self, subject: Subject) -> bool {
         let had_entered = self.entered[subject.index()].take().is_some();
         self.epoch += u64::from(had_entered);
         had_entered

@@ -57,7 +57,7 @@ pub use decision::{Decision, DecisionReason, Explanation, PolicyStage};
 pub use object::{Label, Party, PermissionMode};
 pub use object::{Name, Object, ObjectClass, ObjectName, command_name};
 pub use object::{Verb, VerbSet};
-pub use parser::{Excerpt, PolicySyntaxError, shown};
+pub use parser::{Excerpt, PolicySyntaxError, excerpt};
 pub use rule::{Effect, NamePattern, ObjectPattern, Rule, SubjectPattern};
 
 use crate::limits::{
@@ -148,7 +148,7 @@ impl Policy {
 
     /// For benchmarks: a full table of rules for the same subject and verb, of which only the
     /// last matches the object `FILLED_LAST`.
-    pub fn filled() -> Self {
+    pub fn with_full_table() -> Self {
         let mut policy = Self::builtin();
         policy.rules.clear();
         for number in 1..=POLICY_RULES_MAX {
@@ -275,7 +275,7 @@ impl Policy {
     }
 
     /// Counts a decision; must be called before the next change.
-    pub fn count(&mut self, decision: &Decision) {
+    pub fn record_decision(&mut self, decision: &Decision) {
         self.counts.by_effect[decision.effect as usize] += 1;
         if !decision.is_allowed() {
             self.counts.denied_by_stage[decision.stage().index()] += 1;

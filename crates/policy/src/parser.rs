@@ -84,13 +84,13 @@ impl Parser {
                 let numbers = 1..=POLICY_RULES_MAX;
                 let number = word.parse().ok().filter(|number| numbers.contains(number));
                 self.number =
-                    Some(number.ok_or_else(|| PolicySyntaxError::InvalidNumber(shown(word)))?);
+                    Some(number.ok_or_else(|| PolicySyntaxError::InvalidNumber(excerpt(word)))?);
                 State::Effect
             }
             State::Begin | State::Effect => {
                 let effect = Effect::parse(word);
                 self.effect =
-                    Some(effect.ok_or_else(|| PolicySyntaxError::InvalidEffect(shown(word)))?);
+                    Some(effect.ok_or_else(|| PolicySyntaxError::InvalidEffect(excerpt(word)))?);
                 State::Subject
             }
             State::Subject => {
@@ -104,11 +104,11 @@ impl Parser {
             State::Object => {
                 let object = parse_object(word);
                 self.object = Some(
-                    object.ok_or_else(|| PolicySyntaxError::InvalidObjectPattern(shown(word)))?,
+                    object.ok_or_else(|| PolicySyntaxError::InvalidObjectPattern(excerpt(word)))?,
                 );
                 State::End
             }
-            State::End => return Err(PolicySyntaxError::TrailingArgument(shown(word))),
+            State::End => return Err(PolicySyntaxError::TrailingArgument(excerpt(word))),
         };
         Ok(())
     }
@@ -160,17 +160,17 @@ fn offer_effects(offer: &mut dyn FnMut(&'static str)) {
 fn parse_subject(word: &str) -> Result<SubjectPattern, PolicySyntaxError> {
     if let Some(level) = word.strip_prefix(LEVEL) {
         let level = SensitivityLevel::parse(level)
-            .ok_or_else(|| PolicySyntaxError::InvalidLevel(shown(level)))?;
+            .ok_or_else(|| PolicySyntaxError::InvalidLevel(excerpt(level)))?;
         return Ok(SubjectPattern::LevelAtLeast(level));
     }
     if let Some(uid) = word.strip_prefix(USER) {
-        let uid = parse_id(uid).ok_or_else(|| PolicySyntaxError::InvalidUid(shown(uid)))?;
+        let uid = parse_id(uid).ok_or_else(|| PolicySyntaxError::InvalidUid(excerpt(uid)))?;
         return Ok(SubjectPattern::User(uid));
     }
     let (name, is_prefix) = split_star(word);
     let is_wildcard = name.is_empty() && is_prefix;
     if !is_wildcard && !is_context_name(name) {
-        return Err(PolicySyntaxError::InvalidSubject(shown(word)));
+        return Err(PolicySyntaxError::InvalidSubject(excerpt(word)));
     }
     Ok(SubjectPattern::Context(NamePattern {
         name: Name::truncated(name),
@@ -184,9 +184,10 @@ fn parse_verbs(word: &str) -> Result<VerbSet, PolicySyntaxError> {
     }
     let mut verbs = VerbSet::NONE;
     for name in word.split(',') {
-        let verb = Verb::parse(name).ok_or_else(|| PolicySyntaxError::InvalidVerb(shown(name)))?;
+        let verb =
+            Verb::parse(name).ok_or_else(|| PolicySyntaxError::InvalidVerb(excerpt(name)))?;
         if verbs.contains(verb) {
-            return Err(PolicySyntaxError::DuplicateVerb(shown(name)));
+            return Err(PolicySyntaxError::DuplicateVerb(excerpt(name)));
         }
         verbs = verbs.with(verb);
     }
@@ -218,7 +219,7 @@ fn split_star(word: &str) -> (&str, bool) {
 /// The part of a word that an error quotes.
 pub type Excerpt = Text<64>;
 
-pub fn shown(word: &str) -> Excerpt {
+pub fn excerpt(word: &str) -> Excerpt {
     Text::truncated(word)
 }
 

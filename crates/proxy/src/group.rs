@@ -169,7 +169,7 @@ impl BackendGroup {
         self.backends.iter_mut().find(|it| it.id == id)
     }
 
-    pub fn healthy(&self, now: Instant) -> usize {
+    pub fn healthy_count(&self, now: Instant) -> usize {
         let backends = self.backends.iter();
         backends
             .filter(|it| it.state(now) == BackendState::Healthy)
@@ -249,7 +249,7 @@ impl BackendGroup {
     }
 
     /// Starts due health checks and collects their results.
-    pub fn check(&mut self, now: Instant, streams: &mut dyn Streams) {
+    pub fn poll_checks(&mut self, now: Instant, streams: &mut dyn Streams) {
         self.remove_drained();
         if self.policy.check == HealthCheck::None {
             return self.end_checks(streams);
@@ -309,8 +309,8 @@ impl BackendGroup {
                 counters.connections,
                 counters.requests,
                 backend.rate.per_s(now),
-                counters.latency.per_mille(500),
-                counters.latency.per_mille(990),
+                counters.latency.quantile_per_mille(500),
+                counters.latency.quantile_per_mille(990),
                 counters.refused,
                 counters.broken,
                 backend.problem.as_str()
@@ -508,7 +508,7 @@ mod tests {
             let (mut group, mut streams) = (group(policy, 1..=1), MemoryStreams::default());
             streams.is_reachable = is_reachable;
             for minute in 0..9 {
-                group.check(at(60 * minute), &mut streams);
+                group.poll_checks(at(60 * minute), &mut streams);
                 assert_eq!(group.backends()[0].health.is_healthy, is_reachable);
                 streams.is_full = true;
             }
@@ -580,8 +580,8 @@ mod tests {
         let mut states = Vec::new();
         for second in 0..8 {
             streams.is_reachable = second > 1;
-            group.check(at(second), &mut streams);
-            states.push(group.healthy(at(second)));
+            group.poll_checks(at(second), &mut streams);
+            states.push(group.healthy_count(at(second)));
         }
         assert_eq!(states, [0, 0, 0, 0, 1, 1, 1, 1]);
         assert_eq!(streams.in_use(), 3, "the servers' ends of three checks");
@@ -617,9 +617,9 @@ mod tests {
             1..=1,
         );
         let mut streams = MemoryStreams::default();
-        group.check(at(0), &mut streams);
+        group.poll_checks(at(0), &mut streams);
         assert_eq!((streams.in_use(), group.remove(end(1))), (2, Ok(())));
-        group.check(at(0), &mut streams);
+        group.poll_checks(at(0), &mut streams);
         assert_eq!(streams.in_use(), 1, "the server's end");
     }
 

@@ -5,9 +5,9 @@ use crate::group::{BalanceAlgorithm, BalancePolicy};
 use crate::probe::HealthCheck;
 use alloc::boxed::Box;
 use core::net::IpAddr;
-use rayos_base::failure::{Failure, shown};
+use rayos_base::failure::{Failure, excerpt};
 use rayos_base::fixed::Text;
-use rayos_base::options::Choice;
+use rayos_base::options::OptionSpec;
 use rayos_base::quantity::parse_duration;
 use rayos_base::time::Duration;
 use rayos_socket::packet::Endpoint;
@@ -104,21 +104,21 @@ impl ProxySettings {
 pub fn invalid_name(word: &str) -> Failure {
     Failure::malformed(format_args!(
         "invalid name \"{}\"; use at most 32 letters, digits and -",
-        shown(word)
+        excerpt(word)
     ))
 }
 
 pub fn invalid_address(word: &str) -> Failure {
     Failure::malformed(format_args!(
         "invalid address \"{}\"; expected ADDRESS:PORT, such as 10.0.2.2:8080",
-        shown(word)
+        excerpt(word)
     ))
 }
 
 const SPAN: &str = "a time such as 10s, at most 1h";
-pub const COUNT: &str = "a number from 1 to 100";
+pub const COUNT_HINT: &str = "a number from 1 to 100";
 
-pub const SHARED_OPTIONS: &[Choice<ProxySettings>] = choices! { settings, word;
+pub const SHARED_OPTIONS: &[OptionSpec<ProxySettings>] = choices! { settings, word;
     "--algorithm" "roundrobin, leastconn, source or random" => settings.policy.algorithm = BalanceAlgorithm::parse(word)?;
     "--check" "tcp, none, or a path such as /health" => settings.policy.check = match word {
         "tcp" => HealthCheck::Connect,
@@ -135,8 +135,8 @@ pub const SHARED_OPTIONS: &[Choice<ProxySettings>] = choices! { settings, word;
         *expected = word.into();
     };
     "--interval" SPAN => settings.policy.interval = span(word)?;
-    "--rise" COUNT => settings.policy.thresholds.rise = count(word)?.into();
-    "--fall" COUNT => settings.policy.thresholds.fall = count(word)?.into();
+    "--rise" COUNT_HINT => settings.policy.thresholds.rise = parse_count(word)?.into();
+    "--fall" COUNT_HINT => settings.policy.thresholds.fall = parse_count(word)?.into();
     "--slow-start" SPAN => settings.policy.slow_start = span(word)?;
     "--stick" SPAN => settings.policy.stick = span(word)?;
     "--tls" "the name in the servers' certificate, or cluster" => {
@@ -149,7 +149,7 @@ pub const SHARED_OPTIONS: &[Choice<ProxySettings>] = choices! { settings, word;
     "--timeout" SPAN => settings.timeout = span(word)?;
 };
 
-pub const BALANCER_OPTIONS: &[Choice<ProxySettings>] = choices! { settings, word;
+pub const BALANCER_OPTIONS: &[OptionSpec<ProxySettings>] = choices! { settings, word;
     "--send-proxy" "v2" => {
         settings.sends_proxy_header = word == "v2";
         settings.sends_proxy_header.then_some(())?;
@@ -166,7 +166,7 @@ pub const BALANCER_OPTIONS: &[Choice<ProxySettings>] = choices! { settings, word
     };
 };
 
-pub const SERVICE_OPTIONS: &[Choice<ProxySettings>] = choices! { settings, word;
+pub const SERVICE_OPTIONS: &[OptionSpec<ProxySettings>] = choices! { settings, word;
     "--rate" "requests a second, from 1 to 1000000" => {
         let rate = word.parse().ok();
         settings.requests_per_s = rate.filter(|rate| (1..=1_000_000).contains(rate))?;
@@ -184,8 +184,8 @@ pub const SERVICE_OPTIONS: &[Choice<ProxySettings>] = choices! { settings, word;
 };
 
 /// A back end's only option is its weight.
-pub const BACKEND_OPTIONS: &[Choice<u8>] = choices! { weight, word;
-    "--weight" COUNT => *weight = count(word)?;
+pub const BACKEND_OPTIONS: &[OptionSpec<u8>] = choices! { weight, word;
+    "--weight" COUNT_HINT => *weight = parse_count(word)?;
 };
 
 fn span(word: &str) -> Option<Duration> {
@@ -193,7 +193,7 @@ fn span(word: &str) -> Option<Duration> {
     parse_duration(word).filter(|span| within.contains(span))
 }
 
-pub fn count(word: &str) -> Option<u8> {
+pub fn parse_count(word: &str) -> Option<u8> {
     let number = word.parse().ok();
     number.filter(|number| (1..=WEIGHT_MAX).contains(number))
 }

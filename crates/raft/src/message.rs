@@ -142,7 +142,7 @@ impl RaftMessage {
             term: reader.number()?,
             body: RaftMessageBody::parse(code, &mut reader)?,
         };
-        reader.end()?;
+        reader.expect_end()?;
         Ok(message)
     }
 }

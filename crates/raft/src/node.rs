@@ -121,7 +121,7 @@ impl RaftTiming {
 
     /// A leader steps down after this long without a response from a majority.
     pub(crate) const fn quorum_timeout(&self) -> Duration {
-        self.timeout.plus(self.timeout)
+        self.timeout.saturating_add(self.timeout)
     }
 }
 
@@ -174,7 +174,7 @@ impl Raft {
     }
 
     /// Last index passed to the state machine.
-    pub const fn applied(&self) -> Index {
+    pub const fn applied_index(&self) -> Index {
         self.applied
     }
 
@@ -342,7 +342,7 @@ impl Raft {
 
     /// Records from which an empty `RaftRecovery` restores all that this node has promised. They replace the group's
     /// earlier records, provided that no snapshot is being saved and `persist` is not called until all are written.
-    pub fn image(&self) -> Vec<RaftRecord> {
+    pub fn to_records(&self) -> Vec<RaftRecord> {
         let (identity, vote) = (self.me.identity, self.hard_state.vote());
         let mut records = vec![RaftRecord::Vote { identity, vote }];
         if let Some(snapshot) = &self.snapshots.latest {

@@ -216,7 +216,7 @@ impl Raft {
 
     /// Saves the snapshot, unless a newer one exists.
     pub fn save_snapshot(&mut self, builder: SnapshotBuilder) {
-        if builder.at().index > self.snapshot_index() && !self.replaces_log() {
+        if builder.position().index > self.snapshot_index() && !self.replaces_log() {
             let started_at = builder.started_at;
             let snapshot = Arc::new(builder.finish());
             self.snapshots.saving = Some(SnapshotSave::new(started_at, snapshot, false));
@@ -321,7 +321,7 @@ impl RaftRecord {
             }),
             _ => return Err(DecodeError::Malformed),
         };
-        reader.end()?;
+        reader.expect_end()?;
         Ok(record)
     }
 }

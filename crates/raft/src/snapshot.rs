@@ -105,7 +105,7 @@ impl SnapshotBuilder {
         }
     }
 
-    pub const fn at(&self) -> LogPosition {
+    pub const fn position(&self) -> LogPosition {
         self.snapshot.at
     }
 

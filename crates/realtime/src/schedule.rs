@@ -261,7 +261,7 @@ impl Schedule {
     }
 
     /// The processor time of the job so far; `None` if it was dropped.
-    pub fn used(&self, index: usize, now: Nanos) -> Option<Nanos> {
+    pub fn cpu_time(&self, index: usize, now: Nanos) -> Option<Nanos> {
         let job = self.client(index)?.job.filter(|job| job.is_begun)?;
         Some(job.used + now.saturating_sub(self.charged_until))
     }

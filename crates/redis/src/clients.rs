@@ -8,7 +8,7 @@ use crate::{STORE_CLIENTS_BYTES, STORE_OUTPUT_BYTES_MAX, STORE_WORK_BASE, STORE_
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
-use rayos_base::offenders::Offenders;
+use rayos_base::offenders::LoginThrottle;
 
 /// Bytes of command and of reply that each client may always hold, however many clients there are.
 pub(crate) const GUARANTEED_BYTES: usize = 1024;
@@ -79,7 +79,7 @@ pub struct RedisClients {
     /// Units of work that the store has done on this node.
     pub work: usize,
     /// Addresses that have sent wrong passwords.
-    pub offenders: Offenders,
+    pub offenders: LoginThrottle,
     pub connected: u64,
     pub counters: Counters,
     /// Bytes held by all connections, and their limit.
@@ -104,7 +104,7 @@ impl RedisClients {
             overflowed: BTreeSet::new(),
             pattern_work_max: None,
             work: 0,
-            offenders: Offenders::default(),
+            offenders: LoginThrottle::default(),
             connected: 0,
             counters: Counters::default(),
             memory: 0,

@@ -34,7 +34,7 @@ struct Counters {
 
 impl Default for Heap {
     fn default() -> Self {
-        rayos_base::heap::register(|| {
+        rayos_base::heap::set_free_bytes_fn(|| {
             CURRENT
                 .get()
                 .and_then(Self::available_bytes)

@@ -40,15 +40,15 @@ const ALL: &[(&str, &str, &str)] = &[
     ("data", ") (data (i32.const 65535) \"ab\"", "out of bounds"),
 ];
 
-pub struct Hostile {
+pub struct HostileProgram {
     pub name: &'static str,
     pub module: Vec<u8>,
     /// A substring of the expected exit reason.
     pub reason: &'static str,
 }
 
-pub fn all() -> impl Iterator<Item = Hostile> {
-    ALL.iter().map(|(name, body, reason)| Hostile {
+pub fn all() -> impl Iterator<Item = HostileProgram> {
+    ALL.iter().map(|(name, body, reason)| HostileProgram {
         name,
         module: module(body),
         reason,

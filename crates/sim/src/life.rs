@@ -92,7 +92,7 @@ impl State {
     }
 
     /// The number of operations applied.
-    pub fn operations(&self) -> u64 {
+    pub fn operation_count(&self) -> u64 {
         self.operations
     }
 

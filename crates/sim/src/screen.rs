@@ -53,7 +53,7 @@ impl TextScreen {
         self.rows[self.row].iter().collect()
     }
 
-    pub fn bells(&self) -> usize {
+    pub fn bell_count(&self) -> usize {
         self.bells
     }
 
@@ -151,7 +151,10 @@ mod tests {
         let mut screen = TextScreen::new(10);
         screen.feed(b"hello\rHE\x1b[K\x08\x1b[5Gx\r\n\x07end");
         assert_eq!(screen.text(), "HE  x\nend");
-        assert_eq!((screen.cursor_row().as_str(), screen.bells()), ("end", 1));
+        assert_eq!(
+            (screen.cursor_row().as_str(), screen.bell_count()),
+            ("end", 1)
+        );
         screen.feed(b"\x1b[H\x1b[2J0123456789ab");
         assert_eq!(screen.text(), "0123456789\nab");
     }

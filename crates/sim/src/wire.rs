@@ -1,6 +1,6 @@
 //! A simulated serial line and its remote end.
 
-use rayos_base::console::{Console, ConsoleView, LOST};
+use rayos_base::console::{Console, ConsoleView, INPUT_LOST};
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
 use rayos_drivers::limits::SERIAL_TRANSMIT_BYTES;
@@ -69,7 +69,8 @@ impl Wire {
         for &byte in bytes {
             let is_lost = self.loss_one_in > 0 && self.prng.one_in(self.loss_one_in);
             self.view.receive_dropped_bytes += u64::from(is_lost);
-            self.to_kernel.push_back(if is_lost { LOST } else { byte });
+            self.to_kernel
+                .push_back(if is_lost { INPUT_LOST } else { byte });
             self.view.received_bytes += 1;
         }
     }

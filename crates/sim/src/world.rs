@@ -154,7 +154,7 @@ impl World {
     }
 
     /// How often a failpoint has crashed the node.
-    pub fn panics(&self, node: usize) -> usize {
+    pub fn panic_count(&self, node: usize) -> usize {
         self.nodes[node].panics
     }
 

@@ -7,7 +7,7 @@ use rayos_kernel::workloads::containers::Containers;
 use rayos_kernel::workloads::schedule::agent::ResourceGauge;
 use rayos_sim::drill::detection::{GRADUAL, Tally, plan};
 use rayos_sim::drill::recovery::{CASES, compare, long_run};
-use rayos_sim::drill::rig::{self, Form, Plan};
+use rayos_sim::drill::rig::{self, CurveShape, Plan};
 use rayos_sim::drill::{programs, series};
 
 const SECOND: Duration = Duration::from_secs(1);

@@ -223,7 +223,7 @@ impl Tcp {
     }
 
     /// Numbers of inbound handshakes started and completed.
-    pub const fn handshakes(&self) -> (u64, u64) {
+    pub const fn handshake_counts(&self) -> (u64, u64) {
         (self.syns_answered, self.counters.connections_accepted)
     }
 

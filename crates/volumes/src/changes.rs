@@ -113,7 +113,7 @@ impl ChangeQueue {
 
 impl Volumes {
     /// Queues a change; `poll_change` reports when it is durable.
-    pub fn change(&mut self, change: VolumeChange) -> Result<ChangeId, VolumeError> {
+    pub fn submit_change(&mut self, change: VolumeChange) -> Result<ChangeId, VolumeError> {
         self.pool.check_ready()?;
         let capacity = self.changes.pending.check_capacity();
         capacity.map_err(|_| VolumeError::Busy)?;

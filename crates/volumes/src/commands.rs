@@ -16,7 +16,7 @@ use alloc::vec::Vec;
 use rayos_base::buffer::Buffer;
 use rayos_base::metric::Usage;
 use rayos_base::oneshot::Sender;
-use rayos_base::report::{Report, dump_from};
+use rayos_base::report::{Report, hex_dump_from};
 use rayos_base::time::{Duration, Instant};
 use rayos_block::IoPriority;
 
@@ -360,7 +360,9 @@ impl Volumes {
         command: &VolumeCommand,
     ) -> Result<SlotState, VolumeError> {
         match command {
-            VolumeCommand::Change(change) => self.change(change.clone()).map(SlotState::Changing),
+            VolumeCommand::Change(change) => {
+                self.submit_change(change.clone()).map(SlotState::Changing)
+            }
             VolumeCommand::Read { volume, offset, .. } => {
                 self.submit_command_io(index, volume, *offset, VolumeOperation::Read)
             }
@@ -533,7 +535,7 @@ impl Volumes {
                     .count("offset_bytes", *offset);
                 let at = (*offset % BLOCK_BYTES as u64) as usize;
                 let shown = bytes.get(at..at + count).unwrap_or_default();
-                dump_from(*offset, shown, report);
+                hex_dump_from(*offset, shown, report);
             }
             VolumeCommand::Write {
                 volume,
@@ -558,7 +560,7 @@ impl Volumes {
                     Ok(text) if !text.contains(|c: char| c.is_control() && c != '\n') => {
                         report.text("value").line(text);
                     }
-                    _ => dump_from(0, shown, report),
+                    _ => hex_dump_from(0, shown, report),
                 }
                 if value.transferred as u64 != value.bytes {
                     let more = value.bytes - value.transferred as u64;

@@ -117,7 +117,7 @@ impl PoolMembers {
     pub(crate) fn locate(&self, member: usize, block: u32, blocks: u32) -> Option<(usize, u64)> {
         let region = self.get(member).region?;
         let (first, count) = (u64::from(block), u64::from(blocks));
-        let sector = region.at(first * BLOCK_SECTORS, count * BLOCK_SECTORS)?;
+        let sector = region.absolute_sector(first * BLOCK_SECTORS, count * BLOCK_SECTORS)?;
         Some((region.disk, sector))
     }
 }
@@ -158,7 +158,7 @@ impl MemberHeader {
 
 impl Volumes {
     /// Swaps in a table that the caller replayed from the journal. Call before `mount`.
-    pub fn take_table(&mut self, table: &mut VolumeTable) {
+    pub fn swap_table(&mut self, table: &mut VolumeTable) {
         core::mem::swap(&mut self.pool.table, table);
     }
 

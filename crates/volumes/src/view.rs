@@ -210,7 +210,7 @@ impl Volumes {
     }
 
     /// Visits the lost blocks found by recent walks, oldest first.
-    pub fn visit_damages(&self, visit: &mut dyn FnMut(&LostBlock)) {
+    pub fn visit_lost_blocks(&self, visit: &mut dyn FnMut(&LostBlock)) {
         self.pool.lost_blocks.iter().for_each(visit);
     }
 

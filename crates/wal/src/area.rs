@@ -198,7 +198,7 @@ impl LogArea {
     pub const MESSAGES: Self = Self::small("messages", 12, 4);
     /// Parts from this index on hold no log until the subsystem that claims them opens it.
     pub const FREE_FIRST: u64 = 16;
-    pub const PARTS: u64 = 32;
+    pub const PART_COUNT: u64 = 32;
 
     pub const fn small(name: &'static str, first: u64, parts: u64) -> Self {
         Self {
@@ -251,7 +251,7 @@ mod tests {
         assert_eq!(area.sector_of_next_copy(1017), Some(1057));
         assert_eq!(area.sector_of_next_copy(1057), None);
         let small = LogSetup {
-            region: region.part(0, 47).expect("a part"),
+            region: region.subregion(0, 47).expect("a part"),
             ..setup
         };
         assert_eq!(small.area(), Err(LogError::RegionTooSmall));

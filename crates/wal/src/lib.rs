@@ -90,7 +90,7 @@ pub struct Durable {
 
 impl LogId {
     /// First id of the volume logs, of which there is one per disk.
-    const FIRST_VOLUME_LOG: u8 = LogArea::PARTS as u8;
+    const FIRST_VOLUME_LOG: u8 = LogArea::PART_COUNT as u8;
 
     /// The log of a subsystem.
     pub const fn of(area: &LogArea) -> Self {
@@ -124,7 +124,7 @@ impl Durable {
     }
 
     /// The last durable record; 0 for none.
-    pub const fn through(&self) -> Lsn {
+    pub const fn last_lsn(&self) -> Lsn {
         Lsn(self.through)
     }
 }

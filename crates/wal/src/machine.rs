@@ -700,7 +700,7 @@ impl Log {
 
     /// Whether all appended records are durable.
     pub fn is_flushed(&self) -> bool {
-        self.durable().through().0 + 1 >= self.next_lsn().0
+        self.durable().last_lsn().0 + 1 >= self.next_lsn().0
     }
 }
 

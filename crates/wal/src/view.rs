@@ -101,7 +101,7 @@ impl Log {
             state: self.state,
             first: self.first_lsn(),
             next: self.next_lsn(),
-            durable: self.durable().through(),
+            durable: self.durable().last_lsn(),
             used_sectors: end.saturating_sub(self.persisted.head.position),
             area_sectors: self.area.sectors,
             copies: self.area.copies,

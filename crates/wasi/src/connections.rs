@@ -132,7 +132,7 @@ impl WasiConnection {
     pub fn read(&mut self, into: &mut [u8]) -> usize {
         let mut total = 0;
         while total < into.len() && !self.received.is_empty() {
-            let oldest = self.received.oldest();
+            let oldest = self.received.front_slice();
             let count = oldest.len().min(into.len() - total);
             into[total..][..count].copy_from_slice(&oldest[..count]);
             self.received.skip(count);

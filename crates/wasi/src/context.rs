@@ -284,8 +284,8 @@ impl SavedSlot {
 
     fn restore(self) -> Box<WasiConnection> {
         let mut it = Box::<WasiConnection>::default();
-        it.received.push_some(&self.received);
-        it.sent.push_some(&self.sent);
+        it.received.push_partial(&self.received);
+        it.sent.push_partial(&self.sent);
         [it.is_ended, it.is_broken, it.is_finished, it.is_closed] = self.flags;
         (it.endpoints, it.dial, it.error) = (self.endpoints, self.dial, self.error);
         it

@@ -73,7 +73,7 @@ fn write(
         DescriptorTarget::Input | DescriptorTarget::Listener(_) => Err(Errno::BadDescriptor.into()),
         DescriptorTarget::Response => Ok(guest.gather(iovecs, |bytes| wasi.exchange.write(bytes))?),
         DescriptorTarget::Output => {
-            let count = guest.gather(iovecs, |bytes| Ok(wasi.output.push_some(bytes)))?;
+            let count = guest.gather(iovecs, |bytes| Ok(wasi.output.push_partial(bytes)))?;
             match count {
                 0 if wasi.output.space() == 0 => Err(wait(descriptor)),
                 _ => Ok(count),
@@ -87,7 +87,7 @@ fn write(
             if connection.sent.space() == 0 {
                 return Err(wait(descriptor));
             }
-            Ok(guest.gather(iovecs, |bytes| Ok(connection.sent.push_some(bytes)))?)
+            Ok(guest.gather(iovecs, |bytes| Ok(connection.sent.push_partial(bytes)))?)
         }
         DescriptorTarget::File { node, mut offset } => {
             if descriptor.flags.contains(Flags::APPEND) {
@@ -150,7 +150,7 @@ pub(crate) fn sock_recv(
             if !connection.is_readable() {
                 return Err(wait(descriptor));
             }
-            let mut rest = connection.received.oldest();
+            let mut rest = connection.received.front_slice();
             guest.scatter((call.int(1), call.int(2)), |into| {
                 let count = rest.len().min(into.len());
                 let (taken, left) = rest.split_at(count);

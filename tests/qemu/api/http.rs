@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use rayos_tests::collector::{Collector, FAILURES, SyslogServer};
+use rayos_tests::collector::{Collector, FAILURES_MIN, SyslogServer};
 use rayos_tests::form;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::panic_report::PanicReport;
@@ -324,7 +324,7 @@ fn a_collector_misses_nothing(
         let status = server.guest.ask("trace status")?;
         let ended = status.fields("tracing")?["spans_ended"].as_u64();
         let is_all = count("delivered")? == spans.len() as u64 && ended == Some(spans.len() as u64);
-        Ok((is_all && count("retried")? >= FAILURES).then_some(()))
+        Ok((is_all && count("retried")? >= FAILURES_MIN).then_some(()))
     })
 }
 

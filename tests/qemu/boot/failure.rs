@@ -52,7 +52,7 @@ fn check_report(report: &PanicReport) -> anyhow::Result<()> {
         );
     }
     ensure!(
-        report.trace_events()? > 0,
+        report.trace_event_count()? > 0,
         "the trace ring is silent:\n{}",
         report.text()
     );
@@ -150,7 +150,7 @@ const CRASH_COMMANDS: [&str; 4] = ["debug panic", "debug fault", "debug overflow
 
 fn resets_after(command: &str) -> anyhow::Result<()> {
     let (report, mut session) = crash_with(&shape(2).setting("panic=reboot"), command)?;
-    ensure!(report.end() == Some("rebooting"), "{}", report.text());
+    ensure!(report.last_line() == Some("rebooting"), "{}", report.text());
     let ending = machine(&mut session)?.wait(Deadline::after(END_WITHIN))?;
     let reason = ending.and_then(|ending| ending.reason);
     ensure!(
@@ -163,7 +163,7 @@ fn resets_after(command: &str) -> anyhow::Result<()> {
 fn halts_after(command: &str) -> anyhow::Result<()> {
     let cores = 2;
     let (report, mut session) = crash_with(&shape(cores).setting("panic=halt"), command)?;
-    ensure!(report.end() == Some("halted"), "{}", report.text());
+    ensure!(report.last_line() == Some("halted"), "{}", report.text());
     let machine = machine(&mut session)?;
     cores::wait_until_halted_for_ever(machine, cores, END_WITHIN)?;
     let status = machine.qmp().status(Deadline::after(END_WITHIN))?;

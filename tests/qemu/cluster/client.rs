@@ -48,7 +48,7 @@ pub fn term_as(cluster: &mut Cluster, node: u8, role: &str) -> anyhow::Result<Op
 /// A node that was the leader a moment ago.
 pub fn leader(cluster: &mut Cluster) -> anyhow::Result<u8> {
     poll::until("a leader", TIMEOUT, || {
-        for node in cluster.numbers() {
+        for node in cluster.node_numbers() {
             if term_as(cluster, node, "leader")?.is_some() {
                 return Ok(Some(node));
             }

@@ -159,7 +159,7 @@ mod interop {
         // The browser's requests must not evict that trace.
         run(cluster, witness, "trace sampling 0")?;
         let mut ports = Vec::new();
-        for node in cluster.numbers() {
+        for node in cluster.node_numbers() {
             ports.push(cluster.forward(node, METRICS_PORT)?);
         }
         let prometheus = Prometheus::start(&ports, "max(rayos_cluster_nodes_gone)>0")?;

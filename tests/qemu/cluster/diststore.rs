@@ -80,7 +80,7 @@ impl Site {
     }
 
     fn describe(&mut self) -> String {
-        let commands = self.cluster.numbers().flat_map(|node| {
+        let commands = self.cluster.node_numbers().flat_map(|node| {
             [
                 "diststore status",
                 "diststore nodes",

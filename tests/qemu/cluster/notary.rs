@@ -91,7 +91,7 @@ impl Rig {
 
     /// Injects a fault into the maximum tolerated number of colluding nodes, including the leader, then clears it.
     fn run_with_fault(&mut self, fault: &str) -> anyhow::Result<()> {
-        let all: Vec<u8> = self.cluster.numbers().collect();
+        let all: Vec<u8> = self.cluster.node_numbers().collect();
         let leader = self.leader(&all)?;
         let next = all.iter().cycle().skip(usize::from(leader) - 1);
         let mut next = next.take(all.len()).copied();
@@ -190,7 +190,11 @@ impl Rig {
         self.cluster.start(&[node])?;
         let join = self.suggested_command(node, "bft status", "bft join")?;
         let admit = self.suggested_command(node, &join, "bft admit")?;
-        let others: Vec<u8> = self.cluster.numbers().filter(|it| *it != node).collect();
+        let others: Vec<u8> = self
+            .cluster
+            .node_numbers()
+            .filter(|it| *it != node)
+            .collect();
         for other in &others[..QuorumSizes::of(others.len() + 1).quorum] {
             ensure!(!self.cluster.run(node, "bft append early")?.ok);
             self.run_on(&[*other], &admit)?;

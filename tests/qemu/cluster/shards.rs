@@ -63,7 +63,8 @@ impl Rig {
             });
             if let Ok(Some(mut client)) = client {
                 while !is_over()
-                    && let Some(Some(_)) = poll_once(self.workload.act(&mut client, &mut prng))
+                    && let Some(Some(_)) =
+                        poll_once(self.workload.run_random_op(&mut client, &mut prng))
                 {
                 }
             }
@@ -72,7 +73,7 @@ impl Rig {
 
     fn start(&self, cluster: &mut Cluster, nodes: &[u8]) -> anyhow::Result<()> {
         cluster.start(nodes)?;
-        for (node, port) in cluster.numbers().zip(&self.ports) {
+        for (node, port) in cluster.node_numbers().zip(&self.ports) {
             wait_for_lease(cluster.session(node)?)?;
             port.store(cluster.port(node, 6379).unwrap_or(0), Relaxed);
         }
@@ -80,14 +81,14 @@ impl Rig {
     }
 
     fn progress(&self, when: &str) -> anyhow::Result<()> {
-        let goal = self.workload.committed() + if form::is_long() { 40 } else { 10 };
+        let goal = self.workload.committed_count() + if form::is_long() { 40 } else { 10 };
         poll::until(&format!("commits {when}"), WITHIN, || {
-            Ok((self.workload.committed() >= goal).then_some(()))
+            Ok((self.workload.committed_count() >= goal).then_some(()))
         })
     }
 
     fn inject_faults(&self, cluster: &mut Cluster, round: u8) -> anyhow::Result<()> {
-        let all: Vec<u8> = cluster.numbers().collect();
+        let all: Vec<u8> = cluster.node_numbers().collect();
         let [one, other] = [round, round + 1].map(|it| 1 + it % all.len() as u8);
         self.progress("before the split")?;
         run_admin(cluster.session(one)?, "shard resize 4")?;
@@ -122,7 +123,7 @@ fn try_cluster(nodes: u8, rounds: u8) -> anyhow::Result<()> {
     let password = format!("password-of-shards-on-{nodes}");
     let plan = Plan::of_founders(nodes, &format!("store-password={password}"));
     let cluster = &mut Cluster::boot(&plan)?;
-    let ports = cluster.numbers().map(|_| AtomicU16::new(0)).collect();
+    let ports = cluster.node_numbers().map(|_| AtomicU16::new(0)).collect();
     let rig = &Rig {
         password,
         ports,
@@ -147,7 +148,7 @@ fn try_cluster(nodes: u8, rounds: u8) -> anyhow::Result<()> {
         rig.is_over.store(true, Relaxed);
         result
     });
-    for node in cluster.numbers().filter(|_| result.is_err()) {
+    for node in cluster.node_numbers().filter(|_| result.is_err()) {
         let answer = cluster.run(node, "shard list; shard nodes; shard status; dtxn status");
         println!(
             "{}",
@@ -158,11 +159,11 @@ fn try_cluster(nodes: u8, rounds: u8) -> anyhow::Result<()> {
     poll::until("the last reads", WITHIN, || {
         Ok(rig
             .connect(0)
-            .and_then(|mut it| poll_once(rig.workload.conclude(&mut it))?))
+            .and_then(|mut it| poll_once(rig.workload.final_read(&mut it))?))
     })?;
     println!(
         "{nodes} nodes: {} transactions on lists were committed",
-        rig.workload.committed()
+        rig.workload.committed_count()
     );
     rig.workload.check().map_err(|it| anyhow!(it))
 }
@@ -178,7 +179,7 @@ fn transactions_are_serializable_while_nodes_fail_and_shards_change() -> anyhow:
 mod interop {
     use anyhow::{Context, ensure};
     use rayos_tests::lab::{BRIDGE, Lab};
-    use xtask::cluster::lay_out;
+    use xtask::cluster::format_disk;
     use xtask::qemu::devices::{Backend, Device, Role};
 
     use super::*;
@@ -209,7 +210,7 @@ mod interop {
         );
         let mut session = Session::start(&shape.setting(&settings), WITHIN)?;
         session.wait_until_ready(WITHIN)?;
-        lay_out(&mut session)?;
+        format_disk(&mut session)?;
         Ok(session)
     }
 
@@ -218,7 +219,7 @@ mod interop {
         let lab = Lab::new()?;
         let (mut node, _other) = (boot_in(&lab, 2)?, boot_in(&lab, 3)?);
         let redis_cli = |line: &str| {
-            lab.tool(
+            lab.try_run(
                 "redis-cli",
                 &format!("-h 10.77.0.2 {line}")
                     .split(' ')

@@ -54,11 +54,11 @@ impl Rig {
     }
 
     fn refresh_ports(&self, cluster: &mut Cluster) -> anyhow::Result<()> {
-        for node in cluster.numbers() {
+        for node in cluster.node_numbers() {
             wait_for_lease(cluster.session(node)?)?;
         }
         let ports = cluster
-            .numbers()
+            .node_numbers()
             .filter_map(|node| cluster.port(node, REDIS_PORT));
         *locked(&self.ports) = ports.collect();
         Ok(())
@@ -243,7 +243,7 @@ fn try_cluster(nodes: u8, crashes: u32) -> anyhow::Result<()> {
 }
 
 fn inject_faults(cluster: &mut Cluster, rig: &Rig, crashes: u32) -> anyhow::Result<Vec<Duration>> {
-    let all: Vec<u8> = cluster.numbers().collect();
+    let all: Vec<u8> = cluster.node_numbers().collect();
     rig.until_written(0)?;
     let mut outages = Vec::new();
     for _ in 0..crashes {

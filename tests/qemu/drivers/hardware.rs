@@ -14,10 +14,10 @@ use serde_json::json;
 use xtask::image::update;
 use xtask::qemu::devices::{Device, Model};
 use xtask::qemu::{Boot, Machine, Medium, Payload, Platform, Shape};
-use xtask::session::{Line, Session};
+use xtask::session::{SerialLine, Session};
 use xtask::workspace::Scratch;
 
-use crate::drivers::hotplug::{address_of, soon};
+use crate::drivers::hotplug::{address_of, short_deadline};
 
 const WITHIN: Duration = Duration::from_secs(60);
 const ADDRESS: IpAddr = IpAddr::V4(GUEST);
@@ -59,10 +59,10 @@ fn with_each(models: &[Model], test: fn(Model) -> Result<()>) {
 fn unplug_disk(guest: &mut Guest) -> Result<()> {
     guest
         .qmp()
-        .execute("device_del", json!({ "id": "disk0" }), soon())?;
+        .execute("device_del", json!({ "id": "disk0" }), short_deadline())?;
     poll::until("the machine to release disk0", WITHIN, || {
         let path = json!({ "path": "/machine/peripheral" });
-        let devices = guest.qmp().execute("qom-list", path, soon())?;
+        let devices = guest.qmp().execute("qom-list", path, short_deadline())?;
         let mut devices = devices.as_array().context("no list")?.iter();
         Ok(devices.all(|it| it["name"] != "disk0").then_some(()))
     })
@@ -71,7 +71,7 @@ fn unplug_disk(guest: &mut Guest) -> Result<()> {
 /// Returns the disk's image after the machine has powered off.
 fn reset_and_unplug_under_load(scratch: &Scratch, model: Model) -> Result<PathBuf> {
     let (path, device) = disk(scratch, model)?;
-    let device = device.with("share-rw=on");
+    let device = device.with_property("share-rw=on");
     fs::write(&path, vec![0x5a; 40 << 20])?;
     let mut guest = Guest::boot_plain(&Shape::new(Boot::Pvh).virtio(device.clone()))?;
     guest.wait_for_output("device list", "disk0")?;
@@ -154,8 +154,10 @@ fn a_machine_without_pci_has_the_disk_and_the_card_that_its_settings_name() -> R
 }
 
 fn press_power_button(mut guest: Guest) -> Result<()> {
-    guest.qmp().execute("system_powerdown", json!({}), soon())?;
-    let reason = guest.qmp().shutdown_reason(soon());
+    guest
+        .qmp()
+        .execute("system_powerdown", json!({}), short_deadline())?;
+    let reason = guest.qmp().shutdown_reason(short_deadline());
     ensure!(reason.as_deref() == Some("guest-shutdown"), "{reason:?}");
     Ok(())
 }
@@ -243,7 +245,9 @@ fn a_chain_of_hubs_with_all_kinds_of_devices_is_listed_and_can_be_unplugged() ->
     guest.wait_for_output("disk read disk0 0", "there is no disk")?;
 
     let keyboard = json!({"driver": "usb-kbd", "port": "1.5"});
-    guest.qmp().execute("device_add", keyboard, soon())?;
+    guest
+        .qmp()
+        .execute("device_add", keyboard, short_deadline())?;
     guest.wait_for_output("device report", ".5 0627:0001 USB keyboard")?;
     guest.check_health()
 }
@@ -304,7 +308,7 @@ mod interop {
         );
 
         // The setting for JSON output was copied from the stick.
-        let pc = pc.virtio(device.with("bootindex=1"));
+        let pc = pc.virtio(device.with_property("bootindex=1"));
         let mut guest = boot_installed(&pc)?;
         guest.wait_for_output("cat hardware.txt", "8086:10d3 class 020000")?;
         has_no_errors(&mut guest)?;
@@ -312,8 +316,8 @@ mod interop {
     }
 
     fn boot_installed(pc: &Shape) -> Result<Guest> {
-        let machine = Machine::start(pc, &Payload::Installed, soon())?;
-        let mut session = Session::over(Line::to_machine(machine)?);
+        let machine = Machine::start(pc, &Payload::Installed, short_deadline())?;
+        let mut session = Session::over(SerialLine::to_machine(machine)?);
         session.wait_until_ready(3 * WITHIN)?;
         Ok(Guest { session })
     }

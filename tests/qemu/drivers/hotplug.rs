@@ -19,7 +19,7 @@ const ADDRESS: IpAddr = IpAddr::V4(GUEST);
 const QMP_WITHIN: Duration = Duration::from_secs(60);
 const NOTICED_WITHIN: Duration = Duration::from_secs(60);
 
-pub fn soon() -> Deadline {
+pub fn short_deadline() -> Deadline {
     Deadline::after(QMP_WITHIN)
 }
 
@@ -95,7 +95,7 @@ fn a_device_that_is_unplugged_in_a_transfer_leaves_a_working_shell() {
     let mut rest = stream.try_clone().unwrap();
     let reader = std::thread::spawn(move || std::io::copy(&mut rest, &mut std::io::sink()));
     poll::until("bytes of the transfer", NOTICED_WITHIN, || {
-        let sent = guest.service("chargen", "sent_bytes")?.as_u64();
+        let sent = guest.service_cell("chargen", "sent_bytes")?.as_u64();
         Ok((sent > Some(100_000)).then_some(()))
     })
     .unwrap();
@@ -117,9 +117,15 @@ fn expect_ping(guest: &mut Guest, succeeds: bool) -> anyhow::Result<()> {
 fn a_cable_that_is_pulled_is_noticed_and_so_is_its_return() {
     let lab = Lab::new().unwrap();
     let mut guest = Guest::boot_in(&lab, &lab.shape()).unwrap();
-    guest.qmp().set_link("net0", false, soon()).unwrap();
+    guest
+        .qmp()
+        .set_link("net0", false, short_deadline())
+        .unwrap();
     expect_ping(&mut guest, false).unwrap();
-    guest.qmp().set_link("net0", true, soon()).unwrap();
+    guest
+        .qmp()
+        .set_link("net0", true, short_deadline())
+        .unwrap();
     guest.expect_reachable(&lab, ADDRESS).unwrap();
     expect_ping(&mut guest, true).unwrap();
     guest.check_health().unwrap();

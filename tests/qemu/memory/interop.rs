@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use rayos_tests::lab::containers::{Node, WITHIN};
+use rayos_tests::lab::containers::{Node, TIMEOUT};
 use rayos_tests::{form, poll};
 use xtask::qemu::Shape;
 use xtask::workspace::Scratch;
@@ -53,7 +53,7 @@ fn expect_round(node: &mut Node, programs: u64, mebibytes: u64) -> Result<u64> {
         .map(|it| checked(node, it))
         .collect::<Result<Vec<_>>>()?;
     let wait = |(number, before)| {
-        poll::until("a round", 2 * WITHIN, || {
+        poll::until("a round", 2 * TIMEOUT, || {
             Ok(Some(checked(node, number)?).filter(|it| *it >= before + 256 * mebibytes))
         })
     };
@@ -68,7 +68,7 @@ fn stop(node: &mut Node, number: u64) -> Result<()> {
 }
 
 fn expect_stored(node: &mut Node, is_right: fn(u64) -> bool) -> Result<()> {
-    poll::until("compressed pages", WITHIN, || {
+    poll::until("compressed pages", TIMEOUT, || {
         Ok(is_right(
             node.guest
                 .ask("compress")?
@@ -112,7 +112,7 @@ fn overcommitted_containers_get_every_page_back() -> Result<()> {
 
     // A program whose pages become incompressible is killed, and the node keeps running.
     start(&mut node, 0, 3 * each, "0 spoil")?;
-    let ending = node.ending("p0")?;
+    let ending = node.wait_for_exit("p0")?;
     ensure!(ending.starts_with("out of memory"), "{ending}");
     expect_stored(&mut node, |bytes| bytes == 0)?;
     node.guest.ask("containers remove p0")?;

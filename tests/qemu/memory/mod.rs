@@ -3,7 +3,7 @@
 mod interop;
 
 use anyhow::{Result, ensure};
-use rayos_tests::lab::containers::WITHIN;
+use rayos_tests::lab::containers::TIMEOUT;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::poll;
 use xtask::qemu::{Boot, Shape};
@@ -17,7 +17,7 @@ fn the_heap_grows_beyond_its_share_and_gives_the_memory_back() -> Result<()> {
         // The second round uses the addresses of the first.
         for _ in 0..2 {
             guest.ask(&format!("mem bench {region}"))?;
-            poll::until("the memory", WITHIN, || {
+            poll::until("the memory", TIMEOUT, || {
                 Ok((guest.ask("mem")?.number("memory", "free_bytes")? >= free).then_some(()))
             })?;
         }

@@ -181,7 +181,7 @@ mod interop {
             ("nobody.mesh", "NXDOMAIN"),
             ("example.test", "REFUSED"),
         ] {
-            let output = lab.tool("busybox", &["nslookup", "-timeout=60", name, &server])?;
+            let output = lab.try_run("busybox", &["nslookup", "-timeout=60", name, &server])?;
             ensure!(
                 output.stdout.contains(expected),
                 "{}{}",

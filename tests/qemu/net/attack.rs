@@ -12,7 +12,7 @@ use rayos_base::prng::Prng;
 use rayos_socket::checksum::InternetChecksum;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::lab::host::connect_from;
-use rayos_tests::lab::{BRIDGE, GUEST, HOST, Lab, PREFIX};
+use rayos_tests::lab::{BRIDGE, GUEST, HOST, Lab, PREFIX_LEN};
 use rayos_tests::report::Report;
 use rayos_tests::{form, poll};
 use rustix::net::{AddressFamily, SendFlags, SocketType, ipproto};
@@ -37,7 +37,7 @@ fn an_attack_at_most_doubles_the_instructions_for_a_request() -> anyhow::Result<
     let lab = Lab::new()?;
     let shape = lab.shape().cores(1).memory_mib(1024);
     let mut guest = Guest::boot_in(&lab, &shape.device(&COUNT_INSTRUCTIONS))?;
-    let address = format!("{ATTACKER}/{PREFIX} dev {BRIDGE}");
+    let address = format!("{ATTACKER}/{PREFIX_LEN} dev {BRIDGE}");
     lab.namespace().ip(&format!("addr add {address}"))?;
     // Frames that the tap drops would be retransmitted during a measurement.
     lab.namespace().ip("link set tap0 txqueuelen 20000")?;

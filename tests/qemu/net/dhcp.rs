@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use rayos_tests::form;
-use rayos_tests::lab::dhcp_server::{DhcpServer, FIRST, LAST};
+use rayos_tests::lab::dhcp_server::{DhcpServer, POOL_FIRST, POOL_LAST};
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::lab::{HOST, Lab};
 use rayos_tests::poll;
@@ -76,7 +76,7 @@ fn leases(guest: &mut Guest) -> anyhow::Result<Vec<Ipv4Addr>> {
 }
 
 fn is_in_pool(address: Ipv4Addr) -> bool {
-    (FIRST..=LAST).contains(&address)
+    (POOL_FIRST..=POOL_LAST).contains(&address)
 }
 
 fn dnsmasq_with_timers(lab: &Lab, renew: u32, rebind: u32) -> DhcpServer {

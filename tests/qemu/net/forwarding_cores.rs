@@ -34,7 +34,7 @@ impl Site {
             let address = format!("52:54:00:00:00:0{card}");
             let device =
                 Device::network(&format!("net{card}"), Backend::QueuedTap(tap, 3), &address);
-            shape = shape.virtio(device.with("mq").feature("rss", has_rss));
+            shape = shape.virtio(device.with_property("mq").feature("rss", has_rss));
         }
         let shape = shape.in_namespace(hosts[0].file());
         let mut node = Guest::boot_plain(&shape.setting("ip=10.0.0.9/24 services=echo"))?;

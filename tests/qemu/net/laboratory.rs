@@ -78,7 +78,7 @@ mod interop {
             "-s",
             "/bin/true",
         ];
-        let output = lab.tool("busybox", &arguments).unwrap();
+        let output = lab.try_run("busybox", &arguments).unwrap();
         assert!(output.success, "{}", output.stderr);
         output.stderr + &output.stdout
     }

@@ -78,7 +78,7 @@ fn slaac_address() -> IpAddr {
 #[test]
 fn jumbo_frames_pass_if_the_device_supports_them() {
     let lab = Lab::with_mtu(9000).unwrap();
-    let device = lab.network_device().with("host_mtu=9000");
+    let device = lab.network_device().with_property("host_mtu=9000");
     let mut guest = Guest::boot_in(&lab, &lab.shape_with(device)).unwrap();
     // Larger than a standard Ethernet frame, and the bridge never reassembles fragments.
     for size in 8900..8903 {
@@ -94,9 +94,9 @@ fn transfers_both_ways(lab: &Lab, guest: &mut Guest, bytes: u64) -> anyhow::Resu
     let sum = host::send(lab, ADDRESS, bytes)?;
     let sent_within = begun.elapsed();
     poll::until("the machine's own sum", CONFIGURED_WITHIN, || {
-        Ok((guest.service("discard", "last_bytes")? == bytes).then_some(()))
+        Ok((guest.service_cell("discard", "last_bytes")? == bytes).then_some(()))
     })?;
-    let reported = guest.service("discard", "last_sum")?;
+    let reported = guest.service_cell("discard", "last_sum")?;
     ensure!(
         reported == format!("{sum:016x}"),
         "the host sent {sum:016x}, the machine read {reported}"

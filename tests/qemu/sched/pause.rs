@@ -74,7 +74,7 @@ fn a_tpm_command_survives_a_pause() {
 /// The Raft term, if all nodes agree on it and have applied an entry from its leader.
 fn common_term(cluster: &mut Cluster) -> anyhow::Result<Option<u64>> {
     let mut terms = Vec::new();
-    for node in cluster.numbers() {
+    for node in cluster.node_numbers() {
         let status = Report::parse(&cluster.run(node, "raft status | json")?.output)?;
         let number = |key| status.number("raft", key).ok().filter(|it| *it > 0);
         terms.push(number("leader").and(number("executed")).and(number("term")));
@@ -91,7 +91,7 @@ fn a_cluster_that_is_paused_as_a_whole_keeps_its_term() {
     let term = poll::until("a leader", WITHIN, || common_term(&mut cluster)).unwrap();
     let pid = |node| cluster.session(node).unwrap().machine().unwrap().pid();
     pause(&[1, 2, 3].map(pid));
-    for node in cluster.numbers() {
+    for node in cluster.node_numbers() {
         let answer = cluster.run(node, "kv set a 1").unwrap();
         assert!(answer.ok, "{}", answer.output);
     }

@@ -177,7 +177,7 @@ fn no_command_page_log_or_panic_leaks_a_secret() {
     transcript.add("what the kernel said at boot", session.boot_log());
     session.run("debug panic").unwrap();
     let report = PanicReport::wait(&mut session, WITHIN).unwrap();
-    assert!(report.trace_events().unwrap() > 0);
+    assert!(report.trace_event_count().unwrap() > 0);
     transcript.add("the failure report", report.text());
     transcript.add(
         "the serial line",

@@ -52,7 +52,7 @@ fn the_quote_matches_the_log_and_the_log_matches_the_build() -> anyhow::Result<(
     let state = Scratch::new()?;
     let shape = shape(TpmInterface::Crb, &state).setting("shell=framed-json");
     let mut session = Session::boot(&shape)?;
-    let evidence = Evidence::take(&mut session, b"nonce", Deadline::after(WITHIN))?;
+    let evidence = Evidence::fetch(&mut session, b"nonce", Deadline::after(WITHIN))?;
     let quote = Quote::parse(&evidence.message)?;
     assert_eq!(quote.problem(b"nonce", &evidence.registers), None);
     let log = EventLog::parse(&evidence.log)?;

@@ -174,7 +174,7 @@ fn run_cuts(
         }
         // Dropping the guest kills QEMU.
     }
-    let acknowledged = state.operations();
+    let acknowledged = state.operation_count();
     ensure!(
         acknowledged > cuts,
         "only {acknowledged} acts were acknowledged"

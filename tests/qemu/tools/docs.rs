@@ -141,7 +141,7 @@ fn files_that_the_book_names_are_there() {
     let mut problems = Vec::new();
     for document in documents {
         for (number, line) in document.prose() {
-            for name in book::quoted(line).filter(|name| is_path(name)) {
+            for name in book::code_spans(line).filter(|name| is_path(name)) {
                 let is_there = bases.iter().any(|base| base.join(name).exists());
                 if !is_there && !NOT_IN_TREE.contains(&name) && !made_by_guides.contains(name) {
                     problems.push(format!("{}:{number}: {name} is not there", document.path));

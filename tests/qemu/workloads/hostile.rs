@@ -27,9 +27,9 @@ fn run(engine: &'static str) -> anyhow::Result<()> {
         "cgi",
         &format!("--port {PORT} --handler cgi --health /"),
     )?;
-    for hostile::Hostile { name, reason, .. } in hostile::all() {
+    for hostile::HostileProgram { name, reason, .. } in hostile::all() {
         node.run(name, name, hostile::OPTIONS)?;
-        let ending = node.ending(name)?;
+        let ending = node.wait_for_exit(name)?;
         let (_, log) = node
             .guest
             .attempt(&format!("log tail 100 | match {name}:"))?;
@@ -127,7 +127,7 @@ mod interop {
             return Ok("refused");
         }
         node.guest.attempt(&format!("containers stop {name}"))?;
-        let ending = node.ending(name)?;
+        let ending = node.wait_for_exit(name)?;
         ensure!(!ending.contains("error of RayOS"), "{name}");
         Ok(["exited", "stopped"]
             .into_iter()

@@ -15,7 +15,7 @@ use super::guest::Guest;
 use super::{GUEST, HOST, Lab};
 use crate::poll;
 
-pub const WITHIN: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 const TOKEN: &str = "token-of-the-test";
 
 /// Compiles a module to a file that is named after `name`.
@@ -129,8 +129,8 @@ impl Node {
     }
 
     /// Waits for a container to exit and returns how it ended.
-    pub fn ending(&mut self, name: &str) -> anyhow::Result<String> {
-        poll::until(&format!("the end of {name}"), WITHIN, || {
+    pub fn wait_for_exit(&mut self, name: &str) -> anyhow::Result<String> {
+        poll::until(&format!("the end of {name}"), TIMEOUT, || {
             let ending = self.cell(name, "ending")?;
             Ok(ending
                 .as_str()

@@ -11,8 +11,8 @@ use super::server::Server;
 use super::{BRIDGE, HOST, Lab};
 
 /// The address pool.
-pub const FIRST: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 50);
-pub const LAST: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 99);
+pub const POOL_FIRST: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 50);
+pub const POOL_LAST: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 99);
 
 const READY_WITHIN: Duration = Duration::from_secs(60);
 
@@ -52,7 +52,7 @@ impl DhcpServer {
         .to_vec();
         arguments.push(format!("--interface={BRIDGE}"));
         arguments.push(format!(
-            "--dhcp-range={FIRST},{LAST},255.255.255.0,{lease_seconds}"
+            "--dhcp-range={POOL_FIRST},{POOL_LAST},255.255.255.0,{lease_seconds}"
         ));
         arguments.push(format!("--dhcp-leasefile={}", leases.display()));
         arguments.extend(extra.iter().map(|option| option.to_string()));
@@ -68,7 +68,7 @@ impl DhcpServer {
         fs::write(&leases, "").context("the lease file cannot be made")?;
         let configuration = directory.join("udhcpd.conf");
         let text = format!(
-            "start {FIRST}\nend {LAST}\ninterface {BRIDGE}\nlease_file {}\npidfile {}\nmin_lease 1\nauto_time 1\n\
+            "start {POOL_FIRST}\nend {POOL_LAST}\ninterface {BRIDGE}\nlease_file {}\npidfile {}\nmin_lease 1\nauto_time 1\n\
              opt subnet 255.255.255.0\nopt router {HOST}\nopt dns {HOST}\nopt domain example.test\nopt lease {lease_seconds}\n{extra}\n",
             leases.display(),
             directory.join("udhcpd.pid").display()

@@ -10,7 +10,7 @@ use xtask::qemu::devices::Device;
 use xtask::qemu::{Platform, Qmp, Shape};
 use xtask::session::Session;
 
-use super::{GUEST, HOST, Lab, PREFIX, blank_image, host};
+use super::{GUEST, HOST, Lab, PREFIX_LEN, blank_image, host};
 use crate::poll;
 use crate::report::{self, Report};
 
@@ -27,7 +27,7 @@ impl Guest {
     /// Boots with the lab's static address and the echo, discard and chargen services.
     pub fn boot(shape: &Shape) -> anyhow::Result<Guest> {
         let shape = shape.clone().setting(&format!(
-            "ip={GUEST}/{PREFIX} gateway={HOST} dns={HOST} services=echo,discard,chargen"
+            "ip={GUEST}/{PREFIX_LEN} gateway={HOST} dns={HOST} services=echo,discard,chargen"
         ));
         Guest::boot_plain(&shape)
     }
@@ -152,7 +152,7 @@ impl Guest {
     }
 
     /// The cell of a service's row in `net services`.
-    pub fn service(&mut self, service: &str, column: &str) -> anyhow::Result<Value> {
+    pub fn service_cell(&mut self, service: &str, column: &str) -> anyhow::Result<Value> {
         let report = self.ask("net services")?;
         report.cell("services", "service", service, column).cloned()
     }

@@ -30,9 +30,9 @@ use wire::{Impairments, Wire};
 /// The host's addresses and the guest's default address.
 pub const HOST: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
 pub const GUEST: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 2);
-pub const PREFIX: u8 = 24;
+pub const PREFIX_LEN: u8 = 24;
 pub const HOST_V6: Ipv6Addr = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 1);
-pub const PREFIX_V6: u8 = 64;
+pub const PREFIX_LEN_V6: u8 = 64;
 
 /// The interface that servers listen on.
 pub const BRIDGE: &str = "bridge0";
@@ -64,9 +64,9 @@ impl Lab {
             namespace.ip(&format!("link set {interface} mtu {mtu}"))?;
         }
         namespace.ip(&format!("link set {TAP} master {BRIDGE}"))?;
-        namespace.ip(&format!("addr add {HOST}/{PREFIX} dev {BRIDGE}"))?;
+        namespace.ip(&format!("addr add {HOST}/{PREFIX_LEN} dev {BRIDGE}"))?;
         namespace.ip(&format!(
-            "addr add {HOST_V6}/{PREFIX_V6} dev {BRIDGE} nodad"
+            "addr add {HOST_V6}/{PREFIX_LEN_V6} dev {BRIDGE} nodad"
         ))?;
         namespace.ip(&format!("link set {BRIDGE} up"))?;
         let scratch = Scratch::new().context("cannot create a temporary directory")?;
@@ -107,12 +107,12 @@ impl Lab {
 
     /// Gives the host another address on the bridge.
     pub fn add_address(&self, address: impl Display) -> anyhow::Result<()> {
-        let line = format!("addr add {address}/{PREFIX} dev {BRIDGE}");
+        let line = format!("addr add {address}/{PREFIX_LEN} dev {BRIDGE}");
         self.namespace.ip(&line).map(drop)
     }
 
     /// Runs a host tool in the namespace and returns its output, even if it fails.
-    pub fn tool(&self, program: &str, arguments: &[&str]) -> anyhow::Result<CommandOutput> {
+    pub fn try_run(&self, program: &str, arguments: &[&str]) -> anyhow::Result<CommandOutput> {
         let mut command: Command = self.namespace.command(program)?;
         command.args(arguments);
         process::output(&mut command, Deadline::after(TOOL_WITHIN))

@@ -280,7 +280,7 @@ mod tests {
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed) as usize;
         let deadline = Deadline::after(SEND_WITHIN);
         while receive() + count(&counters.lost) < FRAMES + count(&counters.duplicated) {
-            assert!(!deadline.is_over(), "frames are missing: {counters:?}");
+            assert!(!deadline.is_expired(), "frames are missing: {counters:?}");
             std::thread::yield_now();
         }
         sender.join().unwrap();

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
 use xtask_attest::bank::{Bank, parse_hex};
-use xtask_attest::event_log::REGISTERS;
+use xtask_attest::event_log::PCR_COUNT;
 
 const PCR_EVENT: u32 = 0x13c;
 const PCR_RESET: u32 = 0x13d;
@@ -22,7 +22,7 @@ pub struct Registers(Vec<(Bank, Vec<Vec<u8>>)>);
 impl Registers {
     fn fresh() -> Registers {
         let bank = |bank: Bank| {
-            let mut registers = vec![vec![0; bank.digest_bytes()]; REGISTERS];
+            let mut registers = vec![vec![0; bank.digest_bytes()]; PCR_COUNT];
             registers[17..=22]
                 .iter_mut()
                 .for_each(|register| register.fill(0xff));

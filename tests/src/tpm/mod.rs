@@ -34,7 +34,7 @@ pub fn set_owner_password(state: &Path, password: &str) -> anyhow::Result<()> {
 }
 
 fn execute(swtpm: &Swtpm, tag: u16, code: u32, body: &[u8]) -> anyhow::Result<()> {
-    let mut stream = UnixStream::connect(swtpm.commands().context("it is for a machine")?)?;
+    let mut stream = UnixStream::connect(swtpm.command_socket().context("it is for a machine")?)?;
     stream.set_read_timeout(Some(TOOL_WITHIN))?;
     let mut header = [0; 10];
     let size = u32::try_from(header.len() + body.len())?.to_be_bytes();

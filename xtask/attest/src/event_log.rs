@@ -9,7 +9,7 @@ use rayos_base::codec::{DecodeError, WireReader};
 use super::bank::Bank;
 
 /// Number of PCRs in a PC's TPM.
-pub const REGISTERS: usize = 24;
+pub const PCR_COUNT: usize = 24;
 /// More events than any machine logs; a log that claims more is broken or hostile.
 const EVENTS_MAX: usize = 4096;
 /// Maximum number of algorithms in a log; more than the TCG defines.
@@ -69,7 +69,7 @@ impl<'a> EventLog<'a> {
 
     /// The registers of a bank after all events, as a TPM would have them.
     pub fn replay(&self, bank: Bank) -> Vec<Vec<u8>> {
-        let mut registers = vec![vec![0; bank.digest_bytes()]; REGISTERS];
+        let mut registers = vec![vec![0; bank.digest_bytes()]; PCR_COUNT];
         // Only a debugger or a dynamic start of a measured environment resets these (section 4.6.2 of the TIS).
         for register in &mut registers[17..=22] {
             register.fill(0xff);
@@ -160,7 +160,7 @@ fn header(reader: &mut WireReader<'_>) -> anyhow::Result<Vec<Algorithm>> {
 
 fn event<'a>(reader: &mut WireReader<'a>, algorithms: &[Algorithm]) -> anyhow::Result<Event<'a>> {
     let pcr = usize::try_from(reader.u32()?)?;
-    ensure!(pcr < REGISTERS, "there is no register {pcr}");
+    ensure!(pcr < PCR_COUNT, "there is no register {pcr}");
     let kind = reader.u32()?;
     let count = usize::try_from(reader.u32()?)?;
     ensure!(

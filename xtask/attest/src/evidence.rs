@@ -10,7 +10,7 @@ use xtask::deadline::Deadline;
 use xtask::session::Session;
 
 use super::bank::{hex, parse_hex};
-use super::event_log::REGISTERS;
+use super::event_log::PCR_COUNT;
 use super::quote::{Key, Registers, registers_file};
 
 /// Download limit: twice the kernel's log capacity.
@@ -67,7 +67,7 @@ impl Files {
 
 impl Evidence {
     /// Fetches the evidence. The shell must be in JSON mode.
-    pub fn take(
+    pub fn fetch(
         session: &mut Session,
         nonce: &[u8],
         deadline: Deadline,
@@ -129,7 +129,7 @@ fn wait_until_measured(session: &mut Session, deadline: Deadline) -> anyhow::Res
             return Ok(());
         }
         ensure!(
-            !deadline.is_over(),
+            !deadline.is_expired(),
             "the machine is still measuring its boot"
         );
         std::thread::sleep(POLL_INTERVAL);
@@ -208,7 +208,7 @@ fn registers_of(table: &Value) -> anyhow::Result<Registers> {
         let number = row[number_at]
             .as_u64()
             .and_then(|number| usize::try_from(number).ok());
-        let number = number.filter(|number| *number < REGISTERS);
+        let number = number.filter(|number| *number < PCR_COUNT);
         let value = row[value_at].as_str().and_then(parse_hex);
         let value = value.and_then(|value| value.try_into().ok());
         let register = number

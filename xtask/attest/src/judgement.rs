@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::bank::{Bank, hex};
 use super::event_log::{
-    EV_EFI_BOOT_SERVICES_APPLICATION, EV_IPL, EV_SEPARATOR, Event, EventLog, REGISTERS,
+    EV_EFI_BOOT_SERVICES_APPLICATION, EV_IPL, EV_SEPARATOR, Event, EventLog, PCR_COUNT,
 };
 use super::evidence::{Evidence, Files};
 use super::golden::{BOOT_APPLICATION, Expected, Golden, KERNEL_FILE, Measured};
@@ -191,7 +191,7 @@ fn reader_problem(log: &EventLog<'_>, files: &Files) -> Option<String> {
             return Some(format!("it computes no registers of {}", bank.name()));
         };
         for (number, value) in others {
-            if *number >= REGISTERS || own[*number] != *value {
+            if *number >= PCR_COUNT || own[*number] != *value {
                 return Some(format!(
                     "it computes another {} register {number}",
                     bank.name()

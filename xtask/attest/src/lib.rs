@@ -18,9 +18,9 @@ use anyhow::{Context, anyhow, bail};
 use serde_json::json;
 use xtask::deadline::Deadline;
 use xtask::kernel::{self, Build};
-use xtask::outcome::{Outcome, Unusable};
+use xtask::outcome::{Outcome, UserError};
 use xtask::qemu::{Boot, Machine, Payload, Platform, Shape, TpmInterface};
-use xtask::session::{Failure, Line, Session};
+use xtask::session::{Failure, SerialLine, Session};
 use xtask::shape_options;
 use xtask::table::Table;
 use xtask::workspace;
@@ -142,7 +142,7 @@ pub fn attest_shaped(
     let machine = shape_options::with_tpm(machine, options.tpm, options.tpm_state.as_deref())?;
     // Fail before building anything.
     if let Some(problem) = machine.problem() {
-        bail!(Unusable(problem));
+        bail!(UserError(problem));
     }
     let machine = change(machine);
     let built = kernel::ensure(Build::Release)?;
@@ -159,7 +159,7 @@ pub fn attest_shaped(
     let kernel = options.kernel.as_ref().unwrap_or(&built);
     let deadline = || Deadline::after(Duration::from_secs(options.timeout));
     let mut session = boot(&machine, kernel, deadline())?;
-    let evidence = Evidence::take(&mut session, &nonce, deadline())?;
+    let evidence = Evidence::fetch(&mut session, &nonce, deadline())?;
     drop(session);
     let files = evidence.write(&out)?;
     golden::write(&golden, &out)?;
@@ -184,11 +184,11 @@ fn shape(options: &Options, settings: &str, initrd: Option<&Path>) -> Shape {
 
 fn boot(shape: &Shape, kernel: &Path, deadline: Deadline) -> anyhow::Result<Session> {
     if !kernel.is_file() {
-        bail!(Unusable(format!("{} does not exist", kernel.display())));
+        bail!(UserError(format!("{} does not exist", kernel.display())));
     }
     let payload = Payload::prepare(shape, kernel)?;
     let machine = Machine::start(shape, &payload, deadline)?;
-    let mut session = Session::over(Line::to_machine(machine)?);
+    let mut session = Session::over(SerialLine::to_machine(machine)?);
     session.wait_until_ready(deadline.remaining().unwrap_or_default())?;
     Ok(session)
 }
@@ -202,7 +202,7 @@ fn nonce(options: &Options) -> anyhow::Result<Vec<u8>> {
     };
     let nonce = parse_hex(text).filter(|nonce| (1..=NONCE_BYTES_MAX).contains(&nonce.len()));
     nonce.ok_or_else(|| {
-        anyhow!(Unusable(format!(
+        anyhow!(UserError(format!(
             "the nonce must be 1 to {NONCE_BYTES_MAX} bytes in hexadecimal digits"
         )))
     })

@@ -4,7 +4,7 @@ use anyhow::{Context, ensure};
 use rayos_base::codec::{BIG_ENDIAN, ByteReader, DecodeError};
 
 use super::bank::{Bank, sha256};
-use super::event_log::REGISTERS;
+use super::event_log::PCR_COUNT;
 
 /// TPM_GENERATED_VALUE (TPM 2.0 Library, part 2, section 6.2).
 const GENERATED: u32 = 0xff54_4347;
@@ -210,7 +210,7 @@ pub fn registers_file(registers: &Registers) -> Vec<u8> {
     const DIGEST_BYTES_MAX: usize = 64;
     let mut file = 1_u32.to_le_bytes().to_vec();
     file.extend(Bank::Sha256.number().to_le_bytes());
-    let mut bits = [0_u8; REGISTERS / 8];
+    let mut bits = [0_u8; PCR_COUNT / 8];
     for (number, _) in registers {
         bits[number / 8] |= 1 << (number % 8);
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use xtask::deadline::Deadline;
-use xtask::outcome::Unusable;
+use xtask::outcome::UserError;
 use xtask::process::{self, CommandOutput};
 
 use super::bank::{Bank, hex, parse_hex};
@@ -31,7 +31,7 @@ pub fn require() -> anyhow::Result<()> {
 fn find(program: &str) -> anyhow::Result<PathBuf> {
     match process::find_program(program) {
         Some(path) => Ok(path),
-        None => bail!(Unusable(format!(
+        None => bail!(UserError(format!(
             "{program} is not installed; `cargo xtask doctor --install --for tests` installs it"
         ))),
     }

@@ -8,7 +8,7 @@ use xtask::deadline::Deadline;
 use xtask::kernel::{self, Build};
 use xtask::linux;
 use xtask::qemu::{Boot, Machine, Payload, Platform, Shape};
-use xtask::session::{Line, PROMPT, Session, Terminal};
+use xtask::session::{PROMPT, SerialLine, Session, Terminal};
 
 use super::comparison::{Bench, Comparison, Contender, Sample};
 use super::quantity::{RatioTarget, Unit};
@@ -94,8 +94,8 @@ fn until(name: &str, shape: Shape, kernel: PathBuf, text: &'static str) -> Conte
             &Payload::Kernel(kernel.clone()),
             Deadline::after(START_TIMEOUT),
         )?;
-        let (started, command_line) = (machine.started(), machine.command_line().to_string());
-        let mut terminal = Terminal::over(Line::to_machine(machine)?);
+        let (started, command_line) = (machine.started_at(), machine.command_line().to_string());
+        let mut terminal = Terminal::over(SerialLine::to_machine(machine)?);
         let serial_log = terminal.serial_log().to_path_buf();
         terminal
             .expect(text, BOOT_TIMEOUT)

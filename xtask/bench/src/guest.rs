@@ -10,7 +10,7 @@ use xtask::cluster;
 use xtask::deadline::Deadline;
 use xtask::kernel::{self, Build};
 use xtask::qemu::{Machine, Payload, Shape};
-use xtask::session::{Line, Session, Terminal};
+use xtask::session::{SerialLine, Session, Terminal};
 
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const BOOT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -43,7 +43,7 @@ impl Guest {
         let payload = Payload::prepare(&shape, kernel)?;
         let machine = Machine::start(&shape, &payload, Deadline::after(START_TIMEOUT))?;
         let command_line = machine.command_line().to_string();
-        let mut session = Session::over(Line::to_machine(machine)?);
+        let mut session = Session::over(SerialLine::to_machine(machine)?);
         session.wait_until_ready(BOOT_TIMEOUT)?;
         Ok(Guest {
             console: Console::RayOs(session),
@@ -64,7 +64,7 @@ impl Guest {
         let payload = Payload::Kernel(kernel.to_path_buf());
         let machine = Machine::start(&shape, &payload, Deadline::after(START_TIMEOUT))?;
         let command_line = machine.command_line().to_string();
-        let mut terminal = Terminal::over(Line::to_machine(machine)?);
+        let mut terminal = Terminal::over(SerialLine::to_machine(machine)?);
         let serial_log = terminal.serial_log().to_path_buf();
         terminal
             .expect(marker, BOOT_TIMEOUT)
@@ -123,9 +123,9 @@ impl Guest {
     }
 
     /// Partitions RayOS's blank disk.
-    pub fn lay_out(&mut self) -> anyhow::Result<()> {
+    pub fn format_disk(&mut self) -> anyhow::Result<()> {
         match &mut self.console {
-            Console::RayOs(session) => cluster::lay_out(session),
+            Console::RayOs(session) => cluster::format_disk(session),
             Console::Linux(_) => bail!("the guest is no RayOS"),
         }
     }

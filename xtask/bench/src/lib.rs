@@ -91,7 +91,7 @@ enum Name {
 }
 
 pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
-    doctor::provide(&[Purpose::Benchmarks])?;
+    doctor::ensure_installed(&[Purpose::Benchmarks])?;
     let bench = match options.name {
         Name::Allocators => return memory::allocators::command(),
         Name::Boot => boot::bench()?,

@@ -220,7 +220,7 @@ impl Host {
 
 /// A Linux with KVM and this host's QEMU; the guest's files are in `root` already.
 fn kvm(root: &Path) -> anyhow::Result<linux::Guest> {
-    linux::Guest::with(|version| {
+    linux::Guest::with_initramfs(|version| {
         let monitor = process::find_program(qemu::PROGRAM).context("QEMU is not on PATH")?;
         linux::copy_with_libraries(root, &monitor)?;
         linux::copy_file(root, Path::new(linux::BUSYBOX))?;

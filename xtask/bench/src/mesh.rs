@@ -15,7 +15,7 @@ use xtask::workspace::Scratch;
 use super::comparison::Bench;
 use super::disk::image::Image;
 use super::guest::Guest;
-use super::net::guest::{GUEST, HOST, PREFIX, TapGuest};
+use super::net::guest::{GUEST, HOST, PREFIX_LEN, TapGuest};
 use super::net::linux_guest::{self, MARKER, NGINX};
 use super::net::load::{HTTP_CONNECTIONS, measure_handshakes, measure_http, measure_url};
 use super::quantity::RatioTarget;
@@ -166,8 +166,8 @@ pub fn bench() -> anyhow::Result<Bench> {
 }
 
 fn boot_rayos(shape: Shape) -> anyhow::Result<Guest> {
-    let mut guest = Guest::boot_rayos(shape.setting(&format!("ip={GUEST}/{PREFIX}")))?;
-    guest.lay_out()?;
+    let mut guest = Guest::boot_rayos(shape.setting(&format!("ip={GUEST}/{PREFIX_LEN}")))?;
+    guest.format_disk()?;
     for line in [
         &format!("lb create proxy {CONNECTIONS}"),
         &format!("lb add proxy {HOST}:9000"),
@@ -191,7 +191,7 @@ fn boot_linux(shape: Shape) -> anyhow::Result<Guest> {
         fs::write(root.join("tls.pem"), certificate()?)?;
         Ok(())
     })?;
-    let shape = shape.setting(&format!("net.ifnames=0 address={GUEST}/{PREFIX}"));
+    let shape = shape.setting(&format!("net.ifnames=0 address={GUEST}/{PREFIX_LEN}"));
     Guest::boot_linux(shape, &linux.kernel, &linux.initramfs, MARKER)
 }
 

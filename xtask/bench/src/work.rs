@@ -17,8 +17,8 @@ use super::comparison::{Bench, Comparison, Contender};
 use super::disk::image::Image;
 use super::disk::load::{self as disk_load, SECONDS};
 use super::guest::{Guest, cell, table};
-use super::net::guest::{GUEST, PREFIX, TapGuest};
-use super::net::load::{self, HTTP_SECONDS, ROUND_TRIPS, TRANSFER_BYTES, WARM_UP};
+use super::net::guest::{GUEST, PREFIX_LEN, TapGuest};
+use super::net::load::{self, HTTP_SECONDS, ROUND_TRIPS, TRANSFER_BYTES, WARM_UP_TRIPS};
 use super::quantity::{RatioTarget, Unit};
 use super::raft::single;
 use super::raft::writers::{self, Dialect};
@@ -83,7 +83,7 @@ const LOADS: &[Load] = &[
         promise: NO_MORE,
         run: |machine| {
             machine.namespace.within(|| load::round_trips(GUEST))??;
-            Ok((WARM_UP + ROUND_TRIPS) as f64)
+            Ok((WARM_UP_TRIPS + ROUND_TRIPS) as f64)
         },
     },
     Load {
@@ -91,7 +91,7 @@ const LOADS: &[Load] = &[
         conditions: "HTTP, 16 connections",
         unit: "request",
         promise: NO_MORE,
-        run: |machine| Ok(load::http(&machine.namespace, GUEST)? * HTTP_SECONDS as f64),
+        run: |machine| Ok(load::http_request_rate(&machine.namespace, GUEST)? * HTTP_SECONDS as f64),
     },
     Load {
         on: Kind::Plain,
@@ -183,12 +183,12 @@ fn boot(kind: Kind, kernel: &Path, settings: &str, name: &str) -> anyhow::Result
     let name = format!("work-{name}-{mib}.img");
     TapGuest::boot(Some(Image::in_cache(&name, mib)?), |shape, _| {
         let shape = shape
-            .setting(&format!("ip={GUEST}/{PREFIX} {offers} {settings}"))
+            .setting(&format!("ip={GUEST}/{PREFIX_LEN} {offers} {settings}"))
             .device(&COUNT_INSTRUCTIONS);
         let mut guest = Guest::boot_kernel(shape, kernel)?;
         match kind {
             Kind::Plain => disk_load::check_rayos(&mut guest)?,
-            Kind::Store => guest.lay_out()?,
+            Kind::Store => guest.format_disk()?,
         }
         wait_until_measured(&mut guest)?;
         Ok(guest)

@@ -11,8 +11,8 @@ use anyhow::bail;
 use super::finding::Finding;
 use super::source::Tree;
 use xtask::deadline::Deadline;
-use xtask::outcome::Unusable;
-use xtask::toolchain::{self, Search};
+use xtask::outcome::UserError;
+use xtask::toolchain::{self, SearchOutcome};
 use xtask::{progress, workspace};
 
 pub const NAME: &str = "clippy";
@@ -46,13 +46,13 @@ fn host(root: &Path) -> Command {
 /// The kernel as it is built for the machine.
 fn bare_metal() -> anyhow::Result<Command> {
     let Search::Found(toolchain) = toolchain::search() else {
-        bail!(Unusable(format!(
+        bail!(UserError(format!(
             "no toolchain can build for {}; `cargo xtask doctor --install` installs one",
             toolchain::TARGET
         )));
     };
     let Some(mut clippy) = toolchain.clippy() else {
-        bail!(Unusable(format!(
+        bail!(UserError(format!(
             "the toolchain that builds the kernel ({}) has no clippy; `cargo xtask doctor --install` installs it",
             toolchain.version
         )));

@@ -56,7 +56,7 @@ pub fn check(tree: &Tree) -> anyhow::Result<Vec<Finding>> {
             ));
             continue;
         };
-        for used in paths::used(&source.tokens, &module) {
+        for used in paths::used_paths(&source.tokens, &module) {
             findings.extend(check_use(source, owner, layer, &used, &macros));
         }
     }

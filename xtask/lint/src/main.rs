@@ -69,7 +69,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let chosen = RULES.into_iter().filter(is_chosen).collect::<Vec<_>>();
     let needs_tools = |(name, _): &Rule| matches!(*name, format::NAME | clippy::NAME);
     if chosen.iter().any(needs_tools) {
-        doctor::provide(&[Purpose::Lint])?;
+        doctor::ensure_installed(&[Purpose::Lint])?;
     }
     let tree = Tree::read(&workspace::root())?;
     let mut output = io::stdout().lock();

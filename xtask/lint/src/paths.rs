@@ -21,7 +21,7 @@ pub fn module_of(path: &str) -> Vec<String> {
 }
 
 /// Every path of a file that begins at the crate's root, or climbs with `super`.
-pub fn used(tokens: &[Token], file_module: &[String]) -> Vec<UsedPath> {
+pub fn used_paths(tokens: &[Token], file_module: &[String]) -> Vec<UsedPath> {
     let mut used = Vec::new();
     let mut module = file_module.to_vec();
     // How deep the braces are nested, and at which depths a module was opened.
@@ -152,7 +152,7 @@ mod tests {
 
     fn read(text: &str) -> Vec<String> {
         let module = module_of("net/dhcp/lease.rs");
-        let found = used(&tokens::read(text, false), &module);
+        let found = used_paths(&tokens::read(text, false), &module);
         found.iter().map(|path| path.segments.join("::")).collect()
     }
 

@@ -62,7 +62,7 @@ impl Console {
     }
 
     /// Executes a line and shows its output.
-    pub fn perform(&mut self, line: &str, show: &mut dyn FnMut(&str)) -> anyhow::Result<Verdict> {
+    pub fn execute(&mut self, line: &str, show: &mut dyn FnMut(&str)) -> anyhow::Result<Verdict> {
         let line = line.trim();
         if line.is_empty() || line.starts_with('#') {
             return Ok(Verdict::Succeeded);
@@ -92,7 +92,7 @@ impl Console {
             }
             Directive::All(line) => {
                 let mut verdict = Verdict::Succeeded;
-                for node in self.cluster.numbers() {
+                for node in self.cluster.node_numbers() {
                     show(&format!("node {node}:\n"));
                     let result = self.run(node, line, show).unwrap_or_else(|error| {
                         show(&format!("error: {error:#}\n"));
@@ -111,7 +111,7 @@ impl Console {
                 }
             }
             Directive::CutOff(node) => {
-                for other in self.cluster.numbers() {
+                for other in self.cluster.node_numbers() {
                     self.cluster.cut(node, other)?;
                     self.cluster.cut(other, node)?;
                 }

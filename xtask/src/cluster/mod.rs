@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::Context;
 
 pub use console::{Console, Verdict};
-pub use nodes::{Cluster, Plan, lay_out};
+pub use nodes::{Cluster, Plan, format_disk};
 pub use switch::{Counters, NetworkFaults, Switch};
 
 use crate::doctor::{self, Purpose};
@@ -73,7 +73,7 @@ pub struct Options {
 }
 
 pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
-    doctor::provide(&[Purpose::Run])?;
+    doctor::ensure_installed(&[Purpose::Run])?;
     // Open the script before booting, so that a missing file fails at once.
     let input: Box<dyn BufRead> = match &options.script {
         Some(path) => {
@@ -136,7 +136,7 @@ fn run_console(
         if !is_interactive && !line.trim().is_empty() {
             show(&format!("node {}> {line}\n", console.at));
         }
-        let verdict = console.perform(&line, &mut show).unwrap_or_else(|error| {
+        let verdict = console.execute(&line, &mut show).unwrap_or_else(|error| {
             show(&format!("error: {error:#}\n"));
             Verdict::Failed
         });

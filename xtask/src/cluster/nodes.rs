@@ -151,7 +151,7 @@ impl Cluster {
             has_usual_ports: plan.has_usual_ports,
             _scratch: scratch,
         };
-        let all: Vec<u8> = cluster.numbers().collect();
+        let all: Vec<u8> = cluster.node_numbers().collect();
         cluster.start(&all)?;
         Ok(cluster)
     }
@@ -176,7 +176,7 @@ impl Cluster {
             let node = self.node(*number)?;
             node.wait(deadline)
                 .with_context(|| format!("node {number}"))?;
-            lay_out(node.session.as_mut().context("the machine is off")?)?;
+            format_disk(node.session.as_mut().context("the machine is off")?)?;
             node.forward(*number, has_usual_ports)?;
         }
         Ok(())
@@ -234,7 +234,7 @@ impl Cluster {
         &self.switch
     }
 
-    pub fn numbers(&self) -> impl Iterator<Item = u8> + use<> {
+    pub fn node_numbers(&self) -> impl Iterator<Item = u8> + use<> {
         1..=self.nodes.len() as u8
     }
 
@@ -254,7 +254,7 @@ impl Cluster {
 
     /// Blocks all traffic between a node and the others.
     pub fn isolate(&self, node: u8) -> anyhow::Result<()> {
-        let mut others = self.numbers().filter(|other| *other != node);
+        let mut others = self.node_numbers().filter(|other| *other != node);
         others.try_for_each(|other| self.cut(node, other).and(self.cut(other, node)))
     }
 
@@ -295,7 +295,7 @@ impl Node {
 }
 
 /// Partitions a blank disk, entering the kernel's confirmation code.
-pub fn lay_out(session: &mut Session) -> anyhow::Result<()> {
+pub fn format_disk(session: &mut Session) -> anyhow::Result<()> {
     const COMMAND: &str = "storage format disk0";
     let output = session.run(COMMAND)?.output;
     let code = output.split(&format!("{COMMAND} ")).nth(1);
@@ -310,7 +310,7 @@ pub fn lay_out(session: &mut Session) -> anyhow::Result<()> {
 /// One line a node: `node 2: 127.0.0.1:8082 -> 80, 127.0.0.1:6380 -> 6379`.
 impl fmt::Display for Cluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (number, node) in self.numbers().zip(&self.nodes) {
+        for (number, node) in self.node_numbers().zip(&self.nodes) {
             let forwards: Vec<String> = node.forwards.iter().map(ToString::to_string).collect();
             let state = match node.session {
                 Some(_) => forwards.join(", "),

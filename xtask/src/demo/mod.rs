@@ -28,7 +28,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub struct Options {}
 
 pub fn command(_: &Options) -> anyhow::Result<ExitCode> {
-    doctor::provide(&[Purpose::Build, Purpose::Run, Purpose::Programs])?;
+    doctor::ensure_installed(&[Purpose::Build, Purpose::Run, Purpose::Programs])?;
     let scratch = Scratch::new()?;
     let program = examples::build("examples/web.rs", scratch.path())?;
     kernel::ensure(Build::Release)?;
@@ -194,7 +194,10 @@ impl Demo {
     }
 
     fn mesh_ports(&self, except: Option<u8>) -> Vec<u16> {
-        let nodes = self.cluster.numbers().filter(|node| Some(*node) != except);
+        let nodes = self
+            .cluster
+            .node_numbers()
+            .filter(|node| Some(*node) != except);
         nodes
             .filter_map(|node| self.cluster.port(node, MESH_PORT))
             .collect()

@@ -8,7 +8,7 @@ use anyhow::{bail, ensure};
 use super::needs::Finding;
 use super::remedy::{Privilege, Remedy, System};
 use crate::deadline::Deadline;
-use crate::outcome::Unusable;
+use crate::outcome::UserError;
 use crate::{linux, process, progress, workspace};
 
 const RUSTUP_TIMEOUT: Duration = Duration::from_secs(10 * 60);
@@ -43,7 +43,7 @@ impl Plan {
                 Remedy::Crate(name) => plan.crates.push(name),
                 Remedy::LinuxKernel => plan.wants_linux_kernel = true,
                 Remedy::Advice(text) => {
-                    bail!(Unusable(format!("missing: {}; {text}", finding.need.name)))
+                    bail!(UserError(format!("missing: {}; {text}", finding.need.name)))
                 }
             }
         }
@@ -141,7 +141,7 @@ fn apt_get(arguments: &[&str], system: &System) -> anyhow::Result<()> {
             sudo.args(["DEBIAN_FRONTEND=noninteractive", "apt-get"]);
             sudo
         }
-        Privilege::None => bail!(Unusable(format!(
+        Privilege::None => bail!(UserError(format!(
             "as root, run: apt-get {}",
             arguments.join(" ")
         ))),

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 pub use needs::Purpose;
 pub use needs::postgres_home;
 
-use crate::outcome::{Outcome, Unusable};
+use crate::outcome::{Outcome, UserError};
 use crate::table::Table;
 use install::{Confirm, Plan};
 use needs::Finding;
@@ -75,12 +75,12 @@ pub fn require(purposes: &[Purpose]) -> anyhow::Result<()> {
     if missing.is_empty() {
         return Ok(());
     }
-    bail!(Unusable(explain(&missing, &System::inspect())))
+    bail!(UserError(explain(&missing, &System::inspect())))
 }
 
 /// Like `require`, but installs missing tools. Asks first on a terminal; without a terminal, installs only if no
 /// password is needed.
-pub fn provide(purposes: &[Purpose]) -> anyhow::Result<()> {
+pub fn ensure_installed(purposes: &[Purpose]) -> anyhow::Result<()> {
     let findings = needs::probe_all(purposes);
     let missing = missing(&findings);
     if missing.is_empty() {
@@ -88,7 +88,7 @@ pub fn provide(purposes: &[Purpose]) -> anyhow::Result<()> {
     }
     let system = System::inspect();
     if !is_interactive() && !system.can_install_unattended() {
-        bail!(Unusable(explain(&missing, &system)));
+        bail!(UserError(explain(&missing, &system)));
     }
     install(purposes, findings, &system, &confirm)?;
     require(purposes)
@@ -107,7 +107,7 @@ fn confirm(question: &str) -> anyhow::Result<()> {
     let mut answer = String::new();
     io::stdin().read_line(&mut answer)?;
     if !["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) {
-        bail!(Unusable(
+        bail!(UserError(
             "cancelled; `cargo xtask doctor` lists what is missing".to_string()
         ));
     }
@@ -151,7 +151,7 @@ fn explain(missing: &[&Finding], system: &System) -> String {
             "missing: {} ({}): {}\n",
             need.name,
             need.serves,
-            need.remedy(system).shown(system)
+            need.remedy(system).command_line(system)
         ));
     }
     text.push_str("`cargo xtask doctor --install` installs everything");
@@ -169,7 +169,7 @@ fn as_table(findings: &[Finding], system: &System) -> String {
         let install = if finding.version.is_some() {
             String::new()
         } else {
-            need.remedy(system).shown(system)
+            need.remedy(system).command_line(system)
         };
         table.row([
             need.name.to_string(),
@@ -190,7 +190,7 @@ fn as_json(findings: &[Finding], system: &System) -> Value {
             let install = finding
                 .version
                 .is_none()
-                .then(|| need.remedy(system).shown(system));
+                .then(|| need.remedy(system).command_line(system));
             json!({
                 "name": need.name,
                 "purposes": need.purposes.iter().map(|purpose| purpose.name()).collect::<Vec<_>>(),

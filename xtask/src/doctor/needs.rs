@@ -2,7 +2,7 @@
 
 use super::remedy::{Remedy, System};
 use crate::deadline::Deadline;
-use crate::toolchain::{self, CoreOrigin, Search};
+use crate::toolchain::{self, CoreOrigin, SearchOutcome};
 use crate::{image, linux, process, qemu};
 use clap::ValueEnum;
 use std::path::PathBuf;
@@ -34,7 +34,7 @@ impl Purpose {
 }
 
 /// A required tool.
-pub struct Need {
+pub struct RequiredTool {
     pub name: &'static str,
     pub purposes: &'static [Purpose],
     pub serves: &'static str,
@@ -43,7 +43,7 @@ pub struct Need {
     remedy: fn(&System) -> Remedy,
 }
 
-impl Need {
+impl RequiredTool {
     /// Whether the tool is mandatory; debugging tools are optional.
     pub fn is_required(&self) -> bool {
         self.purposes != [Purpose::Debugging]
@@ -64,18 +64,18 @@ impl Need {
 
 /// A need and what was found for it.
 pub struct Finding {
-    pub need: &'static Need,
+    pub need: &'static RequiredTool,
     pub version: Option<String>,
 }
 
 /// Probes all tools needed for these purposes, in parallel.
 pub fn probe_all(purposes: &[Purpose]) -> Vec<Finding> {
-    let wanted = |need: &&Need| {
+    let wanted = |need: &&RequiredTool| {
         need.purposes
             .iter()
             .any(|purpose| purposes.contains(purpose))
     };
-    let needs: Vec<&'static Need> = NEEDS.iter().filter(wanted).collect();
+    let needs: Vec<&'static RequiredTool> = NEEDS.iter().filter(wanted).collect();
     std::thread::scope(|scope| {
         let probes: Vec<_> = needs.iter().map(|need| scope.spawn(need.probe)).collect();
         // A probe that panicked found nothing.
@@ -96,7 +96,7 @@ macro_rules! program {
         program! { $name from $($package)+, $($purpose)|+: $serves, path($name) }
     };
     ($name:literal from $($package:literal)+, $($purpose:ident)|+: $serves:literal, $probe:expr) => {
-        Need {
+        RequiredTool {
             name: $name,
             purposes: &[$(Purpose::$purpose),+],
             serves: $serves,
@@ -113,7 +113,7 @@ fn path(program: &str) -> Option<String> {
 /// A module of the system's Python that tests need.
 macro_rules! python {
     ($name:literal from $package:literal: $serves:literal) => {
-        Need {
+        RequiredTool {
             probe: || {
                 let script = concat!("-cimport ", $name, " as it; print('is', it.__version__)");
                 version("/usr/bin/python3", script, "is ")
@@ -123,8 +123,8 @@ macro_rules! python {
     };
 }
 
-pub static NEEDS: &[Need] = &[
-    Need {
+pub static NEEDS: &[RequiredTool] = &[
+    RequiredTool {
         name: "Rust for bare metal",
         purposes: &[
             Purpose::Build,
@@ -142,14 +142,14 @@ pub static NEEDS: &[Need] = &[
             _ => system.bare_metal_toolchain(),
         },
     },
-    Need {
+    RequiredTool {
         name: "cargo-nextest",
         purposes: &[Purpose::HostTests, Purpose::Tests],
         serves: "runs the tests",
         probe: || cargo_component("nextest", "cargo-nextest "),
         remedy: |_| Remedy::Crate("cargo-nextest"),
     },
-    Need {
+    RequiredTool {
         name: "Rust for WASI",
         purposes: &[Purpose::Programs],
         serves: "compiles the demo's shop and the nodes' compiler",
@@ -164,7 +164,7 @@ pub static NEEDS: &[Need] = &[
         "UEFI firmware" from "ovmf", Images | Interop: "boots the UEFI image",
         qemu::firmware().map(|(code, _)| code.display().to_string())
     },
-    Need {
+    RequiredTool {
         name: "boot loader's compiler",
         purposes: &[Purpose::Images, Purpose::Interop],
         serves: "compiles the boot loader of the images",
@@ -187,21 +187,21 @@ pub static NEEDS: &[Need] = &[
         "sgdisk" from "gdisk", Interop: "checks partition tables, independently of sfdisk",
         version("sgdisk", "--version", "version ")
     },
-    Need {
+    RequiredTool {
         name: "rustfmt",
         purposes: &[Purpose::Lint, Purpose::Tests],
         serves: "checks the formatting",
         probe: || cargo_component("fmt", "rustfmt "),
         remedy: |system| system.component("rustfmt"),
     },
-    Need {
+    RequiredTool {
         name: "clippy",
         purposes: &[Purpose::Lint],
         serves: "checks the code",
         probe: || cargo_component("clippy", "clippy "),
         remedy: |system| system.component("clippy"),
     },
-    Need {
+    RequiredTool {
         name: "clippy for bare metal",
         purposes: &[Purpose::Lint],
         serves: "checks the kernel as the machine runs it",
@@ -285,7 +285,7 @@ pub static NEEDS: &[Need] = &[
         "h2load" from "nghttp2-client", Interop | Benchmarks: "sends HTTP/2 requests through the mesh",
         version("h2load", "--version", "nghttp2/")
     },
-    Need {
+    RequiredTool {
         name: "Python gRPC",
         purposes: &[Purpose::Interop],
         serves: "speaks gRPC and WebSocket through the mesh",
@@ -321,14 +321,14 @@ pub static NEEDS: &[Need] = &[
         super::postgres_home().map(|path| path.display().to_string())
     },
     program! { "mkfs.ext4" from "e2fsprogs", Benchmarks: "formats the disks of Linux guests" },
-    Need {
+    RequiredTool {
         name: "busybox",
         purposes: &[Purpose::Interop, Purpose::Benchmarks],
         serves: "is the Linux guest's first process, and pings the kernel",
         probe: linux::busybox_version,
         remedy: |system| system.packages(&["busybox-static"]),
     },
-    Need {
+    RequiredTool {
         name: "Linux kernel",
         purposes: &[Purpose::Interop, Purpose::Benchmarks],
         serves: "runs in virtual machines, and is what RayOS is compared with",

@@ -92,7 +92,7 @@ impl System {
     }
 
     /// The prefix for commands that need root.
-    pub fn prefix(&self) -> &'static str {
+    pub fn sudo_prefix(&self) -> &'static str {
         if self.privilege == Privilege::Root {
             ""
         } else {
@@ -183,10 +183,14 @@ impl System {
 
 impl Remedy {
     /// The command to type.
-    pub fn shown(&self, system: &System) -> String {
+    pub fn command_line(&self, system: &System) -> String {
         match self {
             Remedy::Packages(names) => {
-                format!("{}apt-get install -y {}", system.prefix(), names.join(" "))
+                format!(
+                    "{}apt-get install -y {}",
+                    system.sudo_prefix(),
+                    names.join(" ")
+                )
             }
             Remedy::Rustup { arguments, .. } => format!("rustup {}", arguments.join(" ")),
             Remedy::Crate(name) => format!("cargo install --locked {name}"),
@@ -243,7 +247,7 @@ mod tests {
     #[test]
     fn debian_without_rustup_uses_its_own_packages() {
         let system = System::for_tests("debian", "12", false);
-        let shown = system.bare_metal_toolchain().shown(&system);
+        let shown = system.bare_metal_toolchain().command_line(&system);
         assert_eq!(
             shown,
             "apt-get install -y rustc-web cargo-web rust-web-src rust-web-llvm lld-22"

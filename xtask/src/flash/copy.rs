@@ -8,7 +8,7 @@ use std::path::Path;
 use anyhow::{Context, bail};
 use rustix::fs::{Advice, OFlags};
 
-use crate::outcome::Unusable;
+use crate::outcome::UserError;
 
 const CHUNK_BYTES: usize = 1 << 20;
 const PAGE_BYTES: usize = 4096;
@@ -123,12 +123,12 @@ fn open_exclusively(device: &Path) -> anyhow::Result<File> {
     {
         Ok(file) => Ok(file),
         Err(error) if error.kind() == ErrorKind::ResourceBusy => {
-            bail!(Unusable(format!(
+            bail!(UserError(format!(
                 "{} is in use; unmount it and try again",
                 device.display()
             )))
         }
-        Err(error) if error.kind() == ErrorKind::PermissionDenied => bail!(Unusable(format!(
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => bail!(UserError(format!(
             "no permission to write to {0}; `sudo chown $USER {0}` grants it until it is unplugged",
             device.display()
         ))),

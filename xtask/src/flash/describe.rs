@@ -7,14 +7,14 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 
 use super::device::{Device, Kind, Use};
-use crate::outcome::Unusable;
+use crate::outcome::UserError;
 
 /// Unit of the sizes in `/sys`, regardless of the device's sector size.
 const SYS_UNIT_BYTES: u64 = 512;
 
 /// Describes the block device at `path`; fails for anything else.
 pub fn describe(path: &Path) -> anyhow::Result<Device> {
-    let reject = |path: &Path, why| Err(Unusable(format!("{} {why}", path.display())).into());
+    let reject = |path: &Path, why| Err(UserError(format!("{} {why}", path.display())).into());
     let Ok(path) = path.canonicalize() else {
         return reject(path, "does not exist; `lsblk` lists the devices");
     };

@@ -13,7 +13,7 @@ use anyhow::{Context, bail};
 
 pub use self::device::{Device, Kind, Use};
 use crate::kernel::{self, Build};
-use crate::outcome::{Outcome, Unusable};
+use crate::outcome::{Outcome, UserError};
 use crate::{image, workspace};
 
 /// Write a boot image to a USB stick
@@ -107,7 +107,7 @@ pub fn flash(
 fn check(path: &Path, needed_bytes: u64, loop_is_allowed: bool) -> anyhow::Result<Device> {
     let device = describe::describe(path)?;
     match device.rejection(needed_bytes, loop_is_allowed) {
-        Some(rejection) => Err(Unusable(rejection).into()),
+        Some(rejection) => Err(UserError(rejection).into()),
         None => Ok(device),
     }
 }
@@ -132,7 +132,7 @@ fn confirm(
         .read_line(&mut line)
         .context("cannot read the answer")?;
     if line.trim() != name {
-        bail!(Unusable(format!(
+        bail!(UserError(format!(
             "nothing was written: the answer was not {name}"
         )));
     }
@@ -186,7 +186,7 @@ mod tests {
         for text in ["", "\n", "y\n", "yes\n", "sdb\n", "/dev/sdq1\n"] {
             let error = answer(text).0.unwrap_err();
             assert!(
-                error.is::<Unusable>() && error.to_string().starts_with("nothing was written"),
+                error.is::<UserError>() && error.to_string().starts_with("nothing was written"),
                 "{error}"
             );
         }

@@ -84,7 +84,7 @@ fn build(compiler: &Compiler, directory: &Path, program: &Path) -> anyhow::Resul
     let mut attempt = |deadline| progress::run("building the boot loader", &mut cargo, deadline);
     let first = Deadline::after(BUILD_TIMEOUT[0]);
     match attempt(first) {
-        Err(_) if first.is_over() => attempt(Deadline::after(BUILD_TIMEOUT[1]))?,
+        Err(_) if first.is_expired() => attempt(Deadline::after(BUILD_TIMEOUT[1]))?,
         result => result?,
     }
     let built = target.join("debug/rayos-image");

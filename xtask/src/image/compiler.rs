@@ -12,7 +12,7 @@ use std::process::Command;
 
 use anyhow::Context;
 
-use crate::outcome::Unusable;
+use crate::outcome::UserError;
 use crate::toolchain::{self, BOOT_LOADER_RUST, HOST, has_source, rustup_home};
 
 /// The oldest of Debian's compilers that builds the stages, as (major, minor).
@@ -68,7 +68,7 @@ pub fn find(directory: &Path) -> anyhow::Result<Compiler> {
             objcopy: llvm.join("llvm-objcopy"),
             version,
         }),
-        None => Err(Unusable(format!(
+        None => Err(UserError(format!(
             "the disk images' boot loader needs Rust {BOOT_LOADER_RUST} with its source and LLVM's tools; \
              `cargo xtask doctor --install` installs them"
         ))

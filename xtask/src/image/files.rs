@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 
 use crate::deadline::Deadline;
-use crate::outcome::Unusable;
+use crate::outcome::UserError;
 use crate::process;
 use crate::workspace::Scratch;
 
@@ -21,7 +21,7 @@ const COPY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The content of a file.
 pub fn read(image: &Path, name: &str) -> anyhow::Result<Vec<u8>> {
     let program = process::find_program("mcopy").ok_or_else(|| {
-        Unusable("mtools is not installed; `cargo xtask doctor --install` installs it".to_string())
+        UserError("mtools is not installed; `cargo xtask doctor --install` installs it".to_string())
     })?;
     let scratch = Scratch::new().context("cannot create a temporary directory")?;
     let copy = scratch.path().join("copy");

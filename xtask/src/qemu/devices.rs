@@ -95,14 +95,14 @@ impl Device {
     }
 
     /// Sets a property: `.with("mrg_rxbuf=off")`.
-    pub fn with(mut self, property: &str) -> Self {
+    pub fn with_property(mut self, property: &str) -> Self {
         self.properties.push(property.to_string());
         self
     }
 
     /// Offers a feature bit or withholds it, by QEMU's name.
     pub fn feature(self, name: &str, is_offered: bool) -> Self {
-        self.with(&format!("{name}={}", if is_offered { "on" } else { "off" }))
+        self.with_property(&format!("{name}={}", if is_offered { "on" } else { "off" }))
     }
 
     /// The name of the backend, which survives unplugging.

@@ -18,7 +18,7 @@ use super::shape::Shape;
 use super::tpm::Swtpm;
 use crate::deadline::Deadline;
 use crate::doctor::{self, Purpose};
-use crate::outcome::Unusable;
+use crate::outcome::UserError;
 use crate::process;
 use crate::workspace::Scratch;
 
@@ -67,11 +67,11 @@ impl Machine {
     /// Both sockets listen before QEMU starts and QEMU connects to them, so not a byte of the serial line is lost.
     pub fn start(shape: &Shape, payload: &Payload, deadline: Deadline) -> anyhow::Result<Machine> {
         if let Some(problem) = shape.problem() {
-            bail!(Unusable(problem));
+            bail!(UserError(problem));
         }
         let Some(program) = process::find_program(PROGRAM) else {
             doctor::require(&[Purpose::Run])?;
-            bail!(Unusable(format!("{PROGRAM} is not on PATH")));
+            bail!(UserError(format!("{PROGRAM} is not on PATH")));
         };
         // Dropped, and so stopped, if a later step fails.
         let tpm = match &shape.tpm {
@@ -106,7 +106,7 @@ impl Machine {
         ]);
         arguments.extend(shape.virtio_arguments(scratch.path()));
         if let Some((device, swtpm)) = &tpm {
-            arguments.extend(device.arguments(swtpm.control()));
+            arguments.extend(device.arguments(swtpm.control_socket()));
         }
         arguments.extend(payload.arguments(shape, scratch.path())?);
         arguments.extend(shape.extra_arguments());
@@ -177,7 +177,7 @@ impl Machine {
     }
 
     /// The moment before QEMU was started.
-    pub fn started(&self) -> Instant {
+    pub fn started_at(&self) -> Instant {
         self.started
     }
 
@@ -237,7 +237,7 @@ fn accept(
         if let Some(status) = child.try_wait()? {
             bail!("exited with {}", process::describe(status));
         }
-        if deadline.is_over() {
+        if deadline.is_expired() {
             bail!("did not connect in time");
         }
     }

@@ -8,7 +8,7 @@ use anyhow::Context;
 
 use super::shape::{Boot, Shape};
 use crate::image;
-use crate::outcome::Unusable;
+use crate::outcome::UserError;
 
 /// Code and variable store of OVMF, in the places where Debian and Ubuntu put them; the 4 MiB pair first.
 const FIRMWARE: &[(&str, &str)] = &[
@@ -63,7 +63,7 @@ impl Payload {
         };
         if shape.boot == Boot::Uefi {
             let (code, template) = firmware().ok_or_else(|| {
-                Unusable(
+                UserError(
                     "no UEFI firmware is installed; `cargo xtask doctor --install` installs ovmf"
                         .to_string(),
                 )

@@ -11,7 +11,7 @@ use anyhow::{Context, bail};
 use super::persistent_disk;
 use super::shape::{Arguments, with_file};
 use crate::deadline::Deadline;
-use crate::outcome::Unusable;
+use crate::outcome::UserError;
 use crate::process;
 use crate::workspace::Scratch;
 
@@ -89,7 +89,7 @@ impl Swtpm {
 
     fn start(state: &Path, log_file: Option<&Path>, is_for_tools: bool) -> anyhow::Result<Swtpm> {
         let Some(program) = process::find_program(PROGRAM) else {
-            bail!(Unusable(format!(
+            bail!(UserError(format!(
                 "{PROGRAM} is not installed; `cargo xtask doctor --install --for tests` installs it"
             )));
         };
@@ -150,7 +150,7 @@ impl Swtpm {
                     output.trim()
                 );
             }
-            if deadline.is_over() {
+            if deadline.is_expired() {
                 bail!("swtpm did not start in time");
             }
             std::thread::sleep(POLL_INTERVAL);
@@ -158,12 +158,12 @@ impl Swtpm {
     }
 
     /// The socket to which QEMU connects.
-    pub fn control(&self) -> &Path {
+    pub fn control_socket(&self) -> &Path {
         &self.control
     }
 
     /// The TPM command socket; `None` if the TPM is attached to a machine.
-    pub fn commands(&self) -> Option<&Path> {
+    pub fn command_socket(&self) -> Option<&Path> {
         self.commands.as_deref()
     }
 
@@ -192,7 +192,7 @@ impl Drop for Swtpm {
 /// Builds a swtpm option ending in `path`. Fails if the path contains a comma, which swtpm cannot escape.
 fn option(before: &str, path: &Path) -> anyhow::Result<OsString> {
     if path.to_string_lossy().contains(',') {
-        bail!(Unusable(format!(
+        bail!(UserError(format!(
             "swtpm does not accept paths with a comma: {}",
             path.display()
         )));
@@ -250,7 +250,7 @@ mod tests {
     #[test]
     fn a_path_that_swtpm_would_misread_is_refused() {
         let error = option("dir=", Path::new("/a,b")).unwrap_err();
-        assert!(error.is::<Unusable>(), "{error}");
+        assert!(error.is::<UserError>(), "{error}");
         assert_eq!(option("dir=", Path::new("/a")).unwrap(), "dir=/a");
     }
 

@@ -12,7 +12,7 @@ use crate::compile;
 use crate::deadline::Deadline;
 use crate::doctor::{self, Purpose};
 use crate::kernel;
-use crate::outcome::{Outcome, Unusable};
+use crate::outcome::{Outcome, UserError};
 use crate::qemu::{forward, persistent_disk};
 use crate::serve_once::serve_once;
 use crate::session::Session;
@@ -51,7 +51,7 @@ pub fn run(
         shape = shape.setting(&compile::setting("native", &bytes));
     }
     if kernel::is_stale(shape.build) {
-        doctor::provide(&[Purpose::Build])?;
+        doctor::ensure_installed(&[Purpose::Build])?;
     }
     let mut session = Session::boot(&shape)?;
     let machine = session.machine().context("there is no machine")?;
@@ -69,7 +69,7 @@ pub fn run(
     session.run(&format!("containers stop {NAME}"))?;
     session.run(&format!("containers remove {NAME}"))?;
     ask(&mut session, &command)?;
-    session.follow(&format!("containers logs -f {NAME}"), &mut |chunk| {
+    session.run_streaming(&format!("containers logs -f {NAME}"), &mut |chunk| {
         // Keep running if stdout is closed.
         let mut stdout = std::io::stdout().lock();
         let _ = stdout.write_all(chunk).and_then(|()| stdout.flush());
@@ -100,7 +100,7 @@ fn command_line(ports: &[u16], arguments: &[String]) -> anyhow::Result<String> {
     for argument in arguments {
         if argument.contains(['\'', '\n']) {
             let reason = "an argument of the program cannot contain quotes or line breaks";
-            bail!(Unusable(reason.to_string()));
+            bail!(UserError(reason.to_string()));
         }
         line += &format!(" '{argument}'");
     }
@@ -133,7 +133,7 @@ fn prepare_disk(session: &mut Session) -> anyhow::Result<()> {
             Some(code) if plan.contains("blank") => {
                 ask(session, &format!("{command} {code}"))?;
             }
-            _ if deadline.is_over() => bail!("the disk cannot be used: {}", plan.trim()),
+            _ if deadline.is_expired() => bail!("the disk cannot be used: {}", plan.trim()),
             _ => std::thread::sleep(POLL_INTERVAL),
         }
     }

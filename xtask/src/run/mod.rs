@@ -14,7 +14,7 @@ use anyhow::{Context, bail};
 use crate::deadline::Deadline;
 use crate::doctor::{self, Purpose};
 use crate::kernel::{self, Build};
-use crate::outcome::Unusable;
+use crate::outcome::UserError;
 use crate::qemu::devices::Role;
 use crate::qemu::{self, Display, Machine, Payload, Platform, Shape, forward, persistent_disk};
 use crate::shape_options::ShapeOptions;
@@ -60,7 +60,7 @@ pub struct Options {
 }
 
 pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
-    doctor::provide(&[Purpose::Run])?;
+    doctor::ensure_installed(&[Purpose::Run])?;
     if let Some(program) = &options.app {
         let (ports, arguments) = (&options.forward, &options.arguments);
         return Ok(app::run(&options.shape, program, ports, arguments)?.into());
@@ -80,7 +80,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         shape.build = Build::Gdb;
     }
     if kernel::is_stale(shape.build) {
-        doctor::provide(&[Purpose::Build])?;
+        doctor::ensure_installed(&[Purpose::Build])?;
     }
     let kernel = kernel::ensure(shape.build)?;
     if options.display {
@@ -162,7 +162,7 @@ pub fn explain(machine: &Machine, shape: &Shape) {
 /// An error when this QEMU or this desktop cannot show a window.
 fn check_window(shape: &Shape) -> anyhow::Result<()> {
     if shape.platform == Platform::Microvm {
-        bail!(Unusable(
+        bail!(UserError(
             "microvm does not support a display; use --machine q35 or pc".to_string()
         ));
     }
@@ -170,7 +170,7 @@ fn check_window(shape: &Shape) -> anyhow::Result<()> {
         .iter()
         .any(|name| std::env::var_os(name).is_some());
     if !has_desktop {
-        bail!(Unusable(
+        bail!(UserError(
             "no desktop to open a window on: DISPLAY and WAYLAND_DISPLAY are not set".into()
         ));
     }
@@ -181,7 +181,7 @@ fn check_window(shape: &Shape) -> anyhow::Result<()> {
         .args(["-display", "help"]);
     let output = process::output(&mut command, Deadline::after(RESPONSE_TIMEOUT))?;
     if !output.stdout.lines().any(|line| line.trim() == "gtk") {
-        bail!(Unusable(
+        bail!(UserError(
             "this QEMU cannot open windows; install qemu-system-gui".into()
         ));
     }

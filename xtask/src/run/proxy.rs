@@ -116,7 +116,7 @@ impl Traffic {
 
     /// Stops waiting for prompts after one timeout, since a hung kernel would time out on every remaining line.
     fn maybe_stop_waiting(&mut self) {
-        if self.prompt.is_some_and(|deadline| deadline.is_over()) {
+        if self.prompt.is_some_and(|deadline| deadline.is_expired()) {
             self.prompt = None;
             self.waits_for_prompts = false;
         }
@@ -306,7 +306,7 @@ fn relay(
         }
         if shutdown
             .as_ref()
-            .is_some_and(|shutdown| shutdown.silence.earlier(shutdown.total).is_over())
+            .is_some_and(|shutdown| shutdown.silence.earlier(shutdown.total).is_expired())
         {
             return Ok(End::OutOfTime);
         }

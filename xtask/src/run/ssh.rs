@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
-use crate::outcome::Unusable;
+use crate::outcome::UserError;
 
 /// Host port and guest port.
 pub const PORTS: (u16, u16) = (2222, 22);
@@ -20,11 +20,11 @@ pub fn setting(file: Option<&Path>) -> anyhow::Result<String> {
     };
     let file = file.map(PathBuf::from).or_else(own);
     let file =
-        file.ok_or_else(|| Unusable("no public key in ~/.ssh; make one with ssh-keygen".into()))?;
+        file.ok_or_else(|| UserError("no public key in ~/.ssh; make one with ssh-keygen".into()))?;
     let text =
         fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?;
-    let key =
-        key_of(&text).ok_or_else(|| Unusable(format!("{} is not a public key", file.display())))?;
+    let key = key_of(&text)
+        .ok_or_else(|| UserError(format!("{} is not a public key", file.display())))?;
     Ok(format!("ssh-key={key}"))
 }
 

@@ -1,9 +1,9 @@
 //! The client of the framed shell, for `exec` and the tests.
 
 use super::framing::{Decoder, Event};
-use super::line::{Line, Received};
+use super::line::{Received, SerialLine};
 use crate::deadline::Deadline;
-use crate::outcome::{Outcome, Unusable};
+use crate::outcome::{Outcome, UserError};
 use crate::qemu::{Boot, Ending, Exit, Machine, Shape};
 use std::collections::VecDeque;
 use std::fmt;
@@ -28,7 +28,7 @@ pub struct Answer {
 /// A connection to a kernel's framed shell. Dropping it stops the machine.
 #[derive(Debug)]
 pub struct Session {
-    line: Line,
+    line: SerialLine,
     decoder: Decoder,
     events: VecDeque<Event>,
     is_ready: bool,
@@ -52,7 +52,7 @@ impl Session {
         // Count from the machine's start, since building the kernel may have taken minutes.
         let elapsed = session
             .machine()
-            .map_or(Duration::ZERO, |machine| machine.started().elapsed());
+            .map_or(Duration::ZERO, |machine| machine.started_at().elapsed());
         session.wait_until_ready(timeout.saturating_sub(elapsed))?;
         Ok(session)
     }
@@ -65,11 +65,11 @@ impl Session {
         } else {
             shape.clone().setting("shell=framed")
         };
-        Line::boot(&shape, timeout).map(Session::over)
+        SerialLine::boot(&shape, timeout).map(Session::over)
     }
 
     /// Creates a session over a line whose peer may not be ready yet.
-    pub fn over(line: Line) -> Session {
+    pub fn over(line: SerialLine) -> Session {
         Session {
             line,
             decoder: Decoder::default(),
@@ -94,7 +94,11 @@ impl Session {
     }
 
     /// Runs a line without a timeout, streaming its output.
-    pub fn follow(&mut self, line: &str, show: &mut dyn FnMut(&[u8])) -> Result<bool, Failure> {
+    pub fn run_streaming(
+        &mut self,
+        line: &str,
+        show: &mut dyn FnMut(&[u8]),
+    ) -> Result<bool, Failure> {
         let answer = self.run_with(line, FOR_EVER, &mut |decoder| show(&decoder.take_output()))?;
         show(answer.output.as_bytes());
         Ok(answer.ok)
@@ -259,7 +263,7 @@ impl Failure {
     /// Classifies an error from building or starting a machine.
     pub fn of_start(error: &anyhow::Error) -> Failure {
         let reason = format!("{error:#}");
-        if error.is::<Unusable>() {
+        if error.is::<UserError>() {
             Failure::Unusable(reason)
         } else {
             Failure::NotStarted(reason)
@@ -343,7 +347,7 @@ mod tests {
             }
             received
         });
-        (Session::over(Line::over(ours).unwrap()), thread)
+        (Session::over(SerialLine::over(ours).unwrap()), thread)
     }
 
     fn expected(output: &str, ok: bool) -> Answer {
@@ -379,7 +383,7 @@ mod tests {
         for chunk in [1, 3, 1000] {
             let (mut session, _thread) = peer(b"\x05", &[b"\x02one\ntwo\n\x031"], chunk);
             let mut received = Vec::new();
-            let ok = session.follow("long", &mut |bytes| received.extend_from_slice(bytes));
+            let ok = session.run_streaming("long", &mut |bytes| received.extend_from_slice(bytes));
             assert_eq!((ok, &received[..]), (Ok(false), &b"one\ntwo\n"[..]));
         }
     }
@@ -439,7 +443,7 @@ mod tests {
     #[test]
     fn a_silent_peer_costs_the_time_it_was_given() {
         let (ours, _theirs) = UnixStream::pair().unwrap();
-        let mut session = Session::over(Line::over(ours).unwrap());
+        let mut session = Session::over(SerialLine::over(ours).unwrap());
         let failure = session.run_within("version", SHORT_TIMEOUT).unwrap_err();
         assert_eq!(failure.to_string(), "no prompt within 0.1 s");
         assert_eq!(failure.outcome(), crate::outcome::Outcome::TimedOut);
@@ -448,7 +452,7 @@ mod tests {
     #[test]
     fn an_answer_after_its_time_is_not_taken_for_the_next_one() {
         let (ours, mut theirs) = UnixStream::pair().unwrap();
-        let mut session = Session::over(Line::over(ours).unwrap());
+        let mut session = Session::over(SerialLine::over(ours).unwrap());
         theirs.write_all(b"\x05").unwrap();
         assert!(matches!(
             session.run_within("slow", SHORT_TIMEOUT),

@@ -29,16 +29,16 @@ pub enum Received {
 }
 
 #[derive(Debug)]
-pub struct Line {
+pub struct SerialLine {
     stream: UnixStream,
     machine: Option<Machine>,
     log: File,
     log_path: PathBuf,
 }
 
-impl Line {
+impl SerialLine {
     /// Builds what is needed, starts the machine and takes its serial line. The timeout excludes the build.
-    pub fn boot(shape: &Shape, timeout: Duration) -> Result<Line, Failure> {
+    pub fn boot(shape: &Shape, timeout: Duration) -> Result<SerialLine, Failure> {
         // Fail before building anything.
         if let Some(problem) = shape.problem() {
             return Err(Failure::Unusable(problem));
@@ -46,27 +46,27 @@ impl Line {
         let start = || {
             let kernel = kernel::ensure(shape.build)?;
             let payload = Payload::prepare(shape, &kernel)?;
-            Line::to_machine(Machine::start(shape, &payload, Deadline::after(timeout))?)
+            SerialLine::to_machine(Machine::start(shape, &payload, Deadline::after(timeout))?)
         };
         start().map_err(|error: anyhow::Error| Failure::of_start(&error))
     }
 
-    pub fn to_machine(mut machine: Machine) -> anyhow::Result<Line> {
+    pub fn to_machine(mut machine: Machine) -> anyhow::Result<SerialLine> {
         let stream = machine
             .take_serial()
             .context("the machine's serial line is in use")?;
-        let mut line = Line::over(stream)?;
+        let mut line = SerialLine::over(stream)?;
         line.machine = Some(machine);
         Ok(line)
     }
 
     /// Wraps a stream to any peer that speaks the kernel's serial protocol.
-    pub fn over(stream: UnixStream) -> anyhow::Result<Line> {
+    pub fn over(stream: UnixStream) -> anyhow::Result<SerialLine> {
         let log_path =
             workspace::new_serial_log().context("cannot create the serial log's directory")?;
         let log = File::create(&log_path)
             .with_context(|| format!("cannot create {}", log_path.display()))?;
-        Ok(Line {
+        Ok(SerialLine {
             stream,
             machine: None,
             log,

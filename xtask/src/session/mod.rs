@@ -7,5 +7,5 @@ mod terminal;
 
 pub use client::Failure;
 pub use client::{Answer, Session};
-pub use line::Line;
+pub use line::SerialLine;
 pub use terminal::{PROMPT, Terminal};

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::client::Failure;
-use super::line::{Line, Received};
+use super::line::{Received, SerialLine};
 use crate::deadline::Deadline;
 use crate::qemu::{Ending, Machine, Shape};
 
@@ -16,7 +16,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(5);
 
 #[derive(Debug)]
 pub struct Terminal {
-    line: Line,
+    line: SerialLine,
     /// Received bytes not yet consumed by `expect`.
     unread: Vec<u8>,
 }
@@ -24,10 +24,10 @@ pub struct Terminal {
 impl Terminal {
     /// Boots a machine with an interactive shell. Nothing is waited for yet.
     pub fn boot(shape: &Shape, timeout: Duration) -> Result<Terminal, Failure> {
-        Line::boot(shape, timeout).map(Terminal::over)
+        SerialLine::boot(shape, timeout).map(Terminal::over)
     }
 
-    pub fn over(line: Line) -> Terminal {
+    pub fn over(line: SerialLine) -> Terminal {
         Terminal {
             line,
             unread: Vec::new(),
@@ -128,7 +128,7 @@ mod tests {
     #[test]
     fn text_is_found_across_the_cuts_between_bytes() {
         let (ours, theirs) = UnixStream::pair().unwrap();
-        let mut terminal = Terminal::over(Line::over(ours).unwrap());
+        let mut terminal = Terminal::over(SerialLine::over(ours).unwrap());
         let thread = std::thread::spawn(move || {
             for byte in b"boot\nrayos> hello\nrayos> rest" {
                 (&theirs).write_all(&[*byte]).unwrap();
@@ -147,7 +147,7 @@ mod tests {
     #[test]
     fn a_large_send_drains_output_meanwhile() {
         let (ours, mut theirs) = UnixStream::pair().unwrap();
-        let mut terminal = Terminal::over(Line::over(ours).unwrap());
+        let mut terminal = Terminal::over(SerialLine::over(ours).unwrap());
         let echo = std::thread::spawn(move || {
             std::io::copy(&mut theirs.try_clone().unwrap(), &mut theirs).unwrap()
         });
@@ -162,7 +162,7 @@ mod tests {
     #[test]
     fn waiting_for_the_end_buffers_the_final_output() {
         let (ours, mut theirs) = UnixStream::pair().unwrap();
-        let mut terminal = Terminal::over(Line::over(ours).unwrap());
+        let mut terminal = Terminal::over(SerialLine::over(ours).unwrap());
         assert!(terminal.wait_for_end(Duration::from_millis(50)).is_err());
         theirs.write_all(b"bye").unwrap();
         drop(theirs);
@@ -173,7 +173,7 @@ mod tests {
     #[test]
     fn text_that_does_not_come_is_named() {
         let (ours, _theirs) = UnixStream::pair().unwrap();
-        let mut terminal = Terminal::over(Line::over(ours).unwrap());
+        let mut terminal = Terminal::over(SerialLine::over(ours).unwrap());
         let failure = terminal
             .expect("login", Duration::from_millis(50))
             .unwrap_err();

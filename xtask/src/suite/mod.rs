@@ -18,7 +18,7 @@ use anyhow::{Context, bail};
 
 use crate::doctor::{self, Purpose};
 use crate::kernel::{self, Build};
-use crate::outcome::{Outcome, Unusable};
+use crate::outcome::{Outcome, UserError};
 use crate::{compile, delegate, guest, image, workspace};
 use nextest::{Nextest, Test};
 use results::Results;
@@ -81,7 +81,7 @@ impl Options {
 
     /// Installs the tools that machine tests and interop tests need.
     fn provide_tools(&self) -> anyhow::Result<()> {
-        doctor::provide(match (self.interop, self.long) {
+        doctor::ensure_installed(match (self.interop, self.long) {
             (false, _) => &[Purpose::Tests],
             (true, false) => &[Purpose::Tests, Purpose::Interop],
             (true, true) => &[Purpose::Tests, Purpose::Interop, Purpose::Programs],
@@ -92,7 +92,7 @@ impl Options {
 pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     let started = Instant::now();
     let selection = Selection::new(&workspace::root(), &options.filters, options.host_only)?;
-    doctor::provide(&[Purpose::HostTests])?;
+    doctor::ensure_installed(&[Purpose::HostTests])?;
     let mut nextest = Nextest::new(&selection, options.interop);
     if options.list {
         for test in selected(&nextest, options)? {
@@ -164,7 +164,7 @@ fn selected(nextest: &Nextest, options: &Options) -> anyhow::Result<Vec<Test>> {
         .partition(|test| test.is_interop() == options.interop);
     if tests.is_empty() {
         let filters = options.filters.join(" ");
-        bail!(Unusable(match (other_tier.is_empty(), options.interop) {
+        bail!(UserError(match (other_tier.is_empty(), options.interop) {
             (true, _) => format!("no test matches \"{filters}\""),
             (false, false) => format!("only interop tests match \"{filters}\"; add --interop"),
             (false, true) => format!("no interop test matches \"{filters}\"; omit --interop"),

@@ -86,7 +86,7 @@ impl<'a> Nextest<'a> {
         let mut task = Task::start("testing");
         // nextest has a timeout for each test.
         loop {
-            match lines.recv_timeout(progress::REFRESH) {
+            match lines.recv_timeout(progress::REFRESH_INTERVAL) {
                 Ok(line) => {
                     let result = parse_result(&line);
                     let is_passed = result.as_ref().is_some_and(|(_, is_passed, _)| *is_passed);

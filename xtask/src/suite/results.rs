@@ -9,7 +9,7 @@ use anyhow::Context;
 
 use super::nextest::Test;
 use super::selection::MACHINE_TESTS;
-use crate::progress::clock;
+use crate::progress::format_duration;
 
 const SLOWEST_SHOWN: usize = 10;
 
@@ -76,7 +76,10 @@ impl Results {
         let pace = (elapsed.as_secs_f64() + PRIOR_SECONDS)
             / (self.expected_done + PRIOR_SECONDS * super::cores() as f64);
         let left = Duration::try_from_secs_f64(self.pending.values().sum::<f64>() * pace);
-        format!("{text}, about {} left", clock(left.unwrap_or_default()))
+        format!(
+            "{text}, about {} left",
+            format_duration(left.unwrap_or_default())
+        )
     }
 
     /// The slowest tests, the failures, the time, and the counts as the last line.
@@ -90,7 +93,7 @@ impl Results {
             text += "\nfailed:\n";
             text.extend(self.failed.iter().map(|test| format!("  {test}\n")));
         }
-        text += &format!("\nfinished in {}", clock(elapsed));
+        text += &format!("\nfinished in {}", format_duration(elapsed));
         if !self.pending.is_empty() {
             text += &format!("; {} did not run, and count as failed", self.pending.len());
         }

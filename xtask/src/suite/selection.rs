@@ -7,7 +7,7 @@ use std::path::Path;
 
 use anyhow::bail;
 
-use crate::outcome::Unusable;
+use crate::outcome::UserError;
 use crate::{kernel, workspace};
 
 /// The package whose tests boot machines.
@@ -89,7 +89,7 @@ impl Selection {
                 terms.push(format!("package(rayos-{filter})"));
             }
             if packages.len() == before {
-                bail!(Unusable(format!("no test matches \"{filter}\"")));
+                bail!(UserError(format!("no test matches \"{filter}\"")));
             }
             terms.push(match is_area {
                 true => format!("test(/^{filter}::/)"),

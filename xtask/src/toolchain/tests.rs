@@ -24,7 +24,7 @@ const LINKER: &str = "x86_64-unknown-linux-gnu/bin/rust-lld";
 const CORE: &str = "x86_64-unknown-none/lib/libcore.rlib";
 const SOURCE: &str = "src/rust/library/core/Cargo.toml";
 
-fn found(search: Search) -> Toolchain {
+fn found(search: SearchOutcome) -> Toolchain {
     match search {
         Search::Found(toolchain) => toolchain,
         other => panic!("expected a toolchain, not {other:?}"),

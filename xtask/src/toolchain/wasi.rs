@@ -12,7 +12,7 @@ use super::{
     Compiler, Environment, active_compiler, clean, debian_compiler, linkers_on_path, short,
 };
 use crate::examples::run_checked;
-use crate::outcome::Unusable;
+use crate::outcome::UserError;
 use crate::workspace::{self, Scratch};
 
 pub const TARGET: &str = "wasm32-wasip1";
@@ -21,7 +21,7 @@ const MISSING: &str = "Rust for WASI is missing; run `rustup target add wasm32-w
     `cargo xtask doctor --install`";
 
 /// A compiler with the options that it needs for the target.
-pub struct Wasi {
+pub struct WasiToolchain {
     compiler: Compiler,
     environment: Environment,
     options: Vec<String>,
@@ -51,7 +51,7 @@ fn libraries(sysroot: &Path) -> PathBuf {
     sysroot.join("lib/rustlib").join(TARGET).join("lib")
 }
 
-impl Wasi {
+impl WasiToolchain {
     pub fn prepare() -> anyhow::Result<Self> {
         if let Some(compiler) = installed() {
             return Ok(Self {
@@ -60,7 +60,7 @@ impl Wasi {
                 options: Vec::new(),
             });
         }
-        let (compiler, linker) = debians().ok_or(Unusable(MISSING.to_string()))?;
+        let (compiler, linker) = debians().ok_or(UserError(MISSING.to_string()))?;
         let name = format!("wasi-sysroot-{}", short(&compiler.version));
         let mut wasi = Self {
             compiler,

@@ -9,7 +9,7 @@ use anyhow::Context;
 use clap::Subcommand;
 use rayos_kernel::cluster::notary::NotaryDocument;
 
-use xtask::outcome::{Outcome, Unusable};
+use xtask::outcome::{Outcome, UserError};
 use xtask_attest::bank::{hex, parse_hex};
 use xtask_attest::evidence::Files;
 use xtask_attest::quote::{Key, Quote};
@@ -49,7 +49,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     } = &options.action;
     let text = read(file)?;
     let document = NotaryDocument::find(&text)
-        .map_err(|error| Unusable(format!("{}: no certificate: {error}", file.display())))?;
+        .map_err(|error| UserError(format!("{}: no certificate: {error}", file.display())))?;
     match verify_certificate(&document, ledger.as_deref()) {
         Ok(summary) => {
             println!("{summary}");
@@ -75,7 +75,7 @@ fn verify_certificate(document: &NotaryDocument, ledger: Option<&str>) -> Result
     let signers = document.signers().map(|node| node.to_string());
     Ok(format!(
         "entry {} of node {}: {}\nsigned by nodes {} of ledger {name}",
-        certificate.entry(),
+        certificate.entry_index(),
         document.author(),
         String::from_utf8_lossy(&certificate.text),
         signers.collect::<Vec<_>>().join(", "),
@@ -88,7 +88,7 @@ fn write_quote(text: &[u8], directory: &Path) -> anyhow::Result<()> {
     let mut parts = text.rsplit(' ').map(parse_hex);
     let mut next = || parts.next().flatten();
     let (Some(signature), Some(message), Some(public)) = (next(), next(), next()) else {
-        return Err(Unusable("the entry has no quote".to_string()).into());
+        return Err(UserError("the entry has no quote".to_string()).into());
     };
     let nonce = Quote::parse(&message)?.nonce;
     let nonce = format!("{}\n", hex(nonce));
@@ -110,5 +110,5 @@ fn read(file: &Path) -> anyhow::Result<String> {
         return Ok(text);
     }
     fs::read_to_string(file)
-        .map_err(|error| Unusable(format!("cannot read {}: {error}", file.display())).into())
+        .map_err(|error| UserError(format!("cannot read {}: {error}", file.display())).into())
 }

@@ -102,7 +102,7 @@ impl Grants {
     }
 
     /// How often the fast check passed.
-    pub fn passes(&self, subject: Subject, capability: Capability) -> u64 {
+    pub fn fast_pass_count(&self, subject: Subject, capability: Capability) -> u64 {
         let counts = &self.passes[subject.index()];
         counts.get(capability.index()).copied().unwrap_or_default()
     }
@@ -170,7 +170,7 @@ impl Grants {
 
     /// All capabilities that the subject holds now, constrained or not, and that the policy
     /// allows.
-    pub fn held(&self, subject: Subject) -> CapabilitySet {
+    pub fn held_capabilities(&self, subject: Subject) -> CapabilitySet {
         let rights = self.rights.iter().filter(|right| right.to == subject);
         let held = rights.fold(self.standing(subject), |held, right| {
             held | right.capabilities

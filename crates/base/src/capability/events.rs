@@ -8,7 +8,7 @@
 use super::{Capability, CapabilitySet};
 use crate::limits::CAPABILITY_EVENTS_MAX;
 use crate::metric::Usage;
-use crate::sparse::Sparse;
+use crate::sparse::SparseTable;
 use crate::subject::Subject;
 use crate::time::{Duration, Instant};
 use alloc::collections::VecDeque;
@@ -49,7 +49,7 @@ pub(crate) struct CapabilityEventLog {
     ring: VecDeque<CapabilityEvent>,
     dropped: u64,
     /// For each subject, capability and result: the sequence number of the latest check event, plus one.
-    newest: Sparse<[[u64; RESULTS]; Capability::ALL.len()]>,
+    newest: SparseTable<[[u64; RESULTS]; Capability::ALL.len()]>,
     counts: [u64; CapabilityEventKind::ALL.len()],
 }
 
@@ -58,7 +58,7 @@ impl CapabilityEventLog {
         Self {
             ring: VecDeque::with_capacity(CAPABILITY_EVENTS_MAX),
             dropped: 0,
-            newest: Sparse::default(),
+            newest: SparseTable::default(),
             counts: [0; CapabilityEventKind::ALL.len()],
         }
     }

@@ -20,7 +20,7 @@ use super::{Capability, CapabilitySet};
 use crate::fixed::{Full, Table};
 use crate::limits::{DELEGATION_HOPS_MAX, DELEGATIONS_MAX, GRANTS_MAX, SUBJECTS_MAX};
 use crate::metric::Usage;
-use crate::sparse::Sparse;
+use crate::sparse::SparseTable;
 use crate::subject::Subject;
 use crate::time::{Duration, Instant};
 use alloc::boxed::Box;
@@ -41,7 +41,7 @@ pub struct Grants {
     pub(super) conditions: ActiveConstraints,
     pub(super) events: CapabilityEventLog,
     /// Passed fast checks, by subject and capability.
-    pub(super) passes: Sparse<[u64; CACHED]>,
+    pub(super) passes: SparseTable<[u64; CACHED]>,
     /// The standard subjects and every subject that has ever held a right. New subjects are appended.
     subjects: Vec<Subject>,
     version: u64,
@@ -65,7 +65,7 @@ impl Grants {
             rights: Rights::default(),
             conditions: ActiveConstraints::default(),
             events: CapabilityEventLog::new(),
-            passes: Sparse::default(),
+            passes: SparseTable::default(),
             subjects: Subject::all().filter(|it| it.is_standard()).collect(),
             version: 0,
             next_number: 1,
@@ -257,12 +257,12 @@ impl Grants {
     }
 
     /// Events of a kind since boot, including merged ones.
-    pub const fn count(&self, kind: CapabilityEventKind) -> u64 {
+    pub const fn event_count(&self, kind: CapabilityEventKind) -> u64 {
         self.events.count(kind)
     }
 
     /// Refused changes.
-    pub const fn refused(&self) -> u64 {
+    pub const fn refused_count(&self) -> u64 {
         self.refused
     }
 
@@ -411,7 +411,8 @@ impl Grants {
     }
 
     fn is_administrator(&self, subject: Subject) -> bool {
-        self.held(subject).contains(Capability::Administer)
+        self.held_capabilities(subject)
+            .contains(Capability::Administer)
     }
 
     fn is_last_administrator(&self, subject: Subject) -> bool {

@@ -34,7 +34,7 @@ impl<T, const N: usize> Outbox<T, N> {
     }
 
     /// The number of items rejected because the outbox was full.
-    pub const fn refused(&self) -> u64 {
+    pub const fn refused_count(&self) -> u64 {
         self.refused
     }
 }
@@ -48,7 +48,7 @@ mod tests {
         let mut outbox: Outbox<u8, 1> = Outbox::new();
         assert_eq!((outbox.push(1), outbox.push(2)), (Ok(()), Err(Full)));
         assert_eq!(
-            (outbox.refused(), outbox.pop(), outbox.pop()),
+            (outbox.refused_count(), outbox.pop(), outbox.pop()),
             (1, Some(1), None)
         );
     }

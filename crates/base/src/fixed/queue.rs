@@ -81,7 +81,7 @@ impl<T, const N: usize> Queue<T, N> {
 
 impl<const N: usize> Queue<u8, N> {
     /// The oldest contiguous run of bytes; call `skip` after consuming them.
-    pub fn oldest(&self) -> &[u8] {
+    pub fn front_slice(&self) -> &[u8] {
         let (first, second) = self.items.as_slices();
         if first.is_empty() { second } else { first }
     }
@@ -96,7 +96,7 @@ impl<const N: usize> Queue<u8, N> {
     }
 
     /// Appends as many bytes as fit and returns their number.
-    pub fn push_some(&mut self, bytes: &[u8]) -> usize {
+    pub fn push_partial(&mut self, bytes: &[u8]) -> usize {
         let count = bytes.len().min(self.space());
         self.items.extend(bytes[..count].iter().copied());
         self.high_water = self.high_water.max(self.len());
@@ -131,13 +131,13 @@ mod tests {
     #[test]
     fn bytes_keep_their_order_across_the_wrap_around() {
         let mut queue: Queue<u8, 4> = Queue::new();
-        assert_eq!(queue.push_some(b"abcde"), 4);
+        assert_eq!(queue.push_partial(b"abcde"), 4);
         queue.skip(3);
-        assert_eq!(queue.push_some(b"ef"), 2);
+        assert_eq!(queue.push_partial(b"ef"), 2);
         let mut seen = std::vec::Vec::new();
         while !queue.is_empty() {
-            seen.extend_from_slice(queue.oldest());
-            queue.skip(queue.oldest().len());
+            seen.extend_from_slice(queue.front_slice());
+            queue.skip(queue.front_slice().len());
         }
         assert_eq!(seen, b"def");
     }
@@ -145,7 +145,7 @@ mod tests {
     #[test]
     fn retain_preserves_order() {
         let mut queue: Queue<u8, 4> = Queue::new();
-        queue.push_some(&[1, 2, 3, 4]);
+        queue.push_partial(&[1, 2, 3, 4]);
         queue.retain(|item| item % 2 == 0);
         assert_eq!(queue.iter().copied().collect::<std::vec::Vec<_>>(), [2, 4]);
     }

@@ -19,7 +19,7 @@ impl fmt::Display for ByteCount {
 }
 
 /// Adds a hex dump whose first byte has the offset `first`.
-pub fn dump_from(first: u64, bytes: &[u8], report: &mut Report) {
+pub fn hex_dump_from(first: u64, bytes: &[u8], report: &mut Report) {
     let mut table = report.table("bytes", &["offset_address", "bytes", "text"]);
     for (row, bytes) in bytes.chunks(ROW_BYTES).enumerate() {
         let offset = first.saturating_add((row * ROW_BYTES) as u64);

@@ -7,7 +7,7 @@
 mod bytes;
 mod value;
 
-pub use bytes::{ByteCount, dump_from};
+pub use bytes::{ByteCount, hex_dump_from};
 pub use value::{LazyLines, Line, Value};
 
 use crate::fixed::{Full, Text};
@@ -167,7 +167,11 @@ impl Report {
     }
 
     /// A table shown only in machine-readable output; it comes last. Users see the same data in another form.
-    pub fn data(&mut self, title: &'static str, columns: &'static [&'static str]) -> Table<'_> {
+    pub fn data_table(
+        &mut self,
+        title: &'static str,
+        columns: &'static [&'static str],
+    ) -> Table<'_> {
         let is_open = self.open(BlockKind::Data, title, columns);
         Table {
             report: self,

@@ -64,7 +64,7 @@ impl Value<'_> {
     }
 
     /// Compares a number with `numerator / denominator`; `None` for other values.
-    pub fn compare(&self, numerator: i128, denominator: u64) -> Option<Ordering> {
+    pub fn cmp_ratio(&self, numerator: i128, denominator: u64) -> Option<Ordering> {
         let limit = i128::from(u64::MAX);
         let other = (numerator.clamp(-limit, limit), denominator.max(1));
         Some(compare_fractions(self.fraction()?, other))

@@ -78,7 +78,7 @@ impl TraceContext {
     }
 
     /// The value of `traceparent`.
-    pub fn header(&self) -> Text<BYTES> {
+    pub fn traceparent(&self) -> Text<BYTES> {
         Text::format(format_args!("{self}"))
     }
 }
@@ -141,7 +141,7 @@ mod tests {
     fn a_header_round_trips() {
         let context = TraceContext::parse(EXAMPLE.as_bytes()).unwrap();
         assert!(context.is_sampled);
-        assert_eq!(context.header().as_str(), EXAMPLE);
+        assert_eq!(context.traceparent().as_str(), EXAMPLE);
         assert_eq!(
             context.trace.to_string(),
             "4bf92f3577b34da6a3ce929d0e0e4736"
@@ -181,7 +181,7 @@ mod tests {
             bytes[at] = prng.next_u64() as u8;
             bytes.truncate(prng.below(bytes.len() as u64 + 1) as usize);
             if let Some(context) = TraceContext::parse(&bytes) {
-                assert_eq!(context.header().as_bytes()[3..], bytes[3..]);
+                assert_eq!(context.traceparent().as_bytes()[3..], bytes[3..]);
             }
         }
     }

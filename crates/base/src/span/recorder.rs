@@ -129,7 +129,7 @@ impl SpanRecorder {
     }
 
     /// Begins the span of an incoming request. If it carries a context `from`, the sender's sampling decision applies.
-    pub fn request(
+    pub fn begin_request(
         &mut self,
         now: Instant,
         name: &'static str,
@@ -307,7 +307,7 @@ impl SpanRecorder {
     }
 
     /// The number of ended spans recorded since boot, which is the next sequence number.
-    pub const fn written(&self) -> u64 {
+    pub const fn ended_count(&self) -> u64 {
         self.written
     }
 
@@ -348,7 +348,7 @@ impl SpanRecorder {
     ) -> OpenSpan {
         match cause {
             Some(cause) => self.begin(now, name, SpanKind::Internal, cause),
-            None => self.request(now, name, None),
+            None => self.begin_request(now, name, None),
         }
     }
 
@@ -607,7 +607,7 @@ impl SpanLatency {
         self.times.add(duration);
         self.count += 1;
         if self.count.is_multiple_of(SAMPLES) {
-            self.slow_threshold = self.times.per_mille(SLOW_PER_MILLE);
+            self.slow_threshold = self.times.quantile_per_mille(SLOW_PER_MILLE);
         }
         is_slow
     }

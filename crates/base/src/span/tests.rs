@@ -21,7 +21,7 @@ fn names(spans: &SpanRecorder) -> Vec<(&'static str, RetentionReason)> {
 #[test]
 fn child_spans_share_the_trace_and_name_their_parent() {
     let mut spans = sampling(100);
-    let set = spans.request(at(1), "SET", None);
+    let set = spans.begin_request(at(1), "SET", None);
     let forward = spans.begin(at(2), "forward", SpanKind::Client, set.context());
     spans.set_attribute(&forward, "node", 2);
     spans.add_event(at(3), &forward, "sent again");
@@ -46,11 +46,11 @@ fn the_sampling_decision_of_the_sender_applies() {
         let mut spans = sampling(percent);
         let header = std::format!("00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-{header}");
         let from = TraceContext::parse(header.as_bytes()).unwrap();
-        let open = spans.request(at(1), "GET", Some(from));
+        let open = spans.begin_request(at(1), "GET", Some(from));
         assert_eq!(open.context().trace, from.trace);
         assert_eq!(open.context().is_sampled, from.is_sampled);
         spans.end(at(2), open);
-        assert_eq!(spans.written(), u64::from(from.is_sampled));
+        assert_eq!(spans.ended_count(), u64::from(from.is_sampled));
     }
 }
 
@@ -58,16 +58,16 @@ fn the_sampling_decision_of_the_sender_applies() {
 fn unsampled_requests_are_retained_only_if_failed_or_slow() {
     let mut spans = sampling(0);
     for number in 0..1000 {
-        let open = spans.request(at(number * 10), "GET", None);
+        let open = spans.begin_request(at(number * 10), "GET", None);
         let part = spans.begin(at(number * 10), "read", SpanKind::Internal, open.context());
         assert_eq!(spans.live().count(), 0);
         spans.end(at(number * 10 + 1), part);
         spans.end(at(number * 10 + 1), open);
     }
     assert_eq!(names(&spans), []);
-    let slow = spans.request(at(20_000), "GET", None);
+    let slow = spans.begin_request(at(20_000), "GET", None);
     spans.end(at(30_000), slow);
-    let failed = spans.request(at(30_000), "GET", None);
+    let failed = spans.begin_request(at(30_000), "GET", None);
     spans.fail(at(30_001), failed, format_args!("no"));
     assert_eq!(
         names(&spans),
@@ -86,7 +86,7 @@ fn about_a_tenth_is_sampled_unless_there_are_too_many() {
         let before = spans.counts().sampled;
         for number in 0..count {
             let now = Instant::ZERO + Duration::from_millis(start + number * interval);
-            let open = spans.request(now, "GET", None);
+            let open = spans.begin_request(now, "GET", None);
             spans.end(now, open);
         }
         spans.counts().sampled - before
@@ -102,7 +102,7 @@ fn about_a_tenth_is_sampled_unless_there_are_too_many() {
 #[test]
 fn a_full_pool_rejects_spans_until_lost_ones_expire() {
     let mut spans = sampling(100);
-    let first = spans.request(at(0), "watch", None);
+    let first = spans.begin_request(at(0), "watch", None);
     for _ in 1..SPANS_MAX + 5 {
         spans.begin(at(0), "part", SpanKind::Internal, first.context());
     }
@@ -122,23 +122,23 @@ fn a_full_pool_rejects_spans_until_lost_ones_expire() {
 #[test]
 fn the_newest_spans_are_read_by_number() {
     let mut spans = sampling(100);
-    let request = spans.request(at(0), "GET", None);
+    let request = spans.begin_request(at(0), "GET", None);
     for number in 0..SPANS_KEPT_MAX as u64 + 3 {
         let open = spans.begin(at(number), "part", SpanKind::Internal, request.context());
         spans.end(at(number), open);
     }
     let (first, _) = spans.ended();
-    assert_eq!((first, spans.written()), (3, SPANS_KEPT_MAX as u64 + 3));
+    assert_eq!((first, spans.ended_count()), (3, SPANS_KEPT_MAX as u64 + 3));
     let from = |number| spans.ended_from(number).map(|(number, _)| number);
     assert_eq!(from(0).next(), Some(3));
-    assert_eq!(from(spans.written() - 2).count(), 2);
-    assert_eq!(from(spans.written()).count(), 0);
+    assert_eq!(from(spans.ended_count() - 2).count(), 2);
+    assert_eq!(from(spans.ended_count()).count(), 0);
 }
 
 #[test]
 fn tracestate_is_propagated() {
     let mut spans = sampling(100);
-    let [one, other] = [0, 1].map(|number| spans.request(at(number), "GET", None).context());
+    let [one, other] = [0, 1].map(|number| spans.begin_request(at(number), "GET", None).context());
     spans.store_state(one.trace, b"congo=t61rcWkgMzE");
     spans.store_state(one.trace, &[b'x'; TRACE_STATE_BYTES + 1]);
     let expected = std::format!("traceparent: {one}\r\ntracestate: congo=t61rcWkgMzE\r\n");
@@ -149,11 +149,11 @@ fn tracestate_is_propagated() {
 #[test]
 fn log_records_get_the_current_trace_if_it_is_sampled() {
     let mut spans = sampling(100);
-    let open = spans.request(at(0), "GET", None);
+    let open = spans.begin_request(at(0), "GET", None);
     spans.set_current(Some(open.context()));
     assert_eq!(spans.log_trace(), Some(open.context().trace));
     spans.sampler.set_percent(0);
-    let other = spans.request(at(0), "GET", None);
+    let other = spans.begin_request(at(0), "GET", None);
     spans.set_current(Some(other.context()));
     assert_eq!(spans.log_trace(), None);
 }

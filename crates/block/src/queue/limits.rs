@@ -3,16 +3,16 @@
 use crate::IoRequest;
 use crate::limits::IO_MERGED_BYTES_MAX;
 use rayos_base::disk::SECTOR_BYTES;
-use rayos_base::sparse::Sparse;
+use rayos_base::sparse::SparseTable;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::token_bucket::TokenBucket;
 
 #[derive(Default)]
 pub struct IoThrottle {
-    buckets: Sparse<Option<TokenBucket>>,
+    buckets: SparseTable<Option<TokenBucket>>,
     /// The number of throttled requests per tenant. While it is non-zero, the tenant's new requests are throttled too.
-    throttled: Sparse<usize>,
+    throttled: SparseTable<usize>,
     due_at: Option<Instant>,
 }
 

@@ -117,7 +117,7 @@ impl BlockTransfer {
                 invariant!(pushed.is_ok(), "more lists of pieces than there were");
             }
             one => {
-                slots.occupied(self.first).request.data = one.into_one();
+                slots.occupied(self.first).request.data = one.into_single();
             }
         }
     }

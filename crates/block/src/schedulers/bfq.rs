@@ -10,7 +10,7 @@ use super::table::WaitingTable;
 use super::{DispatchState, FinishedIo, IoScheduler, SlotIndex, WaitingIo};
 use crate::limits::IO_MERGED_BYTES_MAX;
 use rayos_base::disk::SECTOR_BYTES;
-use rayos_base::sparse::Sparse;
+use rayos_base::sparse::SparseTable;
 use rayos_base::time::{Duration, Instant};
 
 /// Budgets in sectors: 256 KiB, growing to 8 MiB for sequential flows. Longer turns would save other flows no seeks.
@@ -26,7 +26,7 @@ const UNIT: u64 = 1 << 12;
 
 pub struct Bfq {
     flows: IoFlows,
-    entities: Sparse<Entity>,
+    entities: SparseTable<Entity>,
     /// One per class.
     virtual_time: [u64; CLASSES],
     turn: Option<Turn>,
@@ -57,7 +57,7 @@ impl Default for Bfq {
         };
         Self {
             flows: IoFlows::default(),
-            entities: Sparse::new(entity),
+            entities: SparseTable::new(entity),
             virtual_time: [0; CLASSES],
             turn: None,
             idle_until: None,

@@ -7,7 +7,7 @@
 use super::share::{CLASSES, FLOWS, IoFlow, IoFlows};
 use super::table::WaitingTable;
 use super::{DispatchState, FinishedIo, IoScheduler, SlotIndex, WaitingIo};
-use rayos_base::sparse::Sparse;
+use rayos_base::sparse::SparseTable;
 use rayos_base::time::{Duration, Instant};
 
 /// The slice per unit of weight: 100 ms at the default priority, as in Linux.
@@ -20,7 +20,7 @@ pub struct Cfq {
     /// The flow served last in each class.
     last: [Option<IoFlow>; CLASSES],
     /// Nanoseconds added to each flow's next slice; negative after an overrun.
-    credit: Sparse<i64>,
+    credit: SparseTable<i64>,
     /// The disk idles for the active flow until this time.
     idle_until: Option<Instant>,
 }

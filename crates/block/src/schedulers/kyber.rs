@@ -5,7 +5,7 @@
 //! well within their target get fewer tokens; a kind that misses its target gets more.
 //!
 //! Linux waits for 500 samples or a second before it evaluates a kind. Here 100 are enough, or fewer if the target is
-//! already certain to be missed, so that depths converge within `ADAPTED_AFTER`.
+//! already certain to be missed, so that depths converge within `ADAPTATION_TIME`.
 
 use super::sorted::SortedSlots;
 use super::table::WaitingTable;
@@ -29,7 +29,7 @@ const WINDOW: Duration = Duration::from_millis(100);
 const SAMPLES: u32 = 100;
 const SAMPLES_FOR: Duration = Duration::from_secs(1);
 /// Ten windows: how long achievable targets may be missed after the disk or the load changes.
-pub const ADAPTED_AFTER: Duration = Duration::from_secs(1);
+pub const ADAPTATION_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub struct Kyber {

@@ -19,7 +19,7 @@ pub use bfq::Bfq;
 pub use cfq::Cfq;
 pub use deadline::{Deadline, MqDeadline};
 pub use first_come::FirstCome;
-pub use kyber::{ADAPTED_AFTER, Kyber};
+pub use kyber::{ADAPTATION_TIME, Kyber};
 pub use nearest::Sstf;
 pub use sweep::Elevator;
 pub use table::WaitingTable;

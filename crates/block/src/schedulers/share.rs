@@ -13,7 +13,7 @@ use super::{DispatchState, FinishedIo, SlotIndex, WaitingIo};
 use crate::IoPriority;
 use rayos_base::disk::DiskOperation;
 use rayos_base::limits::TENANTS_MAX;
-use rayos_base::sparse::Sparse;
+use rayos_base::sparse::SparseTable;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 
@@ -70,7 +70,7 @@ pub(super) struct IoFlows {
     pub table: WaitingTable,
     by_sector: SortedSlots,
     starvation: StarvationGuard,
-    patterns: Sparse<AccessPattern>,
+    patterns: SparseTable<AccessPattern>,
 }
 
 impl IoFlows {

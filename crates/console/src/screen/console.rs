@@ -140,7 +140,7 @@ impl TextConsole {
                 // Either the whole sequence of a key is queued or nothing: a part of it would
                 // be another key.
                 if bytes.len() <= self.input.space() {
-                    self.input.push_some(&bytes);
+                    self.input.push_partial(&bytes);
                     self.received_bytes += bytes.len() as u64;
                 } else {
                     self.received_dropped_bytes += bytes.len() as u64;
@@ -160,7 +160,7 @@ impl TextConsole {
     }
 
     /// The keyboard LEDs, if they have changed.
-    pub fn take_lights(&mut self) -> Option<KeyboardLeds> {
+    pub fn take_leds(&mut self) -> Option<KeyboardLeds> {
         self.keyboard.take_lights()
     }
 

@@ -62,11 +62,11 @@ pub struct Framebuffer<M = &'static mut [u8]> {
 impl<M: AsMut<[u8]>> Framebuffer<M> {
     /// Checks that the picture fits into `memory`.
     pub fn new(geometry: Geometry, memory: M) -> Result<Self, FramebufferError> {
-        Self::checked(geometry, memory).map_err(|(error, _)| error)
+        Self::try_new(geometry, memory).map_err(|(error, _)| error)
     }
 
     /// Like `new`; returns the memory on an error.
-    pub fn checked(geometry: Geometry, mut memory: M) -> Result<Self, (FramebufferError, M)> {
+    pub fn try_new(geometry: Geometry, mut memory: M) -> Result<Self, (FramebufferError, M)> {
         match check(&geometry, memory.as_mut().len()) {
             Ok(()) => Ok(Self { geometry, memory }),
             Err(error) => Err((error, memory)),

@@ -90,7 +90,7 @@ fn mutated_messages_break_no_invariant() {
         let mut out = DhcpOutputs::new();
         client.step(now, input, &mut out);
         states.insert(client.view().state);
-        assert_eq!(out.refused(), 0);
+        assert_eq!(out.refused_count(), 0);
         while let Some(output) = out.pop() {
             if let DhcpOutput::SendDatagram { repr: message, .. } = output {
                 let mut frame = [0; CLIENT_MESSAGE_BYTES_MAX];
@@ -155,7 +155,7 @@ fn random_inputs_break_no_invariant() {
             };
             let mut out = DhcpOutputs::new();
             client.step(now, input, &mut out);
-            assert_eq!(out.refused(), 0);
+            assert_eq!(out.refused_count(), 0);
             while let Some(output) = out.pop() {
                 if let DhcpOutput::SendDatagram { repr: message, .. } = output {
                     request = message;

@@ -1,7 +1,7 @@
 //! Resolver behaviour that callers rely on.
 
 use crate::limits::{DNS_ADDRESSES_MAX, DNS_CACHE_MAX, DNS_LOOKUPS_MAX};
-use crate::rig::{FIRST, NO_SUCH_NAME, OK, Rig, SECOND, a, cname, name, reply};
+use crate::rig::{FIRST_SERVER, NO_SUCH_NAME, OK, Rig, SECOND, a_record, cname, name, reply};
 use crate::{DnsError, DnsRecordType};
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_socket::stream::Streams;
@@ -20,7 +20,14 @@ fn an_answer_names_its_server_and_is_cached_for_its_ttl() {
     let id = rig.resolve(X, DnsRecordType::A);
     rig.wait(30);
     assert_eq!(rig.result(id), None);
-    rig.answer_next(OK, &[a(X, 60, 1), a(X, 90, 2), a("y.example", 1, 3)]);
+    rig.answer_next(
+        OK,
+        &[
+            a_record(X, 60, 1),
+            a_record(X, 90, 2),
+            a_record("y.example", 1, 3),
+        ],
+    );
     let answer = rig.result(id).unwrap().unwrap();
     assert_eq!(&answer.addresses[..], [address(1), address(2)]);
     assert_eq!(
@@ -29,7 +36,7 @@ fn an_answer_names_its_server_and_is_cached_for_its_ttl() {
             answer.ttl.as_millis(),
             answer.took.as_millis()
         ),
-        (Some(FIRST), 60_000, 30)
+        (Some(FIRST_SERVER), 60_000, 30)
     );
     rig.wait(59_000);
     let id = rig.resolve(X, DnsRecordType::A);
@@ -53,7 +60,7 @@ fn servers_are_tried_in_rotation_until_the_timeout() {
         ids.push([question[0], question[1]]);
         rig.wait(2_000);
     }
-    assert_eq!(queried, [FIRST, SECOND, FIRST, SECOND]);
+    assert_eq!(queried, [FIRST_SERVER, SECOND, FIRST_SERVER, SECOND]);
     ids.dedup();
     assert_eq!(ids.len(), 4);
     assert_eq!(rig.result(id), Some(Err(DnsError::TimedOut)));
@@ -66,7 +73,7 @@ fn a_server_that_refuses_is_followed_by_the_next() {
         let mut rig = Rig::default();
         let id = rig.resolve(X, DnsRecordType::A);
         rig.answer_next(0x8180 | code, &[]);
-        rig.answer_next(OK, &[a(X, 60, 1)]);
+        rig.answer_next(OK, &[a_record(X, 60, 1)]);
         assert_eq!(rig.result(id).unwrap().unwrap().server, Some(SECOND));
         rig.servers.truncate(1);
         let id = rig.resolve("z.example", DnsRecordType::A);
@@ -85,7 +92,7 @@ fn aliases_are_followed_within_and_across_replies() {
     rig.answer_next(
         OK,
         &[
-            a("c.example", 50, 1),
+            a_record("c.example", 50, 1),
             cname("b.example", 40, "c.example"),
             cname(X, 70, "b.example"),
         ],
@@ -98,7 +105,7 @@ fn aliases_are_followed_within_and_across_replies() {
     let id = rig.resolve("w.example", DnsRecordType::A);
     rig.answer_next(OK, &[cname("w.example", 9, "v.example")]);
     assert_eq!(rig.result(id), None);
-    rig.answer_next(OK, &[a("v.example", 50, 2)]);
+    rig.answer_next(OK, &[a_record("v.example", 50, 2)]);
     let answer = rig.result(id).unwrap().unwrap();
     assert_eq!(
         (answer.addresses[0], answer.ttl.as_millis()),
@@ -170,9 +177,9 @@ fn a_negative_answer_expires_with_its_alias() {
     let bytes = reply(&question, NO_SUCH_NAME, &[], &[("example", 6, 30, soa)]);
     rig.wire.reply(socket, server, &bytes);
     rig.step();
-    assert_eq!(rig.resolver.cached(rig.now), 1);
+    assert_eq!(rig.resolver.cached_count(rig.now), 1);
     rig.wait(1_000);
-    assert_eq!(rig.resolver.cached(rig.now), 0);
+    assert_eq!(rig.resolver.cached_count(rig.now), 0);
 }
 
 #[test]
@@ -188,7 +195,7 @@ fn a_truncated_reply_is_retried_over_tcp() {
     let queried = rig.streams.take(stream);
     assert_eq!(queried[..2], (question.len() as u16).to_be_bytes());
     assert_eq!(queried[2..], question);
-    let records: Vec<_> = (0..20).map(|last| a(X, 60, last)).collect();
+    let records: Vec<_> = (0..20).map(|last| a_record(X, 60, last)).collect();
     let bytes = reply(&queried[2..], OK, &records, &[]);
     let mut framed = (bytes.len() as u16).to_be_bytes().to_vec();
     framed.extend(bytes);
@@ -233,7 +240,7 @@ fn the_cache_evicts_the_entry_that_expires_first() {
     for index in 0..=DNS_CACHE_MAX {
         let host = format!("n{index}");
         let id = rig.resolve(&host, DnsRecordType::A);
-        rig.answer_next(OK, &[a(&host, 1000 + index as u32, 1)]);
+        rig.answer_next(OK, &[a_record(&host, 1000 + index as u32, 1)]);
         assert!(rig.result(id).unwrap().is_ok());
     }
     assert_eq!(rig.resolver.view(rig.now).cached, DNS_CACHE_MAX);

@@ -1,7 +1,7 @@
 //! Queries and replies: golden bytes, forgeries and malformed messages.
 
 use crate::message::{self, DnsReply, DnsReplyError};
-use crate::rig::{FIRST, OK, Rig, SECOND, a, cname, reply};
+use crate::rig::{FIRST_SERVER, OK, Rig, SECOND, a_record, cname, reply};
 use crate::{DnsRecordType, DomainName};
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use rayos_base::prng::Prng;
@@ -14,7 +14,7 @@ fn named(text: &str) -> DomainName {
 
 #[test]
 fn a_query_matches_its_golden_bytes() {
-    let query = message::query(0x1234, &named("Www.Example.com."), DnsRecordType::Aaaa);
+    let query = message::build_query(0x1234, &named("Www.Example.com."), DnsRecordType::Aaaa);
     assert_eq!(
         &query[..],
         b"\x12\x34\x01\x00\x00\x01\x00\x00\x00\x00\x00\x00\x03www\x07example\x03com\x00\x00\x1c\x00\x01"
@@ -62,7 +62,7 @@ fn a_reply_with_pointers_is_read() {
 
 #[test]
 fn an_ipv6_address_is_read() {
-    let mut reply = message::query(7, &named("x"), DnsRecordType::Aaaa).to_vec();
+    let mut reply = message::build_query(7, &named("x"), DnsRecordType::Aaaa).to_vec();
     reply[2..4].copy_from_slice(b"\x81\x80");
     reply[7] = 1;
     reply.extend_from_slice(b"\xc0\x0c\x00\x1c\x00\x01\x00\x00\x00\x05\x00\x10");
@@ -91,7 +91,7 @@ fn forged_replies_are_counted_and_change_nothing() {
     let mut rig = Rig::default();
     let id = rig.resolve(X, DnsRecordType::A);
     let (socket, server, question) = rig.next_query();
-    let good = reply(&question, OK, &[a(X, 60, 1)], &[]);
+    let good = reply(&question, OK, &[a_record(X, 60, 1)], &[]);
     rig.wire.reply(socket, SECOND, &good);
     let mut other_id = good.clone();
     other_id[1] ^= 1;
@@ -109,7 +109,7 @@ fn forged_replies_are_counted_and_change_nothing() {
     let counters = rig.resolver.view(rig.now).counters;
     assert_eq!((counters.wrong_sender, counters.wrong_id), (1, 1));
     assert_eq!((counters.wrong_question, counters.malformed), (2, 2));
-    rig.wire.reply(socket, FIRST, &good);
+    rig.wire.reply(socket, FIRST_SERVER, &good);
     rig.step();
     assert!(rig.result(id).unwrap().is_ok());
 }
@@ -117,7 +117,7 @@ fn forged_replies_are_counted_and_change_nothing() {
 #[test]
 fn pointer_loops_and_false_counts_are_malformed() {
     let queried = DomainName::parse(X).unwrap();
-    let question = message::query(7, &queried, DnsRecordType::A);
+    let question = message::build_query(7, &queried, DnsRecordType::A);
     let good = reply(&question, OK, &[], &[]);
     for tail in [
         // Compression pointers that point to themselves, forwards, and outside the message.
@@ -147,11 +147,11 @@ fn pointer_loops_and_false_counts_are_malformed() {
 #[test]
 fn mutated_replies_do_not_panic() {
     let queried = DomainName::parse(X).unwrap();
-    let question = message::query(7, &queried, DnsRecordType::A);
+    let question = message::build_query(7, &queried, DnsRecordType::A);
     let records = [
         cname(X, 60, "b.example"),
-        a("b.example", 60, 1),
-        a("b.example", 60, 2),
+        a_record("b.example", 60, 1),
+        a_record("b.example", 60, 2),
     ];
     let good = reply(&question, OK, &records, &[]);
     let mut prng = Prng::new(3);

@@ -12,7 +12,7 @@ mod tables;
 mod tpm2;
 
 pub use mcfg::PciMemory;
-pub use power::{PowerButton, PowerOff, Register, Reset, Space};
+pub use power::{AddressSpace, PowerButton, PowerOff, Register, Reset};
 
 use rayos_base::fixed::Vec;
 use rayos_base::limits::CORES_MAX;

@@ -4,7 +4,7 @@ use super::Acpi;
 use super::tables::{Reader, Table};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Space {
+pub enum AddressSpace {
     Memory,
     Port,
 }
@@ -12,7 +12,7 @@ pub enum Space {
 /// A register in memory or I/O space.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Register {
-    pub space: Space,
+    pub space: AddressSpace,
     pub address: u64,
 }
 

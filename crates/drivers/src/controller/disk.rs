@@ -86,7 +86,7 @@ impl Slots {
         if let Some(Slot { request, .. }) = self.slots[slot].take() {
             let done = DiskCompletion { request, result };
             self.view.in_flight -= 1;
-            self.view.count(&done);
+            self.view.record_completion(&done);
             self.done.push_back(done);
         }
     }

@@ -111,7 +111,7 @@ impl Entry {
 
     /// Reads and sizes its BARs. The device must not be in use.
     pub(crate) fn size_bars(&mut self, config: &dyn ConfigSpace) {
-        self.bars = bars::size(config, &self.function);
+        self.bars = bars::read_and_size(config, &self.function);
     }
 
     /// Whether all BARs that the driver needs have an address.

@@ -74,7 +74,7 @@ fn connect(
     capabilities: &Capabilities,
     message: &MsiMessage,
 ) -> bool {
-    let bars = bars::assigned(config, function);
+    let bars = bars::read_assigned(config, function);
     let map = &mut |physical, bytes| platform.map(physical, bytes);
     function.command(config, COMMAND_MEMORY | COMMAND_MASTER, 0);
     if let Some(table) = MsixTable::find(function, capabilities, &bars, map) {
@@ -220,7 +220,7 @@ impl Devices {
     ) -> Result<(), StartError> {
         let config = self.setup.config.as_ref();
         let function = self.entries[index].function;
-        self.entries[index].bars = bars::assigned(config, &function);
+        self.entries[index].bars = bars::read_assigned(config, &function);
         if self.entries[index].has_addresses(capabilities) {
             return Ok(());
         }

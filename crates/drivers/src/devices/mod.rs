@@ -193,7 +193,10 @@ impl Devices {
             slot.driver.on_pause(pause);
         }
         for controller in self.controllers.iter() {
-            controller.host.paused.update(|it| it.plus(pause.length));
+            controller
+                .host
+                .paused
+                .update(|it| it.saturating_add(pause.length));
         }
     }
 
@@ -452,7 +455,7 @@ impl Devices {
     }
 
     /// Fills `bytes` with random data; false if no device has enough ready.
-    pub fn entropy(&mut self, bytes: &mut [u8]) -> bool {
+    pub fn fill_entropy(&mut self, bytes: &mut [u8]) -> bool {
         (0..ENTROPY_SOURCES_MAX).any(|instance| {
             let driver = self.of_kind(entropy::KIND, instance);
             let source = driver.and_then(|driver| driver.entropy());

@@ -33,7 +33,7 @@ fn has_sata_device(
     const PORT_BYTES: usize = 0x80;
     const PORT_STATUS: usize = 0x28;
     const PORTS: usize = 32;
-    let bars = bars::assigned(config, function);
+    let bars = bars::read_assigned(config, function);
     let Some(bar) = bars.iter().find(|bar| bar.index == REGISTERS_BAR) else {
         return true;
     };

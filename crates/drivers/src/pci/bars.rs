@@ -4,7 +4,7 @@ use super::config::ConfigSpace;
 use super::function::{COMMAND, COMMAND_MEMORY, Header, PciFunction};
 use rayos_base::fixed::Vec;
 
-pub const BARS: usize = 6;
+pub const BAR_COUNT: usize = 6;
 const FIRST: u8 = 0x10;
 const IS_PORT: u32 = 1;
 const KIND: u32 = 6;
@@ -29,7 +29,7 @@ impl Bar {
     }
 }
 
-pub type Bars = Vec<Bar, BARS>;
+pub type Bars = Vec<Bar, BAR_COUNT>;
 
 const fn offset(index: u8) -> u8 {
     FIRST + 4 * index
@@ -37,7 +37,7 @@ const fn offset(index: u8) -> u8 {
 
 /// Reads the BARs that have an address without disturbing the function. Sizes are estimated
 /// from the alignment and the next BAR.
-pub fn assigned(config: &dyn ConfigSpace, function: &PciFunction) -> Bars {
+pub fn read_assigned(config: &dyn ConfigSpace, function: &PciFunction) -> Bars {
     let count = count_of(function);
     let mut bars = Bars::new();
     let mut index = 0;
@@ -72,7 +72,7 @@ pub fn assigned(config: &dyn ConfigSpace, function: &PciFunction) -> Bars {
 
 const fn count_of(function: &PciFunction) -> u8 {
     match function.header {
-        Header::Device => BARS as u8,
+        Header::Device => BAR_COUNT as u8,
         Header::Bridge => 2,
         Header::Other(_) => 0,
     }
@@ -80,7 +80,7 @@ const fn count_of(function: &PciFunction) -> u8 {
 
 /// Reads and sizes all memory BARs (PCI 3.0, 6.2.5.1). The function must not be in use,
 /// because decoding is off meanwhile.
-pub fn size(config: &dyn ConfigSpace, function: &PciFunction) -> Bars {
+pub fn read_and_size(config: &dyn ConfigSpace, function: &PciFunction) -> Bars {
     let count = count_of(function);
     let command = config.read_u16(function.address, COMMAND);
     config.write_u16(function.address, COMMAND, command & !COMMAND_MEMORY);

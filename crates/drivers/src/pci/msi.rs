@@ -23,7 +23,7 @@ const MSI_COUNT: u16 = 7 << 4;
 const MSI_64: u16 = 1 << 7;
 
 /// Maps registers: physical address and size.
-pub type Map<'a> = &'a mut dyn FnMut(u64, usize) -> Result<SharedRegisters, MemoryError>;
+pub type MapFn<'a> = &'a mut dyn FnMut(u64, usize) -> Result<SharedRegisters, MemoryError>;
 
 /// The MSI-X table of a function (PCI 3.0, 6.8.2).
 pub struct MsixTable {
@@ -39,7 +39,7 @@ impl MsixTable {
         function: &PciFunction,
         capabilities: &Capabilities,
         bars: &Bars,
-        map: Map<'_>,
+        map: MapFn<'_>,
     ) -> Option<Self> {
         let found = capabilities.find(MSIX)?;
         let (offset, count) = (found.offset, (found.head & 0x7ff) + 1);

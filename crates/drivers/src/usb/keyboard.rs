@@ -116,7 +116,7 @@ impl Keyboard<'_> {
 
     fn send(&self, key: u8, value: i32) {
         let event = InputEvent {
-            kind: event::KEY,
+            kind: event::EV_KEY,
             code: key.into(),
             value,
         };

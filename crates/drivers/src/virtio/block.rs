@@ -156,7 +156,7 @@ impl BlockDriver {
     }
 
     fn finish(&mut self, done: DiskCompletion) {
-        self.view.count(&done);
+        self.view.record_completion(&done);
         let pushed = self.done.push(done);
         invariant!(
             pushed.is_ok(),
@@ -610,7 +610,7 @@ impl Config {
 impl Config {
     /// Whether the buffers match a transfer of `bytes` and are within the device's segment limits.
     fn is_payload_valid(&self, data: &DiskPayload, bytes: u64) -> bool {
-        let capacity = data.bytes() as u64;
+        let capacity = data.byte_count() as u64;
         match data {
             DiskPayload::None => false,
             DiskPayload::One(_) => capacity >= bytes,

@@ -97,7 +97,7 @@ impl ConsoleDriver {
             let index = used.token as usize;
             session.memory.read_bytes(index * BUFFER_BYTES, bytes);
             self.view.received_bytes += bytes.len() as u64;
-            self.input.push_some(bytes);
+            self.input.push_partial(bytes);
             session.post_buffer(index);
         }
         session.receive.flush(session.transport.as_mut());
@@ -114,7 +114,7 @@ impl ConsoleDriver {
             if index >= VIRTIO_CONSOLE_BUFFERS {
                 break;
             }
-            let oldest = self.output.oldest();
+            let oldest = self.output.front_slice();
             let bytes = &oldest[..oldest.len().min(BUFFER_BYTES)];
             let at = TRANSMIT_AT + index * BUFFER_BYTES;
             session.memory.write_bytes(at, bytes);
@@ -273,7 +273,7 @@ impl Console for ConsoleDriver {
     fn read(&mut self, buffer: &mut [u8]) -> usize {
         let mut count = 0;
         while count < buffer.len() && !self.input.is_empty() {
-            let oldest = self.input.oldest();
+            let oldest = self.input.front_slice();
             let length = oldest.len().min(buffer.len() - count);
             buffer[count..count + length].copy_from_slice(&oldest[..length]);
             self.input.skip(length);
@@ -287,7 +287,7 @@ impl Console for ConsoleDriver {
     }
 
     fn write(&mut self, bytes: &[u8]) -> usize {
-        let count = self.output.push_some(bytes);
+        let count = self.output.push_partial(bytes);
         self.transmit();
         count
     }

@@ -292,7 +292,7 @@ impl Display for GpuDriver {
     }
 
     fn take_leds(&mut self) -> Option<KeyboardLeds> {
-        self.text.take_lights()
+        self.text.take_leds()
     }
 
     fn show_panel(&mut self, items: &PanelItems) {

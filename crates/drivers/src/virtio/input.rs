@@ -123,7 +123,7 @@ impl Session {
         ];
         for (index, (code, is_on)) in events.into_iter().enumerate() {
             let at = LEDS_AT + index * EVENT_BYTES;
-            self.memory.write_u16(at, event::LED);
+            self.memory.write_u16(at, event::EV_LED);
             self.memory.write_u16(at + 2, code);
             self.memory.write_u32(at + 4, u32::from(is_on));
             let region = DmaRegion::of(&self.memory, at, EVENT_BYTES);

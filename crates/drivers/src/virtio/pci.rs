@@ -4,7 +4,7 @@ use super::transport::{InterruptTransport, ProtocolError, QueueLayout, StartErro
 use crate::pci::bars::Bars;
 use crate::pci::config::SharedRegisters;
 use crate::pci::function::{Capabilities, PciFunction, VENDOR};
-use crate::pci::msi::Map;
+use crate::pci::msi::MapFn;
 use alloc::boxed::Box;
 use rayos_base::fixed::Vec;
 use rayos_base::registers::Registers;
@@ -79,7 +79,7 @@ impl PciTransport {
         function: &PciFunction,
         capabilities: &Capabilities,
         bars: &Bars,
-        map: Map<'_>,
+        map: MapFn<'_>,
     ) -> Result<Self, StartError> {
         let kind = function
             .virtio_kind()
@@ -145,7 +145,7 @@ fn region(
     bars: &Bars,
     capability: RegionCapability,
     min_bytes: u64,
-    map: Map<'_>,
+    map: MapFn<'_>,
 ) -> Result<Region, StartError> {
     let error = |name, value| Err(StartError::Protocol(ProtocolError::Field { name, value }));
     let Some(bar) = bars.iter().find(|bar| bar.index == capability.bar) else {

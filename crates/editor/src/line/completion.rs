@@ -62,7 +62,7 @@ pub(crate) fn extend(buffer: &mut LineBuffer, complete: &dyn Complete) -> Comple
     };
     let mut candidates = Candidates::new(target.prefix);
     target.collect_candidates(complete, &mut candidates);
-    let common = candidates.common();
+    let common = candidates.common_prefix();
     if candidates.is_waiting() {
         return Completion::Waiting;
     }
@@ -199,7 +199,7 @@ impl<'p> Candidates<'p> {
     }
 
     /// Marks the candidates as pending; the completer replays the key once it has them.
-    pub const fn wait(&mut self) {
+    pub const fn set_pending(&mut self) {
         self.is_waiting = true;
     }
 
@@ -244,7 +244,7 @@ impl<'p> Candidates<'p> {
     }
 
     /// The common prefix of all candidates; the whole word if there is only one.
-    pub fn common(&self) -> &str {
+    pub fn common_prefix(&self) -> &str {
         &self.common
     }
 
@@ -392,9 +392,9 @@ mod tests {
         }
         candidates.offer("other");
         candidates.offer("threads1");
-        assert_eq!(candidates.common(), "threads");
+        assert_eq!(candidates.common_prefix(), "threads");
         candidates.offer("thrift");
-        assert_eq!(candidates.common(), "thr");
+        assert_eq!(candidates.common_prefix(), "thr");
         assert!(listed(&candidates, 80).ends_with("\r\n... and 6 more\r\n"));
     }
 

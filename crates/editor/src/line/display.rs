@@ -266,7 +266,7 @@ impl<'a> TerminalWriter<'a> {
     }
 
     fn bytes(&mut self, bytes: &[u8]) {
-        let taken = self.out.push_some(bytes);
+        let taken = self.out.push_partial(bytes);
         self.lost += (bytes.len() - taken) as u64;
     }
 

@@ -207,7 +207,7 @@ impl LineEditor {
 
     /// Decodes a byte into keys while no line is being edited. After `PasteStart`, the caller must leave further input
     /// to the next line.
-    pub fn keys(&mut self, now: Instant, byte: u8, out: &mut Output) -> Vec<Key, 2> {
+    pub fn decode_keys(&mut self, now: Instant, byte: u8, out: &mut Output) -> Vec<Key, 2> {
         let keys = self.decode(now, byte, &mut TerminalWriter::new(out));
         for key in &keys {
             match key {
@@ -310,7 +310,7 @@ impl LineEditor {
         EditorView {
             keys: self.decoder.view(),
             history_lines: self.history.len(),
-            history_evicted: self.history.evicted(),
+            history_evicted: self.history.evicted_count(),
             ..self.view
         }
     }

@@ -4,7 +4,7 @@
 
 use super::ReportPart;
 use core::fmt::{self, Write};
-use rayos_base::json::{Escaping, Quoted};
+use rayos_base::json::{JsonEscaper, JsonString};
 use rayos_base::report::{BlockKind, BlockView, Report, Value};
 
 pub(crate) fn write_part(report: &Report, part: ReportPart, out: &mut dyn Write) -> fmt::Result {
@@ -19,9 +19,9 @@ pub(crate) fn write_part(report: &Report, part: ReportPart, out: &mut dyn Write)
 }
 
 fn write_start(report: &Report, out: &mut dyn Write) -> fmt::Result {
-    write!(out, "{{\"command\":{},", Quoted(report.command()))?;
+    write!(out, "{{\"command\":{},", JsonString(report.command()))?;
     match report.error() {
-        Some(error) => write!(out, "\"ok\":false,\"error\":{}", Quoted(error)),
+        Some(error) => write!(out, "\"ok\":false,\"error\":{}", JsonString(error)),
         None => out.write_str("\"ok\":true,\"report\":["),
     }
 }
@@ -35,8 +35,8 @@ fn write_open(report: &Report, index: usize, out: &mut dyn Write) -> fmt::Result
     write!(
         out,
         "{comma}{{\"kind\":{},\"title\":{},",
-        Quoted(kind.name()),
-        Quoted(block.title())
+        JsonString(kind.name()),
+        JsonString(block.title())
     )?;
     match kind {
         BlockKind::Fields => out.write_str("\"fields\":{"),
@@ -45,7 +45,7 @@ fn write_open(report: &Report, index: usize, out: &mut dyn Write) -> fmt::Result
             out.write_str("\"columns\":[")?;
             for (column, name) in block.columns().iter().enumerate() {
                 let comma = if column > 0 { "," } else { "" };
-                write!(out, "{comma}{}", Quoted(name))?;
+                write!(out, "{comma}{}", JsonString(name))?;
             }
             out.write_str("],\"rows\":[")
         }
@@ -61,7 +61,7 @@ fn write_row(report: &Report, index: usize, row: usize, out: &mut dyn Write) -> 
     }
     match block.kind() {
         BlockKind::Fields => {
-            write!(out, "{}:", Quoted(block.key(row, 1)))?;
+            write!(out, "{}:", JsonString(block.key(row, 1)))?;
             write_value(block.value(row, 1), out)
         }
         BlockKind::Text => write_value(block.value(row, 0), out),
@@ -102,7 +102,7 @@ fn write_value(value: Value<'_>, out: &mut dyn Write) -> fmt::Result {
         Value::Count(count) => write!(out, "{count}"),
         Value::Signed(number) => write!(out, "{number}"),
         Value::Ratio { of, to } => write_ratio(u128::from(of), u128::from(to), out),
-        Value::Text(text) => write!(out, "{}", Quoted(text)),
+        Value::Text(text) => write!(out, "{}", JsonString(text)),
         Value::Format(text) => write_quoted(text, out),
         Value::Line(line) => write_quoted(format_args!("{line}"), out),
     }
@@ -110,7 +110,7 @@ fn write_value(value: Value<'_>, out: &mut dyn Write) -> fmt::Result {
 
 fn write_quoted(text: fmt::Arguments<'_>, out: &mut dyn Write) -> fmt::Result {
     out.write_char('"')?;
-    fmt::write(&mut Escaping(out), text)?;
+    fmt::write(&mut JsonEscaper(out), text)?;
     out.write_char('"')
 }
 

@@ -7,7 +7,7 @@ mod json;
 mod text;
 
 pub(crate) use text::name_of_key;
-pub use text::{Escaped, HumanValue};
+pub use text::{EscapedText, HumanValue};
 
 use core::fmt;
 use rayos_base::report::{BlockKind, Report};

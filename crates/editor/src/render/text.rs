@@ -348,14 +348,14 @@ fn write_wrapped(
     out: &mut dyn Write,
 ) -> fmt::Result {
     let Some(line_width) = line_width else {
-        return write!(out, "{}", Escaped(text));
+        return write!(out, "{}", EscapedText(text));
     };
     let max_cells = line_width.saturating_sub(indent).max(1);
     let mut rest = text;
     loop {
         let fitting = fitting_prefix(rest, max_cells);
         if fitting.len() == rest.len() {
-            return write!(out, "{}", Escaped(rest));
+            return write!(out, "{}", EscapedText(rest));
         }
         let ends_between_words = rest[fitting.len()..].starts_with(' ');
         let line = match fitting.rfind(' ') {
@@ -364,7 +364,7 @@ fn write_wrapped(
             }
             _ => fitting,
         };
-        write!(out, "{}\n{:indent$}", Escaped(line.trim_end()), "")?;
+        write!(out, "{}\n{:indent$}", EscapedText(line.trim_end()), "")?;
         rest = rest[line.len()..].trim_start();
     }
 }
@@ -431,7 +431,7 @@ impl fmt::Display for HumanValue<'_> {
                 f.write_str(" ns")
             }
             Value::Ratio { of, to } => fmt_tenths(u128::from(of), u128::from(to), f),
-            Value::Text(text) => Escaped(text).fmt(f),
+            Value::Text(text) => EscapedText(text).fmt(f),
             Value::Format(text) => f.write_fmt(text),
             Value::Line(line) => line.fmt(f),
         }
@@ -493,9 +493,9 @@ fn fmt_tenths(of: u128, to: u128, f: &mut fmt::Formatter<'_>) -> fmt::Result {
 }
 
 /// Displays text with control characters escaped, so that none reaches a terminal.
-pub struct Escaped<'a>(pub &'a str);
+pub struct EscapedText<'a>(pub &'a str);
 
-impl fmt::Display for Escaped<'_> {
+impl fmt::Display for EscapedText<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut rest = self.0;
         while let Some(at) = rest.find(char::is_control) {

@@ -35,8 +35,14 @@ impl FatPartition {
     ) -> Result<(), (IoError, Option<Buffer>)> {
         let (sector, count) = (range.start, range.end - range.start);
         let (operation, first) = match tag {
-            FileIoTag::Line(_) => (DiskOperation::Read, self.region.at(sector, count)),
-            FileIoTag::Write(_) => (DiskOperation::Write, self.region.at(sector, count)),
+            FileIoTag::Line(_) => (
+                DiskOperation::Read,
+                self.region.absolute_sector(sector, count),
+            ),
+            FileIoTag::Write(_) => (
+                DiskOperation::Write,
+                self.region.absolute_sector(sector, count),
+            ),
             FileIoTag::Flush => (DiskOperation::Flush, Some(0)),
         };
         let Some(first) = first else {

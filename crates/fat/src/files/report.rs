@@ -4,7 +4,7 @@ use super::client::{FileAction, FileError};
 use super::operation::FileOperation;
 use super::{FatStats, listing};
 use rayos_base::digest::Hex;
-use rayos_base::report::{ByteCount, Report, Value, dump_from};
+use rayos_base::report::{ByteCount, Report, Value, hex_dump_from};
 
 /// Bytes of a binary file that are shown.
 const DUMPED_BYTES: usize = 256;
@@ -122,7 +122,7 @@ fn text(operation: &FileOperation, report: &mut Report) -> Option<usize> {
             report,
             format_args!("binary file; the first {shown} of {size} bytes:"),
         );
-        dump_from(0, &bytes[..shown], report);
+        hex_dump_from(0, &bytes[..shown], report);
         return None;
     };
     let whole = match text.rfind('\n') {

@@ -101,7 +101,7 @@ fn the_deny_list_respects_earlier_allow_rules() {
     let denied = tcp(Direction::In, 5, 81, 2);
     assert_eq!(check(&mut firewall, at(0), &allowed), Verdict::Allow);
     assert_eq!(check(&mut firewall, at(0), &denied), Verdict::Deny);
-    assert_eq!(firewall.paths().deny_list, 0);
+    assert_eq!(firewall.lookup_counts().deny_list, 0);
     let host = "198.51.100.9".parse().unwrap();
     for port in 0..10 {
         let facts = PacketFacts {
@@ -110,12 +110,12 @@ fn the_deny_list_respects_earlier_allow_rules() {
         };
         assert_eq!(check(&mut firewall, at(0), &facts), Verdict::Reject);
     }
-    assert_eq!(firewall.paths().deny_list, 10);
+    assert_eq!(firewall.lookup_counts().deny_list, 10);
     assert_eq!(firewall.rules()[2].hits.packets, 10);
     // With the earlier rule removed, this host is on the deny list too.
     assert!(firewall.remove(1).is_some());
     assert_eq!(check(&mut firewall, at(0), &denied), Verdict::Deny);
-    assert_eq!(firewall.paths().deny_list, 11);
+    assert_eq!(firewall.lookup_counts().deny_list, 11);
 }
 
 #[test]

@@ -16,15 +16,15 @@ fn two_thirds_of_a_busy_node_s_packets_need_no_search() {
     for number in 0..30_000 {
         check(&mut firewall, at(0), &workload::packet(number));
     }
-    let (fast, checks) = firewall.fast_path();
+    let (fast, checks) = firewall.fast_path_hits();
     assert!(fast * 3 >= checks * 2, "{fast} of {checks}");
-    assert!(firewall.paths().deny_list > 2_000);
+    assert!(firewall.lookup_counts().deny_list > 2_000);
     assert!(firewall.counts().allowed * 12 >= checks * 10);
     firewall.set_fast_paths(false);
-    let (searches, before) = (firewall.paths().search, firewall.counts().denied);
+    let (searches, before) = (firewall.lookup_counts().search, firewall.counts().denied);
     let verdict = check(&mut firewall, at(0), &workload::last_rule_packet(1));
     assert_eq!(verdict, Verdict::Deny);
-    assert_eq!(firewall.paths().search, searches + 1);
+    assert_eq!(firewall.lookup_counts().search, searches + 1);
     assert_eq!(firewall.counts().denied, before + 1);
 }
 

@@ -140,7 +140,7 @@ fn schedule(input: &[u8]) -> Option<()> {
     let find = |name: &str| Some((1, Some(&tables.iter().find(|it| name.ends_with(it.0))?.1)));
     let (mut reader, mut state, mut leases) = <(state::ScheduleReader, _, _)>::default();
     reader.read(Instant::ZERO, find, &mut state, &mut leases)?;
-    accepted(reader.garbage(&state));
+    accepted(reader.next_cleanup(&state));
     Some(())
 }
 
@@ -161,7 +161,7 @@ fn diststore_catalog(input: &[u8]) -> Option<()> {
         accepted(catalog::decode::<rayos_objects::ObjectRecord>(record).map(|it| it.0.bytes()));
     }
     accepted(catalog::object_at(&table, 1));
-    let mut map: rayos_objects::PlacementMap = catalog::get(&table, catalog::MAP).ok()??;
+    let mut map: rayos_objects::PlacementMap = catalog::get(&table, catalog::MAP_FIELD).ok()??;
     map.plan();
     accepted(catalog::SpaceMap::of(&table))
 }

@@ -50,7 +50,7 @@ fn tpm_response(input: &[u8]) -> Option<()> {
 }
 
 fn tpm_parameters(input: &[u8]) -> Option<()> {
-    accepted(attest::Quoted::parse(input))
+    accepted(attest::SignedQuote::parse(input))
         .or(accepted(attest::Attest::parse(input)))
         .or(accepted(capability::TpmIdentity::parse(input)))
         .or(accepted(capability::ActiveBanks::parse(input)))

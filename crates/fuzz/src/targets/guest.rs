@@ -74,7 +74,7 @@ fn virtio(input: &[u8]) -> Option<()> {
     let mut has_sent = false;
     for (register, value) in writes(messages) {
         devices.write(register.into(), value as u32);
-        devices.work(&mut memory);
+        devices.process(&mut memory);
         black_box(devices.read(register.into()));
         has_sent |= !devices.card.sent.is_empty();
         // Loop sent frames back, to exercise the receive queue too.

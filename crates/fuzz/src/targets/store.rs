@@ -90,7 +90,7 @@ impl Cluster {
                 })
                 .and_then(|_| self.leader.apply(&entry, clients, Some(session.replies())))
                 .unwrap_or_else(|error| panic!("a session proposed a bad entry: {error}"));
-                session.executed(executed, &node(&self.leader, now_ms), clients);
+                session.on_executed(executed, &node(&self.leader, now_ms), clients);
             }
         }
         let sent = session.output().len();

@@ -341,7 +341,7 @@ impl Exchange {
         };
         if self.span.is_none() {
             let from = head.trace.and_then(TraceContext::parse);
-            let open = spans.request(now, head.method.name(), from);
+            let open = spans.begin_request(now, head.method.name(), from);
             spans.set_attribute(&open, "path", &*self.path);
             if let (Some(from), Some(state)) = (from, head.trace_state) {
                 spans.store_state(from.trace, state);

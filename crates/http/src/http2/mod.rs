@@ -137,7 +137,7 @@ impl Http2 {
         self.shared.memory.set_spare(bytes);
     }
 
-    pub fn connections(&self) -> usize {
+    pub fn connection_count(&self) -> usize {
         self.by_transport.len()
     }
 

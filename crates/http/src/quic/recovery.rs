@@ -91,7 +91,7 @@ impl QuicConnection {
         };
         let own =
             self.congestion.smoothed_rtt + (4 * self.congestion.rtt_variation).max(GRANULARITY);
-        Duration::from_nanos(own).plus(Duration::from_millis(delay))
+        Duration::from_nanos(own).saturating_add(Duration::from_millis(delay))
     }
 
     pub(super) fn on_ack(

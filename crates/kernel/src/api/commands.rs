@@ -8,7 +8,7 @@ use rayos_base::report::Report;
 use rayos_base::report::Value;
 use rayos_http::limits::HTTP_CONNECTIONS_MAX;
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Network,
     "api",
     "show the HTTP server and its requests",

@@ -1,7 +1,7 @@
 //! Authenticates requests by token, never by address.
 
 use core::net::IpAddr;
-use rayos_base::offenders::Offenders;
+use rayos_base::offenders::LoginThrottle;
 use rayos_base::subject::Subject;
 use rayos_base::time::Instant;
 use rayos_base::token::Token;
@@ -30,7 +30,7 @@ pub struct Credentials {
     token: Option<Token>,
     /// Reading needs no token (`api=open`).
     is_open: bool,
-    pub offenders: Offenders,
+    pub offenders: LoginThrottle,
 }
 
 impl Credentials {
@@ -38,7 +38,7 @@ impl Credentials {
         Self {
             token,
             is_open,
-            offenders: Offenders::default(),
+            offenders: LoginThrottle::default(),
         }
     }
 

@@ -242,7 +242,7 @@ impl Watcher {
             Event::format(format_args!(
                 "event: series\ndata: [{name:?},{label:?},{kind:?}]\n\n"
             ))
-        } else if let Some(row) = history.after(self.seen) {
+        } else if let Some(row) = history.row_after(self.seen) {
             self.seen = row.to;
             row_event(&row, history)
         } else {

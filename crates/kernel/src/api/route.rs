@@ -4,7 +4,7 @@ use super::page::{self, Asset};
 use crate::subsystem;
 use rayos_http::Method;
 
-pub const COMMANDS: &str = "/api/v1";
+pub const COMMANDS_PATH: &str = "/api/v1";
 const IMAGES: &str = "/images/";
 const SECRETS: &str = "/secrets/";
 const REGISTRY: &str = "/v2/";
@@ -53,7 +53,7 @@ pub fn find<'a>(
     if let Some(path) = path.strip_prefix(REGISTRY) {
         return ApiRoute::Registry(path);
     }
-    match path.strip_prefix(COMMANDS) {
+    match path.strip_prefix(COMMANDS_PATH) {
         Some("" | "/") => ApiRoute::Command("help"),
         Some(rest) => match rest.strip_prefix('/') {
             Some(words) => ApiRoute::Command(words),
@@ -79,7 +79,7 @@ fn media_type(text: &[u8]) -> &[u8] {
 
 impl ApiRoute<'_> {
     /// The `Allow` header line for this route.
-    pub const fn allow(&self) -> &'static str {
+    pub const fn allow_header(&self) -> &'static str {
         match self {
             Self::Command(_) => "Allow: GET, HEAD, POST, OPTIONS\r\n",
             Self::Image(_) | Self::Secret(_) => "Allow: PUT, OPTIONS\r\n",

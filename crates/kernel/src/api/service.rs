@@ -7,13 +7,13 @@ use super::line::{self, ApiLine};
 use super::live::LiveViews;
 use super::origin::{self, OriginError};
 use super::route::{self, ApiRoute};
-use super::terminal::{FIRST_TERMINAL, WebTerminals};
+use super::terminal::{FIRST_TERMINAL_JOB, WebTerminals};
 use super::web::METRICS_PORT;
 use super::worker::{ApiWorker, WorkerOutcome};
 use crate::api::limits::{API_DENIALS_MAX, API_WORKERS_MAX};
 use crate::config::HostNames;
 use crate::subsystem::{self, OCTET_STREAM};
-use crate::workloads::containers::{MANIFEST, SECRET_BYTES_MAX};
+use crate::workloads::containers::{MANIFEST_TYPE, SECRET_BYTES_MAX};
 use alloc::format;
 use alloc::vec::Vec;
 use core::net::IpAddr;
@@ -348,11 +348,11 @@ impl Api {
                 "not found; commands are below /api/v1/",
             ),
             route if !route.allows(method) => HttpResponse {
-                headers: route.allow(),
+                headers: route.allow_header(),
                 ..HttpResponse::error(StatusCode::METHOD_NOT_ALLOWED, route.method_error())
             },
             route if method == Method::Options => HttpResponse {
-                headers: route.allow(),
+                headers: route.allow_header(),
                 content_type: "",
                 body: Default::default(),
                 ..HttpResponse::error(StatusCode::NO_CONTENT, "")
@@ -442,7 +442,7 @@ impl Api {
     /// Passes the file read by `containers serve` to the request for `path`, if it is still waiting.
     pub fn on_served(&mut self, path: &str, bytes: Vec<u8>) {
         let content_type = if path.contains("/manifests/") {
-            MANIFEST
+            MANIFEST_TYPE
         } else {
             OCTET_STREAM
         };
@@ -482,7 +482,9 @@ impl HttpService for Api {
         };
         // Assume success: an error response would already be complete instead of streaming.
         let assumed = WorkerOutcome::Verdict(Verdict::Succeeded);
-        let end = worker.end().or(worker.is_streaming().then_some(assumed));
+        let end = worker
+            .outcome()
+            .or(worker.is_streaming().then_some(assumed));
         let would_token_help = self.would_token_help(worker.caller().subject);
         JobResponse {
             head: end.map(|end| head(end, worker.content_type(), would_token_help)),
@@ -505,7 +507,7 @@ impl HttpService for Api {
 
     fn open(&mut self, now: Instant, job: HttpJobId, stream: StreamId) {
         match job {
-            FIRST_TERMINAL.. => self.terminals.open(job, stream),
+            FIRST_TERMINAL_JOB.. => self.terminals.open(job, stream),
             _ => self.live.open(now, job - FIRST_WATCHER, stream),
         }
     }
@@ -513,7 +515,7 @@ impl HttpService for Api {
     fn release(&mut self, now: Instant, job: HttpJobId) {
         match self.workers.get_mut(job) {
             Some(worker) => self.counters.abandoned += u64::from(worker.release(now)),
-            None if job >= FIRST_TERMINAL => self.terminals.release(job),
+            None if job >= FIRST_TERMINAL_JOB => self.terminals.release(job),
             None => self.live.release(job - FIRST_WATCHER),
         }
     }

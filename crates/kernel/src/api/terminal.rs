@@ -27,7 +27,7 @@ limits! {
 }
 
 /// Job numbers of terminals follow those of workers and live views.
-pub const FIRST_TERMINAL: HttpJobId = API_WORKERS_MAX + LIVE_WATCHERS_MAX;
+pub const FIRST_TERMINAL_JOB: HttpJobId = API_WORKERS_MAX + LIVE_WATCHERS_MAX;
 const PROTOCOL: &str = "rayos";
 /// Every byte of a command may be percent-encoded.
 const MESSAGE_BYTES_MAX: usize = 3 * LINE_MAX;
@@ -62,7 +62,7 @@ struct Terminal {
 
 impl WebTerminals {
     pub fn open(&mut self, job: HttpJobId, stream: StreamId) {
-        if let Some(terminal) = &mut self.slots[job - FIRST_TERMINAL] {
+        if let Some(terminal) = &mut self.slots[job - FIRST_TERMINAL_JOB] {
             terminal.stream = Some(stream);
             self.has_more = true;
         }
@@ -70,7 +70,7 @@ impl WebTerminals {
 
     /// Frees the slot of a client that disconnected before `open` was called.
     pub fn release(&mut self, job: HttpJobId) {
-        self.slots[job - FIRST_TERMINAL] = None;
+        self.slots[job - FIRST_TERMINAL_JOB] = None;
     }
 
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
@@ -86,7 +86,7 @@ impl WebTerminals {
 /// Browsers cannot set `Authorization` on a WebSocket, so they offer the protocol `bearer.TOKEN`.
 fn offered_authorization(handshake: &WebSocketHandshake<'_>) -> Option<Vec<u8>> {
     let encoded = handshake
-        .offered()
+        .offered_protocols()
         .find_map(|it| it.strip_prefix(b"bearer."))?;
     let mut token = [0; LINE_MAX];
     let length = line::decode(core::str::from_utf8(encoded).ok()?, &mut token).ok()?;
@@ -125,7 +125,7 @@ impl Api {
             out: response.into_bytes(),
             last_progress: now,
         }));
-        Ok(HttpAction::Upgrade(FIRST_TERMINAL + index))
+        Ok(HttpAction::Upgrade(FIRST_TERMINAL_JOB + index))
     }
 
     pub fn step_terminals(&mut self, now: Instant, streams: &mut dyn Streams) {
@@ -203,7 +203,7 @@ impl Terminal {
         let Some(worker) = self.worker else {
             return Ok(false);
         };
-        if self.is_responding && api.workers[worker].end() == Some(WorkerOutcome::TimedOut) {
+        if self.is_responding && api.workers[worker].outcome() == Some(WorkerOutcome::TimedOut) {
             return Err(CloseCode::InternalError);
         }
         let response = api.output(worker);

@@ -24,7 +24,7 @@ use rayos_tcp::ServicePorts;
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Security", "Network", "Containers", "History"],
-    commands: &[super::commands::ROWS],
+    commands: &[super::commands::COMMANDS],
     limits: &[
         crate::api::limits::LIMITS,
         rayos_http::limits::LIMITS,
@@ -103,7 +103,7 @@ impl Web {
 
     /// Authorises new live views as the command `observe history`.
     fn admit_watchers(&mut self, cx: &mut KernelContext) {
-        let command = &history::commands::ROWS[0];
+        let command = &history::commands::COMMANDS[0];
         while let Some((slot, subject)) = self.api.live.next_pending() {
             let permit = cx.authorize(&CommandRequest {
                 arguments: &[],
@@ -153,7 +153,7 @@ impl Subsystem for Web {
                 if is_listening && let Err(reason) = self.open(network) {
                     cx.write_log(Level::Error, "http", format_args!("{reason}"));
                 }
-                let local_name = network.mdns.responder().and_then(|it| it.claimed());
+                let local_name = network.mdns.responder().and_then(|it| it.claimed_name());
                 if self.api.local_name.as_deref() != local_name {
                     self.api.local_name = local_name.map(Into::into);
                 }

@@ -176,7 +176,7 @@ impl ApiWorker {
     }
 
     /// How the command ended; `None` while it is running.
-    pub const fn end(&self) -> Option<WorkerOutcome> {
+    pub const fn outcome(&self) -> Option<WorkerOutcome> {
         self.end
     }
 
@@ -186,13 +186,14 @@ impl ApiWorker {
     }
 
     pub fn response(&self) -> &[u8] {
-        self.attachment().map_or(self.response.oldest(), |it| it.1)
+        self.attachment()
+            .map_or(self.response.front_slice(), |it| it.1)
     }
 
     /// Whether `response` returns all remaining bytes.
     pub fn is_complete(&self) -> bool {
         self.attachment().is_some()
-            || (self.end.is_some() && self.response.oldest().len() == self.response.len())
+            || (self.end.is_some() && self.response.front_slice().len() == self.response.len())
     }
 
     pub fn consume(&mut self, count: usize) {
@@ -237,7 +238,7 @@ impl ApiWorker {
             return false;
         }
         self.response.clear();
-        self.response.push_some(error);
+        self.response.push_partial(error);
         self.content_type = JSON;
         self.end = Some(end);
         self.is_resetting = true;
@@ -261,14 +262,14 @@ impl ApiWorker {
             b'\r' | b'\n' => return,
             _ => {
                 self.content_type = TEXT;
-                self.response.push_some(&[digit]);
+                self.response.push_partial(&[digit]);
                 return;
             }
         };
         match self.high_nibble.take() {
             None => self.high_nibble = Some(value),
             Some(high_nibble) => {
-                self.response.push_some(&[high_nibble << 4 | value]);
+                self.response.push_partial(&[high_nibble << 4 | value]);
             }
         }
     }
@@ -283,7 +284,7 @@ impl ApiWorker {
                 let end = bytes.iter().position(|byte| *byte == ETX);
                 let pushed = self
                     .response
-                    .push_some(&bytes[..end.unwrap_or(bytes.len())]);
+                    .push_partial(&bytes[..end.unwrap_or(bytes.len())]);
                 if Some(pushed) != end {
                     return pushed;
                 }

@@ -22,7 +22,7 @@ static STACKS: IrqLock<Vec<Stack, CORES_MAX>> = IrqLock::new(Vec::new());
 
 /// Gives a core guarded stacks for the exceptions that need their own.
 pub fn load_exception_stacks(core: usize) {
-    const NAMES: [&str; gdt::EXCEPTION_STACKS] =
+    const NAMES: [&str; gdt::EXCEPTION_STACK_COUNT] =
         ["double-fault", "nmi", "machine-check", "page-fault"];
     const BYTES: u64 = 16 * 1024;
     let tops = NAMES.map(|name| {

@@ -124,9 +124,12 @@ impl Machine for Metal {
             SeedSource::Rdrand => cpu::rdrand(),
             SeedSource::Virtio => {
                 let mut seed = Seed::default();
-                self.devices.as_mut()?.entropy(&mut seed).then_some(seed)
+                self.devices
+                    .as_mut()?
+                    .fill_entropy(&mut seed)
+                    .then_some(seed)
             }
-            SeedSource::Jitter => jitter::collect(clock::ticks),
+            SeedSource::Jitter => jitter::collect_seed(clock::ticks),
             SeedSource::Tpm | SeedSource::Disk => None,
         }
     }

@@ -7,7 +7,7 @@ use core::sync::atomic::AtomicBool;
 use core::sync::atomic::Ordering::Relaxed;
 use rayos_base::log::Level;
 use rayos_base::sync::IrqLock;
-use rayos_drivers::acpi::{Acpi, PowerButton, PowerOff, Register, Reset, Space};
+use rayos_drivers::acpi::{Acpi, AddressSpace, PowerButton, PowerOff, Register, Reset};
 use rayos_platform::arch::{cpu, port};
 use rayos_platform::memory::DeviceByte;
 use spin::Once;

@@ -8,7 +8,7 @@ use core::fmt::Write;
 use rayos_base::console::{Console, ConsoleView};
 use rayos_base::fixed::Queue;
 use rayos_base::input::{InputEvent, Keymap};
-use rayos_base::late::Late;
+use rayos_base::late::LateInit;
 use rayos_base::metric::Usage;
 use rayos_base::sync::IrqLock;
 use rayos_console::limits::KEYBOARD_SCANCODES_MAX;
@@ -28,7 +28,7 @@ const INPUT_FULL: u8 = 1 << 1;
 const PAINT_BUDGET: usize = 400;
 
 /// Locked only by the control loop and by the panic report.
-static CONSOLE: Mutex<Late<ScreenConsole>> = Mutex::new(Late::new());
+static CONSOLE: Mutex<LateInit<ScreenConsole>> = Mutex::new(LateInit::new());
 static SCANCODES: IrqLock<Queue<u8, KEYBOARD_SCANCODES_MAX>> = IrqLock::new(Queue::new());
 
 /// Sets up the screen console and its keyboard; returns width, height and bytes per pixel.
@@ -102,7 +102,7 @@ impl Ps2Ports for I8042 {
 fn on_interrupt(_: usize) {
     SCANCODES.with(|codes| {
         while codes.space() > 0 && port::read_u8(STATUS) & OUTPUT_FULL != 0 {
-            codes.push_some(&[port::read_u8(DATA)]);
+            codes.push_partial(&[port::read_u8(DATA)]);
         }
     });
     control::wake();

@@ -13,7 +13,7 @@ use core::sync::atomic::Ordering::{Relaxed, Release};
 use rayos_base::boot_inputs::{BootInputs, SizedDigest};
 use rayos_base::contention;
 use rayos_base::last_panic::LastPanic;
-use rayos_base::late::Late;
+use rayos_base::late::LateInit;
 use rayos_base::log::Level;
 use rayos_base::sync::IrqLock;
 use rayos_base::time::Instant;
@@ -109,11 +109,11 @@ fn take_over(description: Result<BootDescription, BootError>, data: SizedDigest)
     context::continue_on(stack.top(), on_own_stack, 0)
 }
 
-static BOOT_STATE: IrqLock<Late<EarlyBootState>> = IrqLock::new(Late::new());
+static BOOT_STATE: IrqLock<LateInit<EarlyBootState>> = IrqLock::new(LateInit::new());
 
 /// The rest of boot; becomes the boot core's idle thread.
 extern "C" fn on_own_stack(_: usize) -> ! {
-    let Some(mut state) = BOOT_STATE.with(Late::take) else {
+    let Some(mut state) = BOOT_STATE.with(LateInit::take) else {
         panic!("the boot state is missing");
     };
     step("own page tables and stack");
@@ -300,9 +300,9 @@ fn start_interrupts(acpi: &Acpi, missing: &mut Missing) {
     let local = core_local::current();
     local.apic_id.store(apic::id(), Relaxed);
     local.is_online.store(true, Release);
-    interrupts::set(vectors::TIMER, "timer", |_| apic::on_timer());
-    interrupts::set(vectors::RESCHEDULE, "reschedule", |_| {});
-    interrupts::set(vectors::FLUSH, "tlb flush", shootdown::on_interrupt);
+    interrupts::set_handler(vectors::TIMER, "timer", |_| apic::on_timer());
+    interrupts::set_handler(vectors::RESCHEDULE, "reschedule", |_| {});
+    interrupts::set_handler(vectors::FLUSH, "tlb flush", shootdown::on_interrupt);
     memory::cores::set_flush(shootdown::flush_everywhere);
     sched::sampling::watch_heap();
     sched::set_trace(&TRACE);

@@ -22,7 +22,7 @@ pub const AUTHORITY_ROUTE: CommandRoute = CommandRoute {
     content_type: "application/x-pem-file",
 };
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Network,
     "tls",
     "show TLS connections, and manage certificates",
@@ -42,7 +42,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
     report
         .fields("tls")
         .text("ports", &ports.join(" "))
-        .value("connections", tls.connections())
+        .value("connections", tls.connection_count())
         .counters(&tls.counters)
         .text("last_failure", failure.as_deref().unwrap_or("none"));
     Ok(())

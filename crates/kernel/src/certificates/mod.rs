@@ -50,7 +50,7 @@ limits! {
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Storage", "Network", "Cluster"],
-    commands: &[commands::ROWS],
+    commands: &[commands::COMMANDS],
     limits: &[LIMITS],
     routes: &[commands::AUTHORITY_ROUTE],
     ..SubsystemEntry::of(|_| Box::<Certificates>::default())
@@ -106,7 +106,7 @@ impl IssueInputs {
             .to_vec();
         names.extend(config.hosts.iter().map(|host| host.as_str().into()));
         let responder = cx.get::<Network>().mdns.responder();
-        names.extend(responder.and_then(|it| it.claimed()).map(String::from));
+        names.extend(responder.and_then(|it| it.claimed_name()).map(String::from));
         names.extend(
             cx.get::<Network>()
                 .view()
@@ -402,7 +402,7 @@ impl TlsDirectoryReader {
 
 pub struct BundleSources {
     pub provider: Provider,
-    pub inputs: IssueInputs,
+    inputs: IssueInputs,
     pub unix_secs: u64,
     /// The authority's secret, if neither the cluster nor the disk has one.
     pub secret: [u8; 32],
@@ -419,7 +419,7 @@ pub struct CertificateBundle {
     pub files: BTreeMap<String, Certificate>,
     pub roots: Roots,
     pub problems: Vec<String>,
-    pub inputs: IssueInputs,
+    inputs: IssueInputs,
     pub issued_unix_secs: u64,
 }
 

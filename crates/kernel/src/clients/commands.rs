@@ -25,12 +25,12 @@ const PING_COUNT: ArgumentKind = ArgumentKind::Number {
     max: PING_COUNT_MAX,
 };
 
-pub const ROWS: CommandTable = &[extend_command(
+pub const COMMANDS: CommandTable = &[extend_command(
     "net",
     actions! {
         "ping" [required("TARGET", ArgumentKind::Text), optional("COUNT", PING_COUNT)]
             "ping a host and measure the round trips", NET, change(ping);
-        "dns" [required("NAME", ArgumentKind::Text), optional("KIND", ArgumentKind::Keyword(KINDS))]
+        "dns" [required("NAME", ArgumentKind::Text), optional("KIND", ArgumentKind::Keyword(RECORD_TYPES))]
             "look up a name", NET, change(dns);
         "names" [] "show the name servers, lookups and cached answers", READ_ONLY, read_only(names);
         "fetch" [
@@ -46,7 +46,7 @@ pub const ROWS: CommandTable = &[extend_command(
 /// The option that names a fetch's output file.
 pub const OUTPUT_OPTION: &[&str] = &["-o"];
 
-pub const KINDS: &[&str] = &[DnsRecordType::A.name(), DnsRecordType::Aaaa.name()];
+pub const RECORD_TYPES: &[&str] = &[DnsRecordType::A.name(), DnsRecordType::Aaaa.name()];
 
 fn dns(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let word = call.text(0).unwrap_or_default();
@@ -59,7 +59,7 @@ fn dns(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
         _ => DnsRecordType::A,
     };
     Ok(CommandOutcome::wait(LOOKUP_TIMEOUT, async move |mut cx| {
-        cx.until(|kernel| kernel.get::<Network>().view().is_ready_for(None))
+        cx.wait_until(|kernel| kernel.get::<Network>().view().is_ready_for(None))
             .await;
         let answer = cx.request(|kernel, reply| {
             let now = kernel.now();
@@ -79,7 +79,7 @@ pub fn name(word: &str) -> Result<Box<DomainName>, Failure> {
 }
 
 pub fn invalid_argument(word: &str, reason: &'static str) -> Failure {
-    Failure::malformed(format_args!("\"{}\": {reason}", shown(word)))
+    Failure::malformed(format_args!("\"{}\": {reason}", excerpt(word)))
 }
 
 /// Resolves a host name.
@@ -90,7 +90,7 @@ pub async fn resolve(cx: &mut TaskContext, name: Box<DomainName>) -> Result<IpAd
         kernel.get_mut::<NetClients>().resolve(now, name, reply)
     });
     let found = found.await?;
-    found.map_err(|failure| report::Unresolved(&shown, failure).into())
+    found.map_err(|failure| report::UnresolvedHost(&shown, failure).into())
 }
 
 fn fetch(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
@@ -120,7 +120,7 @@ pub async fn get(
     more_headers: &str,
 ) -> Result<Box<Fetch>, Failure> {
     let (address, is_saved) = (url.address(), file.is_some());
-    cx.until(|kernel| {
+    cx.wait_until(|kernel| {
         kernel.get::<Network>().view().is_ready_for(address)
             && (!is_saved || files::is_ready(kernel))
     })
@@ -225,9 +225,9 @@ fn ping(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
         Some(_) => None,
         None => Some(name(word)?),
     };
-    let limit = LOOKUP_TIMEOUT.plus(request.max_duration());
+    let limit = LOOKUP_TIMEOUT.saturating_add(request.max_duration());
     Ok(CommandOutcome::wait(limit, async move |mut cx| {
-        cx.until(|kernel| kernel.get::<Network>().view().is_ready_for(address))
+        cx.wait_until(|kernel| kernel.get::<Network>().view().is_ready_for(address))
             .await;
         if let Some(name) = name {
             request.target = resolve(&mut cx, name).await?;

@@ -14,7 +14,7 @@ const LINE_MAX: usize = 512;
 pub fn lookup(name: &DomainName, result: &Result<DnsAnswer, DnsError>, report: &mut Report) {
     let answer = match result {
         Ok(answer) => answer,
-        Err(failure) => return report.fail(format_args!("{}", Unresolved(name, *failure))),
+        Err(failure) => return report.fail(format_args!("{}", UnresolvedHost(name, *failure))),
     };
     let mut fields = report.fields("answer");
     fields.text("name", answer.name.as_str());
@@ -69,13 +69,13 @@ pub fn fetch(fetch: &Fetch, report: &mut Report) {
 /// The error message for a host name that could not be resolved.
 #[derive(Debug, thiserror::Error)]
 #[error("could not resolve host {0}: {1}")]
-pub struct Unresolved<H>(pub H, pub DnsError);
+pub struct UnresolvedHost<H>(pub H, pub DnsError);
 
 /// Why a fetch has failed.
 pub fn failure(error: FetchError, fetch: &Fetch) -> String {
     let (host, port) = (&fetch.url().host, fetch.url().port);
     match error {
-        FetchError::Name(failure) => Unresolved(host, failure).to_string(),
+        FetchError::Name(failure) => UnresolvedHost(host, failure).to_string(),
         FetchError::NotConnected(reason) => {
             format!("could not connect to {host} port {port}: {reason}")
         }

@@ -19,7 +19,7 @@ const STEP_WARNING_THRESHOLD: Duration = Duration::from_secs(86_400);
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Security", "Storage", "Network"],
-    commands: &[super::commands::ROWS],
+    commands: &[super::commands::COMMANDS],
     limits: &[crate::clients::limits::LIMITS, rayos_dns::limits::LIMITS],
     ..SubsystemEntry::of(new)
 };

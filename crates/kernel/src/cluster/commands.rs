@@ -14,7 +14,7 @@ const BYTES: ArgumentKind = ArgumentKind::Number {
     max: CLUSTER_MESSAGE_BYTES_MAX as u64,
 };
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Cluster,
     "cluster",
     "show the nodes of the cluster and the messages between them",
@@ -80,7 +80,7 @@ fn peers(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
 fn ping(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let node = call.number(0).unwrap_or_default() as u8;
     let bytes = call.number(1).unwrap_or(64) as usize;
-    let limit = ECHO_TIMEOUT.plus(Duration::from_secs(1));
+    let limit = ECHO_TIMEOUT.saturating_add(Duration::from_secs(1));
     Ok(CommandOutcome::wait(limit, async move |mut cx| {
         let answer = cx.request(|kernel, reply| {
             let now = kernel.now();

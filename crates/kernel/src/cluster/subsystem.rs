@@ -27,7 +27,7 @@ use rayos_tcp::segment::SendError;
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Network"],
-    commands: &[super::commands::ROWS],
+    commands: &[super::commands::COMMANDS],
     limits: &[rayos_peer::LIMITS, traces::LIMITS, bulk::LIMITS],
     ..SubsystemEntry::of(|cx| Box::new(Cluster::new(cx)))
 };

@@ -9,7 +9,7 @@ use crate::config::limits::{
 use alert_rule::{AlertRule, RuleLine};
 use core::net::{IpAddr, Ipv4Addr};
 use foresight::{ForesightSettings, ReservePolicy, StrategySet};
-use rayos_base::digest::{Digest, parse_hex};
+use rayos_base::digest::Digest;
 use rayos_base::evidence::ThreatMode;
 use rayos_base::fixed::{Text, Vec};
 use rayos_base::input::Keymap;

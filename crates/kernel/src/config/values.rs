@@ -3,7 +3,7 @@
 use super::*;
 use core::fmt;
 use rayos_base::digest::parse_hex;
-use rayos_base::token::HIDDEN;
+use rayos_base::token::REDACTED;
 
 pub(super) fn parse_switch(value: &str) -> Result<bool, &'static str> {
     match value {
@@ -281,7 +281,7 @@ impl NtpKey {
 
 impl fmt::Debug for NtpKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(HIDDEN)
+        f.write_str(REDACTED)
     }
 }
 

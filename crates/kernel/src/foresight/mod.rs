@@ -1,6 +1,6 @@
 //! Resource forecasts, failure prediction, and recovery.
 //!
-//! This layer is above `workloads` and `mesh` because it acts on both. One sample every `PERIOD` feeds three state
+//! This layer is above `workloads` and `mesh` because it acts on both. One sample every `SAMPLE_PERIOD` feeds three state
 //! machines: `predict`, `health`, and `recover`, which acts on the warnings of `health`.
 //!
 //! Invariant: with the default settings it only observes and logs.
@@ -28,14 +28,14 @@ use rayos_base::oneshot::Receiver;
 use rayos_base::time::{Duration, Instant};
 
 /// The sampling interval.
-pub const PERIOD: Duration = Duration::from_secs(5);
+pub const SAMPLE_PERIOD: Duration = Duration::from_secs(5);
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Storage", "Network", "NetClients", "Containers", "Mesh"],
     commands: &[
-        predict::commands::ROWS,
-        health::commands::ROWS,
-        recover::commands::ROWS,
+        predict::commands::COMMANDS,
+        health::commands::COMMANDS,
+        recover::commands::COMMANDS,
     ],
     limits: &[predict::LIMITS, health::LIMITS, recover::LIMITS],
     ..SubsystemEntry::of(|cx| Box::new(Foresight::new(cx)))
@@ -68,7 +68,7 @@ impl Foresight {
             recovery: Recovery::new(settings.automatic),
             reserve: settings.reserve,
             due: match settings.is_on {
-                true => cx.now().next_multiple(PERIOD),
+                true => cx.now().next_multiple(SAMPLE_PERIOD),
                 false => Instant::FAR_FUTURE,
             },
             is_deferred: false,
@@ -91,7 +91,8 @@ impl Foresight {
         let now = cx.now();
         let late = now.since(self.due);
         // No interval is shorter than half a period, so that a late loop does not sample twice at once.
-        self.due = (now + Duration::from_nanos(PERIOD.as_nanos() / 2)).next_multiple(PERIOD);
+        self.due =
+            (now + Duration::from_nanos(SAMPLE_PERIOD.as_nanos() / 2)).next_multiple(SAMPLE_PERIOD);
         self.injection.step(cx);
         let mut totals = Totals::of_machine(cx);
         let mut gauges = health::signals::Gauges::default();

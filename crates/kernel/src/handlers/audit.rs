@@ -10,12 +10,12 @@ use alloc::collections::VecDeque;
 use rayos_base::capability::{Capability, CapabilityDenial};
 use rayos_base::fixed::Text;
 use rayos_base::metric::Usage;
-use rayos_base::sparse::Sparse;
+use rayos_base::sparse::SparseTable;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 
 /// Denials for the same reason within this time are merged.
-pub const MERGE_WITHIN: Duration = Duration::from_secs(1);
+pub const MERGE_WINDOW: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug)]
 pub struct AuditRecord {
@@ -63,11 +63,11 @@ pub struct Audit {
     next: u64,
     overwritten: u64,
     /// The latest denial of each tenant and quota.
-    quota_denials: Sparse<[Option<u64>; Resource::ALL.len()]>,
+    quota_denials: SparseTable<[Option<u64>; Resource::ALL.len()]>,
     /// The latest denial of each tenant and capability.
-    capability_denials: Sparse<[Option<u64>; Capability::ALL.len()]>,
+    capability_denials: SparseTable<[Option<u64>; Capability::ALL.len()]>,
     /// The latest audited use of each tenant and capability.
-    uses: Sparse<[Option<u64>; Capability::ALL.len()]>,
+    uses: SparseTable<[Option<u64>; Capability::ALL.len()]>,
 }
 
 impl Audit {
@@ -76,9 +76,9 @@ impl Audit {
             records: VecDeque::with_capacity(DEVICE_AUDIT_MAX),
             next: 0,
             overwritten: 0,
-            quota_denials: Sparse::default(),
-            capability_denials: Sparse::default(),
-            uses: Sparse::default(),
+            quota_denials: SparseTable::default(),
+            capability_denials: SparseTable::default(),
+            uses: SparseTable::default(),
         }
     }
 
@@ -93,7 +93,7 @@ impl Audit {
         let key = (error.tenant.index(), error.capability.index());
         let newest = self.capability_denials[key.0][key.1];
         if let Some(record) = newest.and_then(|number| self.find(number))
-            && now.since(record.at) < MERGE_WITHIN
+            && now.since(record.at) < MERGE_WINDOW
             && let AuditEvent::Forbidden { reason, times, .. } = &mut record.event
         {
             *reason = error.reason;
@@ -113,7 +113,7 @@ impl Audit {
         let key = (tenant.index(), capability.index());
         let newest = self.uses[key.0][key.1];
         if let Some(record) = newest.and_then(|number| self.find(number))
-            && now.since(record.at) < MERGE_WITHIN
+            && now.since(record.at) < MERGE_WINDOW
             && let AuditEvent::Used { times, .. } = &mut record.event
         {
             *times += 1;
@@ -129,7 +129,7 @@ impl Audit {
     fn on_denied(&mut self, now: Instant, error: &QuotaError) {
         let newest = self.quota_denials[error.tenant.index()][error.resource.index()];
         if let Some(record) = newest.and_then(|number| self.find(number))
-            && now.since(record.at) < MERGE_WITHIN
+            && now.since(record.at) < MERGE_WINDOW
             && let AuditEvent::Denied {
                 requested, times, ..
             } = &mut record.event

@@ -8,7 +8,7 @@ mod audit;
 pub mod limits;
 mod resource;
 
-pub use audit::{AuditEvent, AuditRecord, MERGE_WITHIN as DENIALS_MERGED_WITHIN};
+pub use audit::{AuditEvent, AuditRecord, MERGE_WINDOW as DENIAL_MERGE_WINDOW};
 pub use resource::{DeviceClass, InputKind, Operation, QuotaKind, Resource};
 
 use crate::handlers::limits::{
@@ -23,7 +23,7 @@ use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::fixed::Text;
 use rayos_base::limits::LINE_MAX;
 use rayos_base::metric::Usage;
-use rayos_base::sparse::Sparse;
+use rayos_base::sparse::SparseTable;
 use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
@@ -33,7 +33,7 @@ use rayos_drivers::limits::INPUT_TENANT_EVENTS_MAX;
 
 pub struct DeviceHandlers {
     /// Indexed by tenant.
-    tenants: Sparse<TenantState>,
+    tenants: SparseTable<TenantState>,
     grants: Grants,
     audit: Audit,
 }
@@ -93,7 +93,7 @@ struct Cost {
 
 impl DeviceHandlers {
     pub fn new() -> Self {
-        let mut tenants = Sparse::new(TenantState::new(Tenant::LAST));
+        let mut tenants = SparseTable::new(TenantState::new(Tenant::LAST));
         tenants[Tenant::KERNEL.index()] = TenantState::new(Tenant::KERNEL);
         Self {
             tenants,
@@ -222,7 +222,7 @@ impl DeviceHandlers {
 
     /// The standard tenants, and those that have used a device or have quotas of their own.
     pub fn tenants(&self) -> impl Iterator<Item = Tenant> {
-        let is_listed = |index| index < Tenant::STANDARD || self.tenants.get(index).is_some();
+        let is_listed = |index| index < Tenant::STANDARD_COUNT || self.tenants.get(index).is_some();
         Tenant::all().filter(move |tenant| is_listed(tenant.index()))
     }
 
@@ -288,7 +288,7 @@ impl DeviceHandlers {
     }
 
     /// Input events that were delivered to a tenant.
-    pub fn inputs(&self, tenant: Tenant, kind: InputKind) -> u64 {
+    pub fn input_count(&self, tenant: Tenant, kind: InputKind) -> u64 {
         self.tenants[tenant.index()].inputs[kind as usize]
     }
 

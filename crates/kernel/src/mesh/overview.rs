@@ -80,8 +80,8 @@ pub fn metrics<G: BackendGroups>(
             address.as_str(),
             counters.requests,
             it.rate.per_s(cx.now()),
-            counters.latency.per_mille(500),
-            counters.latency.per_mille(990),
+            counters.latency.quantile_per_mille(500),
+            counters.latency.quantile_per_mille(990),
             counters.refused + counters.broken + counters.server_errors
         });
     }

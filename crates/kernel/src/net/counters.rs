@@ -59,7 +59,7 @@ reasons! {
 pub struct DropCounters([u64; DropReason::ALL.len()]);
 
 impl DropCounters {
-    pub const fn count(&mut self, reason: DropReason) {
+    pub const fn increment(&mut self, reason: DropReason) {
         self.0[reason as usize] += 1;
     }
 
@@ -160,7 +160,7 @@ mod tests {
         let mut drops = DropCounters::default();
         for (index, reason) in DropReason::ALL.iter().enumerate() {
             assert_eq!(*reason as usize, index);
-            drops.count(*reason);
+            drops.increment(*reason);
             assert_eq!(drops[*reason], 1);
         }
         assert_eq!(drops.total(), DropReason::ALL.len() as u64);

@@ -66,7 +66,7 @@ impl Rx<'_> {
         });
         let now = self.tx.now;
         let (dhcp, outputs) = (&mut self.tx.stack.dhcp, &mut self.tx.stack.dhcp_outputs);
-        dhcp.command(interface, command, static_address, now, outputs)?;
+        dhcp.run_command(interface, command, static_address, now, outputs)?;
         self.apply_dhcp_outputs(interface);
         Ok(())
     }
@@ -157,7 +157,7 @@ impl Rx<'_> {
     /// Replaces the interface's IPv4 address.
     fn set_leased_address(&mut self, interface: usize, address: Ipv4Addr, length: u8) {
         let stack = &mut self.tx.stack;
-        stack.routes.remove(|route| is_leased(route, interface));
+        stack.routes.remove_if(|route| is_leased(route, interface));
         let Some(entry) = stack.interfaces.get_mut(interface) else {
             return;
         };
@@ -184,7 +184,7 @@ impl Rx<'_> {
                 entry.leased_mtu = None;
             }
         }
-        stack.routes.remove(|route| is_leased(route, interface));
+        stack.routes.remove_if(|route| is_leased(route, interface));
     }
 }
 

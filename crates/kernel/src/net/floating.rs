@@ -68,7 +68,7 @@ impl Network {
     }
 
     /// Buffers TCP segments for this address until `release_held`.
-    pub fn hold(&mut self, address: IpAddr) {
+    pub fn hold_segments(&mut self, address: IpAddr) {
         self.stack.floating.held = Some(HeldSegments {
             address,
             packets: Vec::new(),
@@ -144,8 +144,8 @@ impl Tx<'_> {
             bytes: segment.len(),
         };
         let header = Some(self.header(&path, &content))
-            .filter(|it| it.bytes() + segment.len() <= path.mtu)?;
-        let start = ETHERNET_HEADER_BYTES + header.bytes();
+            .filter(|it| it.header_len() + segment.len() <= path.mtu)?;
+        let start = ETHERNET_HEADER_BYTES + header.header_len();
         let mut buffer = self.allocate(path.interface, start + segment.len()).ok()?;
         let (head, payload) = buffer.bytes_mut().split_at_mut(start);
         header.emit(&mut head[ETHERNET_HEADER_BYTES..]);

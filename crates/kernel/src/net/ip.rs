@@ -249,7 +249,7 @@ pub struct OutgoingIpHeader {
 }
 
 impl OutgoingIpHeader {
-    pub const fn bytes(&self) -> usize {
+    pub const fn header_len(&self) -> usize {
         match self.destination {
             IpAddr::V4(_) => IPV4_HEADER_BYTES,
             IpAddr::V6(_) if self.fragment.is_some() => IPV6_HEADER_BYTES + FRAGMENT_HEADER_BYTES,
@@ -301,7 +301,7 @@ impl OutgoingIpHeader {
         packet.set_version(6);
         packet.set_traffic_class(self.ecn);
         packet.set_flow_label(0);
-        let payload_length = self.bytes() - IPV6_HEADER_BYTES + self.payload_bytes;
+        let payload_length = self.header_len() - IPV6_HEADER_BYTES + self.payload_bytes;
         packet.set_payload_len(payload_length as u16);
         packet.set_hop_limit(self.hop_limit);
         packet.set_src_addr(source);

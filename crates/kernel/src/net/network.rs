@@ -204,7 +204,7 @@ impl Network {
         rx.step_interfaces();
         rx.step_reassembly();
         rx.step_pings();
-        for interface in &rx.tx.stack.dhcp.due(now) {
+        for interface in &rx.tx.stack.dhcp.due_interfaces(now) {
             rx.step_dhcp(*interface, rayos_dhcp::DhcpInput::Timer);
         }
         rx.tx.stack.firewall.step(now);

@@ -193,7 +193,7 @@ impl Pings {
     }
 
     /// The next request that is due; call until it returns `None`.
-    pub fn due(&mut self, now: Instant) -> Option<EchoRequest> {
+    pub fn next_due(&mut self, now: Instant) -> Option<EchoRequest> {
         let mut ids: Vec<PingId, PINGS_MAX> = Vec::new();
         for (id, _) in self.pings.iter() {
             let pushed = ids.push(id);

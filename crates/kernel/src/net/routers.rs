@@ -221,7 +221,7 @@ impl RouterList {
     }
 
     /// Default routers, reachable ones first (RFC 4861 6.3.6).
-    pub fn defaults(&self) -> impl Iterator<Item = Ipv6Addr> {
+    pub fn default_routers(&self) -> impl Iterator<Item = Ipv6Addr> {
         let routers = self.in_order();
         let defaults = routers.filter(|router| router.default_until.is_some());
         defaults.map(|router| router.address)
@@ -235,7 +235,7 @@ impl RouterList {
     }
 
     /// Networks whose hosts are on the link.
-    pub fn on_link(&self) -> impl Iterator<Item = Prefix> {
+    pub fn on_link_prefixes(&self) -> impl Iterator<Item = Prefix> {
         let prefixes = self.known.iter().flat_map(|router| router.prefixes.iter());
         let on_link = prefixes.filter(|known| known.is_on_link);
         on_link.map(|known| known.prefix)

@@ -62,7 +62,7 @@ impl RouteTable {
     }
 
     /// Removes the routes for which `is_unwanted` is true.
-    pub fn remove(&mut self, mut is_unwanted: impl FnMut(&RouteEntry) -> bool) {
+    pub fn remove_if(&mut self, mut is_unwanted: impl FnMut(&RouteEntry) -> bool) {
         self.entries.retain(|entry| !is_unwanted(entry));
     }
 
@@ -193,7 +193,7 @@ mod tests {
         }
         assert_eq!(routes.add(entry("11.0.0.0", 8, None, 1)), Err(Full));
         assert_eq!(routes.usage().refused, Some(1));
-        routes.remove(|entry| entry.prefix.contains("10.0.3.9".parse().unwrap()));
+        routes.remove_if(|entry| entry.prefix.contains("10.0.3.9".parse().unwrap()));
         assert_eq!(routes.iter().count(), ROUTES_MAX - 1);
     }
 

@@ -153,7 +153,7 @@ impl Rx<'_> {
         iface.counters.received_frames += 1;
         iface.counters.received_bytes += bytes.len() as u64;
         if ingress.from == iface.mac || !ingress.from.is_unicast() {
-            iface.counters.received_drops.count(DropReason::Source);
+            iface.counters.received_drops.increment(DropReason::Source);
             return Disposition::Recycle;
         }
         match EthernetFrame::new_unchecked(bytes).ethertype() {

@@ -151,7 +151,7 @@ impl Tx<'_> {
         let header_bytes = segment.header.len();
         let content = IpParameters::new(protocol::TCP, header_bytes + total);
         let ip: OutgoingIpHeader = self.header(path, &content);
-        let start = ETHERNET_HEADER_BYTES + ip.bytes();
+        let start = ETHERNET_HEADER_BYTES + ip.header_len();
         // A payload of this size is in TCP's full-size chunks, never in a small buffer.
         let is_long = total >= TCP_CHUNK_BYTES;
         let hop = is_long

@@ -195,7 +195,7 @@ impl Slaac {
     }
 
     /// The next action; call until it returns `None`.
-    pub fn due(&mut self, now: Instant) -> Option<SlaacAction> {
+    pub fn next_due(&mut self, now: Instant) -> Option<SlaacAction> {
         self.expire(now);
         if core::mem::take(&mut self.has_changed) {
             return Some(SlaacAction::Changed);

@@ -135,8 +135,8 @@ impl Stack {
     pub fn count_drop(&mut self, interface: usize, direction: Direction, reason: DropReason) {
         if let Some(interface) = self.interfaces.get_mut(interface) {
             match direction {
-                Direction::In => interface.counters.received_drops.count(reason),
-                Direction::Out => interface.counters.sent_drops.count(reason),
+                Direction::In => interface.counters.received_drops.increment(reason),
+                Direction::Out => interface.counters.sent_drops.increment(reason),
             }
         }
     }
@@ -196,7 +196,7 @@ impl Rx<'_> {
         for index in 0..self.tx.stack.interfaces.len() {
             while let Some(iface) = self.tx.stack.interfaces.get_mut(index)
                 && iface.is_up
-                && let Some(due) = iface.slaac.due(now)
+                && let Some(due) = iface.slaac.next_due(now)
             {
                 let sent = match due {
                     SlaacAction::SendDadProbe(address) => self.tx.send_dad_probe(index, address),
@@ -226,14 +226,14 @@ impl Rx<'_> {
         let stack = &mut self.tx.stack;
         let is_of_routers =
             |route: &RouteEntry| route.interface == index && route.source == RouteSource::Router;
-        stack.routes.remove(is_of_routers);
+        stack.routes.remove_if(is_of_routers);
         let Some(iface) = stack.interfaces.get_mut(index) else {
             return;
         };
         let default_prefix = Prefix::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), 0);
         let routers = iface.slaac.routers();
-        let prefixes = routers.on_link().map(|prefix| (prefix, None));
-        let defaults = routers.defaults();
+        let prefixes = routers.on_link_prefixes().map(|prefix| (prefix, None));
+        let defaults = routers.default_routers();
         let defaults = defaults.map(|router| (default_prefix, Some(IpAddr::V6(router))));
         for (prefix, gateway) in prefixes.chain(defaults) {
             let added = stack.routes.add(RouteEntry {
@@ -275,7 +275,7 @@ impl Rx<'_> {
 
     pub(super) fn step_pings(&mut self) {
         let now = self.tx.now;
-        while let Some(due) = self.tx.stack.pings.due(now) {
+        while let Some(due) = self.tx.stack.pings.next_due(now) {
             if let Err(error) = self.tx.send_echo(&due) {
                 let reason = Unreachable::from_send_error(error);
                 self.tx.stack.pings.on_unsent(due.id, reason);

@@ -19,7 +19,7 @@ const BUFFER_BYTES_MIN: u64 = 512 << 10;
 const BUFFER_BYTES_MAX: u64 = 32 << 20;
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
-    commands: super::commands::ROWS,
+    commands: super::commands::COMMANDS,
     limits: &[
         crate::net::limits::LIMITS,
         rayos_tcp::limits::LIMITS,

@@ -1,7 +1,7 @@
 //! The transmit path: builds packets in place, checks them and submits them.
 
 use super::counters::DropReason;
-use super::fabric::{NICS, POOL};
+use super::fabric::{NIC_COUNT, POOL_OWNER};
 use super::frame_port::remote_port;
 use super::interface::{LOOPBACK, Medium};
 use super::ip::{Fragment, HOP_LIMIT, OutgoingIpHeader};
@@ -168,10 +168,10 @@ impl Tx<'_> {
         fill: &mut dyn FnMut(&mut [u8]),
     ) -> Result<(), SendError> {
         let header = self.header(path, &content);
-        if header.bytes() + content.bytes > path.mtu && content.protocol != protocol::TCP {
+        if header.header_len() + content.bytes > path.mtu && content.protocol != protocol::TCP {
             return self.send_in_fragments(path, content, fill);
         }
-        let start = ETHERNET_HEADER_BYTES + header.bytes();
+        let start = ETHERNET_HEADER_BYTES + header.header_len();
         let mut buffer = self.allocate(path.interface, start + content.bytes)?;
         let frame = buffer.bytes_mut();
         let (head, payload) = frame.split_at_mut(start);
@@ -252,7 +252,7 @@ impl Tx<'_> {
             offset: 0,
             has_more: true,
         });
-        let fragment_bytes = path.mtu.saturating_sub(header.bytes()) & !7;
+        let fragment_bytes = path.mtu.saturating_sub(header.header_len()) & !7;
         if fragment_bytes == 0 {
             return Err(self.count_drop(path.interface, DropReason::TooLarge, SendError::TooLarge));
         }
@@ -264,7 +264,7 @@ impl Tx<'_> {
                 offset,
                 has_more: offset + fragment_data.len() < whole.len(),
             });
-            let start = ETHERNET_HEADER_BYTES + header.bytes();
+            let start = ETHERNET_HEADER_BYTES + header.header_len();
             let mut buffer = self.allocate(path.interface, start + fragment_data.len())?;
             let (head, payload) = buffer.bytes_mut().split_at_mut(start);
             payload.copy_from_slice(fragment_data);
@@ -345,9 +345,9 @@ impl Tx<'_> {
             .map(|iface| iface.medium);
         let buffer = match medium {
             Some(Medium::Loopback) => self.stack.pools.take(bytes),
-            Some(Medium::Port(NICS..)) => {
+            Some(Medium::Port(NIC_COUNT..)) => {
                 let frame = self.stack.handoff.pool.take(bytes);
-                frame.map(|frame| PacketBuffer::from_nic(POOL, frame))
+                frame.map(|frame| PacketBuffer::from_nic(POOL_OWNER, frame))
             }
             Some(Medium::Port(index)) => self.nics.port(index).and_then(|port| {
                 let mut frame = port.take_frame(bytes)?;
@@ -371,7 +371,7 @@ impl Tx<'_> {
 
     /// A port outlives its device, so this also works for the frames of an unplugged NIC.
     pub(super) fn recycle_frame(&mut self, owner: usize, frame: Frame) {
-        if owner == POOL {
+        if owner == POOL_OWNER {
             self.stack.handoff.pool.put(frame);
         } else if let Some(port) = self.nics.port(owner) {
             port.recycle(frame);
@@ -476,7 +476,7 @@ impl Tx<'_> {
         iface.counters.sent_frames += 1;
         iface.counters.sent_bytes += bytes as u64;
         let medium = iface.medium;
-        if let Medium::Port(port @ ..NICS) = medium
+        if let Medium::Port(port @ ..NIC_COUNT) = medium
             && !self.stack.vm_nics.is_empty()
             && self.stack.vm_nics.deliver(port, buffer.bytes(), offload)
         {

@@ -25,7 +25,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         "Security", "Storage", "Network", "Cluster", "Database", "Notary", "Exporter",
     ],
     routes: &[LOG, metrics::OPENMETRICS_ROUTE, metrics::PROMETHEUS_ROUTE],
-    commands: super::commands::ROWS,
+    commands: super::commands::COMMANDS,
     limits: &[span::LIMITS],
     ..SubsystemEntry::of(|cx| {
         if cx.boot().config.is_observed_fully {

@@ -54,7 +54,7 @@ impl CorePolicy {
         let Some(schedule) = &mut self.schedule else {
             return;
         };
-        let mut priority = self.ordinary.highest().unwrap_or(PRIORITY_IDLE);
+        let mut priority = self.ordinary.highest_priority().unwrap_or(PRIORITY_IDLE);
         match last.task {
             Some(index) => schedule.set_awake(index.into(), is_awake, now.as_nanos()),
             None if is_awake => priority = priority.max(last.priority),

@@ -55,7 +55,7 @@ impl FixedPriority {
 
     /// The priority of the next thread.
     #[inline]
-    pub fn highest(&self) -> Option<u8> {
+    pub fn highest_priority(&self) -> Option<u8> {
         self.threads.last().map(|next| next.priority)
     }
 
@@ -75,7 +75,7 @@ impl Default for FixedPriority {
 impl SchedulingPolicy for FixedPriority {
     #[inline]
     fn add(&mut self, thread: Runnable, _now: Instant) -> bool {
-        if self.highest() < Some(thread.priority) {
+        if self.highest_priority() < Some(thread.priority) {
             return self.threads.push(thread).is_ok();
         }
         // Insert before threads of equal priority; the list is popped from the end, so this thread runs after them.

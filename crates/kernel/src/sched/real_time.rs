@@ -215,7 +215,7 @@ fn run_service(_: usize) {
 
 /// Spins until the job has used `total` processor time, or is dropped.
 fn compute(total: Nanos) {
-    let used = || with_schedule(|schedule, index, now| schedule.used(index, now)).flatten();
+    let used = || with_schedule(|schedule, index, now| schedule.cpu_time(index, now)).flatten();
     while used().is_some_and(|used| used < total) {
         spin();
     }

@@ -178,7 +178,7 @@ impl Profiler for Sampler {
     }
 
     fn visit_locks(&self, visit: &mut dyn FnMut(&LockWaits)) {
-        contention::sites().for_each(|site| visit(&site));
+        contention::wait_sites().for_each(|site| visit(&site));
     }
 
     fn visit_heap(&self, visit: &mut dyn FnMut(u64, &[u32])) {

@@ -128,7 +128,7 @@ fn start_thread(
 fn start_exceptions() -> Result<(), SelfTestError> {
     set_name("exceptions");
     let run = |core: usize| {
-        for vector in selftest::RAISED {
+        for vector in selftest::RAISABLE_VECTORS {
             record(selftest::raise(vector), u64::from(vector));
         }
         for vector in 0..32 {

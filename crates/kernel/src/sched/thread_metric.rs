@@ -3,10 +3,10 @@
 //! One test runs at a time, on one core, above all other ordinary threads.
 
 use super::real_time::NO_THREAD;
-use super::table;
 use crate::sched::semaphore::{Mailbox, Semaphore};
 use crate::sched::{
-    PRIORITY_WATCHDOG, SpawnOptions, ThreadId, isolation, park, sleep_until, unpark, yield_now,
+    PRIORITY_WATCHDOG, SpawnOptions, ThreadId, isolation, park, sleep_until, spawn, unpark,
+    yield_now,
 };
 use alloc::vec::Vec;
 use core::hint::black_box;

@@ -60,7 +60,7 @@ fn device_denials(handlers: &DeviceHandlers) -> u64 {
 fn tenants_with_admin(handlers: &DeviceHandlers) -> u32 {
     let grants = handlers.grants();
     let holds = |tenant: &Tenant| {
-        let held = grants.held(Subject::Tenant(*tenant));
+        let held = grants.held_capabilities(Subject::Tenant(*tenant));
         held.contains(Capability::Administer)
     };
     tenants(handlers).filter(holds).count() as u32

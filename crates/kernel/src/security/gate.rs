@@ -99,7 +99,7 @@ impl Security {
         let decision = self
             .policy
             .check(subject, verb, &Object::command(request.name));
-        self.policy.count(&decision);
+        self.policy.record_decision(&decision);
         if !decision.is_allowed() {
             return Err(GateDenial::Policy {
                 subject,
@@ -123,7 +123,7 @@ impl Security {
 
     /// Updates the masks that device operations are checked against, if the policy has changed
     /// or a tenant has got its first right.
-    pub fn enforce(&mut self, handlers: &mut DeviceHandlers) {
+    pub fn sync_masks(&mut self, handlers: &mut DeviceHandlers) {
         let state = (self.policy.epoch(), handlers.grants().subjects().len());
         let done = match self.enforced.replace(state) {
             Some((epoch, count)) if epoch == state.0 => count,

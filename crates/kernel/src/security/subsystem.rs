@@ -39,7 +39,7 @@ const AUDITED: [Option<Subject>; 2] = [Subject::console(2), Subject::console(3)]
 const SAVED_SEED: &str = "random seed";
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
-    commands: super::commands::ROWS,
+    commands: super::commands::COMMANDS,
     limits: &[
         crate::security::limits::LIMITS,
         rayos_policy::limits::LIMITS,
@@ -162,7 +162,7 @@ impl Security {
     /// Extends PCR 12 with the head of the trail when that is due.
     fn anchor(&mut self, now: Instant) {
         if let Some((anchor, sequence)) = self.anchoring
-            && self.measured.logged() >= sequence
+            && self.measured.logged_count() >= sequence
         {
             self.anchoring = None;
             let bank = match self.measured.root() {
@@ -226,7 +226,7 @@ impl Subsystem for Security {
     fn receive(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
         cx.handlers.grants_mut().on_time(now);
-        self.enforce(&mut cx.handlers);
+        self.sync_masks(&mut cx.handlers);
     }
 
     fn step(&mut self, cx: &mut KernelContext) {
@@ -321,7 +321,7 @@ impl Subsystem for Security {
         let full_name: Text<POLICY_NAME_MAX> = Text::format(format_args!("{full}"));
         let name = command_name(&full_name);
         // Permissions may have changed since the last command.
-        self.enforce(&mut cx.handlers);
+        self.sync_masks(&mut cx.handlers);
         let gate_request = GateRequest {
             subject: request.subject,
             name: &name,

@@ -30,7 +30,7 @@ impl Security {
         workload: &str,
     ) -> Result<(), String> {
         let decision = self.policy.check(subject, verb, object);
-        self.policy.count(&decision);
+        self.policy.record_decision(&decision);
         let event = || {
             let event = TrailEvent::new(Kind::Security, AuditVerb::Use, &object.to_string());
             event.by(subject).text(format_args!("{verb} by {workload}"))
@@ -55,7 +55,7 @@ impl Security {
         request: &CapabilityRequest,
         workload: &str,
     ) -> Result<(), String> {
-        self.enforce(handlers);
+        self.sync_masks(handlers);
         let (subject, name) = (request.subject, request.capability.name());
         let why = match handlers.grants().explain(now, request) {
             // These two errors are transient.
@@ -91,7 +91,7 @@ impl Security {
             .by(subject)
             .text(what);
         let decision = self.policy.check(subject, Verb::Execute, program);
-        self.policy.count(&decision);
+        self.policy.record_decision(&decision);
         if !decision.is_allowed() {
             self.record_denial(now, event);
             return Err(DENIED);
@@ -190,5 +190,5 @@ fn reset(cx: &mut KernelContext, tenant: Tenant, capabilities: CapabilitySet) {
     let set = grants.set_standing(now, Subject::KERNEL, subject, capabilities);
     invariant!(set.is_ok(), "a tenant counts as the last administrator");
     cx.handlers.reset_quotas(tenant, tenant);
-    cx.with(|security: &mut Security, cx| security.enforce(&mut cx.handlers));
+    cx.with(|security: &mut Security, cx| security.sync_masks(&mut cx.handlers));
 }

@@ -16,7 +16,7 @@ pub fn commands() -> impl Iterator<Item = &'static Command> + Clone {
 fn merge_rows() -> Vec<Command> {
     let registered = REGISTRY.iter().flat_map(|entry| entry.commands);
     let rows = || {
-        commands::ROWS
+        commands::COMMANDS
             .iter()
             .chain(registered.clone())
             .copied()

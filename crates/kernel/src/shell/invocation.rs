@@ -2,11 +2,13 @@
 
 use crate::shell::catalog;
 use crate::shell::suggest;
-use crate::subsystem::{Action, Argument, ArgumentKind, Call, Command, Failure, UsageLine, shown};
+use crate::subsystem::{
+    Action, Argument, ArgumentKind, Call, Command, Failure, UsageLine, excerpt,
+};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use rayos_base::closest::closest;
+use rayos_base::closest::closest_match;
 use rayos_base::limits::TENANTS_MAX;
 use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
@@ -52,7 +54,7 @@ fn check(call: &Call) -> Result<(), Failure> {
     let (command, action) = (call.command, call.action);
     for (index, word) in call.arguments.iter().enumerate() {
         let Some(argument) = argument_at(action, index) else {
-            let (word, usage) = (shown(word), UsageLine { command, action });
+            let (word, usage) = (excerpt(word), UsageLine { command, action });
             let text = format_args!("unexpected argument \"{word}\"; usage: {usage}");
             return Err(Failure::malformed(text));
         };
@@ -94,33 +96,33 @@ fn find_action<'a>(command: &'static Command, words: &'a [&'a str]) -> Result<Fo
 
 pub fn unknown_command(word: &str) -> Failure {
     let hint = suggest::command(word).map_or("see help".into(), did_you_mean);
-    let text = format_args!("unknown command \"{}\"; {hint}", shown(word));
+    let text = format_args!("unknown command \"{}\"; {hint}", excerpt(word));
     Failure::of(Verdict::Unknown, text)
 }
 
 pub fn unknown_action(command: &'static Command, word: &str) -> Failure {
-    let suggestion = closest(word, command.actions.iter().map(|action| action.name));
+    let suggestion = closest_match(word, command.actions.iter().map(|action| action.name));
     let hint = suggestion.map_or_else(|| expected_actions(command), did_you_mean);
-    let (word, name) = (shown(word), command.name);
+    let (word, name) = (excerpt(word), command.name);
     let text = format_args!("unknown subcommand \"{word}\" of {name}; {hint}");
     Failure::of(Verdict::Unknown, text)
 }
 
 fn check_kind(argument: &'static Argument, word: &str) -> Result<(), Failure> {
-    let excerpt = shown(word);
+    let excerpt = excerpt(word);
     let invalid = |hint: String| format!("invalid {} \"{excerpt}\"; {hint}", argument.name);
     let text = match argument.kind {
         ArgumentKind::Text | ArgumentKind::File | ArgumentKind::Phrase(_) => return Ok(()),
         ArgumentKind::Keyword(words) if words.contains(&word) => return Ok(()),
         ArgumentKind::Keyword([only]) => format!("unexpected \"{excerpt}\"; expected {only}"),
         ArgumentKind::Keyword(words) => {
-            let suggestion = closest(word, words.iter().copied());
+            let suggestion = closest_match(word, words.iter().copied());
             invalid(suggestion.map_or_else(|| expected(words), did_you_mean))
         }
         ArgumentKind::Command if catalog::find(word).is_some() => return Ok(()),
         ArgumentKind::Command => {
             let names = catalog::commands().map(|command| command.name);
-            invalid(closest(word, names).map_or("see help".into(), did_you_mean))
+            invalid(closest_match(word, names).map_or("see help".into(), did_you_mean))
         }
         ArgumentKind::Tenant { min } => match Tenant::parse(word) {
             Some(tenant) if tenant.index() >= min => return Ok(()),

@@ -1,7 +1,7 @@
 //! Suggestions for unknown commands.
 
 use crate::shell::catalog::commands;
-use rayos_base::closest::closest;
+use rayos_base::closest::closest_match;
 
 /// Command names of other systems, and their equivalents here.
 const EQUIVALENTS: [(&str, &str); 41] = [
@@ -51,7 +51,7 @@ const EQUIVALENTS: [(&str, &str); 41] = [
 /// The command that an unknown word most likely means.
 pub fn command(word: &str) -> Option<&'static str> {
     let equivalent = EQUIVALENTS.iter().find(|(name, _)| *name == word);
-    let closest = || closest(word, commands().map(|command| command.name));
+    let closest = || closest_match(word, commands().map(|command| command.name));
     equivalent.map(|(_, ours)| *ours).or_else(closest)
 }
 

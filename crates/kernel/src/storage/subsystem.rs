@@ -11,7 +11,7 @@ use rayos_base::time::Instant;
 use rayos_block::IoMemory;
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
-    commands: super::commands::ROWS,
+    commands: super::commands::COMMANDS,
     limits: &[
         crate::storage::limits::LIMITS,
         rayos_block::limits::LIMITS,

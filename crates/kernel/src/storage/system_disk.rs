@@ -114,7 +114,7 @@ impl SystemDisk {
             }
         }
         if let Some(error) = failed {
-            retry.begin(now);
+            retry.record_attempt(now);
             retry.is_due(now);
             let tried = bits(formatted);
             *self = Self::Failed {
@@ -302,7 +302,7 @@ impl SubsystemLogs {
             }
         });
         if log.may_reopen() && retry.is_due(now) {
-            let is_strict = retry.begin(now);
+            let is_strict = retry.record_attempt(now);
             log.reopen(is_strict);
         }
     }
@@ -523,7 +523,7 @@ mod tests {
             }
         }
         logs.get_mut(area).append(b"a knock")?;
-        while !logs.are_idle() || logs.get(area).durable().through() == Lsn(0) {
+        while !logs.are_idle() || logs.get(area).durable().last_lsn() == Lsn(0) {
             logs.send(NOW, rig);
             if let Some(done) = rig.complete_next() {
                 logs.on_done(NOW, done);

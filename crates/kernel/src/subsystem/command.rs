@@ -4,7 +4,7 @@ use super::context::KernelContext;
 use super::task::CommandOutcome;
 use core::fmt;
 use rayos_base::capability::{Capability, CapabilitySet};
-use rayos_base::failure::{Excerpt, Failure, shown};
+use rayos_base::failure::{Excerpt, Failure, excerpt};
 use rayos_base::report::Report;
 use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
@@ -340,7 +340,11 @@ pub const fn extend_command(name: &'static str, actions: &'static [Action]) -> C
 }
 
 /// The only action of a command without subcommands.
-pub const fn only(arguments: &'static [Argument], access: Access, run: ActionHandler) -> Action {
+pub const fn sole_action(
+    arguments: &'static [Argument],
+    access: Access,
+    run: ActionHandler,
+) -> Action {
     action("", "", arguments, access, run)
 }
 
@@ -414,7 +418,7 @@ impl<'a> Call<'a> {
 
     /// The argument at `index`, shortened for an error message; empty if absent.
     pub fn excerpt(&self, index: usize) -> Excerpt {
-        shown(self.text(index).unwrap_or_default())
+        excerpt(self.text(index).unwrap_or_default())
     }
 
     /// The error for a missing optional argument that the other arguments make necessary.
@@ -465,7 +469,7 @@ impl Permit {
 impl KernelContext {
     pub fn authorize(&mut self, request: &CommandRequest<'_>) -> Result<Permit, Failure> {
         let mut decision = Ok(());
-        self.each(|subsystem, cx| {
+        self.for_each(|subsystem, cx| {
             if decision.is_ok() {
                 decision = subsystem.authorize(cx, request);
             }

@@ -229,7 +229,7 @@ impl KernelContext {
     }
 
     /// Wakes all subsystems and runs `work` on each, in registry order.
-    pub fn each(&mut self, work: impl FnMut(&mut dyn Subsystem, &mut Self)) {
+    pub fn for_each(&mut self, work: impl FnMut(&mut dyn Subsystem, &mut Self)) {
         self.wake_all();
         self.each_awake(work);
     }
@@ -388,7 +388,7 @@ impl KernelContext {
         self.skip_pauses(now);
         let at = self.power_deadline().unwrap_or(now + POWER_TIMEOUT);
         self.pending_power = Some((action, at));
-        self.each(|subsystem, _| subsystem.quiesce());
+        self.for_each(|subsystem, _| subsystem.quiesce());
     }
 
     /// Acts like `poweroff force`, because a button press cannot be confirmed.

@@ -45,7 +45,7 @@ impl Jobs {
     }
 
     /// The number of queued and running jobs.
-    pub fn pending(&self) -> usize {
+    pub fn pending_count(&self) -> usize {
         self.pending.len()
     }
 

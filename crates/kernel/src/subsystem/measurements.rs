@@ -50,7 +50,7 @@ impl KernelContext {
             collections: before.collections + 1,
             measurements,
             last,
-            spent: before.spent.plus(last),
+            spent: before.spent.saturating_add(last),
             longest: before.longest.max(last),
         });
     }

@@ -24,7 +24,7 @@ pub use login::{Login, Pipe, SharedPipe};
 pub use machine::Machine;
 pub use machine::{DiskSummary, MachineSnapshot};
 pub use measurements::CollectionStats;
-pub use rayos_base::failure::{Failure, shown};
+pub use rayos_base::failure::{Failure, excerpt};
 pub use saved::SavedSettings;
 pub use task::{
     CommandOutcome, ContextOwner, DeferredAction, Task, TaskContext, TaskPurpose, Terminal,

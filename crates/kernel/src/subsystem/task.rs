@@ -217,7 +217,7 @@ impl TaskContext {
 
     /// Waits until `is_ready` holds or `READY_TIMEOUT` passes, so that a command right after boot is not rejected. The
     /// task's own timeout restarts afterwards.
-    pub async fn until(&mut self, is_ready: impl Fn(&KernelContext) -> bool) {
+    pub async fn wait_until(&mut self, is_ready: impl Fn(&KernelContext) -> bool) {
         let until = self.with(|cx, _| cx.now() + READY_TIMEOUT);
         self.0.polls_until.set(Some(until));
         task::until(|| self.with(|cx, _| cx.now() >= until || is_ready(cx))).await;

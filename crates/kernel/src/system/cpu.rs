@@ -5,12 +5,12 @@ use crate::subsystem::*;
 use rayos_base::fixed::Text;
 use rayos_base::report::{Report, Value};
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Machine,
     "cpu",
     "show the processor, its cores and security features",
     "busy and idle count since boot; load is that of the last second.",
-    &[only(&[], READ_ONLY, read_only(run))],
+    &[sole_action(&[], READ_ONLY, read_only(run))],
 )];
 
 fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {

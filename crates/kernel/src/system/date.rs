@@ -6,12 +6,12 @@ use rayos_base::report::Report;
 use rayos_base::report::Value;
 use rayos_base::wall_time::WallTime;
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Machine,
     "date",
     "show the date and time",
     "The time is UTC. It comes from the real-time clock, and then from a time server (NTP) if ntp=SERVER or the DHCP server names one.",
-    &[only(&[], READ_ONLY, read_only(run))],
+    &[sole_action(&[], READ_ONLY, read_only(run))],
 )];
 
 fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {

@@ -14,7 +14,7 @@ use rayos_base::unit::Unit;
 const TENANT: ArgumentKind = ArgumentKind::Tenant { min: 0 };
 const QUOTA: ArgumentKind = ArgumentKind::Keyword(&Resource::NAMES);
 
-pub const ROWS: CommandTable = &[extend_command(
+pub const COMMANDS: CommandTable = &[extend_command(
     "device",
     actions! {
         "quota" [optional("TENANT", TENANT)]
@@ -74,7 +74,7 @@ fn selected_tenants(
 fn report_inputs(handlers: &DeviceHandlers, wanted: Option<Tenant>, report: &mut Report) {
     let mut table = report.table("input events", columns![tenant key mouse touch]);
     for tenant in selected_tenants(handlers, wanted) {
-        let [key, mouse, touch] = InputKind::ALL.map(|kind| handlers.inputs(tenant, kind));
+        let [key, mouse, touch] = InputKind::ALL.map(|kind| handlers.input_count(tenant, kind));
         table.row(cells! { tenant.index(), key, mouse, touch });
     }
 }

@@ -10,7 +10,7 @@ use alloc::{format, vec};
 use rayos_base::report::Report;
 use rayos_fat::files;
 
-pub const ROWS: CommandTable = &[extend_command(
+pub const COMMANDS: CommandTable = &[extend_command(
     "device",
     actions! {
         "report" [] "show which hardware works and which lacks a driver", READ_ONLY, read_only(show);

@@ -6,7 +6,7 @@ use rayos_base::input::event;
 use rayos_base::report::Report;
 use rayos_base::report::Value;
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Machine,
     "input",
     "show events from mice, tablets and touch screens",
@@ -34,8 +34,8 @@ fn events(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
     let mut table = report.table("events", columns![device kind code value]);
     for input in cx.get::<Observer>().pointers.iter() {
         let kind = match input.kind {
-            event::KEY => "button",
-            event::RELATIVE => "move",
+            event::EV_KEY => "button",
+            event::EV_REL => "move",
             _ => "place",
         };
         table.row(cells! {

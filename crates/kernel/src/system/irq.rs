@@ -4,12 +4,12 @@ use crate::subsystem::*;
 use rayos_base::report::Report;
 use rayos_base::report::Value;
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Machine,
     "irq",
     "show interrupt and exception counts by source",
     "",
-    &[only(&[], READ_ONLY, read_only(run))],
+    &[sole_action(&[], READ_ONLY, read_only(run))],
 )];
 
 fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {

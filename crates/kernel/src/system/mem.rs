@@ -24,7 +24,7 @@ const REGION_MIB: Argument = optional(
 );
 const NO_MEMORY: &str = "not enough free memory for the region; see mem";
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Machine,
     "mem",
     "show memory use",

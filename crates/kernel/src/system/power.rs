@@ -14,20 +14,20 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(300);
 const HOW: Argument = optional("HOW", ArgumentKind::Keyword(&[DRAIN, overwrite::FORCE]));
 const NOTE: &str = "Add drain to move scheduled containers to other nodes first. Add force to do without that, or if the cluster would lose its majority.";
 
-pub const ROWS: CommandTable = &[
+pub const COMMANDS: CommandTable = &[
     command(
         Group::Machine,
         "reboot",
         "reboot the machine",
         NOTE,
-        &[only(&[HOW], ADMINISTER, change(reboot))],
+        &[sole_action(&[HOW], ADMINISTER, change(reboot))],
     ),
     command(
         Group::Machine,
         "poweroff",
         "power off the machine",
         NOTE,
-        &[only(&[HOW], ADMINISTER, change(power_off))],
+        &[sole_action(&[HOW], ADMINISTER, change(power_off))],
     ),
 ];
 

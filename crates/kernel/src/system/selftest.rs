@@ -23,7 +23,7 @@ const JOB_SECONDS: ArgumentKind = ArgumentKind::Number {
     max: JOB_SECONDS_MAX,
 };
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Machine,
     "selftest",
     "test the running machine",

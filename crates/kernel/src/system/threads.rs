@@ -3,12 +3,12 @@
 use crate::subsystem::*;
 use rayos_base::report::Report;
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Machine,
     "threads",
     "show the threads with their state, CPU time and stacks",
     "",
-    &[only(&[], READ_ONLY, read_only(run))],
+    &[sole_action(&[], READ_ONLY, read_only(run))],
 )];
 
 fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {

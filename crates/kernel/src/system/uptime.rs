@@ -5,12 +5,12 @@ use rayos_base::report::Report;
 use rayos_base::time::Instant;
 use rayos_base::wall_time::WallTime;
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Machine,
     "uptime",
     "show how long the kernel has been running",
     "",
-    &[only(&[], READ_ONLY, read_only(run))],
+    &[sole_action(&[], READ_ONLY, read_only(run))],
 )];
 
 fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {

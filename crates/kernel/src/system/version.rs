@@ -4,12 +4,12 @@ use crate::config::VERSION;
 use crate::subsystem::*;
 use rayos_base::report::Report;
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Machine,
     "version",
     "show the version and how the kernel was built",
     "",
-    &[only(&[], READ_ONLY, read_only(run))],
+    &[sole_action(&[], READ_ONLY, read_only(run))],
 )];
 
 fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {

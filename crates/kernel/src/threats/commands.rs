@@ -23,7 +23,7 @@ const NUMBER: Argument = required(
     },
 );
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Security,
     "threat",
     "detect attacks and respond to them",
@@ -112,7 +112,7 @@ fn baselines(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
         columns![target sign now usual limit unit state],
     );
     for watch in &cx.get::<Threats>().watches {
-        if let DetectionMethod::Baseline(allowance) = watch.sign.test() {
+        if let DetectionMethod::Baseline(allowance) = watch.sign.detection_method() {
             let [level, usual, limit] = watch.baseline.view(allowance);
             let state = match watch.baseline.is_learning(allowance) {
                 true => "learning",
@@ -143,7 +143,7 @@ fn target(call: &Call, index: usize) -> Result<Suspect, Failure> {
     suspect.ok_or_else(|| {
         Failure::malformed(format_args!(
             "invalid TARGET \"{}\"; expected an IP address, container:NAME, vm:NAME or node",
-            shown(word)
+            excerpt(word)
         ))
     })
 }

@@ -40,7 +40,7 @@ limits! {
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Security", "Network", "Cluster", "Containers", "Guests"],
-    commands: &[commands::ROWS],
+    commands: &[commands::COMMANDS],
     limits: &[LIMITS, signs::LIMITS, evidence::LIMITS],
     ..SubsystemEntry::of(|cx| Box::new(Threats::new(cx)))
 };
@@ -200,7 +200,7 @@ impl Threats {
         suspect: Suspect,
         attempt: ThreatAttempt,
     ) {
-        let DetectionMethod::Tally(mut tolerance) = sign.test() else {
+        let DetectionMethod::Tally(mut tolerance) = sign.detection_method() else {
             return;
         };
         if !sign.is_forgeable() && self.action(ThreatResponse::Monitor, &suspect).is_some() {

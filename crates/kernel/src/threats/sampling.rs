@@ -7,7 +7,7 @@
 //! cannot raise it quickly.
 
 use super::Threats;
-use super::signs::{DetectionMethod, HOARDING_FLOOR, Sign, ThreatAttempt};
+use super::signs::{DetectionMethod, HOARDING_CONNECTIONS_MIN, Sign, ThreatAttempt};
 use crate::net::network::Network;
 use crate::security::Security;
 use crate::subsystem::KernelContext;
@@ -78,7 +78,7 @@ impl Round<'_> {
     /// Feeds a sample to the watch that was visited last.
     fn evaluate(&mut self, amount: u64, blamed: &Suspect) {
         let watch = &mut self.watches[self.done - 1];
-        let is_found = match watch.sign.test() {
+        let is_found = match watch.sign.detection_method() {
             // Check the sample too, because the average stays high for a while after a burst.
             DetectionMethod::Baseline(it) => {
                 watch.baseline.add(amount, self.span, it) && amount > it.floor
@@ -108,7 +108,7 @@ impl Round<'_> {
 
     fn network(&mut self, network: &Network, handshakes: &mut (u64, u64)) {
         let (node, program) = (&Suspect::Node, &Digest::default());
-        let (begun, completed) = network.tcp().handshakes();
+        let (begun, completed) = network.tcp().handshake_counts();
         let unfinished = (begun - handshakes.0).saturating_sub(completed - handshakes.1);
         *handshakes = (begun, completed);
         self.next(Sign::SynFlood, node, program);
@@ -121,7 +121,7 @@ impl Round<'_> {
         );
         self.evaluate(denied, node);
         self.next(Sign::Hoarding, node, program);
-        match network.tcp().top_client(HOARDING_FLOOR as usize) {
+        match network.tcp().top_client(HOARDING_CONNECTIONS_MIN as usize) {
             Some((client, held)) => self.evaluate(held as u64, &Suspect::Address(client)),
             None => self.evaluate(0, node),
         }
@@ -165,7 +165,7 @@ impl Threats {
         }
         for (sign, suspect, amount) in found {
             let times = ThreatAttempt::Times(amount.try_into().unwrap_or(u16::MAX));
-            match sign.test() {
+            match sign.detection_method() {
                 DetectionMethod::Tally(_) => self.count(cx, now, sign, suspect, times),
                 DetectionMethod::Baseline(_) => self.on_finding(cx, now, sign, suspect, amount),
             }
@@ -196,7 +196,7 @@ impl Baseline {
         let amount = amount.min(u64::from(u32::MAX)) << FRACTION_BITS;
         self.level = (self.level * (AVERAGED - 1) + amount) / AVERAGED;
         let is_learning = self.is_learning(allowance);
-        self.watched = self.watched.plus(span);
+        self.watched = self.watched.saturating_add(span);
         if is_learning {
             self.normal = self.normal.max(self.level);
             return false;

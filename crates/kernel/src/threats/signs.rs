@@ -85,7 +85,7 @@ const fn baseline(floor: u64, budget: u64, learning_seconds: u32) -> DetectionMe
 /// Seconds after a workload first runs in which its baseline is learned without alarms.
 const LEARNING_SECONDS: u32 = 300;
 /// Clients that hold fewer connections are ignored.
-pub const HOARDING_FLOOR: u64 = 256;
+pub const HOARDING_CONNECTIONS_MIN: u64 = 256;
 
 macro_rules! signs {
     ($( $sign:ident $name:literal $unit:literal $test:expr, $response:ident; )+) => {
@@ -104,7 +104,7 @@ macro_rules! signs {
                 match self { $( Self::$sign => $unit, )+ }
             }
 
-            pub const fn test(self) -> DetectionMethod {
+            pub const fn detection_method(self) -> DetectionMethod {
                 match self { $( Self::$sign => $test, )+ }
             }
 
@@ -130,7 +130,7 @@ signs! {
     DeniedConnections "denied-connections" "different destinations" tally(6, 600), Quarantine;
     SynFlood "syn-flood" "unfinished handshakes/s" baseline(20, 100, 0), Alert;
     PacketFlood "packet-flood" "denied packets/s" baseline(200, 1000, 0), Alert;
-    Hoarding "hoarding" "connections" baseline(HOARDING_FLOOR, 1000, 0), Throttle;
+    Hoarding "hoarding" "connections" baseline(HOARDING_CONNECTIONS_MIN, 1000, 0), Throttle;
     Upload "upload" "KiB/s" baseline(8, 4096, LEARNING_SECONDS), Quarantine;
     MiningProtocol "mining-protocol" "Stratum request" tally(1, 1), Kill;
     Computing "computing" "% of a core" baseline(20, 2000, LEARNING_SECONDS), Throttle;

@@ -18,7 +18,7 @@ use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::failure::Failure;
 use rayos_block::region::DiskRegion;
 use rayos_block::{IoOwner, IoRequest};
-use rayos_partition::{BOOT_STATE_AT, UPDATE_SLOT_SECTORS};
+use rayos_partition::{BOOT_STATE_SECTOR, UPDATE_SLOT_SECTORS};
 
 const TABLE_HEADER_AT: u64 = 1;
 
@@ -45,14 +45,14 @@ impl UpdateArea {
 
     pub async fn state(self, cx: &mut TaskContext) -> Result<BootState, Failure> {
         let header = self.read(cx, TABLE_HEADER_AT, SECTOR_BYTES).await?;
-        let sector = self.read(cx, BOOT_STATE_AT, SECTOR_BYTES).await?;
+        let sector = self.read(cx, BOOT_STATE_SECTOR, SECTOR_BYTES).await?;
         Ok(BootState::parse(&header, &sector).ok_or("cannot read the boot state")?)
     }
 
     /// Flushes earlier writes, then writes the state durably.
     pub async fn set_state(self, cx: &mut TaskContext, state: &BootState) -> Result<(), Failure> {
         self.flush(cx).await?;
-        self.write(cx, BOOT_STATE_AT, &state.emit()).await?;
+        self.write(cx, BOOT_STATE_SECTOR, &state.emit()).await?;
         self.flush(cx).await
     }
 

@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 const NO_AREA: &str =
     "this node was not installed on its disk, so it takes no updates; see install";
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Machine,
     "update",
     "update the kernel of an installed node",
@@ -31,7 +31,7 @@ pub const ROWS: CommandTable = &[command(
 )];
 
 async fn area(cx: &mut TaskContext) -> Option<UpdateArea> {
-    cx.until(is_ready).await;
+    cx.wait_until(is_ready).await;
     cx.with(|kernel, _| UpdateArea::find(kernel))
 }
 

@@ -26,7 +26,7 @@ use rayos_drivers::controller::printable;
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Storage", "Network"],
-    commands: &[commands::ROWS],
+    commands: &[commands::COMMANDS],
     ..SubsystemEntry::of(|_| Box::<Updates>::default())
 };
 
@@ -101,7 +101,7 @@ async fn run_trial(mut cx: TaskContext, area: UpdateArea) -> Result<(), Failure>
             cx.with(|kernel, _| kernel.request_power(PowerAction::Reboot));
             return Ok(());
         }
-        cx.until(&is_ready).await;
+        cx.wait_until(&is_ready).await;
     }
     (state.good, state.trial) = (core::mem::take(&mut state.new), UpdateTrial::None);
     area.set_state(&mut cx, &state).await?;

@@ -104,7 +104,7 @@ impl Connection {
 }
 
 impl S3Server {
-    pub fn requests(&self) -> usize {
+    pub fn active_request_count(&self) -> usize {
         self.connections.len()
     }
 

@@ -5,7 +5,7 @@ mod runs;
 mod simulation;
 
 use super::*;
-use crate::chunk::{BLOCK_BYTES, CHUNK_BYTES, CHUNKS};
+use crate::chunk::{BLOCK_BYTES, CHUNK_BYTES, CHUNK_COUNT};
 use crate::error::ObjectStoreError;
 use crate::map::{Consistency, PlacementMap};
 use crate::node::ReplicaState;
@@ -15,7 +15,7 @@ use simulation::{Bug, Simulation};
 use std::collections::BTreeSet;
 
 fn sim_with_volume(hosts: usize) -> (Simulation, u64) {
-    let mut sim = Simulation::new(1, hosts, &PlacementMap::new(1, 3, CHUNKS));
+    let mut sim = Simulation::new(1, hosts, &PlacementMap::new(1, 3, CHUNK_COUNT));
     let id = create(&mut sim, "disk", 32 << 20).unwrap();
     (sim, id)
 }
@@ -184,7 +184,7 @@ fn deleted_and_unfinished_data_is_freed_also_on_a_node_that_was_away() {
 #[test]
 fn a_node_that_comes_back_compares_only_the_objects_that_it_may_have_missed() {
     const OLD_CHUNKS: usize = 200;
-    let mut sim = Simulation::new(1, 3, &PlacementMap::new(1, 3, CHUNKS));
+    let mut sim = Simulation::new(1, 3, &PlacementMap::new(1, 3, CHUNK_COUNT));
     let put = |sim: &mut Simulation, path: &'static str, chunks: usize| {
         let data = vec![7; chunks * CHUNK_BYTES];
         let put =

@@ -1,6 +1,6 @@
 //! Engines on a simulated network, disks and store, all from one seed.
 
-use crate::catalog::{Catalog, CatalogSwap, MAP, decode, encode};
+use crate::catalog::{Catalog, CatalogSwap, MAP_FIELD, decode, encode};
 use crate::chunk::{BLOCK_BYTES, StampedBlocks};
 use crate::error::ObjectStoreError;
 use crate::map::{PlacementMap, ShardSet};
@@ -90,7 +90,7 @@ impl Simulation {
             events: BTreeMap::new(),
         };
         sim.commit(CatalogSwap {
-            writes: vec![(MAP.into(), encode(map))],
+            writes: vec![(MAP_FIELD.into(), encode(map))],
             ..CatalogSwap::default()
         });
         (0..hosts).for_each(|host| sim.boot(host));

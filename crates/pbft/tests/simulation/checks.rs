@@ -1,7 +1,7 @@
 //! Invariants of the honest members, whatever the others do.
 
 use crate::keys::FakeKeyring;
-use crate::owners::planned;
+use crate::owners::planned_change;
 use crate::world::Plan;
 use rayos_pbft::{Bft, DecidedBatch, EntryCertificate, EpochChain, Keyring, LedgerState};
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,7 +38,8 @@ impl Checks {
         self.on_state(bft.state())?;
         self.entries = self.entries.max(view.entries);
         while let Some(last) = bft.epochs().handovers().get(self.lineage.handovers().len()) {
-            let is_planned = last.state.agreed_change == planned(plan, self.lineage.current());
+            let is_planned =
+                last.state.agreed_change == planned_change(plan, self.lineage.current());
             self.lineage.push(last.clone());
             if !is_planned || !self.lineage.is_valid(&FakeKeyring::default()) {
                 return Err(format!(

@@ -8,7 +8,7 @@ use rayos_base::time::Instant;
 use rayos_pbft::{LedgerEpoch, LedgerMemberChange, LedgerMembers};
 
 /// The change that all honest owners want in this epoch. It keeps the number of Byzantine members tolerable.
-pub fn planned(plan: &Plan, epoch: &LedgerEpoch) -> Option<LedgerMemberChange> {
+pub fn planned_change(plan: &Plan, epoch: &LedgerEpoch) -> Option<LedgerMemberChange> {
     let mut prng = Prng::new(epoch.domain[0].into());
     let changes = (0..8).map(|_| {
         let node = prng.below((plan.initial_members + plan.spares) as u64) as u8;
@@ -88,7 +88,7 @@ impl World {
             let epoch = bft.epochs().current();
             let mut nodes = epoch.members.list().iter().map(|it| it.node);
             let change = match plan.is_honest(index) {
-                true => planned(&plan, epoch),
+                true => planned_change(&plan, epoch),
                 false => nodes
                     .find(|it| plan.is_honest((*it).into()))
                     .map(LedgerMemberChange::Remove),

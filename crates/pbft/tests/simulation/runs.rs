@@ -78,7 +78,7 @@ fn honest_members_keep_one_ledger_for_any_seed() {
 }
 
 /// Runs `plan` for 20 s and returns the first violation.
-pub fn find(prng: Prng, plan: Plan) -> Option<String> {
+pub fn find_violation(prng: Prng, plan: Plan) -> Option<String> {
     let mut world = World::new(prng, plan);
     world.run_until(20 * SECOND).err()
 }
@@ -100,7 +100,7 @@ fn too_many_byzantine_members_fail_the_checks() {
                 lost: 0,
                 ..plan(&mut prng, members, byzantine)
             };
-            Some((seed, find(prng, plan)?))
+            Some((seed, find_violation(prng, plan)?))
         });
         let (seed, why) =
             found.unwrap_or_else(|| panic!("{byzantine} of {members} change nothing"));

@@ -374,7 +374,7 @@ impl World {
         node.party = None;
         node.flushing = None;
         node.read = None;
-        let (durable, last) = (node.disk.durable().through().0, node.disk.last_lsn().0);
+        let (durable, last) = (node.disk.durable().last_lsn().0, node.disk.last_lsn().0);
         let survivor = durable + self.prng.below(last - durable + 1);
         node.disk.crash(Lsn(survivor));
         if self.plan.bug == Some(Bug::FlushesAreIgnored) {

@@ -130,7 +130,7 @@ impl BulkStreams {
     }
 
     /// Written bytes that have not reached the other node; the rest of `BULK_WINDOW_BYTES` is free.
-    pub fn unacked(&self, id: BulkId) -> usize {
+    pub fn unacked_bytes(&self, id: BulkId) -> usize {
         let found = self.streams.iter().find(|it| it.id == id);
         found.map_or(0, BulkStream::unacked)
     }
@@ -193,7 +193,7 @@ impl BulkStreams {
         let finished = self.streams.extract_if(.., |it| it.is_finished());
         for id in finished.map(|it| it.id).chain(self.unknown.drain(..)) {
             // If this is lost, the peer's next message triggers it again.
-            sink(id.node, &BulkHeader::closed(id).bytes());
+            sink(id.node, &BulkHeader::closed(id).to_bytes());
         }
         for stream in &mut self.streams {
             stream.transmit(sink);
@@ -264,7 +264,7 @@ impl BulkHeader {
         (bytes.len() <= DATA_BYTES).then_some((header, bytes))
     }
 
-    pub fn bytes(&self) -> [u8; HEADER_BYTES] {
+    pub fn to_bytes(&self) -> [u8; HEADER_BYTES] {
         let mut bytes = [0; HEADER_BYTES];
         bytes[0] = match self.kind {
             BulkMessageKind::Data => 0,
@@ -463,7 +463,7 @@ impl BulkStream {
             received: self.received(),
             read: self.read,
         }
-        .bytes()
+        .to_bytes()
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Instant> {

@@ -247,7 +247,7 @@ pub fn send_flush(apic_id: u32) {
 }
 
 /// Sends a non-maskable interrupt.
-pub fn send_non_maskable(apic_id: u32) {
+pub fn send_nmi(apic_id: u32) {
     send(apic_id, ASSERT | NON_MASKABLE);
 }
 

@@ -9,7 +9,7 @@ use x86_64::structures::gdt::{Descriptor, GlobalDescriptorTable, SegmentSelector
 use x86_64::structures::tss::TaskStateSegment;
 
 /// Exceptions with a stack of their own, in case the interrupted one is unusable.
-pub const EXCEPTION_STACKS: usize = 4;
+pub const EXCEPTION_STACK_COUNT: usize = 4;
 
 /// The index in the interrupt stack table, counted from 1.
 #[derive(Clone, Copy)]
@@ -41,15 +41,15 @@ static EARLY_STACK: EarlyStack = EarlyStack {
 pub fn load_early() {
     let bottom = VirtAddr::from_ptr(&raw const EARLY_STACK);
     let top = (bottom + size_of::<EarlyStack>() as u64).as_u64();
-    load_slot(CORES_MAX, [top; EXCEPTION_STACKS]);
+    load_slot(CORES_MAX, [top; EXCEPTION_STACK_COUNT]);
 }
 
 /// Loads the running core's own tables; `tops` are the ends of its exception stacks.
-pub fn load(core: usize, tops: [u64; EXCEPTION_STACKS]) {
+pub fn load(core: usize, tops: [u64; EXCEPTION_STACK_COUNT]) {
     load_slot(core, tops);
 }
 
-fn load_slot(slot: usize, tops: [u64; EXCEPTION_STACKS]) {
+fn load_slot(slot: usize, tops: [u64; EXCEPTION_STACK_COUNT]) {
     let tables = TABLES[slot].call_once(|| {
         let mut task = TaskStateSegment::new();
         let mut stacks = task.interrupt_stack_table;

@@ -4,7 +4,7 @@ use super::vectors::{DEVICE_FIRST, DEVICE_LAST, EXCEPTION_NAMES, LEGACY_FIRST, S
 use super::view::{InterruptView, InterruptsView};
 use super::{apic, core_local};
 use core::sync::atomic::{AtomicU64, Ordering::*};
-use rayos_base::late::Late;
+use rayos_base::late::LateInit;
 use rayos_base::sync::IrqLock;
 
 #[derive(Clone, Copy)]
@@ -18,19 +18,19 @@ struct Handler {
 }
 
 struct Entry {
-    handler: IrqLock<Late<Handler>>,
+    handler: IrqLock<LateInit<Handler>>,
     count: AtomicU64,
 }
 
 static ENTRIES: [Entry; 256] = [const {
     Entry {
-        handler: IrqLock::new(Late::new()),
+        handler: IrqLock::new(LateInit::new()),
         count: AtomicU64::new(0),
     }
 }; 256];
 
 /// Sets the handler of a fixed vector (timer, reschedule).
-pub fn set(vector: u8, source: &'static str, run: fn(usize)) {
+pub fn set_handler(vector: u8, source: &'static str, run: fn(usize)) {
     let handler = Handler {
         source,
         line: None,
@@ -75,7 +75,7 @@ pub fn allocate(
 pub fn release(vector: u8) {
     if (DEVICE_FIRST..=DEVICE_LAST).contains(&vector) {
         let entry = &ENTRIES[usize::from(vector)];
-        entry.handler.with(Late::take);
+        entry.handler.with(LateInit::take);
         entry.count.store(0, Relaxed);
     }
 }

@@ -10,7 +10,7 @@ use x86_64::registers::control::{Cr0, Cr0Flags};
 
 /// Exceptions that the test can raise. The stubs of all others are entered with a
 /// fabricated frame.
-pub const RAISED: [u8; 9] = [0, 1, 2, 3, 6, 7, 13, 14, 16];
+pub const RAISABLE_VECTORS: [u8; 9] = [0, 1, 2, 3, 6, 7, 13, 14, 16];
 
 const NONE_SEEN: u64 = u64::MAX;
 
@@ -42,7 +42,7 @@ macro_rules! raise {
     }};
 }
 
-/// Raises one of `RAISED`; true if exactly that exception arrived with the right error
+/// Raises one of `RAISABLE_VECTORS`; true if exactly that exception arrived with the right error
 /// code.
 pub fn raise(vector: u8) -> bool {
     without_interrupts(|| match vector {
@@ -109,7 +109,7 @@ fn non_maskable_arrives() -> bool {
     // An NMI can arrive anywhere, so there is no resume address.
     local.resume_at.store(0, Relaxed);
     local.expected_exception.store(3, Relaxed);
-    apic::send_non_maskable(apic::id());
+    apic::send_nmi(apic::id());
     let deadline = super::clock::now() + Duration::from_millis(100);
     while super::clock::now() < deadline && local.seen_error.load(Relaxed) == NONE_SEEN {
         core::hint::spin_loop();

@@ -1,6 +1,6 @@
 //! Starts the other cores: the trampoline from real mode into the kernel.
 //!
-//! The trampoline is copied to a page below 1 MiB. Its parameters follow at `PARAMETERS`:
+//! The trampoline is copied to a page below 1 MiB. Its parameters follow at `PARAMETERS_OFFSET`:
 //! page tables, entry point, and a stack for each core.
 
 use super::context::ThreadEntry;
@@ -98,7 +98,7 @@ unsafe extern "C" {
 }
 
 /// The offset of the parameters in the page.
-pub const PARAMETERS: usize = 0x800;
+pub const PARAMETERS_OFFSET: usize = 0x800;
 
 /// The trampoline reads these fields at fixed offsets.
 #[repr(C)]
@@ -112,10 +112,13 @@ pub struct TrampolineParameters {
     stacks: [u64; CORES_MAX],
 }
 
-const _: () = assert!(core::mem::offset_of!(TrampolineParameters, count) == 0x810 - PARAMETERS);
-const _: () = assert!(core::mem::offset_of!(TrampolineParameters, apic_ids) == 0x820 - PARAMETERS);
-const _: () = assert!(core::mem::offset_of!(TrampolineParameters, stacks) == 0x900 - PARAMETERS);
-const _: () = assert!(PARAMETERS + size_of::<TrampolineParameters>() <= 4096);
+const _: () =
+    assert!(core::mem::offset_of!(TrampolineParameters, count) == 0x810 - PARAMETERS_OFFSET);
+const _: () =
+    assert!(core::mem::offset_of!(TrampolineParameters, apic_ids) == 0x820 - PARAMETERS_OFFSET);
+const _: () =
+    assert!(core::mem::offset_of!(TrampolineParameters, stacks) == 0x900 - PARAMETERS_OFFSET);
+const _: () = assert!(PARAMETERS_OFFSET + size_of::<TrampolineParameters>() <= 4096);
 
 impl TrampolineParameters {
     /// `cores` has the local APIC ID and stack top of each core; entry 0, the boot core, is
@@ -141,7 +144,7 @@ impl TrampolineParameters {
     pub fn page(&self) -> [u8; 4096] {
         let code = trampoline();
         invariant!(
-            code.len() <= PARAMETERS,
+            code.len() <= PARAMETERS_OFFSET,
             "the trampoline has outgrown its page"
         );
         let mut page = [0; 4096];
@@ -150,7 +153,7 @@ impl TrampolineParameters {
         let bytes = unsafe {
             core::slice::from_raw_parts((&raw const *self).cast::<u8>(), size_of::<Self>())
         };
-        page[PARAMETERS..PARAMETERS + bytes.len()].copy_from_slice(bytes);
+        page[PARAMETERS_OFFSET..PARAMETERS_OFFSET + bytes.len()].copy_from_slice(bytes);
         page
     }
 }

@@ -137,7 +137,7 @@ impl FrameAllocator {
 
     /// Allocates a frame; returns its address.
     pub fn allocate(&mut self, purpose: FramePurpose) -> Result<u64, MemoryError> {
-        self.take(self.buddy.lowest(1), 1, purpose)
+        self.take(self.buddy.lowest_free(1), 1, purpose)
     }
 
     /// Allocates `count` contiguous frames, aligned to `align` bytes.
@@ -149,7 +149,9 @@ impl FrameAllocator {
     ) -> Result<u64, MemoryError> {
         // With power-of-two blocks, hundreds of 17-frame buffers would each leave a gap of 15.
         let first = match align > FRAME_BYTES {
-            true => self.buddy.lowest(count.max(align / FRAME_BYTES) as usize),
+            true => self
+                .buddy
+                .lowest_free(count.max(align / FRAME_BYTES) as usize),
             false => self.buddy.lowest_run(count as usize),
         };
         self.take(first, count, purpose)
@@ -251,7 +253,7 @@ impl FrameAllocator {
         Fragmentation {
             unused_bytes: unused * FRAME_BYTES,
             scattered_bytes: (unused - joined as u64) * FRAME_BYTES,
-            largest_block_bytes: self.buddy.largest() as u64 * FRAME_BYTES,
+            largest_block_bytes: self.buddy.largest_free() as u64 * FRAME_BYTES,
         }
     }
 
@@ -269,7 +271,7 @@ impl FrameAllocator {
             .zip(self.topology.ranges.iter())
         {
             let frames = (range.start / FRAME_BYTES) as usize..(range.end / FRAME_BYTES) as usize;
-            *unused = self.buddy.free_among(frames) as u64 * FRAME_BYTES;
+            *unused = self.buddy.count_free_in(frames) as u64 * FRAME_BYTES;
         }
         view
     }

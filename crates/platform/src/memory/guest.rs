@@ -136,7 +136,7 @@ impl GuestMemory {
             match &self.pages[index] {
                 // SAFETY: the chunk ends within the page, which `self` keeps alive; any bytes are valid.
                 Some(page) => unsafe {
-                    page.start()
+                    page.as_mut_ptr()
                         .add(offset)
                         .copy_to_nonoverlapping(part.as_mut_ptr(), part.len())
                 },
@@ -173,7 +173,7 @@ impl GuestMemory {
             return self.array(address).map(u16::from_le_bytes);
         };
         // SAFETY: the word is aligned and within the page, which `self` keeps alive.
-        Some(unsafe { AtomicU16::from_ptr(page.start().add(offset).cast()) }.load(SeqCst))
+        Some(unsafe { AtomicU16::from_ptr(page.as_mut_ptr().add(offset).cast()) }.load(SeqCst))
     }
 
     /// Writes a ring index atomically.
@@ -215,8 +215,8 @@ impl GuestMemory {
                 let copy = Page::allocate()?;
                 // SAFETY: both are whole pages, and nobody writes to a shared one.
                 unsafe {
-                    copy.start()
-                        .copy_from_nonoverlapping(shared.start(), PAGE_BYTES)
+                    copy.as_mut_ptr()
+                        .copy_from_nonoverlapping(shared.as_mut_ptr(), PAGE_BYTES)
                 };
                 replaced = self.pages[index].replace(Arc::new(copy));
             }
@@ -228,7 +228,7 @@ impl GuestMemory {
             self.flush();
         }
         self.map(index, READABLE | WRITABLE);
-        self.pages[index].as_ref().map(|page| page.start())
+        self.pages[index].as_ref().map(|page| page.as_mut_ptr())
     }
 
     fn map(&self, index: usize, permissions: u64) {
@@ -249,14 +249,14 @@ impl GuestMemory {
     }
 
     /// The numbers of the pages in use; all others read as zeros.
-    pub fn used(&self) -> Vec<u32> {
+    pub fn used_pages(&self) -> Vec<u32> {
         (0..self.pages.len() as u32)
             .filter(|index| self.is_used(*index as usize))
             .collect()
     }
 
     /// Write-protects all pages; returns those that were written since the last call.
-    pub fn protect(&mut self) -> Vec<u32> {
+    pub fn write_protect(&mut self) -> Vec<u32> {
         let is_written =
             |index: &u32| self.tables.read_u64(ENTRIES + 8 * *index as usize) & WRITABLE != 0;
         let written: Vec<u32> = (0..self.pages.len() as u32).filter(is_written).collect();
@@ -270,7 +270,7 @@ impl GuestMemory {
     /// A copy that shares all pages.
     pub fn fork(&mut self) -> Result<Self, &'static str> {
         let mut copy = Self::new(self.bytes())?;
-        self.protect();
+        self.write_protect();
         copy.pages.clone_from(&self.pages);
         copy.stored.clone_from(&self.stored);
         (copy.present, copy.compressed) = (self.present, self.compressed);
@@ -367,7 +367,7 @@ impl GuestMemory {
             .ok()?;
         self.stored.resize(self.pages.len(), None);
         // SAFETY: the page is not shared, and the vCPUs have flushed it from their TLBs.
-        let page = unsafe { &*self.pages[index].as_ref()?.start().cast::<PageBytes>() };
+        let page = unsafe { &*self.pages[index].as_ref()?.as_mut_ptr().cast::<PageBytes>() };
         self.stored[index] = Some(Arc::new(compressor.store(page)?));
         self.pages[index] = None;
         (self.present, self.compressed) = (self.present - 1, self.compressed + 1);
@@ -414,7 +414,7 @@ impl GuestMemory {
         // SAFETY: the page is new.
         self.stored[index]
             .take()?
-            .read(unsafe { &mut *page.start().cast() });
+            .read(unsafe { &mut *page.as_mut_ptr().cast() });
         self.pages[index] = Some(Arc::new(page));
         (self.present, self.compressed) = (self.present + 1, self.compressed - 1);
         Some(())
@@ -457,8 +457,11 @@ mod tests {
         second.write(4097, b"s").unwrap();
         assert_eq!(first.array(4093), Some(*b"\0moth"));
         assert_eq!(second.array(4093), Some(*b"\0bots"));
-        assert_eq!((first.protect(), second.protect()), (vec![0], vec![1]));
-        assert!(first.protect().is_empty());
+        assert_eq!(
+            (first.write_protect(), second.write_protect()),
+            (vec![0], vec![1])
+        );
+        assert!(first.write_protect().is_empty());
     }
 
     #[test]
@@ -517,7 +520,11 @@ mod tests {
         first.write(4094, b"both").unwrap();
         assert_eq!(compress(&mut first, 0), 2);
         assert_eq!(
-            (first.used(), first.protect(), first.protect()),
+            (
+                first.used_pages(),
+                first.write_protect(),
+                first.write_protect()
+            ),
             (vec![0, 1], vec![0, 1], vec![])
         );
         let mut second = first.fork().unwrap();

@@ -18,7 +18,7 @@ const BUCKET: usize = 8;
 pub type HeapCallStack = [u32; HEAP_SAMPLE_FRAMES];
 
 /// Captures the call stack, innermost first, and returns its depth.
-pub type Callers = fn(&mut HeapCallStack) -> usize;
+pub type CaptureStackFn = fn(&mut HeapCallStack) -> usize;
 
 #[derive(Clone, Copy)]
 pub struct HeapSample {
@@ -28,7 +28,7 @@ pub struct HeapSample {
     pub frame_count: usize,
 }
 
-static CALLERS: Once<Callers> = Once::new();
+static CALLERS: Once<CaptureStackFn> = Once::new();
 /// Average bytes between two samples; 0 until there is a heap.
 static INTERVAL: AtomicU64 = AtomicU64::new(0);
 /// Bytes until the next sample.
@@ -46,7 +46,7 @@ static BLOCKS: IrqLock<[HeapSample; HEAP_SAMPLES_MAX]> = IrqLock::new(
 );
 
 /// Enables sampling.
-pub fn set_callers(callers: Callers) {
+pub fn set_callers(callers: CaptureStackFn) {
     CALLERS.call_once(|| callers);
 }
 

@@ -9,7 +9,7 @@ use super::{MemoryError, MemoryRange, physical};
 use crate::limits::MEMORY_RANGES_MAX;
 use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use rayos_base::fixed::Vec;
-use rayos_base::late::Late;
+use rayos_base::late::LateInit;
 use rayos_base::numa::NumaTopology;
 use rayos_base::sync::IrqLock;
 
@@ -22,7 +22,7 @@ pub(super) struct Memory {
     pub direct_bytes: u64,
 }
 
-pub(super) static MEMORY: IrqLock<Late<Memory>> = IrqLock::new(Late::new());
+pub(super) static MEMORY: IrqLock<LateInit<Memory>> = IrqLock::new(LateInit::new());
 static UNUSED_BYTES: AtomicU64 = AtomicU64::new(0);
 
 pub(super) fn with<R>(body: impl FnOnce(&mut Memory) -> R) -> Option<R> {

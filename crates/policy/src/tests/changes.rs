@@ -188,7 +188,7 @@ fn invalid_changes_return_specific_errors() {
 fn hit_counts_move_with_their_rule() {
     let mut policy = Policy::default();
     let decision = policy.check(subject("visitor"), Verb::Look, &Object::command("a"));
-    policy.count(&decision);
+    policy.record_decision(&decision);
     policy
         .apply(PolicyChange::MoveRule { number: 4, to: 7 })
         .unwrap();

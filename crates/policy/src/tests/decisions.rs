@@ -108,7 +108,7 @@ fn decisions_are_counted_by_effect_stage_and_rule() {
     ];
     for (who, verb, name) in cases {
         let decision = policy.check(subject(who), verb, &object(name).as_object());
-        policy.count(&decision);
+        policy.record_decision(&decision);
     }
     let counts = *policy.counts();
     assert_eq!(counts.checks(), 4);

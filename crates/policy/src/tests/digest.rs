@@ -99,7 +99,7 @@ fn the_version_grows_with_changes_and_only_with_these() {
     let mut policy = Policy::default();
     let version = policy.version();
     let decision = policy.check(subject("api"), Verb::Read, &Object::device("disk"));
-    policy.count(&decision);
+    policy.record_decision(&decision);
     assert_eq!(policy.version(), version);
     let digest = *policy.digest();
     add_rule(&mut policy, "deny visitor read key:a", None).unwrap();

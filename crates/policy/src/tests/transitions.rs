@@ -109,7 +109,7 @@ fn a_subject_has_the_rights_of_an_entered_context_until_it_leaves() {
             .mandatory_mask(subject("tenant-2"))
             .contains(Capability::DiskWrite)
     );
-    assert!(policy.leave(tenant) && !policy.leave(tenant));
+    assert!(policy.reset_context(tenant) && !policy.reset_context(tenant));
     assert_eq!(policy.mandatory_mask(tenant), before);
     // The policy is unchanged, but the results of checks have changed twice.
     assert_eq!((policy.version(), *policy.digest()), (version, digest));
@@ -134,7 +134,7 @@ fn a_context_in_use_or_referenced_cannot_be_removed() {
     };
     policy.apply(removal).unwrap();
     assert_eq!(policy.apply(remove()), Err(ContextInUse));
-    policy.leave(subject("tenant-1"));
+    policy.reset_context(subject("tenant-1"));
     assert_eq!(policy.apply(remove()), Ok(()));
     // A check with the ID of a removed context is always denied.
     let decision = policy.check_in(made, Verb::Look, &Object::command("a"));

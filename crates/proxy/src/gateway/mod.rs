@@ -74,7 +74,7 @@ impl Gateway {
     pub fn step(&mut self, now: Instant, streams: &mut dyn Streams) {
         let streams = &mut self.http2.over(now, streams);
         for service in &mut self.registry.services {
-            service.group.check(now, streams);
+            service.group.poll_checks(now, streams);
         }
         self.registry.remove_drained();
         for _ in 0..ACCEPTS_PER_STEP {

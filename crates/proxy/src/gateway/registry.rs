@@ -11,13 +11,15 @@ use super::routes::{MeshRoute, RouteQuery, normalized};
 use super::session::ProxiedRequest;
 use super::{INSTANCES_MAX, ROUTES_MAX, SERVICES_MAX};
 use crate::group::{BackendGroup, digest, digest_of_address};
-use crate::settings::{self, COUNT, Name, ProxySettings, SERVICE_OPTIONS, SHARED_OPTIONS, count};
+use crate::settings::{
+    self, COUNT_HINT, Name, ProxySettings, SERVICE_OPTIONS, SHARED_OPTIONS, parse_count,
+};
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::{IpAddr, SocketAddr};
 use rayos_base::membership::{Region, parse_region};
-use rayos_base::options::{Choice, read};
+use rayos_base::options::{OptionSpec, read};
 use rayos_base::prng::Prng;
 use rayos_base::time::Instant;
 use rayos_base::token_bucket::TokenBucket;
@@ -33,7 +35,7 @@ const LIMITED: MeshRejection = MeshRejection(
     "the service gets more requests than it may",
 );
 
-pub const ROUTE_OPTIONS: &[Choice<MeshRoute>] = choices! { route, word;
+pub const ROUTE_OPTIONS: &[OptionSpec<MeshRoute>] = choices! { route, word;
     "--host" "a host without port or wildcard" => {
         route.host = word.into();
         (!word.is_empty() && !word.contains([':', '/', '*'])).then_some(())?;
@@ -103,7 +105,7 @@ impl MeshRegistry {
                 ["instance", name, address] if instances.len() < INSTANCES_MAX => {
                     let mut instance = InstanceOptions::default();
                     let _ = read(&value, &[INSTANCE_OPTIONS], &mut instance);
-                    if let Some(address) = endpoint(address) {
+                    if let Some(address) = parse_endpoint(address) {
                         instances.push((name.into(), address, instance));
                     }
                 }
@@ -116,7 +118,7 @@ impl MeshRegistry {
                     self.routes.push(route);
                 }
                 [kind @ ("canary" | "mirror"), name] => {
-                    diversions.push((kind, name, Diversion::parse(&value)))
+                    diversions.push((kind, name, TrafficSplit::parse(&value)))
                 }
                 _ => {}
             }
@@ -216,7 +218,7 @@ impl MeshRegistry {
             .binary_search_by(|service| service.name.as_str().cmp(name))
     }
 
-    pub fn named(&self, name: &str) -> Option<&MeshService> {
+    pub fn service_named(&self, name: &str) -> Option<&MeshService> {
         self.services.get(self.index_of(name).ok()?)
     }
 
@@ -296,7 +298,7 @@ impl MeshRegistry {
 }
 
 /// Parses a server's `ADDRESS:PORT`.
-pub fn endpoint(word: &str) -> Option<Endpoint> {
+pub fn parse_endpoint(word: &str) -> Option<Endpoint> {
     let address = word.parse::<SocketAddr>().ok()?;
     let (address, port) = (address.ip(), address.port());
     Some(Endpoint { address, port }).filter(is_specified)
@@ -326,16 +328,16 @@ counters! {
 
 /// A percentage of a service's requests that goes to another service.
 #[derive(Clone)]
-pub struct Diversion {
+pub struct TrafficSplit {
     pub to: Name,
     pub percent: u8,
 }
 
-impl Diversion {
+impl TrafficSplit {
     pub fn parse(arguments: &[&str]) -> Option<Self> {
         Some(Self {
             to: settings::name(arguments.first()?)?,
-            percent: settings::count(arguments.get(1)?)?,
+            percent: settings::parse_count(arguments.get(1)?)?,
         })
     }
 
@@ -354,9 +356,9 @@ pub struct MeshService {
     pub counters: Counters,
     pub budget: RetryBudget,
     /// Answers requests instead of this service.
-    pub canary: Option<Diversion>,
+    pub canary: Option<TrafficSplit>,
     /// Gets copies of requests.
-    pub mirror: Option<Diversion>,
+    pub mirror: Option<TrafficSplit>,
     /// The service has been removed and is finishing its last requests.
     pub is_leaving: bool,
     limiter: Option<TokenBucket>,
@@ -417,8 +419,8 @@ impl Default for InstanceOptions {
     }
 }
 
-pub const INSTANCE_OPTIONS: &[Choice<InstanceOptions>] = choices! { instance, word;
-    "--weight" COUNT => instance.weight = count(word)?;
+pub const INSTANCE_OPTIONS: &[OptionSpec<InstanceOptions>] = choices! { instance, word;
+    "--weight" COUNT_HINT => instance.weight = parse_count(word)?;
     "--region" "at most 32 letters, digits and -" => instance.region = Some(parse_region(word).ok()?);
 };
 
@@ -450,7 +452,7 @@ mod tests {
         assert_eq!(service.settings.policy.algorithm.name(), "leastconn");
         assert!(service.admit(Instant::ZERO));
         registry.reload(fields[1..3].iter().copied());
-        let service = registry.named("web").expect("it is known");
+        let service = registry.service_named("web").expect("it is known");
         assert_eq!(service.counters.requests, 1);
         let addresses = service.group.backends().iter().map(|it| it.address.port);
         assert_eq!(addresses.collect::<Vec<_>>(), [80]);

@@ -173,8 +173,10 @@ pub fn explain(
 fn with_canaries<'a>(registry: &'a MeshRegistry, to: &'a [(Box<str>, u8)]) -> Vec<(&'a str, u64)> {
     let mut shares = Vec::new();
     for (name, weight) in to {
-        let canary = registry.named(name).and_then(|it| it.canary.as_ref());
-        let canary = canary.filter(|it| registry.named(&it.to).is_some());
+        let canary = registry
+            .service_named(name)
+            .and_then(|it| it.canary.as_ref());
+        let canary = canary.filter(|it| registry.service_named(&it.to).is_some());
         let (weight, percent) = (
             u64::from(*weight),
             canary.map_or(0, |it| u64::from(it.percent)),
@@ -194,7 +196,7 @@ fn instances(registry: &MeshRegistry, now: Instant, to: &[(&str, u64)], report: 
             of: *weight,
             to: all,
         };
-        let Some(service) = registry.named(name) else {
+        let Some(service) = registry.service_named(name) else {
             table.row(cells! { *name, share, Value::Unknown, "no such service", Value::Unknown });
             continue;
         };

@@ -353,7 +353,7 @@ impl Session {
                 _ => pending.connection_header(&response.body),
             };
             match pending.alt_svc {
-                Some(it) => response.write(&[connection, &it.line()].concat(), out),
+                Some(it) => response.write(&[connection, &it.header_line()].concat(), out),
                 None => response.write(connection, out),
             }
             let found = UpstreamResponse {

@@ -257,7 +257,11 @@ impl Rig {
 
     /// Copies that `other` has answered, and those that were dropped.
     fn copies(&self) -> (u64, u64) {
-        let other = self.gateway.registry.named("other").expect("it exists");
+        let other = self
+            .gateway
+            .registry
+            .service_named("other")
+            .expect("it exists");
         (other.counters.mirrored, other.counters.mirrors_dropped)
     }
 }
@@ -351,8 +355,15 @@ fn client_can_neither_claim_tls_nor_open_a_breaker_with_long_responses() {
         );
         assert!(rig.read(client).starts_with("HTTP/1.1 502 "));
     }
-    let web = rig.gateway.registry.named("web").expect("it exists");
-    assert_eq!((web.group.healthy(rig.now), web.counters.errors), (1, 4));
+    let web = rig
+        .gateway
+        .registry
+        .service_named("web")
+        .expect("it exists");
+    assert_eq!(
+        (web.group.healthy_count(rig.now), web.counters.errors),
+        (1, 4)
+    );
 }
 
 #[test]

@@ -15,7 +15,7 @@ pub struct Checks {
 }
 
 /// Extends the hash chain by one entry.
-pub fn link(before: u64, term: Term, content: &EntryPayload) -> u64 {
+pub fn extend_chain(before: u64, term: Term, content: &EntryPayload) -> u64 {
     let mut hasher = DefaultHasher::new();
     (before, term).hash(&mut hasher);
     match content {

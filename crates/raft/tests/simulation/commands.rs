@@ -1,6 +1,6 @@
 //! Scenario steps: commands with output (`>`), actions (`!`) and time (`@`).
 
-use crate::lab::{Done, Lab};
+use crate::lab::{Lab, StepResult};
 use crate::words::describe_members;
 use rayos_base::time::Duration;
 use rayos_raft::{MembershipChange, NodeId, RaftRole, ReplicationState};
@@ -24,7 +24,7 @@ impl Target for Lab {
     }
 
     /// Advances all clocks, delivering every message immediately.
-    fn advance(&mut self, span: Duration) -> Done {
+    fn advance(&mut self, span: Duration) -> StepResult {
         for _ in 0..span.as_millis() {
             for at in 0..self.nodes.len() {
                 self.nodes[at].now = self.nodes[at].now + Duration::from_millis(1);
@@ -35,7 +35,7 @@ impl Target for Lab {
         Ok(())
     }
 
-    fn act(&mut self, action: &str) -> Done {
+    fn act(&mut self, action: &str) -> StepResult {
         let args: Vec<&str> = action.split_whitespace().collect();
         let node = |at: usize| -> Result<u8, String> {
             let arg = args.get(at).ok_or("which node?")?;
@@ -78,7 +78,7 @@ impl Target for Lab {
 }
 
 impl Lab {
-    fn execute(&mut self, args: &[&str]) -> Done {
+    fn execute(&mut self, args: &[&str]) -> StepResult {
         let number = |at: usize| args.get(at).and_then(|arg| arg.parse::<u64>().ok());
         let first = number(1).unwrap_or(0) as u8;
         match args[0] {
@@ -119,7 +119,7 @@ impl Lab {
     }
 
     /// Advances the nodes' clocks by an election timeout, so that they accept a new leader.
-    fn silence(&mut self, args: &[&str]) -> Done {
+    fn silence(&mut self, args: &[&str]) -> StepResult {
         let timeout = self.settings.election_timeout;
         for arg in &args[1..] {
             let node = self.node(arg.parse().map_err(|_| "which node?")?)?;
@@ -128,7 +128,7 @@ impl Lab {
         Ok(())
     }
 
-    fn timeout(&mut self, number: u8) -> Done {
+    fn timeout(&mut self, number: u8) -> StepResult {
         let deadline = self.raft(number)?.next_deadline();
         let node = self.node(number)?;
         node.now = node.now.max(deadline);
@@ -136,7 +136,7 @@ impl Lab {
     }
 
     /// Makes the node leader in as few steps as possible.
-    fn elect(&mut self, number: u8) -> Done {
+    fn elect(&mut self, number: u8) -> StepResult {
         let all: Vec<_> = (1..=self.nodes.len()).map(|at| at.to_string()).collect();
         let others = all.iter().filter(|arg| **arg != number.to_string());
         let args: Vec<_> = ["silence"]
@@ -155,7 +155,7 @@ impl Lab {
         }
     }
 
-    fn write(&mut self, number: u8, text: &str) -> Done {
+    fn write(&mut self, number: u8, text: &str) -> StepResult {
         let position = self.raft(number)?.propose(text.as_bytes().into());
         let position = position.map_err(|why| why.to_string())?;
         let _ = writeln!(self.output, "{position}");
@@ -163,7 +163,7 @@ impl Lab {
     }
 
     /// Proposes large entries, one per message.
-    fn fill(&mut self, number: u8, count: u64, bytes: u64) -> Done {
+    fn fill(&mut self, number: u8, count: u64, bytes: u64) -> StepResult {
         for done in 0..count {
             let data = vec![0; bytes as usize].into();
             if let Err(why) = self.raft(number)?.propose(data) {
@@ -175,7 +175,7 @@ impl Lab {
     }
 
     /// Commits large entries, taking snapshots of the given size when due.
-    fn load(&mut self, number: u8, count: u64, snapshot: usize) -> Done {
+    fn load(&mut self, number: u8, count: u64, snapshot: usize) -> StepResult {
         for _ in 0..count {
             self.fill(number, 1, 20_000)?;
             self.deliver(None, false)?;
@@ -188,7 +188,7 @@ impl Lab {
         Ok(())
     }
 
-    fn read(&mut self, number: u8, name: &str) -> Done {
+    fn read(&mut self, number: u8, name: &str) -> StepResult {
         let node = self.node(number)?;
         let now = node.now;
         let ticket = self
@@ -200,7 +200,7 @@ impl Lab {
     }
 
     /// `change 1 +4 ^4 v3 -2`: add, promote, demote, remove.
-    fn change(&mut self, number: u8, args: &[&str]) -> Done {
+    fn change(&mut self, number: u8, args: &[&str]) -> StepResult {
         let mut changes = Vec::new();
         for arg in args {
             let (sign, node) = arg.split_at(1);
@@ -218,7 +218,7 @@ impl Lab {
         self.step(usize::from(number) - 1)
     }
 
-    fn snapshot(&mut self, number: u8, padding: usize) -> Done {
+    fn snapshot(&mut self, number: u8, padding: usize) -> StepResult {
         let node = self.node(number)?;
         let (now, state) = (node.now, node.state.clone());
         let raft = self.raft(number)?;
@@ -226,7 +226,11 @@ impl Lab {
         let written = builder.write(state.as_bytes());
         let written = written.and_then(|()| builder.write(&vec![0; padding]));
         written.map_err(|_| "too long")?;
-        let _ = writeln!(self.output, "{number} has a snapshot at {}", builder.at());
+        let _ = writeln!(
+            self.output,
+            "{number} has a snapshot at {}",
+            builder.position()
+        );
         self.raft(number)?.save_snapshot(builder);
         self.step(usize::from(number) - 1)?;
         let node = self.node(number)?;
@@ -237,7 +241,7 @@ impl Lab {
     }
 
     /// Delivers raw bytes, given in hex, that no node of this version would send.
-    fn inject(&mut self, number: u8, args: &[&str]) -> Done {
+    fn inject(&mut self, number: u8, args: &[&str]) -> StepResult {
         let byte = |arg: &&str| u8::from_str_radix(arg, 16).map_err(|why| why.to_string());
         let bytes: Result<Vec<_>, _> = args[2..].iter().map(byte).collect();
         let node = self.node(number)?;
@@ -247,7 +251,7 @@ impl Lab {
             .map_err(|why| why.to_string())
     }
 
-    fn print_status(&mut self) -> Done {
+    fn print_status(&mut self) -> StepResult {
         for node in &self.nodes {
             let number = node.member.node;
             let _ = match &node.raft {
@@ -267,7 +271,7 @@ impl Lab {
         Ok(())
     }
 
-    fn print_logs(&mut self) -> Done {
+    fn print_logs(&mut self) -> StepResult {
         for node in &self.nodes {
             let entries: Vec<_> = node.entries.values().map(String::as_str).collect();
             let _ = writeln!(self.output, "{}  {}", node.member.node, entries.join(", "));
@@ -275,7 +279,7 @@ impl Lab {
         Ok(())
     }
 
-    fn print_peers(&mut self, number: u8) -> Done {
+    fn print_peers(&mut self, number: u8) -> StepResult {
         let peers: Vec<_> = self.raft(number)?.peers().collect();
         for peer in peers {
             let flow = match peer.state {

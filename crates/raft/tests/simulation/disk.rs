@@ -1,6 +1,6 @@
 //! A node's simulated disk log, and the entries observed in it.
 
-use crate::checks::{Checks, link};
+use crate::checks::{Checks, extend_chain};
 use rayos_base::prng::Prng;
 use rayos_raft::{Index, RaftRecord, Term};
 use rayos_wal::{Durable, LogModel, Lsn};
@@ -34,7 +34,8 @@ impl Disk {
                         1 => Some(0),
                         _ => self.entries.get(&(index - 1)).map(|(_, chain)| *chain),
                     };
-                    let linked = before.map(|before| link(before, entry.term, &entry.payload));
+                    let linked =
+                        before.map(|before| extend_chain(before, entry.term, &entry.payload));
                     // After a snapshot or at the start of a compacted log, use the hash recorded earlier.
                     let chain = linked.or_else(|| checks.chain(position));
                     let chain = chain.ok_or(format!("entry {position:?} comes from nowhere"))?;
@@ -77,7 +78,7 @@ impl Disk {
 
     /// Simulates a power cut: truncates the unflushed tail at a random point.
     pub fn crash(&mut self, prng: &mut Prng, checks: &mut Checks) -> Result<(), String> {
-        let (durable, last) = (self.log.durable().through().0, self.log.last_lsn().0);
+        let (durable, last) = (self.log.durable().last_lsn().0, self.log.last_lsn().0);
         self.flushing = None;
         self.log
             .crash(Lsn(durable + prng.below(last - durable + 1)));

@@ -39,7 +39,7 @@ pub struct Lab {
     pub output: String,
 }
 
-pub type Done = Result<(), String>;
+pub type StepResult = Result<(), String>;
 
 impl Lab {
     pub fn node(&mut self, node: u8) -> Result<&mut Node, String> {
@@ -55,7 +55,7 @@ impl Lab {
     }
 
     /// `nodes 5 voters=3 leases log=4000`
-    pub fn bootstrap(&mut self, count: u8, options: &[&str]) -> Done {
+    pub fn bootstrap(&mut self, count: u8, options: &[&str]) -> StepResult {
         let mut voters = count;
         for option in options {
             match option.split_once('=') {
@@ -93,7 +93,7 @@ impl Lab {
         Ok(())
     }
 
-    pub fn prepare(&mut self, number: u8) -> Done {
+    pub fn prepare(&mut self, number: u8) -> StepResult {
         let settings = self.settings;
         let node = self.node(number)?;
         let mut recovery = RaftRecovery::default();
@@ -115,13 +115,13 @@ impl Lab {
         Ok(())
     }
 
-    pub fn start(&mut self, number: u8) -> Done {
+    pub fn start(&mut self, number: u8) -> StepResult {
         self.prepare(number)?;
         self.step(usize::from(number) - 1)
     }
 
     /// Crashes the node, losing all unflushed records.
-    pub fn crash(&mut self, number: u8) -> Done {
+    pub fn crash(&mut self, number: u8) -> StepResult {
         let node = self.node(number)?;
         (node.raft, node.last_printed) = (None, None);
         node.reads.clear();
@@ -135,7 +135,7 @@ impl Lab {
     }
 
     /// Runs a node until it is idle.
-    pub fn step(&mut self, at: usize) -> Done {
+    pub fn step(&mut self, at: usize) -> StepResult {
         let node = &mut self.nodes[at];
         let Some(raft) = &mut node.raft else {
             return Ok(());
@@ -207,7 +207,7 @@ impl Lab {
     }
 
     /// Delivers messages until none is left, on all links or only on `link`.
-    pub fn deliver(&mut self, link: Option<(u8, u8)>, is_shown: bool) -> Done {
+    pub fn deliver(&mut self, link: Option<(u8, u8)>, is_shown: bool) -> StepResult {
         let output = self.output.clone();
         for _ in 0..20_000 {
             let fits = |(from, to, _): &(NodeId, NodeId, Vec<u8>)| {

@@ -1,7 +1,7 @@
 //! One node: `Raft`, a disk, a clock, and registers as the state machine.
 
 use crate::bugs::Bug;
-use crate::checks::{Checks, link};
+use crate::checks::{Checks, extend_chain};
 use crate::clients::{Request, RequestOutcome};
 use crate::disk::Disk;
 use rayos_base::prng::Prng;
@@ -403,7 +403,7 @@ fn number(bytes: &[u8]) -> u64 {
 
 impl State {
     fn apply(&mut self, at: LogPosition, content: &EntryPayload) -> Option<Answer> {
-        self.chain = link(self.chain, at.term, content);
+        self.chain = extend_chain(self.chain, at.term, content);
         self.index = at.index;
         let EntryPayload::Data(data) = content else {
             return None;

@@ -119,7 +119,7 @@ impl Core {
         let (spec, schedule, step) = (self.specs[index], &mut self.schedule, self.steps[index]);
         if let Step::Request(goal) | Step::Release(goal) | Step::Finish(goal) = step {
             let left = schedule
-                .used(index, self.now)
+                .cpu_time(index, self.now)
                 .map_or(0, |used| goal.saturating_sub(used));
             if left > next - self.now {
                 self.now = next;

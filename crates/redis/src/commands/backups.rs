@@ -7,7 +7,7 @@ use crate::number::integer;
 use crate::resp::RespWriter;
 use crate::state::WriteContext;
 
-pub(crate) const ROWS: &[RedisCommand] =
+pub(crate) const COMMANDS: &[RedisCommand] =
     &[write("rayos.restore", -3, NO_KEY, restore).note("is what `kv restore` sends")];
 
 /// `RAYOS.RESTORE name offset [chunk]`. A call without a chunk completes the restore.

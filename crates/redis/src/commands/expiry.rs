@@ -8,7 +8,7 @@ use crate::resp::RespWriter;
 use crate::state::value::Item;
 use crate::state::{ReadContext, WriteContext};
 
-pub(crate) const ROWS: &[RedisCommand] = &[
+pub(crate) const COMMANDS: &[RedisCommand] = &[
     write("expire", -3, KEY, with!(expire, "expire", SECONDS)),
     write("expireat", -3, KEY, with!(expire, "expireat", SECONDS.at())),
     write("pexpire", -3, KEY, with!(expire, "pexpire", MILLISECONDS)),

@@ -12,7 +12,7 @@ use crate::state::value::Hash;
 use crate::state::{ReadContext, WriteContext};
 use alloc::boxed::Box;
 
-pub(crate) const ROWS: &[RedisCommand] = &[
+pub(crate) const COMMANDS: &[RedisCommand] = &[
     grow("hset", -4, KEY, |to, args, reply| {
         let added = set(to, args, "hset")?;
         reply.count(added);

@@ -12,7 +12,7 @@ use crate::state::value::{Item, Value};
 use crate::state::{ReadContext, WriteContext};
 use rayos_base::prng::Prng;
 
-pub(crate) const ROWS: &[RedisCommand] = &[
+pub(crate) const COMMANDS: &[RedisCommand] = &[
     write("del", -2, ALL_KEYS, delete),
     write("unlink", -2, ALL_KEYS, delete),
     read("exists", -2, ALL_KEYS, exists),

@@ -13,7 +13,7 @@ use crate::state::value::List;
 use crate::state::value::ListEnd::{self, Left, Right};
 use crate::state::{ReadContext, WriteContext};
 
-pub(crate) const ROWS: &[RedisCommand] = &[
+pub(crate) const COMMANDS: &[RedisCommand] = &[
     grow("lpush", -3, KEY, with!(push, Left, false)),
     grow("rpush", -3, KEY, with!(push, Right, false)),
     grow("lpushx", -3, KEY, with!(push, Left, true)),

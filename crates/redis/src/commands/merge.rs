@@ -9,7 +9,7 @@ use crate::entry::TREE_WORK;
 use crate::error::{RedisError, RedisResult};
 use crate::number::float;
 use crate::resp::RespWriter;
-use crate::state::sorted::Sorted;
+use crate::state::sorted::SortedSet;
 use crate::state::value::{Item, Stored, Value};
 use crate::state::{ReadContext, WriteContext};
 use alloc::collections::BTreeMap;
@@ -18,7 +18,7 @@ use alloc::vec::Vec;
 const SOURCES: KeySpec = KeySpec::Counted(1);
 const STORE_KEYS: KeySpec = KeySpec::Counted(2);
 
-pub(crate) const ROWS: &[RedisCommand] = &[
+pub(crate) const COMMANDS: &[RedisCommand] = &[
     read("zunion", -3, SOURCES, with!(merge, Union)).visits(),
     read("zinter", -3, SOURCES, with!(merge, Intersection)).visits(),
     read("zdiff", -3, SOURCES, with!(merge, Difference)).visits(),
@@ -182,10 +182,10 @@ fn store(
     to.check_quota(
         members
             .iter()
-            .map(|(member, _)| Sorted::weight_of(member))
+            .map(|(member, _)| SortedSet::weight_of(member))
             .sum(),
     )?;
-    let mut result = Sorted::default();
+    let mut result = SortedSet::default();
     let mut editor = result.edit(members.len(), to.budget)?;
     for (member, score) in members {
         editor.set(member, Some(score));

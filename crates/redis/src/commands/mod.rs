@@ -225,21 +225,21 @@ pub struct RedisCommandGroup {
 pub static GROUPS: &[RedisCommandGroup] = GROUP_ROWS;
 
 const GROUP_ROWS: &[RedisCommandGroup] = &[
-    group("Strings", strings::ROWS),
-    group("Keys", keys::ROWS),
-    group("Expiry", expiry::ROWS),
-    group("Hashes", hashes::ROWS),
-    group("Lists", lists::ROWS),
-    group("Sets", sets::ROWS),
-    group("Sorted sets", sorted::ROWS),
-    group("Ranges of sorted sets", ranges::ROWS),
-    group("Combinations of sorted sets", merge::ROWS),
+    group("Strings", strings::COMMANDS),
+    group("Keys", keys::COMMANDS),
+    group("Expiry", expiry::COMMANDS),
+    group("Hashes", hashes::COMMANDS),
+    group("Lists", lists::COMMANDS),
+    group("Sets", sets::COMMANDS),
+    group("Sorted sets", sorted::COMMANDS),
+    group("Ranges of sorted sets", ranges::COMMANDS),
+    group("Combinations of sorted sets", merge::COMMANDS),
     group("Transactions", session::TRANSACTIONS),
-    group("Messages", messages::ROWS),
+    group("Messages", messages::COMMANDS),
     group("Subscriptions", session::SUBSCRIPTIONS),
     group("Connection", session::CONNECTION),
     group("Shards", session::SHARDS),
-    group("Backups", backups::ROWS),
+    group("Backups", backups::COMMANDS),
 ];
 
 const fn group(title: &'static str, commands: &'static [RedisCommand]) -> RedisCommandGroup {

@@ -8,12 +8,12 @@ use crate::entry::TREE_WORK;
 use crate::error::{RedisError, RedisResult};
 use crate::number::{float, integer, span};
 use crate::resp::RespWriter;
-use crate::state::sorted::Sorted;
+use crate::state::sorted::SortedSet;
 use crate::state::value::{Item, Stored};
 use crate::state::{ReadContext, WriteContext};
 use core::ops::Range;
 
-pub(crate) const ROWS: &[RedisCommand] = &[
+pub(crate) const COMMANDS: &[RedisCommand] = &[
     read("zrange", -4, KEY, with!(range, By::Index, false)),
     read("zrevrange", -4, KEY, with!(range, By::Index, true)),
     read("zrangebyscore", -4, KEY, with!(range, By::Score, false)),
@@ -75,7 +75,7 @@ impl<'a> Bound<'a> {
     }
 
     /// The number of members before this bound. `is_last` is set for an upper bound.
-    fn rank(&self, sorted: &Sorted, is_last: bool) -> usize {
+    fn rank(&self, sorted: &SortedSet, is_last: bool) -> usize {
         match *self {
             // `Selection::ranks` resolves index ranges as a whole.
             Self::Index(_) | Self::Lowest => 0,
@@ -160,7 +160,7 @@ impl<'a> Selection<'a> {
         })
     }
 
-    fn ranks(&self, sorted: &Sorted) -> Range<usize> {
+    fn ranks(&self, sorted: &SortedSet) -> Range<usize> {
         let length = sorted.len();
         if let (Bound::Index(first), Bound::Index(last)) = (&self.first, &self.last) {
             let ranks = span(*first, *last, length);
@@ -198,7 +198,7 @@ fn range(
 ) -> RedisResult {
     let is_general = is(args.at(0), "zrange");
     let selection = Selection::parse(args.after(2), by, is_reversed, is_general)?;
-    let Some(sorted) = from.get::<Sorted>(args.at(1))? else {
+    let Some(sorted) = from.get::<SortedSet>(args.at(1))? else {
         reply.array(0);
         return Ok(());
     };
@@ -213,14 +213,14 @@ fn range(
 
 fn count(from: &ReadContext, args: Arguments, reply: &mut RespWriter, by: By) -> RedisResult {
     let selection = Selection::new(args.at(2), args.at(3), by)?;
-    let sorted = from.get::<Sorted>(args.at(1))?;
+    let sorted = from.get::<SortedSet>(args.at(1))?;
     reply.count(sorted.map_or(0, |sorted| selection.ranks(sorted).len()));
     Ok(())
 }
 
 fn remove(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter, by: By) -> RedisResult {
     let selection = Selection::new(args.at(2), args.at(3), by)?;
-    let removed = to.change(args.at(1), |sorted: &mut Sorted| {
+    let removed = to.change(args.at(1), |sorted: &mut SortedSet| {
         let ranks = selection.ranks(sorted);
         sorted.remove_range(ranks.clone());
         Ok(ranks.len())
@@ -234,11 +234,13 @@ fn store(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> Redi
     if selection.has_scores {
         return Err(RedisError::Syntax);
     }
-    let mut result = Sorted::default();
-    if let Some(sorted) = to.get::<Sorted>(args.at(2))? {
+    let mut result = SortedSet::default();
+    if let Some(sorted) = to.get::<SortedSet>(args.at(2))? {
         let ranks = selection.ranks(sorted);
         let members = sorted.range(ranks.clone());
-        let bytes = members.map(|(member, _)| Sorted::weight_of(member)).sum();
+        let bytes = members
+            .map(|(member, _)| SortedSet::weight_of(member))
+            .sum();
         to.check_quota(bytes)?;
         to.budget.charge(TREE_WORK * bytes)?;
         for (member, score) in sorted.range(ranks) {

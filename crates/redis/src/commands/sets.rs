@@ -18,7 +18,7 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use rayos_base::prng::Prng;
 
-pub(crate) const ROWS: &[RedisCommand] = &[
+pub(crate) const COMMANDS: &[RedisCommand] = &[
     grow("sadd", -3, KEY, add),
     write("srem", -3, KEY, remove),
     read("sismember", 3, KEY, |from, args, reply| {

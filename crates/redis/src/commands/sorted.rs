@@ -9,13 +9,13 @@ use crate::arguments::Arguments;
 use crate::error::{RedisError, RedisResult};
 use crate::number::{ShortestFloat, float};
 use crate::resp::RespWriter;
-use crate::state::sorted::Sorted;
+use crate::state::sorted::SortedSet;
 use crate::state::{ReadContext, WriteContext};
 use Side::{Highest, Lowest};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-pub(crate) const ROWS: &[RedisCommand] = &[
+pub(crate) const COMMANDS: &[RedisCommand] = &[
     grow("zadd", -4, KEY, add).moves(),
     grow("zincrby", 4, KEY, |to, args, reply| {
         let amount = float(args.at(2))?;
@@ -30,7 +30,7 @@ pub(crate) const ROWS: &[RedisCommand] = &[
     .moves(),
     write("zrem", -3, KEY, |to, args, reply| {
         let budget = to.budget;
-        let removed = to.change(args.at(1), |sorted: &mut Sorted| {
+        let removed = to.change(args.at(1), |sorted: &mut SortedSet| {
             let mut editor = sorted.edit(args.len() - 2, budget)?;
             Ok(args
                 .after(2)
@@ -41,7 +41,7 @@ pub(crate) const ROWS: &[RedisCommand] = &[
         Ok(())
     })
     .moves(),
-    read("zcard", 2, KEY, len::<Sorted>),
+    read("zcard", 2, KEY, len::<SortedSet>),
     read("zscore", 3, KEY, |from, args, reply| {
         scores(from.get(args.at(1))?, args.after(2), reply)
     }),
@@ -65,7 +65,7 @@ pub(crate) const ROWS: &[RedisCommand] = &[
     .blocking(true, usize::MAX),
     read("zrandmember", -2, KEY, random).visits(),
     read("zscan", -3, KEY, |from, args, reply| {
-        let table = from.get::<Sorted>(args.at(1))?.map(Sorted::scores);
+        let table = from.get::<SortedSet>(args.at(1))?.map(SortedSet::scores);
         let scan = Scan::parse(args.after(2), table.is_none(), false)?;
         scan.run(from, table, reply, |member, score, reply| {
             reply.bulk(member);
@@ -156,7 +156,7 @@ fn change_score(
     score: f64,
     conditions: &Conditions,
 ) -> RedisResult<Option<f64>> {
-    to.change(key, |sorted: &mut Sorted| {
+    to.change(key, |sorted: &mut SortedSet| {
         let new = conditions.apply(sorted.score(member), score)?;
         new.map(|new| sorted.insert(member, new));
         Ok(new)
@@ -183,7 +183,7 @@ fn add(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisR
         return Ok(());
     }
     let budget = to.budget;
-    let changed = to.change(args.at(1), |sorted: &mut Sorted| {
+    let changed = to.change(args.at(1), |sorted: &mut SortedSet| {
         let mut editor = sorted.edit(pairs.len() / 2, budget)?;
         let mut changed = 0;
         while let (Some(score), Some(member)) = (pairs.next(), pairs.next()) {
@@ -200,7 +200,7 @@ fn add(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisR
     Ok(())
 }
 
-fn scores(sorted: Option<&Sorted>, members: Arguments, reply: &mut RespWriter) -> RedisResult {
+fn scores(sorted: Option<&SortedSet>, members: Arguments, reply: &mut RespWriter) -> RedisResult {
     for member in members {
         match sorted.and_then(|sorted| sorted.score(member)) {
             Some(score) => reply.double(score),
@@ -216,7 +216,7 @@ fn rank(
     reply: &mut RespWriter,
     is_reversed: bool,
 ) -> RedisResult {
-    let sorted = from.get::<Sorted>(args.at(1))?;
+    let sorted = from.get::<SortedSet>(args.at(1))?;
     match sorted.and_then(|sorted| Some((sorted.rank(args.at(2))?, sorted.len()))) {
         Some((rank, length)) => reply.count(if is_reversed { length - 1 - rank } else { rank }),
         None => reply.null(),
@@ -235,7 +235,7 @@ type Members = Vec<(Box<[u8]>, f64)>;
 
 /// Removes up to `count` members, but no more than a reply can hold.
 fn take(to: &mut WriteContext, key: &[u8], side: Side, count: usize) -> RedisResult<Members> {
-    to.change(key, |sorted: &mut Sorted| {
+    to.change(key, |sorted: &mut SortedSet| {
         let count = match side {
             Lowest => fitting(sorted.iter().take(count).map(|(member, _)| member)),
             Highest => fitting(sorted.iter().rev().take(count).map(|(member, _)| member)),
@@ -279,7 +279,7 @@ fn pop_many(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> R
     };
     let count = super::pop_count(options)?;
     for key in keys {
-        if to.get::<Sorted>(key)?.is_none() {
+        if to.get::<SortedSet>(key)?.is_none() {
             continue;
         }
         let taken = take(to, key, side, count)?;
@@ -305,7 +305,7 @@ fn pop_first(
 ) -> RedisResult {
     timeout(args.at(args.len() - 1))?;
     for key in args.first(args.len() - 1).after(1) {
-        if to.get::<Sorted>(key)?.is_some() {
+        if to.get::<SortedSet>(key)?.is_some() {
             for (member, score) in take(to, key, side, 1)? {
                 reply.array(3);
                 reply.bulk(key);
@@ -320,7 +320,7 @@ fn pop_first(
 }
 
 fn random(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
-    let scores = from.get::<Sorted>(args.at(1))?.map(Sorted::scores);
+    let scores = from.get::<SortedSet>(args.at(1))?.map(SortedSet::scores);
     reply_random(scores, from, args, reply, "withscores", |reply, score| {
         reply.double(*score)
     })

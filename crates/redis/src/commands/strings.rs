@@ -16,7 +16,7 @@ pub(crate) const OVERFLOW: RedisError =
     RedisError::Other("ERR increment or decrement would overflow");
 const PAIRS: KeySpec = KeySpec::At(1, -1, 2);
 
-pub(crate) const ROWS: &[RedisCommand] = &[
+pub(crate) const COMMANDS: &[RedisCommand] = &[
     read("get", 2, KEY, get),
     grow("set", -3, KEY, set),
     grow("setnx", 3, KEY, set_new),

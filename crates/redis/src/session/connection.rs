@@ -11,7 +11,7 @@ use crate::resp::RespVersion;
 use alloc::format;
 use alloc::string::String;
 
-pub(crate) const ROWS: &[RedisCommand] = &[
+pub(crate) const COMMANDS: &[RedisCommand] = &[
     local("auth", -2, auth),
     local("hello", -1, hello),
     local("ping", -1, ping),

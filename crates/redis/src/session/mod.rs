@@ -11,12 +11,12 @@ mod routing;
 mod subscriptions;
 mod transaction;
 
-pub(crate) use connection::ROWS as CONNECTION;
+pub(crate) use connection::COMMANDS as CONNECTION;
 pub use memory::UNAUTHENTICATED_BYTES;
-pub(crate) use routing::ROWS as SHARDS;
+pub(crate) use routing::COMMANDS as SHARDS;
 pub use routing::{RoutedBatch, RoutedReply};
-pub(crate) use subscriptions::ROWS as SUBSCRIPTIONS;
-pub(crate) use transaction::ROWS as TRANSACTIONS;
+pub(crate) use subscriptions::COMMANDS as SUBSCRIPTIONS;
+pub(crate) use transaction::COMMANDS as TRANSACTIONS;
 
 use crate::arguments::Arguments;
 use crate::clients::{ClientId, RedisClients};
@@ -305,7 +305,7 @@ impl RedisSession {
         match executed {
             Ok(executed) => {
                 clients.work += executed.work;
-                self.executed(executed, node, clients);
+                self.on_executed(executed, node, clients);
             }
             Err(_) => self.fail(Failure::Unknown),
         }
@@ -317,7 +317,7 @@ impl RedisSession {
     }
 
     /// Called when the entry, or a part of it, has been applied.
-    pub fn executed(
+    pub fn on_executed(
         &mut self,
         executed: EntryOutcome,
         node: &SessionContext<'_>,

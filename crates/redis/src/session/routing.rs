@@ -10,7 +10,7 @@ use crate::sharding::is_for_first;
 use crate::state::EntryOutcome;
 use alloc::vec::Vec;
 
-pub(crate) const ROWS: &[RedisCommand] = &[
+pub(crate) const COMMANDS: &[RedisCommand] = &[
     local("cluster", -2, route)
         .note("`SLOTS`, `SHARDS`, `NODES`, `INFO`, `MYID`, `KEYSLOT`; see [shards.md](shards.md)"),
     local("readonly", 1, accept).note("has no effect: leaders answer all reads"),

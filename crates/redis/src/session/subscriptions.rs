@@ -12,7 +12,7 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-pub(crate) const ROWS: &[RedisCommand] = &[
+pub(crate) const COMMANDS: &[RedisCommand] = &[
     local("subscribe", -2, |session, call| {
         subscribe(session, call, false)
     }),

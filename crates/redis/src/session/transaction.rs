@@ -10,7 +10,7 @@ use crate::entry::{EntryBuilder, WatchedKey};
 use crate::error::{RedisError, RedisResult};
 use alloc::vec::Vec;
 
-pub(crate) const ROWS: &[RedisCommand] = &[
+pub(crate) const COMMANDS: &[RedisCommand] = &[
     local("multi", 1, multi),
     local("exec", 1, exec),
     local("discard", 1, discard),

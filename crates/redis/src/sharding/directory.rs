@@ -8,8 +8,8 @@ use alloc::{vec, vec::Vec};
 use serde::{Deserialize, Serialize};
 
 const SLOTS: usize = 16_384;
-pub const BLOCKS: usize = 256;
-pub const BLOCK_SLOTS: usize = SLOTS / BLOCKS;
+pub const BLOCK_COUNT: usize = 256;
+pub const BLOCK_SLOTS: usize = SLOTS / BLOCK_COUNT;
 
 pub type ShardId = u32;
 
@@ -67,8 +67,8 @@ impl Default for ShardDirectory {
         Self {
             version: 0,
             shards: [(FIRST_SHARD, ShardPlacement::default())].into(),
-            owners: vec![FIRST_SHARD; BLOCKS],
-            goal: vec![FIRST_SHARD; BLOCKS],
+            owners: vec![FIRST_SHARD; BLOCK_COUNT],
+            goal: vec![FIRST_SHARD; BLOCK_COUNT],
             transfer: None,
             last_shard_id: FIRST_SHARD,
             last_replica_id: 0,
@@ -122,12 +122,12 @@ impl ShardDirectory {
 }
 
 impl ShardPlacement {
-    pub fn staying(&self) -> impl Iterator<Item = &ShardReplica> {
+    pub fn staying_replicas(&self) -> impl Iterator<Item = &ShardReplica> {
         self.replicas.iter().filter(|replica| !replica.is_leaving)
     }
 
     pub fn is_on(&self, node: u8) -> bool {
-        self.staying().any(|replica| replica.node == node)
+        self.staying_replicas().any(|replica| replica.node == node)
     }
 }
 
@@ -153,10 +153,10 @@ pub(crate) fn block_of(key: &[u8]) -> Option<usize> {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct SlotBlockSet([u64; BLOCKS / 64]);
+pub struct SlotBlockSet([u64; BLOCK_COUNT / 64]);
 
 impl SlotBlockSet {
-    pub const ALL: Self = Self([u64::MAX; BLOCKS / 64]);
+    pub const ALL: Self = Self([u64::MAX; BLOCK_COUNT / 64]);
 
     pub(crate) const fn has(&self, block: usize) -> bool {
         self.0[block / 64] >> (block % 64) & 1 == 1
@@ -167,7 +167,7 @@ impl SlotBlockSet {
     }
 
     pub fn iter(self) -> impl Iterator<Item = usize> {
-        (0..BLOCKS).filter(move |block| self.has(*block))
+        (0..BLOCK_COUNT).filter(move |block| self.has(*block))
     }
 }
 

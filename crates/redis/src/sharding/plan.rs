@@ -200,7 +200,7 @@ impl<'a> TransactionPlan<'a> {
             .collect()
     }
 
-    pub fn gathers(&self) -> bool {
+    pub fn needs_gather(&self) -> bool {
         !self.gathered.is_empty()
     }
 
@@ -246,7 +246,7 @@ impl<'a> TransactionPlan<'a> {
     }
 
     /// One reply for each command; `None` if a participant's replies are missing.
-    pub fn join(&self, seed: u64) -> Option<Vec<u8>> {
+    pub fn merge_replies(&self, seed: u64) -> Option<Vec<u8>> {
         let mut left: Vec<_> = self
             .replies
             .iter()

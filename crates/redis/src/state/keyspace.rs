@@ -172,7 +172,7 @@ impl Keyspace {
         {
             let colliding = self
                 .items
-                .from(hash)
+                .iter_from(hash)
                 .take_while(|(other, ..)| *other == hash);
             let expired = colliding.filter(|(.., item)| item.expires <= now);
             let names: Vec<Box<[u8]>> = expired.map(|(_, name, _)| name.into()).collect();

@@ -243,7 +243,7 @@ impl StoreState {
         self.clock
     }
 
-    pub fn keys(&self) -> usize {
+    pub fn key_count(&self) -> usize {
         self.databases[..SYSTEM].iter().map(Keyspace::len).sum()
     }
 

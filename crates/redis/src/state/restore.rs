@@ -6,7 +6,7 @@ use super::snapshot::{
     self, BACKUP_CHUNK, DATABASE, ELEMENT, END, HEADER_BYTES, KEY, LEGACY_VERSION, MAGIC, PART,
     SHARD, VERSION,
 };
-use super::sorted::Sorted;
+use super::sorted::SortedSet;
 use super::system::SYSTEM;
 use super::table::{Table, Weight};
 use super::value::{Bytes, Hash, Item, List, ListEnd, Set, Stored, Value};
@@ -219,7 +219,7 @@ impl SnapshotLoader {
             [1] => Hash::default().into_value(),
             [2] => List::default().into_value(),
             [3] => Set::default().into_value(),
-            [4] => Sorted::default().into_value(),
+            [4] => SortedSet::default().into_value(),
             _ => return Err(RestoreError::Damaged),
         };
         let expires = rest.u64()?;
@@ -351,7 +351,7 @@ impl WriteContext<'_> {
     pub(crate) fn restore(&mut self, name: i64, bytes: usize) -> Result<usize, RestoreError> {
         self.state
             .restore(name, bytes, self.quota, self.version, self.clients)?;
-        Ok(self.state.keys())
+        Ok(self.state.key_count())
     }
 }
 

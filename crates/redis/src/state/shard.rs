@@ -18,8 +18,8 @@ use crate::entry::{
 };
 use crate::resp::RespReplies;
 use crate::sharding::{
-    BLOCKS, Blob, ExportCursor, ShardDirectory, ShardId, ShardOperation, ShardResponse, ShardWork,
-    SlotBlockSet, SlotTransfer, TransactionId, TransferChunk, block_of, keys_of,
+    BLOCK_COUNT, Blob, ExportCursor, ShardDirectory, ShardId, ShardOperation, ShardResponse,
+    ShardWork, SlotBlockSet, SlotTransfer, TransactionId, TransferChunk, block_of, keys_of,
 };
 use crate::{STORE_DATABASES, STORE_GATHERED_BYTES_MAX, STORE_REPLY_BYTES_MAX, commands};
 use alloc::boxed::Box;
@@ -281,7 +281,7 @@ impl StoreState {
     }
 
     fn publish(&mut self, directory: ShardDirectory) -> ShardResponse {
-        let is_whole = directory.owners.len() == BLOCKS && directory.goal.len() == BLOCKS;
+        let is_whole = directory.owners.len() == BLOCK_COUNT && directory.goal.len() == BLOCK_COUNT;
         if !is_whole || directory.version != self.directory_version() + 1 {
             return ShardResponse::Conflict;
         }
@@ -531,7 +531,7 @@ impl StoreState {
         let entries = self
             .database(database)
             .into_iter()
-            .flat_map(|keys| keys.items.from(from));
+            .flat_map(|keys| keys.items.iter_from(from));
         let mut last = None;
         for (visits, (hash, key, item)) in entries.enumerate() {
             let is_full = visits >= CHUNK_VISITS || chunk.items.0.len() >= CHUNK_BYTES;

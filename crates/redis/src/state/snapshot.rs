@@ -230,7 +230,7 @@ impl StoreState {
         ready.append(core::mem::take(&mut snapshot.early));
         let items = snapshot.cleared.as_ref().unwrap_or(&keys.items);
         let mut last = None;
-        for (hash, name, item) in items.from(snapshot.cursor) {
+        for (hash, name, item) in items.iter_from(snapshot.cursor) {
             if ready.bytes >= bytes && last != Some(hash) {
                 snapshot.cursor = hash;
                 return;

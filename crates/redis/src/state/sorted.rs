@@ -10,7 +10,7 @@ use core::cmp::Ordering;
 
 /// Each member is stored twice: `order` finds ranks by binary search, and `scores` finds a member's score.
 #[derive(Default)]
-pub struct Sorted {
+pub struct SortedSet {
     scores: Table<f64>,
     order: VecDeque<(f64, Box<[u8]>)>,
 }
@@ -23,7 +23,7 @@ impl Weight for f64 {
     }
 }
 
-impl Sorted {
+impl SortedSet {
     pub fn len(&self) -> usize {
         self.order.len()
     }
@@ -153,7 +153,7 @@ impl Sorted {
 ///
 /// Each change moves other members. Once that has cost as much as sorting, the order is rebuilt on drop instead.
 pub(crate) struct SortedSetEditor<'a> {
-    sorted: &'a mut Sorted,
+    sorted: &'a mut SortedSet,
     budget: &'a Budget,
     moved: usize,
     needs_sort: bool,
@@ -183,7 +183,7 @@ impl Drop for SortedSetEditor<'_> {
         self.budget.record(self.moved);
         if self.needs_sort {
             self.budget.record(self.sorted.sort_work());
-            let Sorted { scores, order } = &mut *self.sorted;
+            let SortedSet { scores, order } = &mut *self.sorted;
             *order = VecDeque::with_capacity(scores.len());
             order.extend(scores.iter().map(|(member, score)| (*score, member.into())));
             // No score is NaN.

@@ -188,7 +188,7 @@ impl<V: Weight> Table<V> {
     }
 
     /// The entries from `hash` on, each with its hash.
-    pub fn from(&self, hash: u64) -> impl Iterator<Item = (u64, &[u8], &V)> {
+    pub fn iter_from(&self, hash: u64) -> impl Iterator<Item = (u64, &[u8], &V)> {
         let first = NameRef { hash, bytes: b"" };
         let range = (Bound::Included(&first as &dyn HashedKey), Bound::Unbounded);
         let entries = self.entries.range::<dyn HashedKey, _>(range);
@@ -203,7 +203,7 @@ impl<V: Weight> Table<V> {
         visit: &mut dyn FnMut(&'a [u8], &'a V),
     ) -> u64 {
         let mut last = None;
-        for (visited, (hash, name, value)) in self.from(cursor).enumerate() {
+        for (visited, (hash, name, value)) in self.iter_from(cursor).enumerate() {
             // Entries with the same hash must be returned together.
             if visited >= count && last != Some(hash) {
                 return hash;
@@ -225,7 +225,7 @@ impl<V: Weight> Table<V> {
             return self.iter().nth(prng.below(self.len() as u64) as usize);
         }
         let from = prng.below(1 << HASH_BITS);
-        let entries = self.from(from).map(|(_, name, value)| (name, value));
+        let entries = self.iter_from(from).map(|(_, name, value)| (name, value));
         entries.chain(self.iter()).nth(prng.below(SPREAD) as usize)
     }
 

@@ -1,6 +1,6 @@
 //! The value types of the store.
 
-use super::sorted::Sorted;
+use super::sorted::SortedSet;
 use super::table::{Table, Weight};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -17,7 +17,7 @@ pub enum Value {
     Hash(Hash),
     List(List),
     Set(Set),
-    Sorted(Box<Sorted>),
+    Sorted(Box<SortedSet>),
 }
 
 impl Value {
@@ -93,7 +93,7 @@ macro_rules! stored {
     };
 }
 
-stored!(Bytes => Bytes, Hash => Hash, List => List, Set => Set, Sorted => Sorted);
+stored!(Bytes => Bytes, Hash => Hash, List => List, Set => Set, SortedSet => Sorted);
 
 /// A string.
 #[derive(Default)]

@@ -108,7 +108,7 @@ impl Rig {
                 let executed = self
                     .state
                     .apply(&entry, &mut self.clients, Some(session.replies()));
-                session.executed(executed.unwrap(), node!(self), &mut self.clients);
+                session.on_executed(executed.unwrap(), node!(self), &mut self.clients);
                 self.log.push(entry);
                 self.deliver();
             }

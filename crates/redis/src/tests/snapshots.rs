@@ -212,7 +212,7 @@ fn abandoned_parts_are_evicted_and_a_late_last_part_is_rejected() {
             let mut part = part.to_vec();
             stamp(&mut part, large_quota).unwrap();
             let executed = rig.state.apply(&part, &mut rig.clients, None).unwrap();
-            session.executed(executed, node!(rig), &mut rig.clients);
+            session.on_executed(executed, node!(rig), &mut rig.clients);
         }
         assert!(rig.state.bytes() <= STORE_PARTS_BYTES_MAX as u64);
     }

@@ -161,7 +161,7 @@ pub const ATTACKS: &[Case] = &[
     ),
 ];
 
-pub const HONEST: &[Case] = &[
+pub const BENIGN_CASES: &[Case] = &[
     case("burst of requests", &[], |s| browse(s, 1, 1000, 0..2)),
     case("crowd of 30 clients", &[], |s| browse(s, 30, 300, 0..10)),
     case("crowd on a link that loses 10 %", &[], |s| {

@@ -5,7 +5,7 @@
 
 mod cases;
 
-pub use cases::{ATTACKS, Case, HONEST};
+pub use cases::{ATTACKS, BENIGN_CASES, Case};
 
 use crate::peer::Peer;
 use crate::segment::{Segment, SegmentPort};
@@ -86,7 +86,7 @@ fn score(training: Range<u64>, scored: Range<u64>) -> String {
     let (mut text, mut slowest) = (String::new(), Duration::ZERO);
     let tables = [
         ("attack", "detected", ATTACKS),
-        ("honest use", "flagged", HONEST),
+        ("honest use", "flagged", BENIGN_CASES),
     ];
     let [detected, false_positives] = tables.map(|(title, verb, cases)| {
         row(

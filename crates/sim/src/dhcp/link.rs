@@ -100,7 +100,7 @@ impl Link {
     pub fn input(&mut self, index: usize, input: DhcpInput<'_>) {
         let mut out = DhcpOutputs::new();
         self.clients[index].step(self.now, input, &mut out);
-        assert_eq!(out.refused(), 0, "a step had more to say than fits");
+        assert_eq!(out.refused_count(), 0, "a step had more to say than fits");
         while let Some(output) = out.pop() {
             self.checkers[index].on_output(self.now, &output);
             self.handle_output(index, output);

@@ -92,7 +92,7 @@ impl SimDisk {
     }
 
     /// Writes, zeroes, discards and flushes that were carried out.
-    pub const fn boundaries(&self) -> u64 {
+    pub const fn mutation_count(&self) -> u64 {
         self.boundaries
     }
 
@@ -179,7 +179,7 @@ impl SimDisk {
             }
             FaultEffect::BitFlip { bit } => {
                 self.apply(request);
-                self.store.flip(request, bit);
+                self.store.flip_bit(request, bit);
             }
             FaultEffect::Fails { sector } => {
                 self.view.failed += 1;
@@ -444,7 +444,7 @@ impl Store {
     }
 
     /// Flips a bit in the last write.
-    pub fn flip(&mut self, request: &DiskRequest, bit: u64) {
+    pub fn flip_bit(&mut self, request: &DiskRequest, bit: u64) {
         let at = (bit / 8) as usize;
         let offset = sectors(request.sector, request.sectors).start + at;
         self.visible[offset] ^= 1 << (bit % 8);

@@ -1,10 +1,10 @@
 //! Scores failure prediction, and trains the models on separate seeds.
 
-use super::rig::{self, DrillFault, Form, Plan, Record};
+use super::rig::{self, CurveShape, DrillFault, Plan, Record};
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Duration;
 use rayos_kernel::foresight::health::signals::Family;
-use rayos_kernel::foresight::health::watch::{FEATURES, Features, MEANINGS, ONE, Weights};
+use rayos_kernel::foresight::health::watch::{FEATURE_COUNT, Features, MEANINGS, ONE, Weights};
 use std::fmt::Write;
 use std::ops::Range;
 
@@ -18,25 +18,25 @@ pub const GRADUAL: [DrillFault; 7] = [
     DrillFault::PacketLoss,
 ];
 /// Number of runs per fault that covers the failing forms evenly, and the benign ones too.
-pub const ROUND: u64 = 30;
+pub const RUNS_PER_ROUND: u64 = 30;
 /// Disjoint from the drill's runs, which begin at 0.
-const TRAINING_RUNS: Range<u64> = 30_000..30_000 + ROUND;
+const TRAINING_RUNS: Range<u64> = 30_000..30_000 + RUNS_PER_ROUND;
 /// Valid lead times. A shorter lead counts as a late warning, a longer one as a false alarm.
 const LEAD_SECONDS: Range<u64> = 30..600;
 /// The models predict whether a failure follows within this time.
 const HORIZON_SECONDS: u64 = 180;
 
-const SIZE: usize = FEATURES + 1;
+const SIZE: usize = FEATURE_COUNT + 1;
 const ROUNDS: usize = 25;
 /// Keeps weights finite where the examples can be separated.
 const RIDGE: f64 = 0.05;
 
 /// Every other run fails.
 pub fn plan(fault: DrillFault, run: u64) -> Plan {
-    let forms: &[Form] = if run.is_multiple_of(2) {
-        &Form::FAILING
+    let forms: &[CurveShape] = if run.is_multiple_of(2) {
+        &CurveShape::FAILING
     } else {
-        &Form::BENIGN
+        &CurveShape::BENIGN
     };
     Plan {
         fault,
@@ -93,7 +93,7 @@ impl Tally {
 
 pub fn measure(report: &mut Report, runs: u64) -> Result<(), String> {
     let mut faults = GRADUAL.map(|it| (it.signal().name(), Tally::default()));
-    let mut forms = Form::BENIGN.map(|it| (it, Tally::default()));
+    let mut forms = CurveShape::BENIGN.map(|it| (it, Tally::default()));
     let mut all = Tally::default();
     for (fault, (_, own)) in GRADUAL.into_iter().zip(&mut faults) {
         for plan in (0..runs).map(|run| plan(fault, run)) {
@@ -253,7 +253,7 @@ mod tests {
 
     #[test]
     fn the_kernels_confidence_is_the_share_of_examples_that_failed() {
-        let (low, high) = ([0; FEATURES], [ONE; FEATURES]);
+        let (low, high) = ([0; FEATURE_COUNT], [ONE; FEATURE_COUNT]);
         let examples: Vec<_> = (0..1000)
             .flat_map(|index| [(low, index % 10 == 0), (high, index % 5 != 0)])
             .collect();

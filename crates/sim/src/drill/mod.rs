@@ -10,7 +10,7 @@ use rayos_base::report::{Report, Value};
 
 /// With `is_long`, performs three times as many runs.
 pub fn failures(is_long: bool) -> Result<Report, String> {
-    let runs = detection::ROUND * if is_long { 3 } else { 1 };
+    let runs = detection::RUNS_PER_ROUND * if is_long { 3 } else { 1 };
     let mut report = Report::new();
     detection::measure(&mut report, runs)?;
     recovery::measure(&mut report, runs)?;

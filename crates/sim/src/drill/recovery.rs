@@ -126,7 +126,7 @@ pub fn long_run(span: Duration, recover: &str) -> Result<(u64, u64), String> {
     }
     world.run_for(span);
     Ok((
-        rig::crashes(&mut world),
+        rig::crash_count(&mut world),
         rig::foresight(&mut world).recovery.counters.attempts,
     ))
 }

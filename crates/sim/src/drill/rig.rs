@@ -74,7 +74,7 @@ impl DrillFault {
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
     pub fault: DrillFault,
-    pub form: Form,
+    pub form: CurveShape,
     pub seed: u64,
     /// The value of the setting `recover`.
     pub recover: &'static str,
@@ -143,7 +143,7 @@ pub fn start_container(world: &mut World, name: &str, program: &[u8]) -> Result<
 }
 
 /// Programs that have ended with an error.
-pub fn crashes(world: &mut World) -> u64 {
+pub fn crash_count(world: &mut World) -> u64 {
     let mut crashes = 0;
     world.kernel(0).cx().visit_without_limits(&mut |it| {
         if let ("containers_failed", Value::Counter(count)) = (it.name, it.value) {
@@ -251,7 +251,7 @@ impl Rig {
                 // A crashed program is absent for a second.
                 let containers = self.world.kernel(0).cx().get::<Containers>();
                 return Ok(
-                    containers.table.programs().count() == 1 || crashes(&mut self.world) == 0
+                    containers.table.programs().count() == 1 || crash_count(&mut self.world) == 0
                 );
             }
             DrillFault::Files | DrillFault::Images => return self.fill_files(level),
@@ -337,7 +337,7 @@ impl Rig {
 
 rayos_base::named_enum! {
     #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-    pub enum Form {
+    pub enum CurveShape {
         Linear => "linear",
         Accelerating => "accelerating",
         /// Rises for a while, pauses, and rises again.
@@ -354,7 +354,7 @@ rayos_base::named_enum! {
     }
 }
 
-impl Form {
+impl CurveShape {
     pub const FAILING: [Self; 3] = [Self::Linear, Self::Accelerating, Self::Stairs];
     pub const BENIGN: [Self; 5] = [
         Self::Steady,
@@ -371,7 +371,7 @@ impl Form {
 
 #[derive(Clone, Copy, Debug)]
 pub struct Curve {
-    pub form: Form,
+    pub form: CurveShape,
     base: f64,
     /// The level at which a failing curve causes the failure.
     top: f64,
@@ -384,7 +384,7 @@ pub struct Curve {
 impl Curve {
     /// Draws a random curve. With `is_hard`, the resource fails when full; otherwise the level starts near 0 and fails
     /// at a random level of 60% or more.
-    pub fn draw(form: Form, is_hard: bool, prng: &mut Prng) -> Self {
+    pub fn draw(form: CurveShape, is_hard: bool, prng: &mut Prng) -> Self {
         let mut between =
             |low: f64, high: f64| low + (high - low) * prng.below(1000) as f64 / 1000.0;
         let (base, failing, benign) = match is_hard {

@@ -12,16 +12,16 @@ pub struct PortDevice {
 }
 
 impl Device for PortDevice {
-    type RxToken<'a> = Arrived;
-    type TxToken<'a> = Sending<'a>;
+    type RxToken<'a> = PortRxToken;
+    type TxToken<'a> = PortTxToken<'a>;
 
-    fn receive(&mut self, _: Instant) -> Option<(Arrived, Sending<'_>)> {
-        let arrived = Arrived(self.port.fetch()?);
-        Some((arrived, Sending(&mut self.port)))
+    fn receive(&mut self, _: Instant) -> Option<(PortRxToken, PortTxToken<'_>)> {
+        let arrived = PortRxToken(self.port.fetch()?);
+        Some((arrived, PortTxToken(&mut self.port)))
     }
 
-    fn transmit(&mut self, _: Instant) -> Option<Sending<'_>> {
-        Some(Sending(&mut self.port))
+    fn transmit(&mut self, _: Instant) -> Option<PortTxToken<'_>> {
+        Some(PortTxToken(&mut self.port))
     }
 
     fn capabilities(&self) -> DeviceCapabilities {
@@ -31,17 +31,17 @@ impl Device for PortDevice {
     }
 }
 
-pub struct Arrived(Vec<u8>);
+pub struct PortRxToken(Vec<u8>);
 
-impl RxToken for Arrived {
+impl RxToken for PortRxToken {
     fn consume<R, F: FnOnce(&[u8]) -> R>(self, read: F) -> R {
         read(&self.0)
     }
 }
 
-pub struct Sending<'a>(&'a mut SegmentPort);
+pub struct PortTxToken<'a>(&'a mut SegmentPort);
 
-impl TxToken for Sending<'_> {
+impl TxToken for PortTxToken<'_> {
     fn consume<R, F: FnOnce(&mut [u8]) -> R>(self, length: usize, write: F) -> R {
         let mut bytes = vec![0; length];
         let result = write(&mut bytes);

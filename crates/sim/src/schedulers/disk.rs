@@ -30,7 +30,7 @@ impl ModelDisk {
     }
 
     /// The time of the next completion.
-    pub fn next_end(&self) -> Option<Instant> {
+    pub fn next_completion(&self) -> Option<Instant> {
         self.in_flight.iter().map(|(end, _)| *end).min()
     }
 }

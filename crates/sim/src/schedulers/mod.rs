@@ -7,7 +7,7 @@ mod disk;
 mod round;
 mod workload;
 
-pub use round::{Outcome, Setting};
+pub use round::{Outcome, RoundConfig};
 pub use workload::{SHARES, Workload};
 
 use crate::disk::ModelKind;
@@ -53,7 +53,7 @@ const SHARED: &[&str] = &[
 ];
 
 /// Runs a workload with a scheduler on a disk of that kind.
-pub fn run(setting: Setting) -> Outcome {
+pub fn run(setting: RoundConfig) -> Outcome {
     let mut round = Round::boxed(setting);
     let began = std::time::Instant::now();
     while !round.is_over() {
@@ -71,7 +71,7 @@ pub fn compare(policy: Option<IoPolicy>, workload: Option<Workload>) -> Report {
             let policies = IoPolicy::ALL.into_iter();
             let wanted = policies.filter(|it| policy.is_none_or(|wanted| wanted == *it));
             outcomes.extend(wanted.map(|policy| {
-                run(Setting {
+                run(RoundConfig {
                     policy,
                     workload,
                     kind,

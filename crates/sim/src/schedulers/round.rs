@@ -19,14 +19,14 @@ const STREAM_BITS: u32 = 2;
 
 /// The parameters of one run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Setting {
+pub struct RoundConfig {
     pub policy: IoPolicy,
     pub workload: Workload,
     pub kind: ModelKind,
 }
 
 pub struct Round {
-    setting: Setting,
+    setting: RoundConfig,
     queue: BlockQueue,
     disk: ModelDisk,
     prng: Prng,
@@ -51,7 +51,7 @@ struct State {
 /// The results of a round, in model time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Outcome {
-    pub setting: Setting,
+    pub setting: RoundConfig,
     pub requests: u64,
     pub bytes: u64,
     pub took: Duration,
@@ -71,7 +71,7 @@ pub struct Outcome {
 
 impl Round {
     #[inline(never)]
-    pub fn boxed(setting: Setting) -> Box<Self> {
+    pub fn boxed(setting: RoundConfig) -> Box<Self> {
         let streams = setting.workload.streams();
         let mut states = Vec::new();
         for index in 0..streams.len().min(STREAMS_MAX) {
@@ -110,8 +110,8 @@ impl Round {
     }
 
     pub const fn is_over(&self) -> bool {
-        let Setting { workload, kind, .. } = self.setting;
-        self.outcome.requests >= workload.requests(kind)
+        let RoundConfig { workload, kind, .. } = self.setting;
+        self.outcome.requests >= workload.request_count(kind)
     }
 
     /// Advances to the next event and handles it.
@@ -122,7 +122,10 @@ impl Round {
         self.queue.step(self.now, Some(&mut self.disk));
         // Overdue requests are submitted once the queue has space.
         let arrivals = self.states.iter().map(|state| state.next_at);
-        let next = [self.disk.next_end(), self.queue.next_deadline(self.now)];
+        let next = [
+            self.disk.next_completion(),
+            self.queue.next_deadline(self.now),
+        ];
         let next = arrivals
             .filter(|at| *at > self.now)
             .chain(next.into_iter().flatten())
@@ -212,7 +215,7 @@ impl Round {
         if stream.think_time > Duration::ZERO {
             state.next_at = self.now + stream.think_time;
         }
-        if arrived >= Instant::ZERO + self.setting.workload.timed_from() {
+        if arrived >= Instant::ZERO + self.setting.workload.warm_up_time() {
             let latencies = match stream.is_timed {
                 true => &mut self.latencies,
                 false => &mut self.others,
@@ -235,9 +238,9 @@ impl Round {
     pub fn outcome(&self, cpu_time: std::time::Duration) -> Outcome {
         Outcome {
             cpu_time,
-            p50: self.latencies.per_mille(500),
-            p99: self.latencies.per_mille(990),
-            others_p99: self.others.per_mille(990),
+            p50: self.latencies.quantile_per_mille(500),
+            p99: self.latencies.quantile_per_mille(990),
+            others_p99: self.others.quantile_per_mille(990),
             merged: self.queue.view().counts.merged,
             ..self.outcome
         }

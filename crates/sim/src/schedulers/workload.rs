@@ -3,7 +3,7 @@
 use crate::disk::ModelKind;
 use rayos_base::time::Duration;
 use rayos_block::IoPriority;
-use rayos_block::schedulers::ADAPTED_AFTER;
+use rayos_block::schedulers::ADAPTATION_TIME;
 
 rayos_base::named_enum! {
     #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -185,15 +185,15 @@ impl Workload {
     }
 
     /// Warm-up time for the scheduler to adapt before latencies count.
-    pub const fn timed_from(self) -> Duration {
+    pub const fn warm_up_time(self) -> Duration {
         match self {
-            Self::Background => ADAPTED_AFTER,
+            Self::Background => ADAPTATION_TIME,
             _ => Duration::ZERO,
         }
     }
 
     /// Number of completions after which a run ends.
-    pub const fn requests(self, kind: ModelKind) -> u64 {
+    pub const fn request_count(self, kind: ModelKind) -> u64 {
         match (kind, self) {
             (_, Self::Sequential | Self::SequentialMixed) => 40_000,
             (ModelKind::Hdd, Self::Shares) => 8_000,

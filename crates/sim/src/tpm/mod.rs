@@ -129,7 +129,7 @@ impl SimTpm {
         self.is_shut_down
     }
 
-    pub const fn commands(&self) -> u64 {
+    pub const fn command_count(&self) -> u64 {
         self.commands
     }
 

@@ -74,7 +74,11 @@ impl Workload {
     }
 
     /// Performs one random operation; `None` if it failed.
-    pub async fn act(&self, connection: &mut impl Connection, prng: &mut Prng) -> Option<()> {
+    pub async fn run_random_op(
+        &self,
+        connection: &mut impl Connection,
+        prng: &mut Prng,
+    ) -> Option<()> {
         let (a, b, amount) = (prng.below(ACCOUNTS), prng.below(ACCOUNTS), prng.below(100));
         match prng.below(20) {
             0..5 => self.run(connection, self.steps(1, prng)).await,
@@ -248,7 +252,7 @@ impl Workload {
     }
 
     /// Reads everything once more, after all other clients have ended.
-    pub async fn conclude(&self, connection: &mut impl Connection) -> Option<()> {
+    pub async fn final_read(&self, connection: &mut impl Connection) -> Option<()> {
         let lists = self.seen().steps / STEPS_A_LIST + LISTS;
         self.run(
             connection,
@@ -259,7 +263,7 @@ impl Workload {
     }
 
     /// Transactions on lists that were acknowledged.
-    pub fn committed(&self) -> usize {
+    pub fn committed_count(&self) -> usize {
         self.seen()
             .transactions
             .iter()

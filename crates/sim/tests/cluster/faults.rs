@@ -223,7 +223,7 @@ fn an_entry_that_crashes_every_node_stops_only_the_store_and_can_be_skipped() {
         let mut world = fragile_cluster(nodes, nodes);
         poison(&mut world, "a");
         for node in 0..nodes {
-            assert_eq!(world.panics(node), 2);
+            assert_eq!(world.panic_count(node), 2);
             for command in ["status", "log"] {
                 let text = world.answer_of(node, command);
                 assert!(text.contains("crashed this node twice"), "{text}");
@@ -235,7 +235,7 @@ fn an_entry_that_crashes_every_node_stops_only_the_store_and_can_be_skipped() {
         power_cycle(&mut world, &vec![0; nodes]);
         for node in 0..nodes {
             assert_eq!(redis(&mut world, node, "EXISTS kept a b"), ":1");
-            assert_eq!(world.panics(node), 2);
+            assert_eq!(world.panic_count(node), 2);
         }
     }
 }
@@ -263,7 +263,7 @@ fn a_stopped_replica_of_a_shard_is_not_made_its_leader_again() {
         let healthy = (fragile + 1) % 3;
         try_redis(&mut world, healthy, "SET a poison");
         wait(&mut world, 15);
-        assert_eq!(world.panics(fragile), 2);
+        assert_eq!(world.panic_count(fragile), 2);
         assert_eq!(redis(&mut world, healthy, "SET a 1"), "+OK");
     }
 }
@@ -326,7 +326,7 @@ fn a_notary_that_crashes_twice_stays_off() {
         }
     });
     power_cycle(&mut world, &[0]);
-    assert_eq!(world.panics(0), 2);
+    assert_eq!(world.panic_count(0), 2);
     assert!(world.answer_of(0, "status").contains("the notary crashed"));
     assert_eq!(world.answer_of(0, "kv set a 1"), "OK\n");
 }

@@ -31,7 +31,7 @@ fn leader(world: &mut World, node: usize) -> usize {
 fn pause_all(world: &mut World, first: usize) {
     for rank in 0..NODES {
         let delay = Duration::from_millis(30 * rank as u64);
-        world.pause((first + rank) % NODES, PAUSE.plus(delay));
+        world.pause((first + rank) % NODES, PAUSE.saturating_add(delay));
     }
     world.run_for(PAUSE);
 }

@@ -208,7 +208,7 @@ fn the_address_is_lost_and_regained_with_the_link() {
 fn all_tenants_have_addresses_side_by_side() {
     let mut lab = Lab::new(5, 1, None);
     lab.run_for(seconds(1));
-    for tenant in Tenant::all().take(Tenant::STANDARD).skip(1) {
+    for tenant in Tenant::all().take(Tenant::STANDARD_COUNT).skip(1) {
         lab.ask(0, &format!("cap grant tenant-{tenant} NET 1h"));
         let added = lab.ask(0, &format!("device tenant {tenant}"));
         assert!(added.contains("added"), "{added}");

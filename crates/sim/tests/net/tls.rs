@@ -181,7 +181,7 @@ fn half_a_handshake_and_an_idle_connection_are_closed_in_time() {
     assert_eq!(tls(&mut world, 0).counters.timed_out, 1);
     world.run_with(&mut peer, rayos_http::IDLE_TIME, |_, _| false);
     assert!(!peer.socket(idle).may_recv());
-    assert_eq!(tls(&mut world, 1).connections(), 0);
+    assert_eq!(tls(&mut world, 1).connection_count(), 0);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use rayos_base::machine::PowerAction;
 use rayos_base::time::Duration;
-use rayos_sim::attacks::{ATTACKS, HONEST, SYN, Stage, TCP, TOKEN, call, host, times};
+use rayos_sim::attacks::{ATTACKS, BENIGN_CASES, SYN, Stage, TCP, TOKEN, call, host, times};
 use rayos_sim::segment::Segment;
 use rayos_sim::{Settings, World};
 
@@ -25,7 +25,7 @@ fn guess(stage: &mut Stage, from: u8, count: usize) {
 fn plain_attacks_are_detected_and_plain_use_is_not() {
     for case in ATTACKS
         .iter()
-        .chain(HONEST)
+        .chain(BENIGN_CASES)
         .filter(|it| it.weakness.is_empty())
     {
         let expected = (!case.signs.is_empty()).then_some(true);

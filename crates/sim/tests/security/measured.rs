@@ -170,7 +170,7 @@ fn an_extension_that_is_not_logged_is_named_by_its_register_and_the_event_before
 fn a_tpm_that_fails_at_any_command_leaves_a_running_kernel_that_says_so() {
     let mut healthy = Rig::with_tpm();
     healthy.ask("version");
-    let commands = healthy.0.machine(0).tpm.as_ref().unwrap().commands();
+    let commands = healthy.0.machine(0).tpm.as_ref().unwrap().command_count();
     assert!(commands > 10);
     for from in 1..=commands {
         for stalls in [false, true] {
@@ -250,7 +250,7 @@ fn a_disabled_tpm_is_not_touched() {
             .text
             .contains("software (not attested)")
     );
-    assert_eq!(rig.0.machine(0).tpm.as_ref().unwrap().commands(), 0);
+    assert_eq!(rig.0.machine(0).tpm.as_ref().unwrap().command_count(), 0);
 }
 
 #[test]
@@ -398,7 +398,7 @@ fn a_pause_during_the_boot_does_not_disable_the_tpm() {
 fn a_timeout_at_any_command_of_the_boot_is_recovered_from() {
     let mut healthy = Rig::with_tpm();
     healthy.ask("version");
-    for command in 1..=healthy.tpm().commands() {
+    for command in 1..=healthy.tpm().command_count() {
         for (late_at, stalls_from) in [(Some(command), None), (None, Some(command))] {
             let tpm = TpmSettings {
                 late_at,

@@ -76,7 +76,7 @@ impl Rig {
     }
 
     fn boundaries(&mut self) -> u64 {
-        self.world.machine(0).disks[0].boundaries()
+        self.world.machine(0).disks[0].mutation_count()
     }
 
     fn read(&mut self) -> State {
@@ -201,7 +201,7 @@ fn nothing_acknowledged_is_lost_by_a_cut_at_any_write_for_any_seed() {
                 let before = rig.boundaries();
                 let mut is_over = false;
                 rig.world.run_until(ANSWER_TIMEOUT, |world| {
-                    is_over = world.machine(0).disks[0].boundaries() > before;
+                    is_over = world.machine(0).disks[0].mutation_count() > before;
                     is_over || !world.serial(0).arrived().is_empty()
                 });
                 if let Some(answer) = rig.answer() {

@@ -3,10 +3,10 @@
 use rayos_base::time::Duration;
 use rayos_block::schedulers::IoPolicy;
 use rayos_sim::ModelKind;
-use rayos_sim::schedulers::{self, Outcome, SHARES, Setting, Workload};
+use rayos_sim::schedulers::{self, Outcome, RoundConfig, SHARES, Workload};
 
 fn outcome(policy: IoPolicy, workload: Workload, kind: ModelKind) -> Outcome {
-    schedulers::run(Setting {
+    schedulers::run(RoundConfig {
         policy,
         workload,
         kind,

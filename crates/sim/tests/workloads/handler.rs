@@ -45,7 +45,7 @@ impl Server {
         let (mut rest, mut received) = (text.as_ref(), Vec::new());
         loop {
             let before = (rest.len(), received.len());
-            rest = &rest[self.connection(slot).received.push_some(rest)..];
+            rest = &rest[self.connection(slot).received.push_partial(rest)..];
             self.0.run();
             received.extend(std::iter::from_fn(|| self.connection(slot).sent.pop()));
             if before == (rest.len(), received.len()) {
@@ -143,7 +143,7 @@ fn a_failure_costs_one_request_and_is_logged() {
     ] {
         expect(&server.ask(&post(body)), "HTTP/1.1 502");
         expect(
-            &String::from_utf8_lossy(server.0.wasi_mut().output.oldest()),
+            &String::from_utf8_lossy(server.0.wasi_mut().output.front_slice()),
             reason,
         );
         expect(&server.ask(GET), "HTTP/1.1 200");
@@ -209,7 +209,7 @@ fn requests_and_unread_responses_count_as_memory() {
     for _ in 0..16 {
         let slot = server.connect();
         for chunk in post(&"a".repeat(50_000)).as_bytes().chunks(4096) {
-            server.connection(slot).received.push_some(chunk);
+            server.connection(slot).received.push_partial(chunk);
             server.0.run();
         }
     }

@@ -214,12 +214,12 @@ fn secrets_stay_encrypted_during_a_tpm_outage_and_work_again_after_it() {
         "containers run secret --secret key --restart always -m 128K",
         "started",
     );
-    let before = node.tpm().commands();
+    let before = node.tpm().command_count();
     node.cut_power();
-    let per_boot = node.tpm().commands() - before;
+    let per_boot = node.tpm().command_count() - before;
     // The last TPM commands of a boot load the keys.
     for command in [1, per_boot - 3] {
-        node.tpm().settings_mut().stalls_from = Some(node.tpm().commands() + command);
+        node.tpm().settings_mut().stalls_from = Some(node.tpm().command_count() + command);
         node.cut_power();
         node.0.run_for(Duration::from_secs(45));
         node.expect("containers secrets create key key", "see tpm status");

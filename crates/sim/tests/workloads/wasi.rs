@@ -156,8 +156,8 @@ mod interop {
             let outcome = instance.run();
             let stdout = &mut instance.wasi_mut().output;
             while !stdout.is_empty() {
-                output.extend_from_slice(stdout.oldest());
-                stdout.skip(stdout.oldest().len());
+                output.extend_from_slice(stdout.front_slice());
+                stdout.skip(stdout.front_slice().len());
             }
             match outcome {
                 SliceOutcome::Preempted | SliceOutcome::Blocked(_) => {}

@@ -11,9 +11,9 @@ use std::sync::Arc;
 use x25519_dalek::{X25519_BASEPOINT_BYTES, x25519};
 
 pub const VERSION: &str = "SSH-2.0-test";
-pub const STRICT: &str = "curve25519-sha256,kex-strict-c-v00@openssh.com";
+pub const STRICT_KEX: &str = "curve25519-sha256,kex-strict-c-v00@openssh.com";
 /// Seed of the only authorised key.
-pub const USER: [u8; 32] = [2; 32];
+pub const USER_SEED: [u8; 32] = [2; 32];
 
 pub struct Client {
     pub server: Connection,
@@ -44,7 +44,7 @@ impl Client {
             outbound: Direction::default(),
             inbound: Direction::default(),
             cipher: CIPHERS[cipher % 2],
-            authorized: HostKey::new(&USER).fingerprint(),
+            authorized: HostKey::new(&USER_SEED).fingerprint(),
             session: None,
             received: VecDeque::new(),
         }
@@ -68,7 +68,7 @@ impl Client {
 
     pub fn logged_in(cipher: usize) -> Self {
         let mut client = Self::secure(cipher);
-        client.send(client.login(&USER, &USER)).unwrap();
+        client.send(client.login(&USER_SEED, &USER_SEED)).unwrap();
         client.expect(number::USERAUTH_SUCCESS);
         client
     }
@@ -150,9 +150,9 @@ impl Client {
     }
 
     pub fn exchange(&mut self) -> Result<(), SshError> {
-        self.send(self.offer(STRICT))?;
+        self.send(self.offer(STRICT_KEX))?;
         let theirs = self.expect(number::KEXINIT);
-        self.send(share())?;
+        self.send(key_share())?;
         let reply = self.expect(number::KEX_REPLY);
         let mut reply = Reader::over(&reply[1..]);
         let (host, point) = (reply.string()?, reply.string()?);
@@ -162,11 +162,11 @@ impl Client {
         let transcript = Writer::default()
             .string(VERSION)
             .string("SSH-2.0-RayOS")
-            .string(self.offer(STRICT).0);
+            .string(self.offer(STRICT_KEX).0);
         let transcript = transcript
             .string(theirs)
             .string(host)
-            .raw(&share().0[1..])
+            .raw(&key_share().0[1..])
             .string(point);
         let digest = exchange::hash(&[&transcript.0, &secret]);
         let session = *self.session.get_or_insert(digest);
@@ -192,7 +192,7 @@ impl Client {
     }
 }
 
-pub fn share() -> Writer {
+pub fn key_share() -> Writer {
     Writer::new(number::KEX_SHARE).string(x25519([4; 32], X25519_BASEPOINT_BYTES))
 }
 

@@ -2,7 +2,7 @@
 
 use crate::keys::{SIGNATURES, UserKey};
 use crate::sftp::Request;
-use crate::test_client::{Client, STRICT, USER, data, open, request, share};
+use crate::test_client::{Client, STRICT_KEX, USER_SEED, data, key_share, open, request};
 use crate::wire::{Writer, number};
 use crate::{Event, Stream};
 use fastrand::Rng;
@@ -36,10 +36,10 @@ fn damage(rng: &mut Rng, bytes: &mut Vec<u8>) {
 
 fn message(rng: &mut Rng, client: &Client) -> Writer {
     match rng.u8(..14) {
-        0 => client.offer(STRICT),
-        1 => share(),
+        0 => client.offer(STRICT_KEX),
+        1 => key_share(),
         2 => Writer::new(number::SERVICE_REQUEST).string("ssh-userauth"),
-        3 => client.login(&USER, &[9; 32]),
+        3 => client.login(&USER_SEED, &[9; 32]),
         4 => open("session", rng.u32(..)),
         5 => request("pty-req").string("xterm").u32(rng.u32(..)).u32(24),
         6 => request("window-change").u32(80).u32(rng.u32(..)),

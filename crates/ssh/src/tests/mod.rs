@@ -2,27 +2,27 @@
 
 mod fuzz;
 
-use crate::test_client::{Client, STRICT, USER, data, open, request, share};
+use crate::test_client::{Client, STRICT_KEX, USER_SEED, data, key_share, open, request};
 use crate::wire::{Writer, number};
 use crate::{CHANNELS_MAX, Event, Fingerprint, HostKey, SshError, Stream, WINDOW_BYTES};
 
 #[test]
 fn only_a_signature_of_an_authorised_key_for_this_session_logs_in() {
     let mut client = Client::secure(0);
-    let replayed = Client::secure(1).login(&USER, &USER);
+    let replayed = Client::secure(1).login(&USER_SEED, &USER_SEED);
     for message in [
         client.login(&[9; 32], &[9; 32]),
-        client.login(&USER, &[9; 32]),
+        client.login(&USER_SEED, &[9; 32]),
         replayed,
     ] {
         client.send(message).unwrap();
         client.expect(number::USERAUTH_FAILURE);
         assert!(matches!(client.events.pop(), Some(Event::Refused(_))));
     }
-    client.send(client.login(&USER, &USER)).unwrap();
+    client.send(client.login(&USER_SEED, &USER_SEED)).unwrap();
     assert_eq!(
         client.events,
-        [Event::LoggedIn(HostKey::new(&USER).fingerprint())]
+        [Event::LoggedIn(HostKey::new(&USER_SEED).fingerprint())]
     );
 }
 
@@ -44,12 +44,16 @@ fn an_unauthenticated_client_gets_no_channel_no_rekey_and_few_attempts() {
 #[test]
 fn a_strict_exchange_tolerates_no_other_packet() {
     for (methods, expected) in [
-        (STRICT, Err(SshError::Unexpected)),
+        (STRICT_KEX, Err(SshError::Unexpected)),
         ("curve25519-sha256", Ok(())),
     ] {
         for at in 0..3 {
             let mut client = Client::greeted(0);
-            let mut messages = vec![client.offer(methods), share(), Writer::new(number::NEWKEYS)];
+            let mut messages = vec![
+                client.offer(methods),
+                key_share(),
+                Writer::new(number::NEWKEYS),
+            ];
             messages.insert(at, Writer::new(number::IGNORE));
             assert_eq!(
                 messages.into_iter().try_for_each(|it| client.send(it)),
@@ -62,9 +66,9 @@ fn a_strict_exchange_tolerates_no_other_packet() {
 #[test]
 fn weak_shares_and_unknown_methods_are_refused() {
     for (methods, bytes) in [
-        (STRICT, 32),
-        (STRICT, 31),
-        (STRICT, 33),
+        (STRICT_KEX, 32),
+        (STRICT_KEX, 31),
+        (STRICT_KEX, 33),
         ("mlkem768x25519-sha256", 1216),
     ] {
         let mut client = Client::greeted(0);

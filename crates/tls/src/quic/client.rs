@@ -44,12 +44,15 @@ pub fn hello(
         .flat_map(|it| extension(it.group().into(), it.pub_key()));
     let schemes = crypto.signature_verification_algorithms.supported_schemes();
     let mut extensions = [
-        extension(SUPPORTED_VERSIONS, &vector(1, &[&TLS_1_3])),
+        extension(SUPPORTED_VERSIONS, &length_prefixed(1, &[&TLS_1_3])),
         extension(
             SUPPORTED_GROUPS,
             &list(shares.iter().map(|it| it.group().into())),
         ),
-        extension(KEY_SHARE, &vector(2, &[&public.collect::<Vec<u8>>()])),
+        extension(
+            KEY_SHARE,
+            &length_prefixed(2, &[&public.collect::<Vec<u8>>()]),
+        ),
         extension(
             SIGNATURE_ALGORITHMS,
             &list(schemes.into_iter().map(u16::from)),
@@ -59,13 +62,13 @@ pub fn hello(
     ]
     .concat();
     if let ServerName::DnsName(_) = server_name(name)? {
-        let entry = vector(2, &[name.trim_end_matches('.').as_bytes()]);
-        extensions.extend(extension(SERVER_NAME, &vector(2, &[&[0], &entry])));
+        let entry = length_prefixed(2, &[name.trim_end_matches('.').as_bytes()]);
+        extensions.extend(extension(SERVER_NAME, &length_prefixed(2, &[&[0], &entry])));
     }
     let suites = list(crypto.cipher_suites.iter().map(|it| it.suite().into()));
     let (random, extensions) = (
         config.provider.random.bytes::<32>(),
-        vector(2, &[&extensions]),
+        length_prefixed(2, &[&extensions]),
     );
     let hello = message(
         CLIENT_HELLO,
@@ -122,7 +125,7 @@ impl State {
                 schedule.check_finished(received)?;
                 progress.application_keys = Some(schedule.application_keys());
                 if wants_certificate {
-                    progress.outgoing[1] = message(CERTIFICATE, &[&[0], &vector(3, &[])]);
+                    progress.outgoing[1] = message(CERTIFICATE, &[&[0], &length_prefixed(3, &[])]);
                     schedule.add(&progress.outgoing[1]);
                 }
                 progress.outgoing[1].extend(schedule.finished());
@@ -224,7 +227,7 @@ fn server_name(name: &str) -> Result<ServerName<'_>, Alert> {
 }
 
 fn list(numbers: impl Iterator<Item = u16>) -> Vec<u8> {
-    vector(
+    length_prefixed(
         2,
         &[&numbers.flat_map(u16::to_be_bytes).collect::<Vec<u8>>()],
     )

@@ -89,22 +89,25 @@ pub fn numbers(list: &[u8]) -> impl Iterator<Item = u16> {
 }
 
 /// Concatenates `parts` after a length prefix of `width` bytes.
-pub fn vector(width: usize, parts: &[&[u8]]) -> Vec<u8> {
+pub fn length_prefixed(width: usize, parts: &[&[u8]]) -> Vec<u8> {
     let length: usize = parts.iter().map(|it| it.len()).sum();
     [&(length as u32).to_be_bytes()[4 - width..], &parts.concat()].concat()
 }
 
 pub fn extension(kind: u16, body: &[u8]) -> Vec<u8> {
-    [&kind.to_be_bytes()[..], &vector(2, &[body])].concat()
+    [&kind.to_be_bytes()[..], &length_prefixed(2, &[body])].concat()
 }
 
 pub fn message(kind: u8, parts: &[&[u8]]) -> Vec<u8> {
-    [&[kind][..], &vector(3, parts)].concat()
+    [&[kind][..], &length_prefixed(3, parts)].concat()
 }
 
 /// The ALPN extension for HTTP/3.
 pub fn alpn_extension() -> Vec<u8> {
-    extension(ALPN, &vector(2, &[&vector(1, &[super::HTTP3])]))
+    extension(
+        ALPN,
+        &length_prefixed(2, &[&length_prefixed(1, &[super::HTTP3])]),
+    )
 }
 
 /// SHA-1 and RSA with PKCS #1 may sign only certificates (RFC 8446, 4.2.3).

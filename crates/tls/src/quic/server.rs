@@ -140,7 +140,7 @@ impl<'a> ClientHello<'a> {
 
     fn server_hello(&self, random: &[u8; 32], share: &[u8]) -> Vec<u8> {
         let suite = u16::from(self.suite.common.suite).to_be_bytes();
-        let extensions = vector(
+        let extensions = length_prefixed(
             2,
             &[
                 &extension(SUPPORTED_VERSIONS, &TLS_1_3),
@@ -176,7 +176,7 @@ impl<'a> ClientHello<'a> {
             .key
             .choose_scheme(&schemes)
             .ok_or(Alert::HANDSHAKE_FAILURE)?;
-        let extensions = vector(
+        let extensions = length_prefixed(
             2,
             &[
                 &alpn_extension(),
@@ -187,9 +187,12 @@ impl<'a> ClientHello<'a> {
         let entries = chain
             .cert
             .iter()
-            .flat_map(|it| [vector(3, &[it]), vector(2, &[])]);
+            .flat_map(|it| [length_prefixed(3, &[it]), length_prefixed(2, &[])]);
         let entries: Vec<u8> = entries.flatten().collect();
-        flight.extend(message(CERTIFICATE, &[&[0], &vector(3, &[&entries])]));
+        flight.extend(message(
+            CERTIFICATE,
+            &[&[0], &length_prefixed(3, &[&entries])],
+        ));
         schedule.add(&flight);
         let signature = signer.sign(&schedule.signed_text());
         let signature = extension(

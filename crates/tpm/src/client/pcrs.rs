@@ -5,7 +5,7 @@
 
 use super::job::{Nonce, PcrReport, QuoteReport, TpmError, TpmOutput};
 use super::procedure::{Response, Tpm};
-use crate::codec::attest::{Attest, CreatePrimary, Quote, QuoteKey, Quoted};
+use crate::codec::attest::{Attest, CreatePrimary, Quote, QuoteKey, SignedQuote};
 use crate::codec::packet::Malformed;
 use crate::codec::pcr::{BankDigests, BankSet, PcrExtend, PcrRead, PcrSelection, PcrValues};
 use crate::codec::session::Authorisation::EmptyPassword;
@@ -115,7 +115,7 @@ async fn sign(tpm: &Tpm, created: &Response, nonce: Nonce) -> Result<TpmOutput, 
     loop {
         let pcrs = before.read(tpm).await?;
         let response = tpm.send_with(&request, EmptyPassword).await?;
-        let quoted = Quoted::parse(response.parts().parameters)?;
+        let quoted = SignedQuote::parse(response.parts().parameters)?;
         let mut report = Box::<QuoteReport>::default();
         let copied = report.message.extend_from_slice(quoted.message);
         let copied = copied.and(report.signature.extend_from_slice(quoted.signature));

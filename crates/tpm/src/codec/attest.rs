@@ -58,14 +58,14 @@ impl<'a> TpmCommand<'a> for Quote<'a> {
 
 /// The signed message and its signature, still encoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Quoted<'a> {
+pub struct SignedQuote<'a> {
     /// A `TPMS_ATTEST`.
     pub message: &'a [u8],
     /// A `TPMT_SIGNATURE`.
     pub signature: &'a [u8],
 }
 
-impl<'a> Quoted<'a> {
+impl<'a> SignedQuote<'a> {
     pub fn parse(parameters: &'a [u8]) -> Result<Self, Malformed> {
         let mut reader = Reader::new(parameters);
         let message = reader.sized("quote")?;

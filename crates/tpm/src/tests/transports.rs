@@ -61,7 +61,10 @@ fn a_command_times_out_later_by_the_length_of_a_pause() {
         }
         model.set_now(now);
     }
-    assert_eq!(now.since(start).as_millis(), usual.plus(length).as_millis());
+    assert_eq!(
+        now.since(start).as_millis(),
+        usual.saturating_add(length).as_millis()
+    );
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use super::super::*;
 use super::{FIRST, Rig, tag_of};
 use crate::table::TreeRoot;
-use page::{PagePosition, BlockPointer};
+use page::{BlockPointer, PagePosition};
 use std::collections::BTreeMap;
 use std::string::{String, ToString};
 use std::vec::Vec;

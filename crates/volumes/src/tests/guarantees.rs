@@ -210,7 +210,7 @@ fn disk_removal_at_any_point_completes_all_requests_and_corrupts_nothing() {
             volume: name("db"),
             name: name("half"),
         };
-        let id = rig.volumes.change(change).expect("it is taken on");
+        let id = rig.volumes.submit_change(change).expect("it is taken on");
         for _ in 0..seed {
             rig.run_event();
         }

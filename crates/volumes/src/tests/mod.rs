@@ -351,7 +351,7 @@ impl Rig {
     }
 
     pub(crate) fn change(&mut self, change: VolumeChange) -> Result<(), VolumeError> {
-        let id = self.volumes.change(change)?;
+        let id = self.volumes.submit_change(change)?;
         self.run_until(|volumes| volumes.poll_change(id))
     }
 

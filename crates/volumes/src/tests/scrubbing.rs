@@ -80,7 +80,7 @@ fn a_corrupt_block_is_reported_with_its_location_and_degrades_the_volume() {
     assert_eq!((progress.lost, progress.repaired), (1, 0));
     let mut found = Vec::new();
     rig.volumes
-        .visit_damages(&mut |damage| found.push((damage.name.clone(), damage.damage.sector)));
+        .visit_lost_blocks(&mut |damage| found.push((damage.name.clone(), damage.damage.sector)));
     assert_eq!(found, [(name("db"), sector)]);
     // Overwriting the block repairs the volume.
     assert_eq!(rig.write("db", 242, &[7], true), Ok(()));

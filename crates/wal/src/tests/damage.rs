@@ -83,7 +83,7 @@ fn damage_to_acknowledged_records_is_reported() {
     assert_eq!(bench.recovered, records(1..=4), "what is whole comes out");
     assert_eq!((found.through, &bench.lost), (Lsn(9), &records(6..=9)));
     assert_eq!(bench.log.append(b"x"), Err(LogError::Damaged));
-    assert_eq!(bench.log.durable().through(), Lsn(0));
+    assert_eq!(bench.log.durable().last_lsn(), Lsn(0));
     // The log stays damaged until the loss is accepted.
     bench = bench.reopened();
     assert_eq!(damage(&bench), found);

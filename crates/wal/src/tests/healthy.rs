@@ -52,11 +52,11 @@ fn a_batch_is_durable_only_after_all_earlier_ones() {
         }
         bench.step();
     }
-    assert_eq!(bench.log.durable().through(), Lsn(0));
+    assert_eq!(bench.log.durable().last_lsn(), Lsn(0));
     let first = bench.rig.execute(first.take().expect("it was sent"));
     bench.log.on_done(bench.now, first);
     bench.run_until_idle();
-    assert_eq!(bench.log.durable().through(), Lsn(3));
+    assert_eq!(bench.log.durable().last_lsn(), Lsn(3));
 }
 
 #[test]

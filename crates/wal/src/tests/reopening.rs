@@ -29,7 +29,7 @@ fn reopen(bench: &mut Bench, is_strict: bool) {
 #[test]
 fn reopening_recovers_durable_records_and_resumes() {
     let mut bench = failed();
-    assert_eq!(bench.log.durable().through(), Lsn(5));
+    assert_eq!(bench.log.durable().last_lsn(), Lsn(5));
     for round in 1..=20 {
         // While the disk is bad, reopening fails without leaking buffers.
         reopen(&mut bench, true);
@@ -109,7 +109,7 @@ fn nothing_is_durable_if_the_recovery_flush_fails() {
     bench.log.on_done(bench.now, IoDone { request, result });
     assert_eq!(bench.state().name(), "failed");
     assert_eq!(bench.recovered, records(1..=3));
-    assert_eq!(bench.log.durable().through(), Lsn(0));
+    assert_eq!(bench.log.durable().last_lsn(), Lsn(0));
 }
 
 /// Memory that runs out.
@@ -170,7 +170,7 @@ fn a_read_error_during_truncation_fails_the_log() {
     bench.log.truncate(Lsn(4)).expect("it is in the log");
     bench.run_until_idle();
     assert_eq!(bench.state().name(), "failed");
-    assert_eq!(bench.log.durable().through(), Lsn(4));
+    assert_eq!(bench.log.durable().last_lsn(), Lsn(4));
     bench.rig.bad_sectors.clear();
     bench.recovered.clear();
     reopen(&mut bench, true);

@@ -16,7 +16,7 @@ use rayos_tests::report::Report;
 use xtask::kernel::{self, Build};
 use xtask::namespace::Namespace;
 use xtask::process;
-use xtask::session::{Line, Session};
+use xtask::session::{SerialLine, Session};
 use xtask::workspace::Scratch;
 
 use super::pvh_disk::{self, MEMORY_MIB};
@@ -89,9 +89,9 @@ impl Bochs {
             }
             Err(error) => Err(error.into()),
         })?;
-        // Bochs has only TCP. `Line` uses nothing that differs between the two kinds of socket.
+        // Bochs has only TCP. `SerialLine` uses nothing that differs between the two kinds of socket.
         let stream = UnixStream::from(OwnedFd::from(stream));
-        let mut session = Session::over(Line::over(stream)?);
+        let mut session = Session::over(SerialLine::over(stream)?);
         session.wait_until_ready(WITHIN)?;
         Ok(session)
     }

@@ -13,7 +13,7 @@ use xtask::deadline::Deadline;
 use xtask::image;
 use xtask::kernel::{self, Build};
 use xtask::qemu::{Boot, Exit, Machine, Medium, Payload, Shape, UEFI_MIN_MIB};
-use xtask::session::{Line, PROMPT, Session, Terminal};
+use xtask::session::{PROMPT, SerialLine, Session, Terminal};
 use xtask::workspace::Scratch;
 
 /// Allows for emulating firmware and kernel while other tests run.
@@ -202,7 +202,7 @@ impl EditedImage {
         })
     }
 
-    fn boot(&self) -> anyhow::Result<Line> {
+    fn boot(&self) -> anyhow::Result<SerialLine> {
         let boot = if self.firmware == Firmware::Bios {
             Boot::Bios
         } else {
@@ -210,7 +210,7 @@ impl EditedImage {
         };
         let payload = Payload::Image(self.image.clone());
         let machine = Machine::start(&Shape::new(boot), &payload, Deadline::after(BOOT_WITHIN))?;
-        Line::to_machine(machine)
+        SerialLine::to_machine(machine)
     }
 
     /// Checks that `shell=framed` took effect.

@@ -217,7 +217,7 @@ fn check_conformance(lab: &Lab) -> anyhow::Result<()> {
         form::record_skipped("h2spec; set RAYOS_H2SPEC to the path of that program");
         return Ok(());
     };
-    let output = lab.tool(
+    let output = lab.try_run(
         &h2spec,
         &["-h", &GUEST.to_string(), "-p", "8000", "--strict"],
     )?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::ensure;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::lab::server::Server;
-use rayos_tests::lab::{BRIDGE, GUEST, HOST, Lab, PREFIX, shell};
+use rayos_tests::lab::{BRIDGE, GUEST, HOST, Lab, PREFIX_LEN, shell};
 use rayos_tests::{browser, poll};
 use xtask::examples;
 
@@ -101,7 +101,7 @@ fn other_implementations_get_every_byte_over_http3() -> anyhow::Result<()> {
 fn check_block(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
     const ATTACKER: &str = "10.77.0.66";
     let namespace = lab.namespace();
-    namespace.ip(&format!("addr add {ATTACKER}/{PREFIX} dev {BRIDGE}"))?;
+    namespace.ip(&format!("addr add {ATTACKER}/{PREFIX_LEN} dev {BRIDGE}"))?;
     namespace.ip(&format!("route add {GUEST} dev {BRIDGE} src {ATTACKER}"))?;
     download(lab, guest, "", "handshakes")?;
     guest.ask(&format!("threat respond block {ATTACKER}"))?;

@@ -283,7 +283,7 @@ fn dissect(lab: &Lab, file: &str, protocols: &[&str]) -> anyhow::Result<()> {
     let options = "-n -d tcp.port==5201,echo -d tcp.port==8080,echo -o ip.check_checksum:TRUE";
     let fields = "-T fields -e frame.protocols -e _ws.malformed -e ip.checksum_bad.expert";
     // The last frame of a running capture may be cut off.
-    let output = lab.tool(
+    let output = lab.try_run(
         "sh",
         &[
             "-c",

@@ -167,7 +167,7 @@ fn cached_code_is_measured_and_used_only_if_this_node_made_it() -> anyhow::Resul
     for (name, is_cached) in [("first", false), ("second", true)] {
         node.cut_power()?;
         node.run("hello", name, "")?;
-        ensure!(node.ending(name)? == "exited");
+        ensure!(node.wait_for_exit(name)? == "exited");
         let (_, log) = node.guest.attempt("log | match compiler")?;
         let is_logged = ["not from this node", " bytes"].map(|it| log.contains(it));
         ensure!(is_logged == [!is_cached; 2], "{log}");

@@ -80,7 +80,7 @@ fn run_test(node: &mut Node, test: &Path, name: &str) -> anyhow::Result<()> {
         options += &format!(" '{}'", argument.as_str().context("no text")?);
     }
     node.run(name, name, &options)?;
-    let (ending, stdout) = (node.ending(name)?, node.logs(name)?);
+    let (ending, stdout) = (node.wait_for_exit(name)?, node.logs(name)?);
     node.guest.ask(&format!("containers remove {name}"))?;
     let expected = match wanted["exit_code"].as_u64() {
         None | Some(0) => "exited".to_string(),

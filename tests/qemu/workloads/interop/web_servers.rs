@@ -6,7 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use rayos_tests::lab::containers::{Node, WITHIN};
+use rayos_tests::lab::containers::{Node, TIMEOUT};
 use rayos_tests::lab::{GUEST, Lab};
 use rayos_tests::{form, poll};
 use xtask::examples;
@@ -48,8 +48,8 @@ fn servers() -> impl Iterator<Item = Server> {
 }
 
 fn request(port: u16) -> anyhow::Result<TcpStream> {
-    let mut stream = TcpStream::connect_timeout(&(GUEST, port).into(), WITHIN)?;
-    stream.set_read_timeout(Some(WITHIN))?;
+    let mut stream = TcpStream::connect_timeout(&(GUEST, port).into(), TIMEOUT)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     stream.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
     Ok(stream)
 }
@@ -162,7 +162,7 @@ fn expect_policies(node: &mut Node) -> anyhow::Result<()> {
         } else {
             "running"
         };
-        poll::until(&format!("{name} to be {state}"), WITHIN, || {
+        poll::until(&format!("{name} to be {state}"), TIMEOUT, || {
             Ok(node.cell(&name, "state").ok().filter(|it| it == state))
         })?;
         if policy == "never" {

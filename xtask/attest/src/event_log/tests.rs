@@ -136,7 +136,7 @@ fn corrupt_logs_never_cause_a_panic() {
         }
         if let Ok(read) = EventLog::parse(&bytes) {
             for bank in read.banks.clone() {
-                assert_eq!(read.replay(bank).len(), REGISTERS);
+                assert_eq!(read.replay(bank).len(), PCR_COUNT);
             }
         }
     }

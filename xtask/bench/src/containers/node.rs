@@ -13,7 +13,7 @@ use xtask::qemu::devices::Device;
 use super::programs;
 use crate::disk::image::Image;
 use crate::guest::{Guest, table};
-use crate::net::guest::{GUEST, PREFIX, network, shape};
+use crate::net::guest::{GUEST, PREFIX_LEN, network, shape};
 use crate::net::linux_guest::{self, MARKER};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -72,11 +72,11 @@ impl Node {
             .map_or(String::new(), |_| format!("token={TOKEN}"));
         let shape = shape(&namespace)
             .memory_mib(memory_mib)
-            .setting(&format!("ip={GUEST}/{PREFIX} {token} {settings}"))
+            .setting(&format!("ip={GUEST}/{PREFIX_LEN} {token} {settings}"))
             .setting(&compile::trust_all(&codes))
             .virtio(Device::disk(image.path()));
         let mut guest = Guest::boot_rayos(shape)?;
-        guest.lay_out()?;
+        guest.format_disk()?;
         for ((name, _), code) in modules.iter().zip(&codes) {
             let mut curl = namespace.command("curl")?;
             curl.args([
@@ -103,7 +103,7 @@ impl Node {
         })?;
         let shape = shape(&namespace)
             .memory_mib(MEMORY_MIB)
-            .setting(&format!("net.ifnames=0 address={GUEST}/{PREFIX}"));
+            .setting(&format!("net.ifnames=0 address={GUEST}/{PREFIX_LEN}"));
         let guest = Guest::boot_linux(shape, &linux.kernel, &linux.initramfs, MARKER)?;
         Ok((Node::paused(guest, None)?, namespace))
     }

@@ -6,7 +6,7 @@ pub const FIO: &str = "/usr/bin/fio";
 
 /// Printed by the guest when it is ready, and after each result.
 pub const MARKER: &str = "disk is there";
-pub const END: &str = "load is over";
+pub const END_MARKER: &str = "load is over";
 
 /// Init script: loads the drivers, then runs fio with each input line as arguments.
 const INIT: &str = r#"#!/bin/busybox sh
@@ -26,7 +26,7 @@ done
 
 pub fn prepare() -> anyhow::Result<linux::Guest> {
     let modules = linux::with_hardware(linux::DISK_MODULES);
-    linux::Guest::with(|version| {
+    linux::Guest::with_initramfs(|version| {
         linux::make_initramfs(
             "initramfs-disk",
             version,

@@ -75,7 +75,7 @@ impl Load {
             "--rw={} --bs={} --iodepth={} --runtime={SECONDS}{sync}",
             self.kind, self.block, self.depth
         );
-        let output = guest.run_linux(&line, linux_guest::END, TIMEOUT)?;
+        let output = guest.run_linux(&line, linux_guest::END_MARKER, TIMEOUT)?;
         rate_in_terse(&output).with_context(|| format!("fio says no rate: {}", output.trim()))
     }
 }

@@ -163,8 +163,8 @@ impl Forwarder {
             let device = if way == ForwardingMode::OwnCore {
                 sides[0].add_tap_with(&tap, "multi_queue")?;
                 Device::network(&name, Backend::QueuedTap(tap, 2), &address)
-                    .with("mq")
-                    .with("rss")
+                    .with_property("mq")
+                    .with_property("rss")
             } else {
                 sides[0].add_tap(&tap)?;
                 Device::network(&name, Backend::Tap(tap), &address)

@@ -42,7 +42,7 @@ pub fn command() -> anyhow::Result<ExitCode> {
         if modules.is_empty() {
             let deadline = Deadline::after(Duration::from_secs(20));
             while let Err(error) = redis_benchmark(&network, "SET", 1, 1) {
-                ensure!(!deadline.is_over(), error);
+                ensure!(!deadline.is_expired(), error);
             }
             for command in ["SET", "GET", "SET"] {
                 redis_benchmark(&network, command, 8, 10_000)?;

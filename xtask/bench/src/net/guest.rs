@@ -17,7 +17,7 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub const HOST: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
 pub const GUEST: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 2);
-pub const PREFIX: u8 = 24;
+pub const PREFIX_LEN: u8 = 24;
 const TAP: &str = "tap0";
 
 /// A guest with its network and its disk, which outlive it.
@@ -96,7 +96,7 @@ impl TapGuest {
 pub fn network() -> anyhow::Result<Namespace> {
     let namespace = Namespace::new()?;
     namespace.add_tap(TAP)?;
-    namespace.ip(&format!("addr add {HOST}/{PREFIX} dev {TAP}"))?;
+    namespace.ip(&format!("addr add {HOST}/{PREFIX_LEN} dev {TAP}"))?;
     Ok(namespace)
 }
 

@@ -75,7 +75,7 @@ pub fn with_servers(
         fs::write(root.join("etc/group"), "root:x:0:\n")?;
         fill(root)
     };
-    linux::Guest::with(|version| {
+    linux::Guest::with_initramfs(|version| {
         linux::make_initramfs(&name, version, programs, &modules, &init, fill)
     })
 }

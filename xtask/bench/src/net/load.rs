@@ -21,7 +21,7 @@ const BUFFER_BYTES: usize = 256 * 1024;
 pub const TRANSFER_BYTES: usize = 48 << 20;
 pub const ROUND_TRIPS: usize = 2000;
 /// Unmeasured round trips that resolve neighbours and warm the caches.
-pub const WARM_UP: usize = 100;
+pub const WARM_UP_TRIPS: usize = 100;
 
 /// Small, to measure the cost per packet rather than per byte.
 const DATAGRAM_BYTES: usize = 64;
@@ -78,11 +78,11 @@ pub fn receive_stream(address: Ipv4Addr) -> anyhow::Result<f64> {
 pub fn round_trips(address: Ipv4Addr) -> anyhow::Result<Vec<f64>> {
     let mut stream = connect(address, services::ECHO)?;
     let mut times = Vec::with_capacity(ROUND_TRIPS);
-    for index in 0..WARM_UP + ROUND_TRIPS {
+    for index in 0..WARM_UP_TRIPS + ROUND_TRIPS {
         let started = Instant::now();
         stream.write_all(b"x")?;
         stream.read_exact(&mut [0])?;
-        if index >= WARM_UP {
+        if index >= WARM_UP_TRIPS {
             times.push(started.elapsed().as_secs_f64());
         }
     }
@@ -168,7 +168,7 @@ pub fn udp_request_rate(address: Ipv4Addr, port: u16) -> anyhow::Result<f64> {
 }
 
 /// Requests per second over keep-alive connections.
-pub fn http(namespace: &Namespace, address: Ipv4Addr) -> anyhow::Result<f64> {
+pub fn http_request_rate(namespace: &Namespace, address: Ipv4Addr) -> anyhow::Result<f64> {
     Ok(measure_http(namespace, address, 80)?.per_second)
 }
 

@@ -13,7 +13,7 @@ use xtask::qemu::devices::Model;
 use super::comparison::{Bench, Comparison, Contender};
 use super::guest::Guest;
 use super::quantity::{RatioTarget, Unit};
-use guest::{GUEST, PREFIX, TapGuest};
+use guest::{GUEST, PREFIX_LEN, TapGuest};
 
 /// One measurement of a guest.
 struct Task {
@@ -76,21 +76,22 @@ const TASKS: &[Task] = &[
         conditions: "HTTP, 16 connections",
         unit: Unit::PerSecond("requests"),
         promise: FASTER,
-        measure: |guest| load::http(&guest.namespace, GUEST),
+        measure: |guest| load::http_request_rate(&guest.namespace, GUEST),
     },
 ];
 
 pub fn bench() -> anyhow::Result<Bench> {
     let mut page_bytes = 0;
     let ours = TapGuest::boot(None, |shape, namespace| {
-        let settings = format!("ip={GUEST}/{PREFIX} services=discard,echo,chargen");
+        let settings = format!("ip={GUEST}/{PREFIX_LEN} services=discard,echo,chargen");
         let guest = Guest::boot_rayos(shape.setting(&settings))?;
         page_bytes = namespace.within(|| load::page_bytes(GUEST))??;
         Ok(guest)
     })?;
     let linux = linux_guest::prepare()?;
     let peer = TapGuest::boot(None, |shape, _| {
-        let settings = format!("net.ifnames=0 address={GUEST}/{PREFIX} page_bytes={page_bytes}");
+        let settings =
+            format!("net.ifnames=0 address={GUEST}/{PREFIX_LEN} page_bytes={page_bytes}");
         let shape = shape.setting(&settings);
         Guest::boot_linux(shape, &linux.kernel, &linux.initramfs, linux_guest::MARKER)
     })?;

@@ -37,20 +37,20 @@ echo "the server ended with $?"
 "#;
 
 /// A callback that prepares a directory or file.
-pub type Step<'a> = &'a dyn Fn(&Path) -> anyhow::Result<()>;
+pub type PrepareFn<'a> = &'a dyn Fn(&Path) -> anyhow::Result<()>;
 
 /// `name` is the archive's name; `command` starts `program` in the guest; `add` puts more files below its root.
 pub fn prepare(
     name: &str,
     program: &str,
     command: &str,
-    add: Step<'_>,
+    add: PrepareFn<'_>,
 ) -> anyhow::Result<linux::Guest> {
     // The kernel itself has ext4.
     let modules = [linux::NETWORK_MODULES, &["virtio_blk"]].concat();
     let name = format!("initramfs-{name}");
     let init = INIT.replace("COMMAND", command);
-    linux::Guest::with(|version| {
+    linux::Guest::with_initramfs(|version| {
         linux::make_initramfs(&name, version, &[program], &modules, &init, add)
     })
 }

@@ -11,7 +11,7 @@ use xtask::deadline::Deadline;
 use xtask::qemu::{Machine, forward};
 use xtask::workspace::Scratch;
 
-use super::linux_guest::{self, Step};
+use super::linux_guest::{self, PrepareFn};
 use super::writers::{self, Dialect};
 use super::{DISK_MIB, MEMORY_MIB, Metric, NamedSystem, Report, SystemUnderTest, compare};
 use crate::comparison::Comparison;
@@ -72,12 +72,14 @@ enum Guests {
     Linux(Vec<Guest>),
 }
 
-type Planner = fn(u8, &str, Step<'_>) -> anyhow::Result<(Plan, Disks)>;
+type Planner = fn(u8, &str, PrepareFn<'_>) -> anyhow::Result<(Plan, Disks)>;
 
 pub fn boot_rayos(nodes: u8, plan: Planner) -> anyhow::Result<Members> {
     let (plan, disks) = plan(nodes, &format!("founders={nodes} store=open"), &|_| Ok(()))?;
     let cluster = Cluster::boot(&plan)?;
-    let ports = cluster.numbers().map(|node| cluster.port(node, REDIS_PORT));
+    let ports = cluster
+        .node_numbers()
+        .map(|node| cluster.port(node, REDIS_PORT));
     let ports = ports.collect::<Option<Vec<u16>>>();
     let ports = ports.context("a node has no port")?;
     Members::start(Guests::RayOs(cluster), Dialect::Redis, ports, None, disks)
@@ -129,7 +131,7 @@ pub struct Disks {
 }
 
 /// Plans identical machines for every system, calling `prepare` on each disk.
-pub fn plan(nodes: u8, settings: &str, prepare: Step<'_>) -> anyhow::Result<(Plan, Disks)> {
+pub fn plan(nodes: u8, settings: &str, prepare: PrepareFn<'_>) -> anyhow::Result<(Plan, Disks)> {
     let directory = Scratch::new().context("cannot create a temporary directory")?;
     let mut images = Vec::new();
     for node in 1..=nodes {
@@ -142,7 +144,11 @@ pub fn plan(nodes: u8, settings: &str, prepare: Step<'_>) -> anyhow::Result<(Pla
 }
 
 /// Like `plan`, but with sparse disk images, for large clusters.
-pub fn sparse_plan(nodes: u8, settings: &str, prepare: Step<'_>) -> anyhow::Result<(Plan, Disks)> {
+pub fn sparse_plan(
+    nodes: u8,
+    settings: &str,
+    prepare: PrepareFn<'_>,
+) -> anyhow::Result<(Plan, Disks)> {
     let directory = Scratch::new().context("cannot create a temporary directory")?;
     for node in 1..=nodes {
         let node_directory = directory.path().join(format!("node{node}"));
@@ -213,7 +219,7 @@ impl Members {
             Guests::Linux(guests) => guests
                 .iter_mut()
                 .try_for_each(|guest| action(guest.machine()?)),
-            Guests::RayOs(cluster) => cluster.numbers().try_for_each(|node| {
+            Guests::RayOs(cluster) => cluster.node_numbers().try_for_each(|node| {
                 let machine = cluster.session(node)?.machine();
                 action(machine.context("the node has no machine")?)
             }),

@@ -49,7 +49,9 @@ pub fn bench() -> anyhow::Result<Bench> {
     let settings = format!("founders={MEMBERS} token={TOKEN}");
     let (plan, disks) = plan(MEMBERS, &settings, &|_| Ok(()))?;
     let cluster = Cluster::boot(&plan)?;
-    let ports = cluster.numbers().map(|node| cluster.port(node, HTTP_PORT));
+    let ports = cluster
+        .node_numbers()
+        .map(|node| cluster.port(node, HTTP_PORT));
     let ports = ports.collect::<Option<Vec<u16>>>();
     let ports = ports.context("a node has no port")?.into_iter();
     let nodes = Rc::new(RefCell::new(Nodes {

@@ -16,7 +16,7 @@ use super::{DISK_MIB, MEMORY_MIB, NamedSystem, Report, SystemUnderTest, compare}
 use crate::comparison::Comparison;
 use crate::disk::image::Image;
 use crate::guest::Guest;
-use crate::net::guest::{GUEST, PREFIX, TapGuest};
+use crate::net::guest::{GUEST, PREFIX_LEN, TapGuest};
 use crate::runs::NO_WORSE;
 
 pub const NOTE: &str = "One node: each guest has a network namespace of its own on this host with a tap, in which `redis-benchmark` runs with 50 connections, 5,000 keys and values of 3 bytes, and a raw image of its own, written once before. Redis has `appendonly yes` and `appendfsync always` on ext4. The guest that is not measured stands still.";
@@ -53,15 +53,15 @@ const fn load(command: &'static str, pipeline: u32, requests: u32) -> Load {
 
 pub fn comparisons() -> anyhow::Result<Vec<Comparison>> {
     let rayos = boot("raft-rayos.img", |shape, _| {
-        let shape = shape.setting(&format!("ip={GUEST}/{PREFIX} store=open"));
+        let shape = shape.setting(&format!("ip={GUEST}/{PREFIX_LEN} store=open"));
         let mut guest = Guest::boot_rayos(shape)?;
-        guest.lay_out()?;
+        guest.format_disk()?;
         Ok(guest)
     })?;
     let linux = linux_guest::prepare("redis", SERVER, SERVE, &|_| Ok(()))?;
     let redis = boot("raft-redis.img", |shape, image| {
         linux_guest::format(image)?;
-        let shape = shape.setting(&format!("net.ifnames=0 eth0={GUEST}/{PREFIX}"));
+        let shape = shape.setting(&format!("net.ifnames=0 eth0={GUEST}/{PREFIX_LEN}"));
         Guest::boot_linux(shape, &linux.kernel, &linux.initramfs, linux_guest::MARKER)
     })?;
     let ours: NamedSystem<Load> = ("RayOS".to_string(), Rc::new(RefCell::new(rayos)));

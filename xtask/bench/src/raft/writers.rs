@@ -140,7 +140,7 @@ pub fn wait_until_served(dialect: Dialect, address: SocketAddr) -> anyhow::Resul
     loop {
         match Client::connect(dialect, address) {
             Ok(_) => return Ok(()),
-            Err(error) if deadline.is_over() => {
+            Err(error) if deadline.is_expired() => {
                 return Err(error.context(format!("{address} stores nothing")));
             }
             // Servers do not signal readiness, so poll.

@@ -20,7 +20,7 @@ use xtask::workspace;
 use super::comparison::{Bench, Comparison, Contender};
 use super::disk::image::Image;
 use super::guest::{Guest, cell, table};
-use super::net::guest::{GUEST, PREFIX, network, shape};
+use super::net::guest::{GUEST, PREFIX_LEN, network, shape};
 use super::quantity::{RatioTarget, Unit};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -81,12 +81,12 @@ pub fn bench(seconds: u32, shift: u8) -> Result<Bench> {
     let (kernel, version) = linux::real_time_kernel(&modules)?;
     let initramfs = make_initramfs(&version, &modules)?;
     let ours = RealTimeGuest::boot("rt-rayos.img", |shape| {
-        let settings = format!("ip={GUEST}/{PREFIX} services=echo");
+        let settings = format!("ip={GUEST}/{PREFIX_LEN} services=echo");
         Guest::boot_rayos(shape.device(&clock).setting(&settings))
     })?;
     let peer = RealTimeGuest::boot("rt-linux.img", |shape| {
         let settings =
-            format!("net.ifnames=0 mitigations=off cryptomgr.notests address={GUEST}/{PREFIX}");
+            format!("net.ifnames=0 mitigations=off cryptomgr.notests address={GUEST}/{PREFIX_LEN}");
         let shape = shape.device(&clock).setting(&settings);
         Guest::boot_linux(shape, &kernel, &initramfs, READY)
     })?;

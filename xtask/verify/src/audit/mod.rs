@@ -14,7 +14,7 @@ use rayos_base::digest::{DIGEST_BYTES, Digest, Hex, parse_hex};
 use rayos_kernel::security::audit::verify;
 
 use self::export::Export;
-use xtask::outcome::{Outcome, Unusable};
+use xtask::outcome::{Outcome, UserError};
 
 /// Verify an exported audit trail
 ///
@@ -34,7 +34,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     let head = options.head.as_deref().map(parse_head).transpose()?;
     let text = read(&options.file)?;
     let export = Export::parse(&text)
-        .map_err(|error| Unusable(format!("{}: {error}", options.file.display())))?;
+        .map_err(|error| UserError(format!("{}: {error}", options.file.display())))?;
     match verify_export(&export, head.as_ref()) {
         Ok(summary) => {
             println!("{summary}");
@@ -72,7 +72,7 @@ fn parse_head(digits: &str) -> anyhow::Result<Digest> {
     let length = parse_hex(digits, &mut head).map(<[u8]>::len);
     match length {
         Some(DIGEST_BYTES) => Ok(head),
-        _ => Err(Unusable("--head must be 64 hexadecimal digits".to_owned()).into()),
+        _ => Err(UserError("--head must be 64 hexadecimal digits".to_owned()).into()),
     }
 }
 
@@ -84,7 +84,8 @@ fn read(file: &Path) -> anyhow::Result<String> {
             .context("cannot read standard input")?;
     } else {
         bytes = fs::read(file)
-            .map_err(|error| Unusable(format!("cannot read {}: {error}", file.display())))?;
+            .map_err(|error| UserError(format!("cannot read {}: {error}", file.display())))?;
     }
-    String::from_utf8(bytes).map_err(|_| Unusable(format!("{} is not text", file.display())).into())
+    String::from_utf8(bytes)
+        .map_err(|_| UserError(format!("{} is not text", file.display())).into())
 }

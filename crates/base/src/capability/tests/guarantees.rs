@@ -1,7 +1,6 @@
 //! Tests of capability sets and of the guarantees of `Grants`.
 
 use super::super::constraint::{Constraints, PortRange};
-use super::super::*;
 use super::super::{
     AccessBasis, Capability, CapabilityDenial, CapabilityEventKind, CapabilityRequest,
     CapabilitySet, GrantChange, GrantError, GrantRequest, Grants,
@@ -173,7 +172,7 @@ fn a_delegation_cannot_exceed_or_outlive_its_source_or_form_a_cycle() {
     );
     let missing = grants.delegate(at(0), BY, 99, &grant_to(3, 10));
     assert_eq!(missing, Err(GrantError::NoSuchRight));
-    assert_eq!(grants.refused(), 11);
+    assert_eq!(grants.refused_count(), 11);
     assert!(
         grants
             .delegate(at(0), tenant(2), second, &with(web))
@@ -337,12 +336,12 @@ fn a_flood_of_checks_does_not_evict_other_events() {
         (11, CapabilityEventKind::Grant)
     );
     assert!(events[1..10].iter().all(|event| event.count == 1_000));
-    assert_eq!(grants.count(CapabilityEventKind::CheckFail), 9_500);
+    assert_eq!(grants.event_count(CapabilityEventKind::CheckFail), 9_500);
     // Checks that pass in the cache are counted, but record no event.
     for _ in 0..500 {
         assert_eq!(check(&mut grants, 10, 2), Ok(None));
     }
-    assert_eq!(grants.passes(tenant(2), Capability::Net), 500);
+    assert_eq!(grants.fast_pass_count(tenant(2), Capability::Net), 500);
     assert_eq!(grants.events().len(), 11);
     for second in 0..CAPABILITY_EVENTS_MAX as u64 {
         let _ = check(&mut grants, 20 + second, 3);

@@ -373,7 +373,7 @@ impl Rig {
         self.compare_words();
         assert_eq!(self.grants.version(), self.model.version);
         assert_eq!(
-            self.grants.count(CapabilityEventKind::Expire),
+            self.grants.event_count(CapabilityEventKind::Expire),
             self.model.expired
         );
         let mut numbers: Vec<u64> = self.grants.rights().map(|right| right.number).collect();

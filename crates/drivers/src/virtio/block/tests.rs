@@ -109,7 +109,10 @@ fn a_read_requests_the_right_sector_and_returns_its_data() {
     poll(&mut driver).unwrap();
     let done = driver.completed().unwrap();
     assert_eq!((done.request.tag, &done.result), (7, &Ok(())));
-    assert_eq!(done.request.data.into_one().unwrap().bytes()[..1024], data);
+    assert_eq!(
+        done.request.data.into_single().unwrap().bytes()[..1024],
+        data
+    );
     assert_eq!(driver.view().read_bytes, 1024);
     assert!(driver.completed().is_none());
 }
@@ -230,7 +233,7 @@ fn many_requests_are_in_flight_and_end_in_any_order() {
     let mut tags = Vec::new();
     while let Some(done) = driver.completed() {
         assert_eq!(
-            done.request.data.into_one().unwrap().bytes()[0],
+            done.request.data.into_single().unwrap().bytes()[0],
             done.request.tag as u8
         );
         tags.push(done.request.tag);

@@ -244,7 +244,7 @@ impl Picture {
             bytes_per_pixel: PIXEL_BYTES,
             format: PixelFormat::Bgr,
         };
-        let framebuffer = match Framebuffer::checked(geometry, PictureMemory(memory)) {
+        let framebuffer = match Framebuffer::try_new(geometry, PictureMemory(memory)) {
             Ok(framebuffer) => framebuffer,
             Err((_, memory)) => {
                 free_memory(memory);

@@ -34,9 +34,9 @@ fn send(device: &FakeDevice, kind: u16, code: u16, value: i32) -> bool {
 #[test]
 fn events_come_in_order_with_their_class() {
     let (device, mut driver) = rig();
-    send(&device, event::KEY, 30, 1);
-    send(&device, event::RELATIVE, 0, -5);
-    send(&device, event::SYNCHRONIZE, 0, 0);
+    send(&device, event::EV_KEY, 30, 1);
+    send(&device, event::EV_REL, 0, -5);
+    send(&device, event::EV_SYN, 0, 0);
     poll(&mut driver);
     let key = driver.next_event().unwrap();
     assert_eq!(
@@ -54,7 +54,7 @@ fn unread_events_stay_with_the_device() {
     let (device, mut driver) = rig();
     let mut sent = 0;
     for _ in 0..300 {
-        sent += i32::from(send(&device, event::RELATIVE, 0, sent));
+        sent += i32::from(send(&device, event::EV_REL, 0, sent));
         poll(&mut driver);
     }
     assert_eq!(sent as usize, 2 * VIRTIO_INPUT_EVENTS_MAX);

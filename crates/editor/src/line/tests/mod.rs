@@ -182,7 +182,7 @@ impl Rig {
         self.max_output = self.max_output.max(self.out.len());
         assert!(self.out.len() <= STEP_OUTPUT_MAX);
         while !self.out.is_empty() {
-            let bytes = self.out.oldest();
+            let bytes = self.out.front_slice();
             self.terminal.write(bytes);
             let count = bytes.len();
             self.out.skip(count);

@@ -23,14 +23,14 @@ impl ConfigSpace for Bus {
     fn read_u32(&self, address: PciAddress, offset: u8) -> u32 {
         let words = self.0.get(&address.index());
         words.map_or(u32::MAX, |it| {
-            it[bars::BARS + usize::from(offset / 4)].get()
+            it[bars::BAR_COUNT + usize::from(offset / 4)].get()
         })
     }
 
     fn write_u32(&self, address: PciAddress, offset: u8, value: u32) {
         if let index @ 4..10 = usize::from(offset / 4) {
             let words = &self.0[&address.index()];
-            words[bars::BARS + index].update(|old| old & 15 | value & words[index - 4].get());
+            words[bars::BAR_COUNT + index].update(|old| old & 15 | value & words[index - 4].get());
         }
     }
 
@@ -41,7 +41,7 @@ impl ConfigSpace for Bus {
 pub fn bus(input: &[u8]) -> Option<()> {
     let functions = messages(input).filter_map(<[u8]>::split_first_chunk);
     let functions = functions.take(64).map(|(address, bytes)| {
-        let bytes = padded::<{ 4 * bars::BARS + 256 }>(bytes);
+        let bytes = padded::<{ 4 * bars::BAR_COUNT + 256 }>(bytes);
         let words = bytes.chunks(4).map(padded).map(u32::from_le_bytes);
         (
             u16::from_be_bytes(*address).into(),
@@ -59,7 +59,10 @@ pub fn bus(input: &[u8]) -> Option<()> {
     enumerate::visit_all(bus, &mut |function| {
         let capabilities = Capabilities::read(bus, &function);
         enable_msi(bus, &function, &capabilities, &message);
-        let (placed, mut sized) = (bars::assigned(bus, &function), bars::size(bus, &function));
+        let (placed, mut sized) = (
+            bars::read_assigned(bus, &function),
+            bars::read_and_size(bus, &function),
+        );
         assign::assign(bus, &function, &mut sized, &windows, &|_, _| None);
         for bars in [placed, sized] {
             let table = MsixTable::find(&function, &capabilities, &bars, map);

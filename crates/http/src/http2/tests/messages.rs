@@ -125,7 +125,7 @@ fn after_goaway_old_requests_finish_and_new_ones_get_another_connection() {
             .ends_with("close\r\n\r\nno chunks for HTTP/1.0")
     );
     rig.connect();
-    assert_eq!(rig.http2.connections(), 2);
+    assert_eq!(rig.http2.connection_count(), 2);
 }
 
 #[test]
@@ -134,7 +134,7 @@ fn a_connection_that_has_gone_silent_gets_no_more_requests() {
     rig.now = rig.now + Duration::from_secs(15);
     rig.above().release(first);
     rig.connect();
-    assert_eq!(rig.http2.connections(), 2);
+    assert_eq!(rig.http2.connection_count(), 2);
 }
 
 #[test]

@@ -12,7 +12,7 @@ use rayos_ssh::Fingerprint;
 const COMMENT_CHARACTERS_MAX: usize = 48;
 const KEY: Argument = required("KEY", ArgumentKind::Text);
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Network,
     "ssh",
     "show the SSH server and manage its keys",

@@ -52,7 +52,7 @@ const _: () = assert!(SSH_OPEN_FILES_MAX < rayos_fat::limits::FILE_WORKS_MAX);
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Security", "Storage", "Network", "Cluster"],
-    commands: &[commands::ROWS],
+    commands: &[commands::COMMANDS],
     limits: &[LIMITS],
     service: Some(("ssh", PORT)),
     ..SubsystemEntry::of(|cx| Box::new(Ssh::new(cx)))
@@ -377,9 +377,9 @@ impl Subsystem for Ssh {
     }
 
     fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
-        let (sessions, unauthenticated) = self
-            .server()
-            .map_or((0, 0), |it| (it.sessions_running(), it.unauthenticated()));
+        let (sessions, unauthenticated) = self.server().map_or((0, 0), |it| {
+            (it.sessions_running(), it.unauthenticated_count())
+        });
         visit(&usage!(SSH_KEYS_MAX, used: self.keys.len()));
         visit(&usage!(SSH_SESSIONS_MAX, used: sessions, refused: self.counters.refused));
         visit(&usage!(SSH_STRANGERS_MAX, used: unauthenticated).ring());

@@ -102,7 +102,7 @@ impl SshServer {
                 true => SSH_STRANGERS_MAX,
                 false => RESERVED_UNAUTHENTICATED,
             };
-            while self.unauthenticated() >= unauthenticated_max {
+            while self.unauthenticated_count() >= unauthenticated_max {
                 self.displace(streams, cx);
             }
             streams.set_no_delay(stream);
@@ -176,7 +176,7 @@ impl SshServer {
         };
         self.has_progressed[0] = true;
         match self.clients[index].on_outcome(outcome) {
-            Some(Event::LoggedIn(key)) if !self.ensure_slot(key, SshClient::logins) => {
+            Some(Event::LoggedIn(key)) if !self.ensure_slot(key, SshClient::login_count) => {
                 self.clients[index].close_reason = Some(SshCloseReason::Full)
             }
             Some(event) => self.clients[index].on_event(event, cx),
@@ -199,8 +199,8 @@ impl SshServer {
                 Some((index, channel))
             })?;
         let key = self.clients[client].key?;
-        let has_memory = has_spare_memory || self.held_by(Some(key), SshClient::sessions) == 0;
-        (has_memory && self.ensure_slot(key, SshClient::sessions))
+        let has_memory = has_spare_memory || self.held_by(Some(key), SshClient::session_count) == 0;
+        (has_memory && self.ensure_slot(key, SshClient::session_count))
             .then(|| self.clients[client].channels[channel].is_admitted = true)
     }
 
@@ -243,12 +243,12 @@ impl SshServer {
             .sum()
     }
 
-    pub fn unauthenticated(&self) -> usize {
+    pub fn unauthenticated_count(&self) -> usize {
         self.clients.iter().filter(|it| it.key.is_none()).count()
     }
 
     pub fn sessions_running(&self) -> usize {
-        self.clients.iter().map(SshClient::sessions).sum()
+        self.clients.iter().map(SshClient::session_count).sum()
     }
 }
 
@@ -451,12 +451,12 @@ impl SshClient {
     }
 
     /// 1 if the client is logged in and not about to be closed, else 0.
-    pub fn logins(&self) -> usize {
+    pub fn login_count(&self) -> usize {
         usize::from(self.key.is_some() && self.close_reason.is_none())
     }
 
     /// Sessions that were admitted and have not ended.
-    pub fn sessions(&self) -> usize {
+    pub fn session_count(&self) -> usize {
         let is_running =
             |it: &&SessionChannel| it.is_admitted && it.pipe.borrow().verdict.is_none();
         self.channels.iter().filter(is_running).count()

@@ -1,6 +1,6 @@
 //! The API's guarantees to its clients.
 
-use super::{HOST, OTHER, Rig, body, status};
+use super::{HOST, OTHER_HOST, Rig, body, status};
 use crate::api::limits::{API_ANSWER_BYTES, API_WORKERS_MAX};
 use crate::api::web::METRICS_PORT;
 use rayos_base::caller::Caller;
@@ -114,7 +114,7 @@ fn reading_is_free_with_an_open_api_and_everything_else_takes_the_token() {
     let mut send =
         |from, request_line, headers| status(&rig.send_from(from, request_line, headers, ""));
     assert_eq!(send(HOST, "GET /api/v1/mem", ""), 200);
-    assert_eq!(send(OTHER, "GET /api/v1/mem", TOKEN), 200);
+    assert_eq!(send(OTHER_HOST, "GET /api/v1/mem", TOKEN), 200);
     assert_eq!(send(HOST, "POST /api/v1/poweroff", ""), 401);
     assert_eq!(send(HOST, "POST /api/v1/poweroff", WRONG), 401);
     assert_eq!(send(HOST, "POST /api/v1/poweroff", TOKEN), 200);
@@ -126,9 +126,9 @@ fn reading_is_free_with_an_open_api_and_everything_else_takes_the_token() {
     assert_eq!(send(HOST, "GET /api/v1/forbidden", TOKEN), 403);
     assert_eq!(send(HOST, "POST /api/v1/forbidden", TOKEN), 403);
     // The page itself reveals nothing about the machine.
-    assert_eq!(send(OTHER, "GET /", ""), 200);
+    assert_eq!(send(OTHER_HOST, "GET /", ""), 200);
     for (from, request_line) in [
-        (OTHER, "POST /api/v1/mem"),
+        (OTHER_HOST, "POST /api/v1/mem"),
         (HOST, "GET /api/v1/audit/tail"),
     ] {
         let missing = rig.send_from(from, request_line, "", "");
@@ -163,12 +163,12 @@ fn guessing_is_slow_and_the_right_token_works_all_the_while() {
     let mut rig = rig();
     let get = "GET /api/v1/mem";
     for _ in 0..5 {
-        assert_eq!(status(&rig.send_from(OTHER, get, WRONG, "")), 401);
+        assert_eq!(status(&rig.send_from(OTHER_HOST, get, WRONG, "")), 401);
     }
     let guess = format!("{get} HTTP/1.1\r\nHost: x\r\n{WRONG}\r\n").repeat(100);
-    let guessers: Vec<_> = (0..8).map(|_| rig.dial(OTHER, &guess)).collect();
+    let guessers: Vec<_> = (0..8).map(|_| rig.dial(OTHER_HOST, &guess)).collect();
     let request = format!("{get} HTTP/1.1\r\nHost: x\r\n{TOKEN}\r\n");
-    let client = rig.dial(OTHER, &request);
+    let client = rig.dial(OTHER_HOST, &request);
     // Other addresses are unaffected.
     assert_eq!(status(&rig.send_from(HOST, get, TOKEN, "")), 200);
     let mut waited = 0;

@@ -1,6 +1,6 @@
 //! Tests of live views: admission, events and disconnection.
 
-use super::{HOST, OTHER, Rig, body, status};
+use super::{HOST, OTHER_HOST, Rig, body, status};
 use crate::api::limits::API_WORKERS_MAX;
 use crate::api::live::LIVE_WATCHERS_MAX;
 use rayos_base::measurement::{Measurement, Value};
@@ -129,10 +129,10 @@ fn one_client_cannot_keep_the_others_from_watching() {
     assert_eq!(status(&rig.send("GET /live")), 503);
     // The other client's share is exactly half of the slots.
     for _ in 0..LIVE_WATCHERS_MAX / 2 {
-        let other = rig.dial(OTHER, WITH_TOKEN);
+        let other = rig.dial(OTHER_HOST, WITH_TOKEN);
         assert_eq!(status(&rig.read(other)), 200);
     }
-    let other = rig.dial(OTHER, WITH_TOKEN);
+    let other = rig.dial(OTHER_HOST, WITH_TOKEN);
     assert_eq!(status(&rig.read(other)), 503);
     let is_gone = |client: &&StreamId| rig.streams.state(**client) == StreamState::Closed;
     assert_eq!(

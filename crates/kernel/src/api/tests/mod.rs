@@ -23,7 +23,7 @@ use std::string::String;
 use std::vec::Vec;
 
 pub const HOST: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 2, 2));
-pub const OTHER: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 7));
+pub const OTHER_HOST: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 7));
 
 /// A subsystem's route.
 const PAGE: CommandRoute = CommandRoute {

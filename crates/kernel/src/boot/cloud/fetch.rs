@@ -38,14 +38,14 @@ pub fn fetch(machine: &mut dyn Machine) -> Result<Vec<String>, &'static str> {
                 data: Some(buffer.take()?).into(),
             };
             if let Err((_, request)) = disk.submit(request) {
-                buffer = request.data.into_one();
+                buffer = request.data.into_single();
                 return None;
             }
             disk.kick();
             while machine.now() < until {
                 poll(machine);
                 if let Some(done) = machine.disk(index)?.completed() {
-                    buffer = done.request.data.into_one();
+                    buffer = done.request.data.into_single();
                     done.result.ok()?;
                     return buffer.as_ref()?.bytes().first_chunk().copied();
                 }

@@ -88,7 +88,7 @@ impl AdminQueue {
     }
 
     /// Returns the next unsent request and marks it as sent.
-    pub fn next(&mut self) -> Option<(u64, RaftAdminRequest)> {
+    pub fn next_unsent(&mut self) -> Option<(u64, RaftAdminRequest)> {
         let next = self.waiting.iter_mut().find(|it| !it.is_sent)?;
         next.is_sent = true;
         Some((next.number, next.request))
@@ -139,9 +139,12 @@ mod tests {
             queue.add(at(1), RaftAdminRequest::Transfer(None), second.0),
             Ok(())
         );
-        assert_eq!(queue.next(), Some((1, remove)));
-        assert_eq!(queue.next(), Some((2, RaftAdminRequest::Transfer(None))));
-        assert_eq!(queue.next(), None);
+        assert_eq!(queue.next_unsent(), Some((1, remove)));
+        assert_eq!(
+            queue.next_unsent(),
+            Some((2, RaftAdminRequest::Transfer(None)))
+        );
+        assert_eq!(queue.next_unsent(), None);
         queue.complete(2, Ok(()));
         assert_eq!(second.1.try_recv(), Some(Ok(Ok(()))));
         queue.complete(2, Ok(()));

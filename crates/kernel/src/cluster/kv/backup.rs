@@ -29,7 +29,7 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 const FILE: Argument = required("FILE", ArgumentKind::File);
 const FORCE: Argument = optional("FORCE", ArgumentKind::Keyword(&[overwrite::FORCE]));
 
-pub const ROWS: CommandTable = &[
+pub const COMMANDS: CommandTable = &[
     extend_command(
         "kv",
         actions! {
@@ -105,7 +105,7 @@ impl Database {
             return Err("another backup is being written; try again later".into());
         }
         replica.backup = Some(Backup {
-            through: replica.raft.applied(),
+            through: replica.raft.applied_index(),
             notify,
             reader: None,
         });
@@ -130,7 +130,7 @@ impl Database {
     /// Number of keys that a restore would replace, according to the local replica.
     fn keys(&self) -> Result<usize, Failure> {
         self.check_unsplit()?;
-        Ok(self.running()?.replica.state.keys())
+        Ok(self.running()?.replica.state.key_count())
     }
 }
 

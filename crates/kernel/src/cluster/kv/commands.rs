@@ -19,7 +19,7 @@ const SHARD: ArgumentKind = ArgumentKind::Number {
     max: ShardId::MAX as u64,
 };
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Cluster,
     "raft",
     "show and change how the nodes agree on the replicated data",
@@ -241,7 +241,7 @@ fn bootstrap(_: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRe
 
 /// Time after which a leader on a slow network aborts a leadership transfer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(7);
-const COMMAND_TIMEOUT: Duration = ADMIN_TIMEOUT.plus(Duration::from_secs(1));
+const COMMAND_TIMEOUT: Duration = ADMIN_TIMEOUT.saturating_add(Duration::from_secs(1));
 
 fn transfer(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let to = call.number(0).map(|node| NodeId(node as u8));
@@ -255,7 +255,7 @@ fn transfer(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandR
         async move |mut cx| {
             submit_admin(&mut cx, RaftAdminRequest::Transfer(to)).await?;
             let until = cx.with(|kernel, _| kernel.now() + TRANSFER_TIMEOUT);
-            cx.until(|kernel| kernel.now() >= until || successor(kernel).is_some())
+            cx.wait_until(|kernel| kernel.now() >= until || successor(kernel).is_some())
                 .await;
             let leader = cx.with(|kernel, _| successor(kernel));
             let leader = leader.ok_or("no other node has taken over; see raft nodes")?;

@@ -76,7 +76,7 @@ impl DedupTable {
             };
             known.push(origin).map_err(|_| DecodeError::Malformed)?;
         }
-        reader.end()?;
+        reader.expect_end()?;
         Ok(Self { known })
     }
 }

@@ -32,7 +32,7 @@ const UNUSED: &str = "unused";
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(16);
 const JOIN_TIMEOUT: Duration = Duration::from_secs(12);
 
-pub const ROWS: CommandTable = &[extend_command(
+pub const COMMANDS: CommandTable = &[extend_command(
     "raft",
     actions! {
         "token" [] "show the command with which a new machine joins this cluster, once and within an hour",
@@ -174,7 +174,7 @@ fn join(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let token =
         token.ok_or("this is not a token; raft token shows one on a node of the cluster")?;
     Ok(CommandOutcome::wait(JOIN_TIMEOUT, async move |mut cx| {
-        cx.until(|kernel| !kernel.get::<Storage>().is_preparing())
+        cx.wait_until(|kernel| !kernel.get::<Storage>().is_preparing())
             .await;
         let outcome = cx.request(|kernel, reply| {
             kernel.get::<Cluster>().join_node_id()?;
@@ -190,7 +190,7 @@ fn join(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
         cx.with(|kernel, _| {
             kernel.get_mut::<Database>().credential = Some(ClusterCredential::new(key, address));
         });
-        cx.until(|kernel| kernel.get::<Database>().is_member())
+        cx.wait_until(|kernel| kernel.get::<Database>().is_member())
             .await;
         if !cx.with(|kernel, _| kernel.get::<Database>().is_member()) {
             return Err("this node has the cluster key now, but no leader has added it yet; see raft status".into());

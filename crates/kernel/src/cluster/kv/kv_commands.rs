@@ -13,7 +13,7 @@ const KEY: Argument = required("KEY", ArgumentKind::Text);
 /// Longer than probing a disk, and than the node's own wait for a leader.
 pub const TIMEOUT: Duration = Duration::from_secs(16);
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Cluster,
     "kv",
     "read and change the replicated data",
@@ -65,7 +65,7 @@ fn run(args: &[&[u8]]) -> CommandResult {
 
 /// Executes `request` once the disk is ready, and returns the reply.
 pub async fn execute(cx: &mut TaskContext, request: Vec<u8>) -> Result<RespValue, Failure> {
-    cx.until(|kernel| !kernel.get::<Storage>().is_preparing())
+    cx.wait_until(|kernel| !kernel.get::<Storage>().is_preparing())
         .await;
     let answer = cx.request(|kernel, reply| {
         let cause = kernel.spans.current();

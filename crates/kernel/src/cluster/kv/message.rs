@@ -104,7 +104,7 @@ impl<'a> KvMessage<'a> {
             ),
             _ => return Err(DecodeError::Malformed),
         };
-        reader.end()?;
+        reader.expect_end()?;
         Ok(message)
     }
 }

@@ -200,7 +200,7 @@ impl Database {
             .sharding
             .shards
             .as_ref()
-            .and_then(|it| it.needs_this_node())
+            .and_then(|it| it.shard_at_risk())
         {
             return Err(Failure::new(format_args!(
                 "shard {shard} would lose its majority; add force to do it anyway"

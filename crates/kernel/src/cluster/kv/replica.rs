@@ -104,7 +104,7 @@ impl Replica {
             return None;
         }
         let committed = self.raft.next_committed()?;
-        let (guard, index) = (self.crash_guard, self.raft.applied());
+        let (guard, index) = (self.crash_guard, self.raft.applied_index());
         // Mix in the member identity, because log indexes are not unique across shards or disk replacements.
         let id = self.raft.me().identity.reverse_bits() ^ index;
         let outcome = match committed {
@@ -129,7 +129,7 @@ impl Replica {
 
     /// Looks ahead for skip entries, and resumes if one names the entry at which this replica has stopped.
     fn scan_for_skips(&mut self) {
-        let applied = self.raft.applied();
+        let applied = self.raft.applied_index();
         self.scanned = self.scanned.max(applied);
         while let Some(content) = self.raft.peek_committed(self.scanned + 1) {
             self.scanned += 1;
@@ -247,7 +247,7 @@ impl Replica {
         let latest = self.raft.status().snapshot.map_or(0, |it| it.at.index);
         // A snapshot must not cover an entry that failed, or a skipped one whose skip entry is not applied yet.
         let is_incomplete = self.error.is_some() || !self.skips.is_empty();
-        if is_incomplete || self.raft.applied() == latest || self.raft.is_saving() {
+        if is_incomplete || self.raft.applied_index() == latest || self.raft.is_saving() {
             return;
         }
         // Log compaction cannot wait for a slow backup.

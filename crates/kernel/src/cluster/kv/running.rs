@@ -344,7 +344,7 @@ impl RunningStore {
             (
                 "store_keys",
                 "Keys in the store.",
-                Gauge(state.keys() as u64),
+                Gauge(state.key_count() as u64),
             ),
             (
                 "store_used_bytes",
@@ -430,7 +430,7 @@ impl RunningStore {
     fn forward_admin_requests(&mut self, now: Instant, cluster: &mut Cluster) {
         let (raft, admin) = (&mut self.replica.raft, &mut self.admin);
         let mut message = Vec::new();
-        while let Some((number, request)) = admin.next() {
+        while let Some((number, request)) = admin.next_unsent() {
             let other = raft
                 .leader_node()
                 .filter(|leader| *leader != raft.me().node);
@@ -528,7 +528,7 @@ impl RunningStore {
             if let (ApplyOutcome::Executed(executed), Some(client)) = (step, client) {
                 let node = info.node(&replica.state);
                 cx.server.complete(info.now, client, cx.spans, |session| {
-                    session.executed(executed, &node, cx.clients);
+                    session.on_executed(executed, &node, cx.clients);
                 });
             }
             cx.server.deliver(cx.clients);
@@ -543,7 +543,7 @@ impl RunningStore {
         let state_of = |ticket| raft.read_state(ticket);
         let node = info.node(&self.replica.state);
         let slice_end = cx.clients.slice_end();
-        for client in self.reads.take_ready(raft.applied(), state_of) {
+        for client in self.reads.take_ready(raft.applied_index(), state_of) {
             if cx.clients.work >= slice_end {
                 // Defer the client to the next round, which the wake-up starts.
                 self.reads.add(client);
@@ -698,7 +698,7 @@ impl RunningStore {
             self.write_spans.on_announced(now, entry);
         }
         let raft = &self.replica.raft;
-        let applied = raft.applied();
+        let applied = raft.applied_index();
         self.follower_reads.retain(|node, (ticket, number)| {
             let state = raft.read_state(*ticket);
             if state == ReadState::Ready {

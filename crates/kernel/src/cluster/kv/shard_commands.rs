@@ -18,7 +18,7 @@ const SHARD: Argument = number("SHARD", 0, ShardId::MAX as u64);
 /// How long the command waits; the change itself continues afterwards.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Cluster,
     "shard",
     "spread the store over several Raft groups",
@@ -163,10 +163,10 @@ fn find(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
 
 fn submit_admin(request: ShardAdminRequest) -> CommandResult {
     Ok(CommandOutcome::wait(
-        TIMEOUT.plus(Duration::from_secs(1)),
+        TIMEOUT.saturating_add(Duration::from_secs(1)),
         async move |mut cx| {
             let until = cx.with(|kernel, _| kernel.now() + TIMEOUT);
-            cx.until(|kernel| !kernel.get::<Storage>().is_preparing())
+            cx.wait_until(|kernel| !kernel.get::<Storage>().is_preparing())
                 .await;
             let outcome = cx.request(|kernel, reply| {
                 kernel
@@ -184,7 +184,7 @@ fn submit_admin(request: ShardAdminRequest) -> CommandResult {
             };
             // Each wait times out after a few seconds.
             while cx.with(|kernel, _| !is_done(kernel) && kernel.now() < until) {
-                cx.until(is_done).await;
+                cx.wait_until(is_done).await;
             }
             if !cx.with(|kernel, _| is_done(kernel)) {
                 return Err(

@@ -28,13 +28,13 @@ const LOG: LogArea = LogArea::large("raft", 16, 8);
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Storage", "Network", "Cluster"],
     commands: &[
-        super::commands::ROWS,
-        super::join::ROWS,
-        super::kv_commands::ROWS,
-        super::backup::ROWS,
-        super::watch::ROWS,
-        super::shard_commands::ROWS,
-        super::dtxn::ROWS,
+        super::commands::COMMANDS,
+        super::join::COMMANDS,
+        super::kv_commands::COMMANDS,
+        super::backup::COMMANDS,
+        super::watch::COMMANDS,
+        super::shard_commands::COMMANDS,
+        super::dtxn::COMMANDS,
     ],
     limits: &[
         rayos_raft::LIMITS,

@@ -52,7 +52,7 @@ impl Database {
 
 /// [`Database::update`] for a shell command. Returns whether the conditions held.
 pub async fn update(cx: &mut TaskContext, update: TableUpdate) -> Result<bool, Failure> {
-    cx.until(|kernel| !kernel.get::<Storage>().is_preparing())
+    cx.wait_until(|kernel| !kernel.get::<Storage>().is_preparing())
         .await;
     cx.with(|kernel, _| kernel.get::<Database>().check_running())?;
     let receiver = cx.with(|kernel, _| kernel.get_mut::<Database>().update(update));

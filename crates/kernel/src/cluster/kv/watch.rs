@@ -17,7 +17,7 @@ use rayos_redis::state::StoreState;
 /// A working day; Ctrl-C ends it earlier.
 const TIMEOUT: Duration = Duration::from_secs(8 * 3600);
 
-pub const ROWS: CommandTable = &[extend_command(
+pub const COMMANDS: CommandTable = &[extend_command(
     "kv",
     actions! {
         "watch" [required("PATTERN", ArgumentKind::Text), optional("COUNT", ArgumentKind::Number { min: 1, max: 1000 })]
@@ -87,7 +87,7 @@ fn watch(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let pattern = call.text(0).unwrap_or_default().into();
     let count = call.number(1).unwrap_or(1) as usize;
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
-        cx.until(|kernel| !kernel.get::<Storage>().is_preparing())
+        cx.wait_until(|kernel| !kernel.get::<Storage>().is_preparing())
             .await;
         let changes = cx.request(|kernel, reply| {
             kernel.get::<Database>().check_unsplit()?;

@@ -49,7 +49,7 @@ impl KeyAnnouncement {
         let (key, has_ledger) = (reader.array()?, reader.flag()?);
         let ledger = has_ledger.then(|| reader.array());
         let founders = (!reader.is_empty()).then(|| LedgerMembers::parse(&mut reader));
-        reader.end()?;
+        reader.expect_end()?;
         Ok(Self {
             key,
             ledger: ledger.transpose()?,
@@ -99,7 +99,7 @@ impl LedgerBootstrap {
             .find(|it| !it.list().contains(&self.own))
     }
 
-    pub fn known(&self) -> usize {
+    pub fn known_count(&self) -> usize {
         self.known.len() + 1
     }
 
@@ -118,7 +118,7 @@ impl LedgerBootstrap {
     }
 
     /// The members, once all announce the same list.
-    pub fn agreed(&self) -> Option<LedgerMembers> {
+    pub fn agreed_members(&self) -> Option<LedgerMembers> {
         if let Some(name) = &self.wanted {
             return self
                 .existing_ledgers()

@@ -37,7 +37,7 @@ macro_rules! shown {
     };
 }
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Cluster,
     "bft",
     "a ledger that a few dishonest nodes cannot forge",
@@ -62,7 +62,7 @@ pub const ROWS: CommandTable = &[command(
     },
 )];
 
-pub const AUDIT_ROWS: CommandTable = &[extend_command(
+pub const AUDIT_COMMANDS: CommandTable = &[extend_command(
     "audit",
     actions! {
         "notary" [] "compare the trail with its heads in the ledger", READ_ONLY, shown!(audit);
@@ -82,7 +82,7 @@ type Render = fn(Option<u64>, &KernelContext, &mut Report) -> Result<(), Failure
 pub fn show(call: &Call, render: Render) -> CommandResult {
     let number = call.number(0);
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
-        cx.until(is_loaded).await;
+        cx.wait_until(is_loaded).await;
         cx.with(|kernel, report| render(number, kernel, report))
     }))
 }
@@ -174,7 +174,7 @@ pub async fn submit(
     cx: &mut TaskContext,
     write: impl FnOnce(&mut Bft, Instant) -> Result<u64, BftError>,
 ) -> Result<NotaryDocument, Failure> {
-    cx.until(|kernel| is_loaded(kernel) && !kernel.get::<Notary>().is_bootstrapping())
+    cx.wait_until(|kernel| is_loaded(kernel) && !kernel.get::<Notary>().is_bootstrapping())
         .await;
     let receiver = cx.request(|kernel, reply| {
         let now = kernel.now();
@@ -189,7 +189,7 @@ pub async fn submit(
 fn read(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let count = call.number(0);
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
-        cx.until(is_loaded).await;
+        cx.wait_until(is_loaded).await;
         let confirmed = cx.request(|kernel, reply| {
             let (now, number) = (kernel.now(), u64::from_le_bytes(kernel.seed()));
             let running = kernel.get_mut::<Notary>().running_mut()?;
@@ -294,7 +294,7 @@ fn checkpoints(_: Option<u64>, cx: &KernelContext, report: &mut Report) -> Resul
 
 fn verify(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
-        cx.until(is_loaded).await;
+        cx.wait_until(is_loaded).await;
         let receiver = cx.with(|kernel, _| {
             let (order, work) = kernel.get::<Notary>().running()?.verification_job();
             Ok::<_, Failure>(kernel.start_job(order, work)?)

@@ -69,7 +69,7 @@ impl NotaryDocument {
                 .epochs
                 .push(Arc::new(LedgerCheckpoint::parse(&mut reader)?));
         }
-        reader.end()?;
+        reader.expect_end()?;
         Ok(document)
     }
 
@@ -111,7 +111,7 @@ impl NotaryDocument {
     pub fn report(&self, report: &mut Report) {
         let mut fields = report.fields("entry");
         fields
-            .value("number", self.certificate.entry())
+            .value("number", self.certificate.entry_index())
             .value("node", self.author())
             .value("ledger", format_args!("{}", self.ledger()));
         let mut lines = report.text("certificate");
@@ -189,7 +189,7 @@ mod tests {
         }
         assert_eq!(NotaryDocument::find(&text), Ok(document.clone()));
         assert_eq!(document.verify(), Ok(()));
-        assert_eq!(document.certificate.entry(), 2);
+        assert_eq!(document.certificate.entry_index(), 2);
         assert_eq!(&*document.certificate.text, b"two");
         assert!(document.signers().eq([0, 1]));
     }

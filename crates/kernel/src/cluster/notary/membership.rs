@@ -8,7 +8,7 @@ use rayos_base::digest::{Hex, parse_hex};
 use rayos_base::report::Report;
 use rayos_pbft::{LedgerMember, LedgerMemberChange, QuorumSizes};
 
-pub const ROWS: CommandTable = &[extend_command(
+pub const COMMANDS: CommandTable = &[extend_command(
     "bft",
     actions! {
         "members" [] "show the members' keys, and changes that they have agreed to", READ_ONLY,
@@ -64,9 +64,9 @@ fn join(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
         Ok(())
     };
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
-        cx.until(is_loaded).await;
+        cx.wait_until(is_loaded).await;
         cx.with(|kernel, _| seek(kernel, Some(name)))?;
-        cx.until(|kernel| kernel.get::<Notary>().running().is_ok())
+        cx.wait_until(|kernel| kernel.get::<Notary>().running().is_ok())
             .await;
         cx.with(|kernel, report| {
             match kernel.get::<Notary>().running() {

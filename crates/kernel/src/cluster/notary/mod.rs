@@ -150,7 +150,7 @@ impl Stage {
             }
             (Self::Bootstrapping(_, bootstrap), Some(founders)) => Failure::new(format_args!(
                 "no ledger yet: {} of {founders} founders have joined",
-                bootstrap.known()
+                bootstrap.known_count()
             )),
             _ => "there is no ledger: no disk is in use, or its log is damaged; see storage logs"
                 .into(),
@@ -195,7 +195,7 @@ impl NotaryRecord {
             3 => Self::KeyInTpm(reader.array()?),
             _ => return Err(DecodeError::Malformed),
         };
-        reader.end()?;
+        reader.expect_end()?;
         Ok(record)
     }
 }
@@ -343,7 +343,7 @@ impl RunningLedger {
             // Run at a higher priority than workload time slices, because other nodes are waiting.
             let order = JobOptions {
                 priority: u8::MAX,
-                ..JobOptions::normal(cost(job.signatures()))
+                ..JobOptions::normal(cost(job.signature_count()))
             };
             let keys = bft.keys();
             match cx.start_job(order, move || job.run(&*keys)) {
@@ -380,7 +380,7 @@ impl RunningLedger {
         self.writers.retain(|(number, reply)| {
             let reason = match bft.status().me {
                 Signer::NON_MEMBER => "this node was removed from the members meanwhile",
-                me if *number > bft.entries_of(me) => return !reply.is_closed(),
+                me if *number > bft.entry_count_of(me) => return !reply.is_closed(),
                 _ => "the entry is in the ledger, but this node was away and has no proof of it",
             };
             reply.send_replace(Err(reason));

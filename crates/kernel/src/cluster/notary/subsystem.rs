@@ -35,9 +35,9 @@ const CRASH_GUARD_ID: u64 = u64::from_le_bytes(*b"notary\0\0");
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Security", "Storage", "Cluster"],
     commands: &[
-        super::commands::ROWS,
-        super::membership::ROWS,
-        super::commands::AUDIT_ROWS,
+        super::commands::COMMANDS,
+        super::membership::COMMANDS,
+        super::commands::AUDIT_COMMANDS,
     ],
     limits: &[rayos_pbft::LIMITS],
     logs: &[LOG],
@@ -256,7 +256,7 @@ impl Notary {
             }
             Stage::Bootstrapping(secret, bootstrap) => {
                 exchange_introductions(now, bootstrap, cluster);
-                let Some(members) = bootstrap.agreed() else {
+                let Some(members) = bootstrap.agreed_members() else {
                     return;
                 };
                 let record = NotaryRecord::Bootstrapped(members.clone());

@@ -11,8 +11,8 @@ use rayos_base::digest::Hex;
 use rayos_base::oneshot::Receiver;
 use rayos_base::report::Report;
 use rayos_base::time::Duration;
-use rayos_objects::catalog::{self, CatalogSwap, MAP, decode, encode};
-use rayos_objects::chunk::CHUNKS;
+use rayos_objects::catalog::{self, CatalogSwap, MAP_FIELD, decode, encode};
+use rayos_objects::chunk::CHUNK_COUNT;
 use rayos_objects::error::{ObjectStoreError, ObjectStoreResult};
 use rayos_objects::map::{Consistency, PlacementMap};
 use rayos_objects::node::{ObjectNode, ReplicaState};
@@ -30,7 +30,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const SHOWN_BYTES_MAX: u64 = 4096;
 const OFF: &str = "distributed storage is not running; see diststore start";
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Cluster,
     "diststore",
     "replicate volumes and objects over the nodes",
@@ -165,18 +165,18 @@ fn start(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResu
     let map = PlacementMap::new(
         u32::from_le_bytes(kernel.seed()),
         call.number(0).unwrap_or(3) as usize,
-        CHUNKS,
+        CHUNK_COUNT,
     );
     let swap = CatalogSwap {
-        expected: [(MAP.into(), Vec::new())].into(),
-        writes: [(MAP.into(), encode(&map))].into(),
+        expected: [(MAP_FIELD.into(), Vec::new())].into(),
+        writes: [(MAP_FIELD.into(), encode(&map))].into(),
     };
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         if !kv::update(&mut cx, super::update_for(swap)).await? {
             return Err("distributed storage was started already".into());
         }
         // Wait for all nodes, or the first writes would have fewer copies.
-        cx.until(|kernel| {
+        cx.wait_until(|kernel| {
             let others = kernel
                 .get::<Cluster>()
                 .peers()

@@ -26,7 +26,7 @@ use rayos_base::oneshot::{Receiver, Sender};
 use rayos_base::time::{Duration, Instant};
 use rayos_block::IoPriority;
 use rayos_objects::catalog::CatalogSwap;
-use rayos_objects::chunk::{BLOCK_BYTES, CHUNK_BYTES, CHUNKS, STORED_BLOCKS};
+use rayos_objects::chunk::{BLOCK_BYTES, CHUNK_BYTES, CHUNK_COUNT, STORED_BLOCKS};
 use rayos_objects::error::{ObjectStoreError, ObjectStoreResult};
 use rayos_objects::map::PlacementMap;
 use rayos_objects::node::{
@@ -45,7 +45,7 @@ use rayos_volumes::{
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Storage", "Network", "Cluster", "Database"],
-    commands: &[commands::ROWS],
+    commands: &[commands::COMMANDS],
     limits: &[LIMITS],
     ..SubsystemEntry::of(|_| Box::<ObjectStore>::default())
 };
@@ -88,7 +88,11 @@ fn update_for(swap: CatalogSwap) -> TableUpdate {
     }
     // Only map updates are exempt from the client quota, so that failed nodes can be replaced after S3 clients have
     // filled the catalog.
-    if swap.writes.iter().all(|(field, _)| field != catalog::MAP) {
+    if swap
+        .writes
+        .iter()
+        .all(|(field, _)| field != catalog::MAP_FIELD)
+    {
         update = update.for_client();
     }
     for (field, value) in swap.expected {
@@ -423,7 +427,7 @@ impl Subsystem for ObjectStore {
             &usage!(DISTSTORE_SERVED_MAX, used: state.replica.served.used(), refused: state.counters.refused),
         );
         visit(&usage!(DISTSTORE_DAMAGED_MAX, used: state.replica.damaged.len()));
-        visit(&usage!(S3_REQUESTS_MAX, used: running.server.requests()));
+        visit(&usage!(S3_REQUESTS_MAX, used: running.server.active_request_count()));
     }
 
     fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
@@ -474,10 +478,10 @@ impl ReplicaVolume {
         });
         let found = volumes.volume_named(&name).ok().zip(volumes.pool_id());
         if found.is_none()
-            && let Ok(change) = volumes.change(VolumeChange::Create {
+            && let Ok(change) = volumes.submit_change(VolumeChange::Create {
                 name,
                 kind: VolumeKind::Block,
-                bytes: CHUNKS * STORED_BYTES as u64,
+                bytes: CHUNK_COUNT * STORED_BYTES as u64,
             })
         {
             volumes.forget_change(change);

@@ -379,7 +379,7 @@ impl TraceMessage {
             }
             _ => return Err(DecodeError::Malformed),
         };
-        reader.end()?;
+        reader.expect_end()?;
         Ok(message)
     }
 }
@@ -395,7 +395,7 @@ mod tests {
         let mut spans = SpanRecorder::new(1);
         spans.sampler.set_percent(100);
         let now = Instant::from_nanos(7);
-        let open = spans.request(now, "set", None);
+        let open = spans.begin_request(now, "set", None);
         let part = spans.begin(now, "persist", SpanKind::Internal, open.context());
         spans.set_attribute(&part, "index", 9);
         spans.add_event(now, &part, "sent again");

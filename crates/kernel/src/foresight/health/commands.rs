@@ -2,7 +2,7 @@
 
 use super::signals::{CATEGORIES, Signal};
 use super::watch::{ONE, Severity, SignalTracker};
-use crate::foresight::{Foresight, PERIOD, RunningTask};
+use crate::foresight::{Foresight, RunningTask, SAMPLE_PERIOD};
 use crate::storage::Storage;
 use crate::storage::commands::files;
 use crate::subsystem::*;
@@ -26,7 +26,7 @@ const SECONDS: Argument = required(
 );
 const ABSENT: &str = "not present";
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Observe,
     "health",
     "predict failures of the node",
@@ -165,14 +165,14 @@ impl Injection {
     pub fn fill_memory(&mut self, cx: &KernelContext, seconds: u64) -> Result<u64, &'static str> {
         control()?;
         self.memory_step = step(cx.spare_bytes() as u64, seconds).min(MEMORY_STEP_MAX);
-        Ok(self.memory_step * 1000 / PERIOD.as_millis())
+        Ok(self.memory_step * 1000 / SAMPLE_PERIOD.as_millis())
     }
 
     pub fn fill_files(&mut self, cx: &KernelContext, seconds: u64) -> Result<u64, &'static str> {
         let free =
             free_file_bytes(cx).ok_or("no disk is formatted for RayOS; see storage format")?;
         self.file_step = step(free, seconds).min(FILE_STEP_MAX);
-        Ok(self.file_step * 1000 / PERIOD.as_millis())
+        Ok(self.file_step * 1000 / SAMPLE_PERIOD.as_millis())
     }
 
     pub fn step(&mut self, kernel: &mut KernelContext) {
@@ -214,7 +214,7 @@ impl Injection {
 }
 
 fn step(bytes: u64, seconds: u64) -> u64 {
-    bytes * (PERIOD.as_millis() / 1000) / seconds.max(1)
+    bytes * (SAMPLE_PERIOD.as_millis() / 1000) / seconds.max(1)
 }
 
 fn free_file_bytes(cx: &KernelContext) -> Option<u64> {

@@ -3,12 +3,12 @@
 use super::signals::{CATEGORIES, Signal};
 use super::watch::{Severity, SignalReading, SignalTracker, WatchKey};
 use super::{Health, WATCHES_MAX};
-use crate::foresight::PERIOD;
+use crate::foresight::SAMPLE_PERIOD;
 use rayos_base::fixed::Text;
 use rayos_base::time::Instant;
 
 fn at(sample: u64) -> Instant {
-    Instant::from_nanos(sample * PERIOD.as_nanos())
+    Instant::from_nanos(sample * SAMPLE_PERIOD.as_nanos())
 }
 
 fn key(signal: Signal) -> WatchKey {

@@ -5,7 +5,7 @@
 
 use super::signals::{Family, Signal};
 use super::weights;
-use crate::foresight::{PERIOD, push_bounded};
+use crate::foresight::{SAMPLE_PERIOD, push_bounded};
 use crate::workloads::name::Name;
 use alloc::collections::VecDeque;
 use core::fmt;
@@ -28,7 +28,7 @@ const WINDOW: usize = 24;
 /// Samples needed for a prediction.
 const SAMPLES_MIN: usize = 9;
 
-pub const FEATURES: usize = 7;
+pub const FEATURE_COUNT: usize = 7;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WatchKey {
@@ -227,7 +227,7 @@ impl SignalTracker {
             true => 0,
             false => self.weights().and(self.trend.samples_left())?,
         };
-        Some(Duration::from_nanos(samples * PERIOD.as_nanos()))
+        Some(Duration::from_nanos(samples * SAMPLE_PERIOD.as_nanos()))
     }
 
     pub fn severity(&self) -> Option<Severity> {
@@ -247,7 +247,7 @@ impl SignalTracker {
             _ if self.has_failed() => f.write_str("at its limit"),
             (Some(weights), Some(features)) => {
                 let shares = contributions(weights, &features);
-                let mut order: [usize; FEATURES] = core::array::from_fn(|index| index);
+                let mut order: [usize; FEATURE_COUNT] = core::array::from_fn(|index| index);
                 order.sort_unstable_by_key(|index| -shares[*index]);
                 let [first, second] = [0, 1].map(|rank| MEANINGS[order[rank]].1);
                 write!(f, "{first}, {second}")
@@ -276,12 +276,12 @@ impl fmt::Display for SignalTracker {
     }
 }
 
-pub type Features = [i64; FEATURES];
+pub type Features = [i64; FEATURE_COUNT];
 /// The bias and then a weight for each feature, in hundredths.
-pub type Weights = [i64; FEATURES + 1];
+pub type Weights = [i64; FEATURE_COUNT + 1];
 
 /// Each feature's name, and the meaning of a high value.
-pub const MEANINGS: [(&str, &str); FEATURES] = [
+pub const MEANINGS: [(&str, &str); FEATURE_COUNT] = [
     ("level", "close to its limit"),
     ("pace", "little room left at this pace"),
     ("recent pace", "still rising"),

@@ -10,7 +10,7 @@ use rayos_base::report::{Report, Value};
 const RESOURCE: Argument = optional("RESOURCE", ArgumentKind::Keyword(&NAMES));
 const POLICY: Argument = required("POLICY", ArgumentKind::Keyword(&ReservePolicy::NAMES));
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Observe,
     "predict",
     "forecast the use of resources",
@@ -51,7 +51,7 @@ fn resources(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
     for (index, name) in NAMES.into_iter().enumerate() {
         let forecaster = predictor.forecaster(index, 0);
         table.row(cells! {
-            name, forecaster.map_or(0, Forecaster::samples), forecaster.and_then(Forecaster::newest),
+            name, forecaster.map_or(0, Forecaster::sample_count), forecaster.and_then(Forecaster::newest),
             forecaster.and_then(Forecaster::trend).map(Value::Signed), forecaster.and_then(Forecaster::volatility)
         });
     }
@@ -67,7 +67,7 @@ fn selected_series<'a>(
     let all = all.flat_map(|index| (0..SCALES.len()).map(move |scale| (index, scale)));
     all.filter_map(|(index, scale)| {
         let forecaster = predictor.forecaster(index, scale)?;
-        (forecaster.samples() > 0).then_some((NAMES[index], SCALES[scale].name, forecaster))
+        (forecaster.sample_count() > 0).then_some((NAMES[index], SCALES[scale].name, forecaster))
     })
 }
 

@@ -144,7 +144,7 @@ impl Forecaster {
         self.back(0).map(from_fixed)
     }
 
-    pub fn samples(&self) -> usize {
+    pub fn sample_count(&self) -> usize {
         self.samples.len()
     }
 

@@ -7,7 +7,7 @@ pub mod commands;
 pub mod forecaster;
 
 use self::forecaster::{Anomaly, Forecaster, SeriesLengths};
-use super::{PERIOD, push_bounded};
+use super::{SAMPLE_PERIOD, push_bounded};
 use crate::net::network::Network;
 use crate::subsystem::KernelContext;
 use alloc::boxed::Box;
@@ -50,7 +50,7 @@ impl Scale {
     }
 
     pub const fn step(&self) -> Duration {
-        Duration::from_nanos(self.periods * PERIOD.as_nanos())
+        Duration::from_nanos(self.periods * SAMPLE_PERIOD.as_nanos())
     }
 }
 
@@ -146,7 +146,7 @@ impl Predictor {
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
         let samples = self.series.iter().flatten();
-        let samples = samples.map(|it| it[0].forecaster.samples()).max();
+        let samples = samples.map(|it| it[0].forecaster.sample_count()).max();
         visit(&usage!(FORECAST_SAMPLES, used: samples.unwrap_or(0)).ring());
         visit(&usage!(ANOMALIES_MAX, used: self.anomalies.len()).ring());
     }
@@ -238,7 +238,7 @@ impl Totals {
         totals.0[MEMORY] = Some((cx.memory().total_bytes.saturating_sub(free), 0));
         let connections = cx.get::<Network>().tcp().view().connections;
         totals.0[CONNECTIONS] = connections.used.map(|used| (used, 0));
-        totals.0[JOBS] = Some((cx.jobs.pending() as u64, 0));
+        totals.0[JOBS] = Some((cx.jobs.pending_count() as u64, 0));
         totals
     }
 

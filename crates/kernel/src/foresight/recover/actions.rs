@@ -33,7 +33,7 @@ pub const fn takes_target(strategy: RecoveryStrategy) -> bool {
 }
 
 /// Checks that this machine supports the strategy.
-pub fn availability(strategy: RecoveryStrategy, cx: &KernelContext) -> Result<(), &'static str> {
+pub fn check_supported(strategy: RecoveryStrategy, cx: &KernelContext) -> Result<(), &'static str> {
     match strategy {
         Defragment => control().map(drop),
         ResetNetwork | ResetDisplay => {
@@ -52,7 +52,7 @@ pub fn check(
     target: &str,
     cx: &KernelContext,
 ) -> Result<(), &'static str> {
-    availability(strategy, cx)?;
+    check_supported(strategy, cx)?;
     let containers = cx.get::<Containers>();
     let program = program(cx, target);
     let is_computing = || containers.table.programs().any(|it| it.is_computing);
@@ -81,7 +81,7 @@ pub fn check(
         ResetNetwork | ResetDisplay if devices(strategy, target, cx).is_empty() => {
             "no such device can be reset; see device list"
         }
-        CleanStorage if containers.unused_images() == 0 => "no unused images",
+        CleanStorage if containers.unused_image_count() == 0 => "no unused images",
         _ => return Ok(()),
     })
 }
@@ -145,7 +145,7 @@ async fn verify(
     condition: impl Fn(&KernelContext) -> bool,
     error: &str,
 ) -> Result<(), Failure> {
-    cx.until(&condition).await;
+    cx.wait_until(&condition).await;
     Ok(cx
         .with(|kernel, _| condition(kernel))
         .then_some(())
@@ -170,7 +170,7 @@ async fn defragment(cx: &mut TaskContext) -> Result<(), Failure> {
 }
 
 fn cached(cx: &KernelContext) -> usize {
-    cx.get::<NetClients>().resolver().cached(cx.now()) + cx.get::<Mesh>().gateway.idle.len()
+    cx.get::<NetClients>().resolver().cached_count(cx.now()) + cx.get::<Mesh>().gateway.idle.len()
 }
 
 async fn flush_caches(cx: &mut TaskContext) -> Result<(), Failure> {
@@ -199,7 +199,7 @@ async fn throttle(cx: &mut TaskContext) -> Result<(), Failure> {
         limits.halvings += 1;
         (limits.halvings, busy(kernel))
     });
-    cx.until(|kernel| kernel.now() >= began + THROTTLE_CHECK)
+    cx.wait_until(|kernel| kernel.now() >= began + THROTTLE_CHECK)
         .await;
     let (ended, after) = cx.with(|kernel, _| busy(kernel));
     // Allow CPU time up to the midpoint between the new share and the old share.
@@ -261,7 +261,7 @@ fn is_listening(cx: &KernelContext, port: u16) -> bool {
 /// Restarts a service, even if it does not close its connections in time.
 async fn restart_service(cx: &mut TaskContext, index: usize, port: u16) -> Result<(), Failure> {
     cx.with(|kernel, _| kernel.retire(index));
-    cx.until(|kernel| kernel.is_idle(index)).await;
+    cx.wait_until(|kernel| kernel.is_idle(index)).await;
     cx.with(|kernel, _| kernel.restart(index));
     let is_back = |kernel: &KernelContext| is_listening(kernel, port);
     verify(cx, is_back, "it does not listen again; see the log").await

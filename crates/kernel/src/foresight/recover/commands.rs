@@ -13,7 +13,7 @@ use rayos_base::report::{Report, Value};
 
 const STRATEGY: Argument = required("STRATEGY", ArgumentKind::Keyword(&RecoveryStrategy::NAMES));
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Observe,
     "recover",
     "act on health warnings",
@@ -77,7 +77,7 @@ fn strategies(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
         columns![strategy automatic available cool_down_ns effect],
     );
     for it in RecoveryStrategy::ALL {
-        let is_available = actions::availability(it, cx).is_ok();
+        let is_available = actions::check_supported(it, cx).is_ok();
         table.row(
             cells! { it.name(), automatic.contains(it), is_available, cool_down(it), effect(it) },
         );
@@ -149,7 +149,7 @@ fn run(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult
                 Some((attempt.took?, attempt.outcome.clone()))
             };
             loop {
-                cx.until(|kernel| ended(kernel).is_some()).await;
+                cx.wait_until(|kernel| ended(kernel).is_some()).await;
                 match cx.with(|kernel, _| ended(kernel)) {
                     None => {}
                     Some((_, Outcome::Failed(reason))) => return Err(reason.into()),

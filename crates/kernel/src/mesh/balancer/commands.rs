@@ -7,7 +7,7 @@ use crate::subsystem::*;
 use rayos_base::options::{complete_options, read};
 use rayos_base::report::Report;
 use rayos_proxy::backend::AdminState;
-use rayos_proxy::gateway::registry::endpoint;
+use rayos_proxy::gateway::registry::parse_endpoint;
 use rayos_proxy::settings::{
     BACKEND_OPTIONS, BALANCER_OPTIONS, ProxySettings, SHARED_OPTIONS, invalid_address,
     invalid_name, name,
@@ -17,7 +17,7 @@ use rayos_socket::packet::Endpoint;
 const NAME: Argument = required("NAME", ArgumentKind::Text);
 const BACKEND: Argument = required("ADDRESS:PORT", ArgumentKind::Text);
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Network,
     "lb",
     "balance TCP and UDP traffic over several servers",
@@ -65,7 +65,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
             if balancer.settings.is_udp { "udp" } else { "tcp" },
             group.policy.algorithm.name(),
             group.backends().len(),
-            group.healthy(now),
+            group.healthy_count(now),
             open,
             balancer.counters.connections,
             balancer.counters.refused
@@ -125,7 +125,7 @@ fn port(word: &str) -> Result<(u16, ProxySettings), Failure> {
         Ok(port @ 1..) => Ok((port, settings)),
         _ => Err(Failure::malformed(format_args!(
             "invalid port \"{}\"; expected 1 to 65535, such as 8080 or 53/udp",
-            shown(word)
+            excerpt(word)
         ))),
     }
 }
@@ -194,6 +194,6 @@ fn set_admin_state(
 /// Parses the `NAME ADDRESS:PORT` arguments.
 fn server<'a>(call: &Call<'a>) -> Result<(&'a str, Endpoint), Failure> {
     let word = call.text(1).unwrap_or_default();
-    let end = endpoint(word).ok_or_else(|| invalid_address(word))?;
+    let end = parse_endpoint(word).ok_or_else(|| invalid_address(word))?;
     Ok((call.text(0).unwrap_or_default(), end))
 }

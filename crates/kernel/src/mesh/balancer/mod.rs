@@ -182,7 +182,7 @@ impl Balancers {
                 balancer.group.end_checks(streams);
                 continue;
             }
-            balancer.group.check(now, streams);
+            balancer.group.poll_checks(now, streams);
             if balancer.settings.is_udp {
                 continue;
             }

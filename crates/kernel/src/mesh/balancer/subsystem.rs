@@ -15,7 +15,7 @@ use rayos_proxy::group::BackendGroup;
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Network"],
-    commands: &[super::commands::ROWS],
+    commands: &[super::commands::COMMANDS],
     limits: &[rayos_proxy::LIMITS, super::LIMITS],
     ..SubsystemEntry::of(|_| Box::new(Balancers::new()))
 };

@@ -12,7 +12,7 @@ use rayos_base::time::Duration;
 use rayos_http::Url;
 use rayos_proxy::BACKENDS_MAX;
 use rayos_proxy::gateway::registry::{
-    Diversion, INSTANCE_OPTIONS, InstanceOptions, ROUTE_OPTIONS, endpoint,
+    INSTANCE_OPTIONS, InstanceOptions, ROUTE_OPTIONS, TrafficSplit, parse_endpoint,
 };
 use rayos_proxy::gateway::routes::{MeshRoute, explain};
 use rayos_proxy::gateway::{INSTANCES_MAX, MESH_PORT, ROUTES_MAX, SERVICES_MAX};
@@ -27,7 +27,7 @@ const ROUTE: Argument = required("ROUTE", ArgumentKind::Text);
 const TARGET: Argument = required("TARGET", ArgumentKind::Text);
 const PERCENT: Argument = required("PERCENT", ArgumentKind::Number { min: 0, max: 100 });
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Network,
     "mesh",
     "route HTTP requests to services, the same way on every node",
@@ -79,7 +79,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
             service.name.as_str(),
             group.policy.algorithm.name(),
             group.backends().len(),
-            group.healthy(now),
+            group.healthy_count(now),
             counters.requests,
             counters.retries,
             counters.errors,
@@ -96,7 +96,7 @@ fn services(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
     );
     for service in &cx.get::<Mesh>().gateway.registry.services {
         let [canary, mirror] = [&service.canary, &service.mirror].map(|it| match it {
-            Some(Diversion { to, percent }) => format!("{percent} % to {to}"),
+            Some(TrafficSplit { to, percent }) => format!("{percent} % to {to}"),
             None => "none".into(),
         });
         table.row(cells! {
@@ -132,7 +132,7 @@ fn instances(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
 
 fn show(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let name = call.text(0).unwrap_or_default();
-    let service = cx.get::<Mesh>().gateway.registry.named(name);
+    let service = cx.get::<Mesh>().gateway.registry.service_named(name);
     let service = service.ok_or("there is no such service; see mesh status")?;
     service.group.report("instances", cx.now(), report);
     Ok(())
@@ -160,7 +160,7 @@ fn http2(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
     let http2 = &cx.get::<Mesh>().gateway.http2;
     report
         .fields("http2")
-        .count("connections", http2.connections() as u64)
+        .count("connections", http2.connection_count() as u64)
         .counters(http2.counters());
     Ok(())
 }
@@ -181,7 +181,7 @@ fn register(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResul
     )?;
     let registry = &cx.get::<Mesh>().gateway.registry;
     let instances = registry.services.iter().map(|it| it.group.backends().len());
-    let own = registry.named(call.text(0).unwrap_or_default());
+    let own = registry.service_named(call.text(0).unwrap_or_default());
     if instances.sum::<usize>() >= INSTANCES_MAX
         || own.is_some_and(|it| it.group.backends().len() >= BACKENDS_MAX)
         || (own.is_none() && registry.services.len() >= SERVICES_MAX)
@@ -242,9 +242,9 @@ fn divert(call: &Call, cx: &KernelContext, kind: &str, verb: &str) -> CommandRes
     let registry = &cx.get::<Mesh>().gateway.registry;
     if let Some(unknown) = [&name, target]
         .into_iter()
-        .find(|it| registry.named(it).is_none())
+        .find(|it| registry.service_named(it).is_none())
     {
-        return Err(format_args!("no service \"{}\"; see mesh services", shown(unknown)).into());
+        return Err(format_args!("no service \"{}\"; see mesh services", excerpt(unknown)).into());
     }
     if name.as_str() == target {
         return Err(format_args!("a service cannot be its own {kind}").into());
@@ -265,7 +265,7 @@ fn name(call: &Call) -> Result<settings::Name, Failure> {
 /// The name of the store field for the instance in the arguments.
 fn instance(call: &Call) -> Result<String, Failure> {
     let (name, word) = (name(call)?, call.text(1).unwrap_or_default());
-    let address = endpoint(word).ok_or_else(|| settings::invalid_address(word))?;
+    let address = parse_endpoint(word).ok_or_else(|| settings::invalid_address(word))?;
     Ok(format!("instance {name} {address}"))
 }
 

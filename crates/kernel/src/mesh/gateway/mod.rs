@@ -30,7 +30,7 @@ use rayos_tcp::ServicePorts;
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Network", "Database"],
-    commands: &[commands::ROWS],
+    commands: &[commands::COMMANDS],
     limits: &[rayos_proxy::gateway::LIMITS, rayos_http::http2::LIMITS],
     ..SubsystemEntry::of(|cx| Box::new(Mesh::new(cx.memory().heap_bytes as usize)))
 };

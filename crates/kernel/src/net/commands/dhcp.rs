@@ -11,7 +11,7 @@ use rayos_dhcp::{DhcpCommand, DhcpInterfaceView, DhcpMessageType, Lease};
 
 const INTERFACE: [Argument; 1] = [optional("INTERFACE", ArgumentKind::Text)];
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Network,
     "dhcp",
     "show and change DHCP leases",
@@ -102,7 +102,7 @@ fn inform(call: &Call, kernel: &mut KernelContext, report: &mut Report) -> Comma
     let interface = selected_interface(call, kernel)?;
     report.text("").line(SENT);
     Ok(CommandOutcome::wait(SEND_TIMEOUT, async move |mut cx| {
-        cx.until(|kernel| kernel.get::<Network>().view().is_ready_for(None))
+        cx.wait_until(|kernel| kernel.get::<Network>().view().is_ready_for(None))
             .await;
         cx.with(|kernel, _| send_command(kernel, interface, DhcpCommand::Inform))?;
         Ok(())

@@ -2,7 +2,7 @@
 
 use crate::net::network::Network;
 use crate::subsystem::*;
-use rayos_base::closest::closest;
+use rayos_base::closest::closest_match;
 use rayos_base::report::Report;
 use rayos_base::report::Value;
 use rayos_firewall::limits::FIREWALL_RULES_MAX;
@@ -20,7 +20,7 @@ const NUMBER: ArgumentKind = ArgumentKind::Number {
     max: FIREWALL_RULES_MAX as u64,
 };
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Network,
     "firewall",
     "show and change which packets come in and go out",
@@ -47,9 +47,9 @@ pub const ROWS: CommandTable = &[command(
 
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let firewall = cx.get::<Network>().firewall();
-    let (counts, paths) = (firewall.counts(), firewall.paths());
-    let (of, to) = firewall.fast_path();
-    let (denied_hosts, verdicts) = firewall.fast_path_used();
+    let (counts, paths) = (firewall.counts(), firewall.lookup_counts());
+    let (of, to) = firewall.fast_path_hits();
+    let (denied_hosts, verdicts) = firewall.fast_path_occupancy();
     report
         .fields("firewall")
         .count("rules", firewall.rules().len() as u64)
@@ -258,7 +258,7 @@ fn explain(error: RuleParseError, form: RuleSyntax, arguments: &[&str]) -> Failu
             // The capacity exceeds the number of keywords.
             let _ = keywords.push(word);
         });
-        closest(wrong, keywords.iter().copied())
+        closest_match(wrong, keywords.iter().copied())
     });
     match (wrong, suggestion) {
         (Some(word), Some(suggestion)) => Failure::malformed(format_args!(

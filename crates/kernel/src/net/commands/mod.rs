@@ -11,16 +11,16 @@ pub mod sockets;
 use crate::subsystem::CommandTable;
 use core::fmt::{self, Display};
 
-pub const ROWS: &[CommandTable] = &[
-    interfaces::ROWS,
-    dhcp::ROWS,
-    firewall::ROWS,
-    services::ROWS,
-    sockets::ROWS,
-    quic::ROWS,
-    mdns::ROWS,
-    super::fabric::commands::network::ROWS,
-    super::fabric::commands::netio::ROWS,
+pub const COMMANDS: &[CommandTable] = &[
+    interfaces::COMMANDS,
+    dhcp::COMMANDS,
+    firewall::COMMANDS,
+    services::COMMANDS,
+    sockets::COMMANDS,
+    quic::COMMANDS,
+    mdns::COMMANDS,
+    super::fabric::commands::network::COMMANDS,
+    super::fabric::commands::netio::COMMANDS,
 ];
 
 /// Displays the value, or `placeholder` if there is none.

@@ -5,7 +5,7 @@ use crate::net::network::Network;
 use crate::subsystem::*;
 use rayos_base::report::{Report, Value};
 
-pub const ROWS: CommandTable = &[extend_command(
+pub const COMMANDS: CommandTable = &[extend_command(
     "net",
     actions! {
         "services" [] "show the test services and their counters", READ_ONLY, read_only(show);
@@ -26,7 +26,7 @@ fn serve(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRes
     let name = call.arguments.first().copied().unwrap_or_default();
     let wanted = match TestService::parse(name) {
         Some(service) => {
-            let offered = cx.get::<Network>().services.offered();
+            let offered = cx.get::<Network>().services.enabled();
             offered.with(service, true)
         }
         None => TestServiceSet::NONE,
@@ -35,7 +35,9 @@ fn serve(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRes
         let mut tx = network
             .stack
             .tx(cx.now(), &mut cx.machine, &mut cx.handlers);
-        network.services.offer(wanted, &mut network.tcp, &mut tx)
+        network
+            .services
+            .set_enabled(wanted, &mut network.tcp, &mut tx)
     })?;
     report
         .text("")

@@ -9,7 +9,7 @@ use rayos_base::report::Report;
 use rayos_base::report::Value;
 use rayos_tcp::{ConnectionFilter, ConnectionView, Tcp, TcpState};
 
-pub const ROWS: CommandTable = &[extend_command(
+pub const COMMANDS: CommandTable = &[extend_command(
     "net",
     actions! {
         "sockets" [optional("ADDRESS[:PORT]", ArgumentKind::Text)] "show listening ports and connections",
@@ -153,7 +153,7 @@ fn parse_filter(word: &str) -> Result<ConnectionFilter, Failure> {
     ConnectionFilter::parse(word).ok_or_else(|| {
         Failure::malformed(format_args!(
             "\"{}\" is not an address, such as 10.0.2.2, 10.0.2.2:80 or [fe80::2]:80",
-            shown(word)
+            excerpt(word)
         ))
     })
 }

@@ -3,7 +3,7 @@
 use super::Fabric;
 use super::headers::{FrameHeaders, Mac};
 use super::packet::{FabricPacket, FabricPool};
-use super::path::{BATCH, DataPath};
+use super::path::{BATCH_FRAMES, DataPath};
 use super::queues::Dequeued;
 use super::rewrite::{set_macs, write_datagram_head};
 use super::switch::{NetworkState, PortKind, PortPeer, Switch, SwitchPort};
@@ -86,7 +86,7 @@ fn time(clock: &Clock, mut batch: impl FnMut()) -> Option<Duration> {
     let mut times = [(); ROUNDS].map(|()| {
         let start = clock();
         batch();
-        clock().since(start).as_nanos() / BATCH as u64
+        clock().since(start).as_nanos() / BATCH_FRAMES as u64
     });
     times.sort_unstable();
     Some(times[ROUNDS / 2])
@@ -115,7 +115,7 @@ fn time_steps(
     fabric: &mut Fabric,
     frames: &mut Vec<Frame>,
 ) -> [Option<Duration>; 3] {
-    let (mut keys, now) = (Vec::with_capacity(BATCH), clock());
+    let (mut keys, now) = (Vec::with_capacity(BATCH_FRAMES), clock());
     let parse = time(clock, || {
         keys.clear();
         keys.extend(black_box(&*frames).iter().filter_map(|frame| {
@@ -150,13 +150,14 @@ pub fn run(network: &mut Network, cx: &mut KernelContext, report: &mut Report) -
     let (mut pool, mut nics) = (FabricPool::default(), LoopbackNic::default());
     // RFC 2544 reserves these addresses.
     let end = |host, port| SocketAddrV4::new(Ipv4Addr::new(198, 18, 0, host), port);
-    nics.ready.extend((0..BATCH as u16).map_while(|flow| {
-        let mut frame = pool.take(FRAME_BYTES)?;
-        set_macs(frame.bytes_mut(), SENDER, RECEIVER);
-        write_datagram_head(frame.bytes_mut(), end(1, 1024 + flow), end(2, 9));
-        Some(frame)
-    }));
-    let measured = (nics.ready.len() == BATCH).then(|| {
+    nics.ready
+        .extend((0..BATCH_FRAMES as u16).map_while(|flow| {
+            let mut frame = pool.take(FRAME_BYTES)?;
+            set_macs(frame.bytes_mut(), SENDER, RECEIVER);
+            write_datagram_head(frame.bytes_mut(), end(1, 1024 + flow), end(2, 9));
+            Some(frame)
+        }));
+    let measured = (nics.ready.len() == BATCH_FRAMES).then(|| {
         let (clock, now, mut fabric) = (cx.machine.clock_handle(), cx.now(), bridge(cx));
         // Set the node's own pending frames aside, so that they do not enter the benchmark's data path.
         let own = core::mem::take(&mut network.stack.handoff.waiting);

@@ -9,10 +9,10 @@
 use super::flows::{CachedFlow, FlowAction, FlowCache, FlowVerdict};
 use super::headers::{ETHERNET_BYTES, FrameHeaders, FrameKey, TAG_BYTES};
 use super::packet::FabricPacket;
-use super::path::{BATCH, DataPath, FabricDrop};
+use super::path::{BATCH_FRAMES, DataPath, FabricDrop};
 use super::queues::QUEUE_MARKS;
 use super::switch::{PortCapabilities, PortPeer};
-use super::{Fabric, NICS, VIRTUAL_NETWORKS_MAX, rewrite};
+use super::{Fabric, NIC_COUNT, VIRTUAL_NETWORKS_MAX, rewrite};
 use crate::subsystem::Machine;
 use alloc::boxed::Box;
 use alloc::sync::{Arc, Weak};
@@ -78,7 +78,7 @@ impl ForwardingCore {
     /// The NICs on which this core has a queue pair.
     pub fn nics(&self) -> impl Iterator<Item = usize> {
         let has = self.with(|it| it.pairs.each_ref().map(Option::is_some));
-        (0..NICS).filter(move |nic| has[*nic])
+        (0..NIC_COUNT).filter(move |nic| has[*nic])
     }
 
     pub fn forwarded(&self) -> u64 {
@@ -96,7 +96,7 @@ fn poll(shared: &Weak<Shared>, clock: &Clock) -> PollOutcome {
     };
     let has_missed = !shared.is_contended.load(SeqCst)
         && shared.fast_path.with(|it| {
-            it.round(clock);
+            it.poll_round(clock);
             !it.missed.is_empty()
         });
     match has_missed && !shared.has_missed.swap(true, SeqCst) {
@@ -133,7 +133,7 @@ impl Fabric {
 
     fn fast_path_config(&self) -> FastPathConfig {
         let mut fast_path_config = FastPathConfig::default();
-        for (nic, port) in self.ports[..NICS].iter().enumerate() {
+        for (nic, port) in self.ports[..NIC_COUNT].iter().enumerate() {
             fast_path_config.egress[nic] =
                 (port.is_up && !port.is_shaped).then_some(EgressConfig {
                     untagged: port.settings.untagged,
@@ -142,7 +142,7 @@ impl Fabric {
             fast_path_config.ingress[nic] = match (port.is_monitored, port.is_direct, port.partner)
             {
                 (false, false, _) => IngressMode::ByVerdict,
-                (false, true, Some(partner @ ..NICS)) => IngressMode::Direct(partner),
+                (false, true, Some(partner @ ..NIC_COUNT)) => IngressMode::Direct(partner),
                 _ => IngressMode::SlowPath,
             };
         }
@@ -156,7 +156,7 @@ impl Fabric {
     pub(super) fn collect_core_counters(&mut self) {
         for core in &mut self.cores {
             let counts = core.with(|it| take(&mut it.counters));
-            for (nic, port) in self.ports[..NICS].iter_mut().enumerate() {
+            for (nic, port) in self.ports[..NIC_COUNT].iter_mut().enumerate() {
                 port.received += counts.received[nic];
                 port.sent += counts.sent[nic];
                 port.dropped += counts.dropped[nic];
@@ -247,8 +247,8 @@ impl DataPath<'_> {
 #[derive(Clone, Copy, Default)]
 pub struct FastPathConfig {
     /// `None` if frames must leave through the control loop, because the NIC is down or shaped.
-    pub egress: [Option<EgressConfig>; NICS],
-    pub ingress: [IngressMode; NICS],
+    pub egress: [Option<EgressConfig>; NIC_COUNT],
+    pub ingress: [IngressMode; NIC_COUNT],
     /// Networks with a mirror port or a limit.
     pub is_monitored: [bool; VIRTUAL_NETWORKS_MAX],
 }
@@ -313,20 +313,20 @@ pub enum FastPathMiss {
 /// Frames per NIC since the control loop last collected the counts.
 #[derive(Default)]
 pub struct FastPathCounters {
-    pub received: [u64; NICS],
-    pub sent: [u64; NICS],
-    pub dropped: [u64; NICS],
+    pub received: [u64; NIC_COUNT],
+    pub sent: [u64; NIC_COUNT],
+    pub dropped: [u64; NIC_COUNT],
 }
 
 pub struct FastPath {
-    pub pairs: [Option<QueuePair>; NICS],
+    pub pairs: [Option<QueuePair>; NIC_COUNT],
     pub config: FastPathConfig,
     pub flows: FlowCache,
     pub missed: Vec<(FabricPacket, FastPathMiss)>,
     /// Frames that the loop has handed back; they are older than those in the rings.
     pub retry: Vec<FabricPacket>,
     pub counters: FastPathCounters,
-    outboxes: [Vec<FabricPacket>; NICS],
+    outboxes: [Vec<FabricPacket>; NIC_COUNT],
     returned: Vec<(u8, Frame)>,
 }
 
@@ -336,7 +336,7 @@ impl FastPath {
             pairs: Default::default(),
             config: FastPathConfig::default(),
             flows,
-            missed: Vec::with_capacity(2 * BATCH),
+            missed: Vec::with_capacity(2 * BATCH_FRAMES),
             retry: Vec::new(),
             counters: FastPathCounters::default(),
             outboxes: Default::default(),
@@ -344,15 +344,15 @@ impl FastPath {
         }
     }
 
-    pub fn round(&mut self, clock: &dyn Fn() -> Instant) {
+    pub fn poll_round(&mut self, clock: &dyn Fn() -> Instant) {
         let (now, mut batch) = (clock(), take(&mut self.retry));
-        for nic in 0..NICS {
+        for nic in 0..NIC_COUNT {
             if let Some(pair) = self.pairs[nic]
                 .as_ref()
-                .filter(|_| self.missed.len() < BATCH)
+                .filter(|_| self.missed.len() < BATCH_FRAMES)
             {
                 pair.with(|pair| {
-                    let frames = core::iter::from_fn(|| pair.receive()).take(BATCH);
+                    let frames = core::iter::from_fn(|| pair.receive()).take(BATCH_FRAMES);
                     batch.extend(frames.map(|frame| {
                         let mut packet = FabricPacket::new(nic, frame);
                         packet.metadata.arrived_at = now;
@@ -368,7 +368,7 @@ impl FastPath {
             }
         }
         self.retry = batch;
-        (0..NICS).for_each(|nic| self.send(nic, clock));
+        (0..NIC_COUNT).for_each(|nic| self.send(nic, clock));
         self.recycle_returned();
     }
 

@@ -11,7 +11,7 @@ use super::path::{DataPath, FabricDrop};
 use super::queues::{Dequeued, QUEUE_MARKS};
 use super::switch::{PortKind, PortPeer};
 use super::tunnel::ALL_PEERS;
-use super::{NICS, PACKET_BUFFERS_MAX, POOL, rewrite};
+use super::{NIC_COUNT, PACKET_BUFFERS_MAX, POOL_OWNER, rewrite};
 use crate::net::ip::IPV6_HEADER_BYTES;
 use crate::net::{segmentation, transport};
 use rayos_base::network_port::Offload;
@@ -90,7 +90,7 @@ impl DataPath<'_> {
                 if bytes > port.capabilities.segments_bytes_max
                     || port.queues.shaper.transmit_time(bytes) > TSO_DURATION_MAX
 // The pool has too few large buffers to queue unsegmented frames on a shaped port.
-|| port.is_shaped && usize::from(packet.owner) == POOL =>
+|| port.is_shaped && usize::from(packet.owner) == POOL_OWNER =>
             {
                 return match self.send_segments(index, &packet, segment_bytes) {
                     Some(()) => self.recycle(packet),
@@ -103,7 +103,9 @@ impl DataPath<'_> {
             _ => {}
         }
         let must_wait = port.is_shaped || port.queues.count > 0;
-        match must_wait || index < NICS && (self.is_busy(index) || !self.may_lend(packet.owner)) {
+        match must_wait
+            || index < NIC_COUNT && (self.is_busy(index) || !self.may_lend(packet.owner))
+        {
             true => self.enqueue(index, packet),
             false => self.deliver(index, packet),
         }
@@ -142,7 +144,7 @@ impl DataPath<'_> {
                     first.wrapping_add(number as u16)
                 });
             } else {
-                rewrite::put(bytes, ip + 4, (length - IPV6_HEADER_BYTES) as u16);
+                rewrite::put_word(bytes, ip + 4, (length - IPV6_HEADER_BYTES) as u16);
             }
             segmentation::adjust_header(
                 &mut bytes[tcp..],
@@ -250,7 +252,9 @@ impl DataPath<'_> {
             (PortKind::Gateway, ..) if word_at(packet.frame.bytes(), 12) == Some(IPV6) => {
                 self.recycle(packet)
             }
-            (PortKind::Gateway, Some(network), _) => self.deliver_to_stack(NICS + network, packet),
+            (PortKind::Gateway, Some(network), _) => {
+                self.deliver_to_stack(NIC_COUNT + network, packet)
+            }
             (PortKind::Tunnel, Some(network), _) => self.enter_tunnel(network, index, packet),
             (_, _, Some(to))
                 if self
@@ -305,7 +309,7 @@ impl DataPath<'_> {
                 .filter_map(|it| self.serve_queues(it))
                 .min();
         }
-        for nic in 0..NICS {
+        for nic in 0..NIC_COUNT {
             if !self.fabric.nics[nic].outbox.is_empty() {
                 self.transmit_outbox(nic);
             }

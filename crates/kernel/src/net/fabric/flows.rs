@@ -10,8 +10,8 @@ use super::path::{DataPath, FabricDrop};
 use super::queues::{TrafficClass, UNKNOWN_UNICAST_QUEUE};
 use super::router::NextHop;
 use super::spanning_tree::{BRIDGE_GROUP, PortState};
-use super::switch::{NODE, PortKind, PortPeer};
-use super::{CACHED_FLOWS_MAX, NICS, leases, names};
+use super::switch::{NODE_PEER, PortKind, PortPeer};
+use super::{CACHED_FLOWS_MAX, NIC_COUNT, leases, names};
 use alloc::vec::Vec;
 use core::net::SocketAddrV4;
 use rayos_base::tenant::Tenant;
@@ -124,7 +124,7 @@ impl FlowCache {
             .filter(|it| it.hash == tag.hash)
         {
             flow.sent += 1;
-            flow.total_latency = flow.total_latency.plus(latency);
+            flow.total_latency = flow.total_latency.saturating_add(latency);
             flow.max_latency = flow.max_latency.max(latency);
         }
     }
@@ -247,7 +247,7 @@ impl DataPath<'_> {
             is_uncacheable: headers.bypasses_cache,
         };
         let action = match headers.key.origin.index() {
-            ..NICS => self.decide_at_nic(headers, packet, &mut verdict),
+            ..NIC_COUNT => self.decide_at_nic(headers, packet, &mut verdict),
             _ => self.decide_in_switch(headers, packet, &mut verdict),
         };
         verdict.action = action.unwrap_or_else(FlowAction::Drop);
@@ -271,7 +271,7 @@ impl DataPath<'_> {
         let is_member = self.fabric.ports[origin.index()].network.is_some();
         verdict.is_shared =
             is_member && key.to.is_multicast() && key.vlan == 0 && key.to != BRIDGE_GROUP;
-        if origin.peer == NODE {
+        if origin.peer == NODE_PEER {
             let mut switched = *verdict;
             let action = self.decide_in_switch(headers, packet, &mut switched);
             if verdict.is_shared || matches!(action, Ok(FlowAction::Port(_) | FlowAction::Stack(_)))
@@ -321,7 +321,7 @@ impl DataPath<'_> {
         verdict.mark = port.settings.class;
         verdict.queue = verdict.mark.map_or(verdict.queue, TrafficClass::queue);
         self.admit(network, key, verdict.vlan)?;
-        if key.origin.peer != NODE {
+        if key.origin.peer != NODE_PEER {
             if let Some(action) = self.decide_at_gateway(network, headers, packet, verdict)? {
                 return Ok(action);
             }
@@ -343,7 +343,7 @@ impl DataPath<'_> {
             return Err(FabricDrop::SpoofedSource);
         }
         let state = fabric.port_state(from);
-        let at = if from < NICS {
+        let at = if from < NIC_COUNT {
             PortPeer::at(from)
         } else {
             key.origin

@@ -80,10 +80,10 @@ impl FrameKey {
             | u64::from(self.protocol) << 8
             | u64::from(self.dscp);
         let hash = seed
-            .word(self.to.0 | u64::from(self.ports[0]) << 48)
-            .word(self.from.0 | u64::from(self.ports[1]) << 48)
-            .word(fold(self.source) ^ rest << 28)
-            .word(fold(self.destination));
+            .mix(self.to.0 | u64::from(self.ports[0]) << 48)
+            .mix(self.from.0 | u64::from(self.ports[1]) << 48)
+            .mix(fold(self.source) ^ rest << 28)
+            .mix(fold(self.destination));
         hash.bucket(1 << 32) as u32
     }
 

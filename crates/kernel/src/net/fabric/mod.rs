@@ -64,11 +64,11 @@ limits! {
 }
 
 /// The first ports are the node's NICs. To the stack, the gateway of network `n` is port `NICS + n`.
-pub const NICS: usize = rayos_drivers::limits::NETWORK_PORTS_MAX;
+pub const NIC_COUNT: usize = rayos_drivers::limits::NETWORK_PORTS_MAX;
 /// The owner index of buffers that belong to no NIC.
-pub const POOL: usize = NICS;
+pub const POOL_OWNER: usize = NIC_COUNT;
 
-const _: () = assert!(NICS + VIRTUAL_NETWORKS_MAX * (SWITCH_PORTS_MAX + 1) < u8::MAX as usize);
+const _: () = assert!(NIC_COUNT + VIRTUAL_NETWORKS_MAX * (SWITCH_PORTS_MAX + 1) < u8::MAX as usize);
 
 counters! {
     /// Data path counters.
@@ -103,7 +103,7 @@ struct NicState {
 pub struct Fabric {
     ports: Vec<SwitchPort>,
     switches: Vec<Switch>,
-    nics: [NicState; NICS],
+    nics: [NicState; NIC_COUNT],
     store: PacketStore,
     cores: Vec<cores::ForwardingCore>,
     /// The flow cache epoch last published to the cores.
@@ -116,8 +116,8 @@ pub struct Fabric {
     /// The upstream DNS server, for names outside the virtual networks.
     name_server: Option<Ipv4Addr>,
     /// Frames held in queues or NICs, by owner; `lendable` is the limit.
-    lent: [usize; POOL + 1],
-    lendable: [usize; POOL + 1],
+    lent: [usize; POOL_OWNER + 1],
+    lendable: [usize; POOL_OWNER + 1],
     /// Empty between batches.
     batch: Vec<Frame>,
     returned: Vec<(u8, Frame)>,
@@ -141,7 +141,7 @@ pub struct Fabric {
 impl Fabric {
     fn new(seed: u64, clock: Clock, connections_max: usize) -> Self {
         Self {
-            ports: (0..NICS)
+            ports: (0..NIC_COUNT)
                 .map(|_| SwitchPort::new(PortKind::Nic, ""))
                 .collect(),
             switches: Vec::new(),
@@ -154,9 +154,9 @@ impl Fabric {
             forwards: Vec::new(),
             routes: Vec::new(),
             name_server: None,
-            lent: [0; POOL + 1],
+            lent: [0; POOL_OWNER + 1],
             // The rest of the pool is reserved for frames that are not queued.
-            lendable: [PACKET_BUFFERS_MAX / 2; POOL + 1],
+            lendable: [PACKET_BUFFERS_MAX / 2; POOL_OWNER + 1],
             batch: Vec::new(),
             returned: Vec::new(),
             clock,

@@ -2,7 +2,7 @@
 
 use super::flows::FlowTag;
 use super::queues::TrafficClass;
-use super::{NICS, PACKET_BUFFERS_MAX};
+use super::{NIC_COUNT, PACKET_BUFFERS_MAX};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use rayos_base::buffer::Buffer;
@@ -157,7 +157,7 @@ impl PacketStore {
 pub struct FabricHandoff {
     pub pool: FabricPool,
     /// NICs whose outgoing frames take the data path.
-    pub(super) is_switched: [bool; NICS],
+    pub(super) is_switched: [bool; NIC_COUNT],
     /// The node's frames, with the stack's port index; bounded by the number of buffers.
     pub(super) waiting: VecDeque<(usize, FabricPacket)>,
 }

@@ -4,16 +4,16 @@ use super::flows::{FlowAction, FlowVerdict};
 use super::headers::FrameHeaders;
 use super::packet::FabricPacket;
 use super::switch::{
-    NODE, NetworkState, PortCapabilities, PortKind, PortPeer, PortSettings, Switch, UPLINKS,
-    uplink_of,
+    NODE_PEER, NetworkState, PortCapabilities, PortKind, PortPeer, PortSettings, Switch,
+    UPLINK_COUNT, uplink_of,
 };
-use super::{Fabric, NICS, PACKET_BUFFERS_MAX, POOL, rewrite};
+use super::{Fabric, NIC_COUNT, PACKET_BUFFERS_MAX, POOL_OWNER, rewrite};
 use crate::net::rx::Rx;
 use rayos_base::limits::FRAMES_A_TICK_MAX;
 use rayos_base::time::{Duration, Instant};
 
 /// Frames received from one NIC between device notifications.
-pub const BATCH: usize = 64;
+pub const BATCH_FRAMES: usize = 64;
 /// How long a tick may keep forwarding or polling while nothing arrives for the node itself.
 const TICK_BUDGET: Duration = Duration::from_micros(500);
 const ROUNDS_MAX: usize = 512;
@@ -35,7 +35,7 @@ impl DataPath<'_> {
         let mut taken = 0;
         (0..self.fabric.cores.len()).for_each(|it| self.handle_misses(it));
         for _ in 0..ROUNDS_MAX {
-            let largest_batch = (0..NICS)
+            let largest_batch = (0..NIC_COUNT)
                 .map(|nic| self.receive_batch(nic))
                 .max()
                 .unwrap_or(0);
@@ -62,7 +62,7 @@ impl DataPath<'_> {
         if let Some(port) = self.rx.tx.nics.port(nic) {
             self.fabric
                 .batch
-                .extend(core::iter::from_fn(|| port.receive()).take(BATCH));
+                .extend(core::iter::from_fn(|| port.receive()).take(BATCH_FRAMES));
         }
         let count = self.fabric.batch.len();
         if count > 0 {
@@ -86,8 +86,8 @@ impl DataPath<'_> {
             packet.metadata.is_own = true;
             let gateway =
                 |network: usize| Some(self.fabric.switches[network].gateway.as_ref()?.port);
-            match port.checked_sub(NICS).map_or(Some(port), gateway) {
-                Some(port) => self.on_packet(PortPeer::with_peer(port, NODE), packet),
+            match port.checked_sub(NIC_COUNT).map_or(Some(port), gateway) {
+                Some(port) => self.on_packet(PortPeer::with_peer(port, NODE_PEER), packet),
                 None => self.recycle(packet),
             }
         }
@@ -98,14 +98,14 @@ impl DataPath<'_> {
         packet.metadata.arrived_at = self.now;
         let from = origin.index();
         let port = &mut self.fabric.ports[from];
-        port.received += u64::from(origin.peer != NODE || from >= NICS);
+        port.received += u64::from(origin.peer != NODE_PEER || from >= NIC_COUNT);
         let (is_direct, partner) = (port.is_direct, port.partner);
         let monitored = port.network.filter(|_| port.is_monitored);
         if let Some(network) = monitored {
             self.mirror(network, &packet);
         }
         if is_direct {
-            return match partner.filter(|_| origin.peer != NODE) {
+            return match partner.filter(|_| origin.peer != NODE_PEER) {
                 None => self.drop_packet(from, packet, FabricDrop::Blocked),
                 Some(_) if self.is_over_limit(monitored, from, &packet) => {
                     self.drop_packet(from, packet, FabricDrop::RateLimit)
@@ -116,7 +116,7 @@ impl DataPath<'_> {
         let mut headers = FrameHeaders::default();
         if let Err(reason) = headers.read(origin, &packet.frame) {
             return match self.fabric.ports[from].network {
-                None if origin.peer != NODE => self.deliver_to_stack(from, packet),
+                None if origin.peer != NODE_PEER => self.deliver_to_stack(from, packet),
                 _ => self.drop_packet(from, packet, reason),
             };
         }
@@ -149,7 +149,7 @@ impl DataPath<'_> {
             && let Some(copy) = self.copy(&packet)
         {
             match origin.peer {
-                NODE => self.send(from, copy),
+                NODE_PEER => self.send(from, copy),
                 _ => self.deliver_to_stack(from, copy),
             }
         }
@@ -221,7 +221,7 @@ impl DataPath<'_> {
     pub fn deliver_to_stack(&mut self, port: usize, packet: FabricPacket) {
         self.fabric.has_more = true;
         let (vm_nics, frame) = (&mut self.rx.tx.stack.vm_nics, &packet.frame);
-        match port < NICS && vm_nics.deliver(port, frame.bytes(), frame.pending) {
+        match port < NIC_COUNT && vm_nics.deliver(port, frame.bytes(), frame.pending) {
             true => self.recycle(packet),
             false => self.rx.on_buffer(port, packet.into_buffer()),
         }
@@ -231,7 +231,7 @@ impl DataPath<'_> {
     pub fn new_packet(&mut self, bytes: usize) -> Option<FabricPacket> {
         let frame = self.rx.tx.stack.handoff.pool.take(bytes);
         self.fabric.drops[FabricDrop::NoBuffer as usize] += u64::from(frame.is_none());
-        let mut packet = FabricPacket::new(POOL, frame?);
+        let mut packet = FabricPacket::new(POOL_OWNER, frame?);
         packet.metadata.arrived_at = self.now;
         Some(packet)
     }
@@ -282,7 +282,7 @@ impl DataPath<'_> {
             return;
         }
         self.fabric.flows.invalidate();
-        (0..NICS).for_each(|it| self.refresh_nic(it));
+        (0..NIC_COUNT).for_each(|it| self.refresh_nic(it));
         (0..self.fabric.switches.len()).for_each(|it| self.reconfigure_switch(it));
         (0..self.fabric.ports.len()).for_each(|it| self.reconfigure_port(it));
         let (fabric, handoff) = (&mut *self.fabric, &mut self.rx.tx.stack.handoff);
@@ -320,7 +320,7 @@ impl DataPath<'_> {
     }
 
     fn reconfigure_switch(&mut self, network: usize) {
-        let (mut links, mut has_workloads) = ([false; UPLINKS], false);
+        let (mut links, mut has_workloads) = ([false; UPLINK_COUNT], false);
         for (index, port) in self.fabric.members(network).filter(|(_, it)| it.is_up) {
             links[uplink_of(index)] |=
                 port.is_uplink() && self.fabric.switches[network].is_running();
@@ -334,7 +334,7 @@ impl DataPath<'_> {
             .addresses
             .remove_if(|at, _| !links[uplink_of(at.index())]);
         if let Some(tree) = &mut switch.tree {
-            (0..UPLINKS).for_each(|it| tree.set_link(self.now, it, links[it]));
+            (0..UPLINK_COUNT).for_each(|it| tree.set_link(self.now, it, links[it]));
         }
     }
 
@@ -397,7 +397,7 @@ impl DataPath<'_> {
         fabric
             .connections
             .close_if(|ingress, it| [ingress.0, it.egress.0].contains(&(interface as u8)));
-        tx.stack.routes.remove(|it| it.interface == interface);
+        tx.stack.routes.remove_if(|it| it.interface == interface);
         tx.stack.interfaces.remove(interface);
         while let Some(waiting) = tx.stack.neighbours.remove_one(interface) {
             waiting.into_iter().for_each(|it| tx.recycle(it.buffer));

@@ -6,7 +6,7 @@ use super::queues::{PORT_QUEUES, QueueDiscipline, RateShaper};
 use super::router::PortForward;
 use super::setup::{NO_NIC, NetworkSpec, refuse_if};
 use super::switch::{NetworkState, PortKind, PortSettings, Switch};
-use super::{Fabric, NICS, PORT_FORWARDS_MAX};
+use super::{Fabric, NIC_COUNT, PORT_FORWARDS_MAX};
 use crate::net::network::Network;
 use crate::net::stack::Stack;
 use crate::subsystem::{KernelContext, SavedSettings};
@@ -52,7 +52,7 @@ impl Fabric {
         let ports = self.ports.iter().enumerate();
         let shaped = ports.filter(|(index, it)| {
             it.is_shaped
-                && (*index < NICS
+                && (*index < NIC_COUNT
                     || it.network.is_some() && (it.is_persistent || it.kind != PortKind::Workload))
         });
         let queues = shaped.map(|(index, port)| {
@@ -65,7 +65,7 @@ impl Fabric {
                 Setting::Queues(queues.shaper, queues.discipline, shares.into()),
             )
         });
-        let polled = (0..NICS)
+        let polled = (0..NIC_COUNT)
             .filter(|it| self.nics[*it].is_polled)
             .map(|it| (self.full_name(it), Setting::Polled));
         let routes = self.routes.iter().filter_map(|(one, other)| {

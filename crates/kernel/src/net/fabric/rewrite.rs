@@ -14,11 +14,11 @@ use rayos_socket::packet::protocol::{ICMP, TCP, UDP};
 /// Ethernet, IPv4 and UDP.
 pub const DATAGRAM_HEAD_BYTES: usize = ETHERNET_BYTES + IPV4_HEADER_BYTES + UDP_BYTES;
 const IP_CHECKSUM: usize = 10;
-pub const TTL: usize = 8;
+pub const TTL_OFFSET: usize = 8;
 
 /// Stores a word if it is in bounds, and returns the change to the ones' complement sum.
 #[inline]
-pub fn put(bytes: &mut [u8], at: usize, new: u16) -> u32 {
+pub fn put_word(bytes: &mut [u8], at: usize, new: u16) -> u32 {
     word_at(bytes, at).map_or(0, |old| {
         bytes[at..at + 2].copy_from_slice(&new.to_be_bytes());
         u32::from(!old) + u32::from(new)
@@ -32,12 +32,12 @@ const fn plus(sum: u16, change: u32) -> u16 {
 }
 
 fn adjust(bytes: &mut [u8], at: usize, change: u32) {
-    put(bytes, at, !plus(!word_at(bytes, at).unwrap_or(0), change));
+    put_word(bytes, at, !plus(!word_at(bytes, at).unwrap_or(0), change));
 }
 
 /// Changes a word of an IPv4 header.
 pub fn edit_ipv4(ip: &mut [u8], at: usize, edit: impl FnOnce(u16) -> u16) {
-    let change = put(ip, at, edit(word_at(ip, at).unwrap_or(0)));
+    let change = put_word(ip, at, edit(word_at(ip, at).unwrap_or(0)));
     adjust(ip, IP_CHECKSUM, change);
 }
 
@@ -51,7 +51,7 @@ pub fn set_dscp(ip: &mut [u8], ether_type: u16, dscp: u8) {
     if ether_type == IPV4 {
         edit_ipv4(ip, 0, |old| old & !0xfc | dscp << 2);
     } else if ether_type == IPV6 {
-        put(ip, 0, word_at(ip, 0).unwrap_or(0) & !0xfc0 | dscp << 6);
+        put_word(ip, 0, word_at(ip, 0).unwrap_or(0) & !0xfc0 | dscp << 6);
     }
 }
 
@@ -61,7 +61,7 @@ pub fn translate(ip: &mut [u8], tuple: &NatTuple, is_partial: bool) {
     let mut change = 0;
     for (at, end) in [(12, tuple.from), (16, tuple.to)] {
         let bits = end.ip().to_bits();
-        change += put(ip, at, (bits >> 16) as u16) + put(ip, at + 2, bits as u16);
+        change += put_word(ip, at, (bits >> 16) as u16) + put_word(ip, at + 2, bits as u16);
     }
     adjust(ip, IP_CHECKSUM, change);
     let start = ip.first().map_or(0, |it| usize::from(it & 0xf) * 4);
@@ -70,12 +70,12 @@ pub fn translate(ip: &mut [u8], tuple: &NatTuple, is_partial: bool) {
         (TCP, _) => 16,
         (UDP, _) => 6,
         (ICMP, Some(&ECHO_REQUEST | &ECHO_REPLY)) => {
-            let change = put(rest, 4, tuple.from.port() | tuple.to.port());
+            let change = put_word(rest, 4, tuple.from.port() | tuple.to.port());
             return adjust(rest, 2, change);
         }
         _ => return,
     };
-    let ports = put(rest, 0, tuple.from.port()) + put(rest, 2, tuple.to.port());
+    let ports = put_word(rest, 0, tuple.from.port()) + put_word(rest, 2, tuple.to.port());
     let old = word_at(rest, at).unwrap_or(0);
     let new = match (tuple.protocol, old, !plus(!old, change + ports)) {
         _ if is_partial => plus(old, change),
@@ -84,7 +84,7 @@ pub fn translate(ip: &mut [u8], tuple: &NatTuple, is_partial: bool) {
         (UDP, _, 0) => u16::MAX,
         (_, _, new) => new,
     };
-    put(rest, at, new);
+    put_word(rest, at, new);
 }
 
 /// Completes an offloaded checksum in software.
@@ -92,7 +92,7 @@ pub fn complete_checksum(frame: &mut Frame) {
     if let Some((start, at)) = frame.pending.partial_checksum() {
         let sum = checksum(frame.bytes().get(start..).unwrap_or_default());
         let is_udp_zero = sum == 0 && at - start == 6;
-        put(
+        put_word(
             frame.bytes_mut(),
             at,
             if is_udp_zero { u16::MAX } else { sum },
@@ -113,8 +113,8 @@ pub fn add_tag(frame: &mut Frame, vlan: u16, priority: u8) -> Option<()> {
     frame.grow(TAG_BYTES, 0)?;
     let bytes = frame.bytes_mut();
     bytes.copy_within(4..16, 0);
-    put(bytes, 12, VLAN_TAG);
-    put(bytes, 14, u16::from(priority) << 13 | vlan);
+    put_word(bytes, 12, VLAN_TAG);
+    put_word(bytes, 14, u16::from(priority) << 13 | vlan);
     Some(())
 }
 
@@ -131,12 +131,12 @@ pub fn write_datagram_head(frame: &mut [u8], from: SocketAddrV4, to: SocketAddrV
         may_fragment: false,
         fragment: None,
     };
-    put(frame, 12, IPV4);
+    put_word(frame, 12, IPV4);
     header.emit(&mut frame[ETHERNET_BYTES..]);
     for (index, word) in [from.port(), to.port(), header.payload_bytes as u16, 0]
         .into_iter()
         .enumerate()
     {
-        put(frame, udp + 2 * index, word);
+        put_word(frame, udp + 2 * index, word);
     }
 }

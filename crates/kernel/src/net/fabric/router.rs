@@ -9,7 +9,7 @@ use super::flows::{FlowAction, FlowVerdict, tuple_of};
 use super::headers::{ECHO_REQUEST, FIN, FrameHeaders, Mac, RST, SYN, UDP_BYTES};
 use super::packet::FabricPacket;
 use super::path::{DataPath, FabricDrop};
-use super::rewrite::{self, TTL};
+use super::rewrite::{self, TTL_OFFSET};
 use super::spanning_tree::PortState;
 use crate::net::interface::EXTERNAL_NIC;
 use crate::net::transport::parse_quoted;
@@ -62,7 +62,7 @@ impl NextHop {
     /// Checks the TTL and the MTU.
     #[inline]
     pub fn drop_reason(&self, headers: &FrameHeaders, packet: &FabricPacket) -> Option<FabricDrop> {
-        if packet.frame.bytes()[headers.ip + TTL] <= 1 {
+        if packet.frame.bytes()[headers.ip + TTL_OFFSET] <= 1 {
             return Some(FabricDrop::HopLimit);
         }
         (packet.wire_bytes() > headers.ip + usize::from(self.mtu)).then_some(FabricDrop::TooLarge)
@@ -74,7 +74,7 @@ impl NextHop {
         let is_partial = open.is_some_and(|(start, _)| start == headers.transport);
         let bytes = packet.frame.bytes_mut();
         rewrite::set_macs(bytes, self.from, self.to);
-        rewrite::edit_ipv4(&mut bytes[headers.ip..], TTL, |old| old - 0x100);
+        rewrite::edit_ipv4(&mut bytes[headers.ip..], TTL_OFFSET, |old| old - 0x100);
         if self.is_translated {
             rewrite::translate(&mut bytes[headers.ip..], &self.egress.1, is_partial);
         }
@@ -286,8 +286,8 @@ impl DataPath<'_> {
             return None;
         }
         rewrite::translate(&mut message[UDP_BYTES..], &translated.reversed(), false);
-        rewrite::put(message, 2, 0);
-        rewrite::put(message, 2, checksum(message));
+        rewrite::put_word(message, 2, 0);
+        rewrite::put_word(message, 2, checksum(message));
         outer.to.set_ip(*translated.to.ip());
         if translated.from.ip() != reply.from.ip() {
             outer.from.set_ip(*translated.from.ip());

@@ -9,7 +9,7 @@ use super::rewrite::{DATAGRAM_HEAD_BYTES, set_macs, write_datagram_head};
 use super::spanning_tree::{BRIDGE_GROUP, Bpdu};
 use super::switch::uplink_of;
 use super::tunnel::ALL_PEERS;
-use super::{Fabric, NICS, leases};
+use super::{Fabric, NIC_COUNT, leases};
 use core::net::{Ipv4Addr, SocketAddrV4};
 
 impl DataPath<'_> {
@@ -82,7 +82,7 @@ impl DataPath<'_> {
             let port = switch
                 .tunnel
                 .as_ref()
-                .filter(|_| uplink == NICS)
+                .filter(|_| uplink == NIC_COUNT)
                 .map_or(uplink, |it| it.port);
             // Each port needs its own source address, or neighbours would see MAC flapping.
             let frame = message.emit(Mac(message.path.bridge ^ uplink as u64));

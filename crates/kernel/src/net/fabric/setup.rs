@@ -12,7 +12,7 @@ use super::router::ipv4;
 use super::spanning_tree::SpanningTree;
 use super::switch::{Gateway, NetworkState, PortKind, PortSettings, Switch, SwitchPort};
 use super::tunnel::Tunnel;
-use super::{Fabric, NICS, SWITCH_PORTS_MAX, VIRTUAL_NETWORKS_MAX, VLANS_MAX};
+use super::{Fabric, NIC_COUNT, SWITCH_PORTS_MAX, VIRTUAL_NETWORKS_MAX, VLANS_MAX};
 use crate::net::interface::{Interface, Medium};
 use crate::net::network::Network;
 use crate::net::routes::{RouteEntry, RouteSource};
@@ -74,7 +74,7 @@ impl Fabric {
     }
 
     pub(super) fn nic(&self, name: &str) -> Option<usize> {
-        (0..NICS).find(|it| !name.is_empty() && self.ports[*it].name == name)
+        (0..NIC_COUNT).find(|it| !name.is_empty() && self.ports[*it].name == name)
     }
 
     pub(super) fn port_named(&self, network: usize, name: &str) -> Option<usize> {
@@ -112,7 +112,7 @@ impl Fabric {
             network: Some(network),
             ..SwitchPort::new(kind, name)
         };
-        let free = (NICS..self.ports.len()).find(|it| self.ports[*it].network.is_none());
+        let free = (NIC_COUNT..self.ports.len()).find(|it| self.ports[*it].network.is_none());
         Ok(put_into(&mut self.ports, free, port))
     }
 }
@@ -252,7 +252,7 @@ impl DataPath<'_> {
         let (switch, stack) = (&mut self.fabric.switches[network], &mut *self.rx.tx.stack);
         let mut own = Interface::new(
             &switch.name,
-            Medium::Port(NICS + network),
+            Medium::Port(NIC_COUNT + network),
             Tenant::KERNEL,
             EthernetAddress(mac.bytes()),
         );

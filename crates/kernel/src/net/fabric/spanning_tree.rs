@@ -5,10 +5,10 @@
 //!
 //! Spanning tree BPDUs (IEEE 802.1D-2004, clause 9).
 
-use super::NICS;
+use super::NIC_COUNT;
 use super::headers::{Mac, array_at, word_at};
-use super::rewrite::{put, set_macs};
-use super::switch::UPLINKS;
+use super::rewrite::{put_word, set_macs};
+use super::switch::UPLINK_COUNT;
 use rayos_base::time::{Duration, Instant};
 
 /// The path cost of a gigabit link (table 17-3).
@@ -91,9 +91,9 @@ pub struct SpanningTree {
     /// The priority vector that this bridge advertises.
     pub path: PriorityVector,
     times: StpTimes,
-    pub ports: [StpPort; UPLINKS],
+    pub ports: [StpPort; UPLINK_COUNT],
     /// Ports whose learned addresses and flows must be flushed.
-    pub stale: [bool; UPLINKS],
+    pub stale: [bool; UPLINK_COUNT],
     pub changes: u64,
 }
 
@@ -112,8 +112,8 @@ impl SpanningTree {
                 port: 0,
             },
             times: OWN_TIMES,
-            ports: [DISABLED; UPLINKS],
-            stale: [false; UPLINKS],
+            ports: [DISABLED; UPLINK_COUNT],
+            stale: [false; UPLINK_COUNT],
             changes: 0,
         }
     }
@@ -198,7 +198,7 @@ impl SpanningTree {
             self.choose_roles(now);
         }
         // A tunnel has several peers, so an agreement from one of them is not sufficient.
-        let agrees = message.flags & AGREEMENT != 0 && index < NICS;
+        let agrees = message.flags & AGREEMENT != 0 && index < NIC_COUNT;
         let is_current =
             message.path.root == self.path.root && message.path > self.designated_vector(index);
         if agrees && is_current && self.ports[index].role == PortRole::Designated {
@@ -207,7 +207,7 @@ impl SpanningTree {
     }
 
     fn sync_ports(&mut self, now: Instant) {
-        for index in 0..UPLINKS {
+        for index in 0..UPLINK_COUNT {
             let port = &self.ports[index];
             if port.role == PortRole::Designated && !port.is_synced && port.is_rapid.is_some() {
                 self.set_state(now, index, PortState::Discarding);
@@ -243,7 +243,7 @@ impl SpanningTree {
             ),
             None => (before.bridge, 0, OWN_TIMES),
         };
-        for index in 0..UPLINKS {
+        for index in 0..UPLINK_COUNT {
             let designated_vector = self.designated_vector(index);
             let port = &mut self.ports[index];
             let (role, state) = match port.received {
@@ -296,7 +296,7 @@ impl SpanningTree {
 
     /// Propagates a topology change: hosts may now be reachable through port `from`.
     fn propagate_change(&mut self, now: Instant, from: usize) {
-        for index in (0..UPLINKS).filter(|it| *it != from) {
+        for index in (0..UPLINK_COUNT).filter(|it| *it != from) {
             let port = &self.ports[index];
             if port.is_rapid.is_some() && port.state == PortState::Forwarding {
                 self.stale[index] = true;
@@ -307,7 +307,7 @@ impl SpanningTree {
 
     /// Runs the timers and returns the next BPDU to send, with its port. Call until `None`.
     pub fn step(&mut self, now: Instant) -> Option<(usize, Bpdu)> {
-        for index in 0..UPLINKS {
+        for index in 0..UPLINK_COUNT {
             if self.ports[index]
                 .received
                 .take_if(|(_, until)| *until <= now)
@@ -319,7 +319,7 @@ impl SpanningTree {
                 self.set_state(now, index, state);
             }
         }
-        (0..UPLINKS).find_map(|index| {
+        (0..UPLINK_COUNT).find_map(|index| {
             self.send_at(index).filter(|at| *at <= now)?;
             Some((index, self.message(now, index)?))
         })
@@ -384,7 +384,7 @@ impl SpanningTree {
                 self.send_at(index),
             ]
         };
-        (0..UPLINKS).flat_map(of_port).flatten().min()
+        (0..UPLINK_COUNT).flat_map(of_port).flatten().min()
     }
 }
 
@@ -486,7 +486,7 @@ impl Bpdu {
         ];
         let mut frame = [0; 60];
         set_macs(&mut frame, from, BRIDGE_GROUP);
-        put(&mut frame, 12, length as u16);
+        put_word(&mut frame, 12, length as u16);
         for (slot, byte) in frame[14..14 + length]
             .iter_mut()
             .zip(parts.into_iter().flatten())

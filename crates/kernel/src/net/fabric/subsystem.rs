@@ -107,7 +107,7 @@ impl Fabric {
         let taken = self.with_data_path(rx, |path| {
             let port = path
                 .fabric
-                .owner_of(gateway - NICS, Mac::of(array_at(bytes, 6)?))?;
+                .owner_of(gateway - NIC_COUNT, Mac::of(array_at(bytes, 6)?))?;
             let mut packet = path.packet_of(bytes, &[])?;
             packet.frame.pending = offload;
             path.on_packet(PortPeer::at(port), packet);
@@ -193,7 +193,7 @@ impl Network {
         fabric.is_changed = true;
         self.stack
             .vm_nics
-            .add(NICS + network, mac)
+            .add(NIC_COUNT + network, mac)
             .inspect_err(|_| fabric.detach_workload(mac))
     }
 

@@ -8,7 +8,7 @@ use super::queues::{PortQueues, RateShaper, TrafficClass};
 use super::setup::NetworkSpec;
 use super::spanning_tree::{PortRole, PortState, SpanningTree};
 use super::tunnel::Tunnel;
-use super::{Fabric, NICS, PORT_ADDRESSES_MAX};
+use super::{Fabric, NIC_COUNT, PORT_ADDRESSES_MAX};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -19,7 +19,7 @@ use rayos_socket::address::Prefix;
 use serde::{Deserialize, Serialize};
 
 /// The NICs, plus the tunnel.
-pub const UPLINKS: usize = NICS + 1;
+pub const UPLINK_COUNT: usize = NIC_COUNT + 1;
 
 pub const MIRROR_BYTES: usize = 128 << 10;
 const FRAMES_MAX: usize = 1024;
@@ -30,7 +30,7 @@ const FILE_HEADER: [u32; 6] = [0xa1b2_3c4d, 0x0004_0002, 0, 0, SNAP_BYTES as u32
 
 /// The uplink index of a NIC or tunnel port.
 pub fn uplink_of(port: usize) -> usize {
-    port.min(NICS)
+    port.min(NIC_COUNT)
 }
 
 named_enum! {
@@ -220,7 +220,7 @@ impl Fabric {
 pub struct MacTable {
     /// By VLAN and address: where and when it was last seen.
     pub entries: BTreeMap<(u16, Mac), (PortPeer, Instant)>,
-    pub counts: [usize; UPLINKS],
+    pub counts: [usize; UPLINK_COUNT],
     pub refused: u64,
 }
 
@@ -262,12 +262,12 @@ impl MacTable {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct PortPeer {
     pub port: u8,
-    /// The index of a tunnel peer, or `NODE`.
+    /// The index of a tunnel peer, or `NODE_PEER`.
     pub peer: u8,
 }
 
 /// The node's own stack, which acts like one more host on a NIC's link.
-pub const NODE: u8 = u8::MAX;
+pub const NODE_PEER: u8 = u8::MAX;
 
 impl PortPeer {
     #[inline]

@@ -10,7 +10,7 @@ use super::queues::QUEUE_MARKS;
 use super::rewrite::{DATAGRAM_HEAD_BYTES, set_dscp, write_datagram_head};
 use super::router::ipv4;
 use super::switch::{PortKind, PortPeer, Switch};
-use super::{Fabric, NICS, OVERLAY_PEERS_MAX};
+use super::{Fabric, NIC_COUNT, OVERLAY_PEERS_MAX};
 use crate::net::tx::TxPath;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -137,7 +137,7 @@ impl Fabric {
             .addresses
             .entries
             .iter()
-            .filter(|(_, (at, _))| at.index() < NICS);
+            .filter(|(_, (at, _))| at.index() < NIC_COUNT);
         let leases = switch.gateway.as_ref().and_then(|it| it.leases.as_ref());
         let host = |(vlan, mac): (u16, Mac)| OverlayHost {
             vlan,

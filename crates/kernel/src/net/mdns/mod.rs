@@ -101,7 +101,7 @@ impl MdnsResponder {
     }
 
     /// The name, if it is currently claimed.
-    pub fn claimed(&self) -> Option<&str> {
+    pub fn claimed_name(&self) -> Option<&str> {
         matches!(self.state, MdnsState::Claimed(..)).then(|| self.name.as_str())
     }
 

@@ -70,7 +70,7 @@ impl Mdns {
         let Mdns::On(responder, socket) = self else {
             return;
         };
-        let (now, socket, was_claimed) = (cx.now(), *socket, responder.claimed().is_some());
+        let (now, socket, was_claimed) = (cx.now(), *socket, responder.claimed_name().is_some());
         let mut tx = stack.tx(now, &mut cx.machine, &mut cx.handlers);
         // Send errors are ignored, since queriers retry.
         let send = |tx: &mut Tx<'_>, interface, to, bytes: &[u8]| {
@@ -102,7 +102,7 @@ impl Mdns {
         responder.step(now, &mut |interface, bytes| {
             send(&mut tx, interface, group, bytes)
         });
-        if let Some(name) = responder.claimed().filter(|_| !was_claimed) {
+        if let Some(name) = responder.claimed_name().filter(|_| !was_claimed) {
             cx.write_log(Level::Info, "mdns", format_args!("this node is {name}"));
         }
     }

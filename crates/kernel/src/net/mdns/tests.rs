@@ -1,7 +1,7 @@
 //! Tests of responders that share an in-memory link.
 
 use super::*;
-use rayos_dns::message::query;
+use rayos_dns::message::build_query;
 
 fn host(number: u8, is_eager: bool) -> MdnsResponder {
     let mut host = MdnsResponder::new("rayos", is_eager, number.into());
@@ -10,7 +10,7 @@ fn host(number: u8, is_eager: bool) -> MdnsResponder {
 }
 
 fn question() -> Vec<u8> {
-    query(
+    build_query(
         0,
         &DomainName::parse("RayOS.local").unwrap(),
         DnsRecordType::A,
@@ -39,13 +39,13 @@ fn run_until_idle(hosts: &mut [MdnsResponder], now: &mut Instant) -> Vec<(Instan
 }
 
 fn names(hosts: &[MdnsResponder]) -> Vec<&str> {
-    hosts.iter().map(|it| it.claimed().unwrap()).collect()
+    hosts.iter().map(|it| it.claimed_name().unwrap()).collect()
 }
 
 #[test]
 fn nothing_is_sent_before_a_question_and_no_answer_before_three_probes() {
     let (mut hosts, mut now) = ([host(2, false)], Instant::ZERO);
-    let other = query(
+    let other = build_query(
         0,
         &DomainName::parse("rayosx.local").unwrap(),
         DnsRecordType::A,
@@ -131,5 +131,5 @@ fn service_names_are_skipped_and_malformed_messages_counted() {
         hosts[0].receive(now, 1, PORT + prng.below(2) as u16, &noise);
     }
     run_until_idle(&mut hosts, &mut now);
-    assert!(hosts[0].counters.malformed > 0 && hosts[0].claimed().is_some());
+    assert!(hosts[0].counters.malformed > 0 && hosts[0].claimed_name().is_some());
 }

@@ -135,12 +135,12 @@ fn a_server_that_refuses_is_not_asked_again() {
 fn a_configured_name_is_resolved_and_overrides_the_lease() {
     let mut rig = Rig::new("ntp=time.test", &[FIRST]);
     assert_eq!(rig.step(), None);
-    let servers = [rig::FIRST];
+    let servers = [rig::FIRST_SERVER];
     let (now, wire, streams) = (rig.now, &mut rig.wire, &mut rig.streams);
     rig.resolver.step(now, &servers, wire, streams);
     let (socket, to, request) = rig.wire.sent.pop_front().unwrap();
     assert_eq!(to.port, 53);
-    let records = [rig::a("time.test", 60, 7)];
+    let records = [rig::a_record("time.test", 60, 7)];
     rig.wire.reply(
         socket,
         to.address,

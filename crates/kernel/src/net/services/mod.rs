@@ -89,7 +89,7 @@ impl TestServices {
     }
 
     /// Enables exactly the `wanted` services. Connections of a disabled service continue.
-    pub fn offer(
+    pub fn set_enabled(
         &mut self,
         wanted: TestServiceSet,
         binder: &mut dyn PortBinder,
@@ -118,7 +118,7 @@ impl TestServices {
         self.offered == TestServiceSet::NONE && self.connections.is_empty()
     }
 
-    pub const fn offered(&self) -> TestServiceSet {
+    pub const fn enabled(&self) -> TestServiceSet {
         self.offered
     }
 
@@ -386,7 +386,7 @@ impl ServiceHost {
     }
 
     /// Enables exactly the `wanted` services.
-    pub fn offer(
+    pub fn set_enabled(
         &mut self,
         wanted: TestServiceSet,
         tcp: &mut Tcp,
@@ -399,13 +399,13 @@ impl ServiceHost {
             tcp,
             tx,
         };
-        self.services.offer(wanted, binder)
+        self.services.set_enabled(wanted, binder)
     }
 
     pub fn step(&mut self, tcp: &mut Tcp, tx: &mut Tx<'_>) {
         if let Some(wanted) = self.wanted {
             // If a port is already in use, its service is shown as not offered.
-            let _ = self.offer(wanted, tcp, tx);
+            let _ = self.set_enabled(wanted, tcp, tx);
         }
         if self.services.is_idle() {
             return;
@@ -428,8 +428,8 @@ impl ServiceHost {
         self.has_more || self.wanted.is_some()
     }
 
-    pub const fn offered(&self) -> TestServiceSet {
-        self.services.offered()
+    pub const fn enabled(&self) -> TestServiceSet {
+        self.services.enabled()
     }
 
     pub fn visit(&self, visit: &mut dyn FnMut(&ServiceView)) {

@@ -68,7 +68,7 @@ impl Rig {
         let wanted = wanted.iter().fold(TestServiceSet::NONE, |set, service| {
             set.with(*service, true)
         });
-        rig.services.offer(wanted, &mut rig.ports).unwrap();
+        rig.services.set_enabled(wanted, &mut rig.ports).unwrap();
         rig
     }
 
@@ -98,7 +98,7 @@ fn a_service_that_is_no_longer_wanted_closes_its_port() {
     let mut rig = Rig::offering(&[TestService::Echo, TestService::Chargen]);
     assert_eq!(rig.ports.open, [7, 19]);
     let wanted = TestServiceSet::NONE.with(TestService::Chargen, true);
-    rig.services.offer(wanted, &mut rig.ports).unwrap();
+    rig.services.set_enabled(wanted, &mut rig.ports).unwrap();
     assert_eq!(rig.ports.open, [19]);
     assert!(!rig.row(TestService::Echo).is_offered);
 }
@@ -108,9 +108,9 @@ fn a_port_that_cannot_be_opened_is_not_offered_and_the_others_are() {
     let mut rig = Rig::offering(&[]);
     rig.ports.refused = Some(9);
     let wanted = TestServiceSet::parse("echo,discard,chargen").unwrap();
-    assert!(rig.services.offer(wanted, &mut rig.ports).is_err());
+    assert!(rig.services.set_enabled(wanted, &mut rig.ports).is_err());
     assert_eq!(rig.ports.open, [7, 19]);
-    assert!(!rig.services.offered().contains(TestService::Discard));
+    assert!(!rig.services.enabled().contains(TestService::Discard));
 }
 
 #[test]

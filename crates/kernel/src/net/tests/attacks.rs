@@ -1,6 +1,6 @@
 //! Hostile hosts: floods, spoofing and inconsistent fragments.
 
-use super::{OWN_IP, PEER, PEER_IP, Rig, TENANT, arp, echo, ethernet, ipv4, udp};
+use super::{OWN_IP, PEER_IP, PEER_MAC, Rig, TENANT, arp, echo, ethernet, ipv4, udp};
 use rayos_base::prng::Prng;
 use rayos_base::time::Duration;
 use std::vec::Vec;
@@ -21,7 +21,7 @@ fn peer_mac(rig: &mut Rig) -> Vec<u8> {
 #[test]
 fn an_arp_flood_does_not_disturb_neighbours_in_use() {
     let mut rig = Rig::with_peer();
-    assert_eq!(peer_mac(&mut rig), PEER);
+    assert_eq!(peer_mac(&mut rig), PEER_MAC);
     for host in 0..2000_u16 {
         let [high, low] = host.to_be_bytes();
         let source = [10, 0, 0, low];
@@ -31,12 +31,12 @@ fn an_arp_flood_does_not_disturb_neighbours_in_use() {
         // An attacker also claims the peer's address.
         let claimed = rig.inject(&arp(1 + (low & 1), ATTACKER, PEER_IP, OWN_IP));
         assert!(claimed.len() <= 2);
-        assert_eq!(peer_mac(&mut rig), PEER, "host {host}");
+        assert_eq!(peer_mac(&mut rig), PEER_MAC, "host {host}");
     }
     // The real peer answers the probe.
     rig.run_for(Duration::from_secs(1));
-    rig.inject(&arp(2, PEER, PEER_IP, OWN_IP));
-    assert_eq!(peer_mac(&mut rig), PEER);
+    rig.inject(&arp(2, PEER_MAC, PEER_IP, OWN_IP));
+    assert_eq!(peer_mac(&mut rig), PEER_MAC);
     assert_eq!(rig.in_use()[0].1, 0);
 }
 
@@ -157,6 +157,6 @@ fn packets_from_invalid_sources_are_dropped() {
                 .is_empty()
         );
     }
-    let from_group = ethernet(super::OWN, [1, 0, 0, 0, 0, 1], 0x0800, &[0x45; 40]);
+    let from_group = ethernet(super::OWN_MAC, [1, 0, 0, 0, 0, 1], 0x0800, &[0x45; 40]);
     assert!(rig.inject(&from_group).is_empty());
 }

@@ -1,6 +1,6 @@
 //! Mutation fuzzing of the receive path.
 
-use super::{OWN, PEER, PEER_IP, Rig, TENANT, arp, echo, ethernet, ipv4, udp};
+use super::{OWN_MAC, PEER_IP, PEER_MAC, Rig, TENANT, arp, echo, ethernet, ipv4, udp};
 use core::net::{IpAddr, Ipv6Addr};
 use rayos_base::prng::Prng;
 use rayos_base::time::Duration;
@@ -30,7 +30,7 @@ fn ipv6(protocol: u8, hop_limit: u8, chain: &[u8], payload: &[u8]) -> Vec<u8> {
         packet.extend_from_slice(&[next, 0, 1, 4, 0, 0, 0, 0]);
     }
     packet.extend_from_slice(payload);
-    ethernet(OWN, PEER, 0x86dd, &packet)
+    ethernet(OWN_MAC, PEER_MAC, 0x86dd, &packet)
 }
 
 fn icmpv6(mut message: Vec<u8>) -> Vec<u8> {
@@ -46,7 +46,7 @@ fn seeds() -> Vec<Vec<u8>> {
     let mut solicitation = std::vec![135, 0, 0, 0, 0, 0, 0, 0];
     solicitation.extend_from_slice(&own_ipv6().octets());
     solicitation.extend_from_slice(&[1, 1]);
-    solicitation.extend_from_slice(&PEER);
+    solicitation.extend_from_slice(&PEER_MAC);
     let mut advertisement = std::vec![134, 0, 0, 0, 64, 0, 7, 8, 0, 0, 0, 0, 0, 0, 0, 0];
     advertisement.extend_from_slice(&[3, 4, 64, 0xc0, 0, 0, 7, 8, 0, 0, 3, 0, 0, 0, 0, 0]);
     advertisement.extend_from_slice(&"2001:db8::".parse::<Ipv6Addr>().unwrap().octets());
@@ -60,8 +60,8 @@ fn seeds() -> Vec<Vec<u8>> {
     segment[12..14].copy_from_slice(&[0x80, 2]);
     segment[20..24].copy_from_slice(&[2, 4, 5, 0xb4]);
     std::vec![
-        arp(1, PEER, PEER_IP, super::OWN_IP),
-        arp(2, PEER, PEER_IP, super::OWN_IP),
+        arp(1, PEER_MAC, PEER_IP, super::OWN_IP),
+        arp(2, PEER_MAC, PEER_IP, super::OWN_IP),
         ipv4(PEER_IP, 1, whole, &echo(64)),
         ipv4(PEER_IP, 1, whole, &unreachable),
         ipv4(PEER_IP, 1, (3, 0, true), &echo(24)[..32]),

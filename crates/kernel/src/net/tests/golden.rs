@@ -1,6 +1,6 @@
 //! Golden tests: fixed input frames must produce exact output bytes.
 
-use super::{OWN, OWN_IP, PEER, PEER_IP, Rig, TENANT, arp, echo, ethernet, ipv4, udp};
+use super::{OWN_IP, OWN_MAC, PEER_IP, PEER_MAC, Rig, TENANT, arp, echo, ethernet, ipv4, udp};
 use crate::net::ping::PingRequest;
 use core::net::IpAddr;
 use rayos_base::network_port::Offload;
@@ -16,14 +16,17 @@ const WHOLE: (u16, u16, bool) = (0, 0, false);
 #[test]
 fn an_arp_request_gets_a_unicast_reply() {
     let mut rig = Rig::new();
-    let sent = rig.inject(&arp(1, PEER, PEER_IP, OWN_IP));
+    let sent = rig.inject(&arp(1, PEER_MAC, PEER_IP, OWN_IP));
     let mut expected = std::vec![0, 1, 8, 0, 6, 4, 0, 2];
-    expected.extend_from_slice(&OWN);
+    expected.extend_from_slice(&OWN_MAC);
     expected.extend_from_slice(&OWN_IP);
-    expected.extend_from_slice(&PEER);
+    expected.extend_from_slice(&PEER_MAC);
     expected.extend_from_slice(&PEER_IP);
-    assert_eq!(sent, [ethernet(PEER, OWN, 0x0806, &expected)]);
-    assert!(rig.inject(&arp(1, PEER, PEER_IP, [10, 0, 0, 9])).is_empty());
+    assert_eq!(sent, [ethernet(PEER_MAC, OWN_MAC, 0x0806, &expected)]);
+    assert!(
+        rig.inject(&arp(1, PEER_MAC, PEER_IP, [10, 0, 0, 9]))
+            .is_empty()
+    );
 }
 
 #[test]
@@ -32,7 +35,7 @@ fn an_echo_request_comes_back_with_the_same_data() {
     let sent = rig.inject(&ipv4(PEER_IP, 1, WHOLE, &echo(56)));
     assert_eq!(sent.len(), 1);
     let reply = &sent[0];
-    assert_eq!((&reply[..6], &reply[6..12]), (&PEER[..], &OWN[..]));
+    assert_eq!((&reply[..6], &reply[6..12]), (&PEER_MAC[..], &OWN_MAC[..]));
     assert_eq!(checksum(&reply[14..34]), 0);
     assert_eq!(
         (&reply[26..30], &reply[30..34]),
@@ -179,11 +182,11 @@ fn a_packet_waits_for_resolution_and_is_dropped_if_it_fails() {
         "asked by ARP"
     );
     assert_eq!(rig.in_use()[0].1, 1, "the request waits");
-    let mut reply = arp(2, PEER, PEER_IP, OWN_IP);
-    reply[..6].copy_from_slice(&OWN);
+    let mut reply = arp(2, PEER_MAC, PEER_IP, OWN_IP);
+    reply[..6].copy_from_slice(&OWN_MAC);
     let sent = rig.inject(&reply);
     assert_eq!((sent.len(), sent[0][34]), (1, 8), "the request went out");
-    assert_eq!(sent[0][..6], PEER);
+    assert_eq!(sent[0][..6], PEER_MAC);
     rig.network.stack.pings.stop(id);
     let silent = PingRequest::new([10, 0, 0, 77].into());
     let id = rig.network.stack.pings.start(rig.now, silent).unwrap();
@@ -241,7 +244,7 @@ fn without_tso_segmentation_is_done_in_software() {
 
 #[test]
 fn with_tso_the_device_gets_one_large_frame() {
-    let mut rig = Rig::with(|facts| {
+    let mut rig = Rig::with_nic_info(|facts| {
         facts.has_checksum_offload = true;
         facts.tso_bytes_max = 2000;
     });

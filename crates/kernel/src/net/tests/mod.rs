@@ -25,8 +25,8 @@ use std::boxed::Box;
 use std::collections::VecDeque;
 use std::vec::Vec;
 
-pub const OWN: [u8; 6] = [0x52, 0x54, 0, 0, 0, 1];
-pub const PEER: [u8; 6] = [0x52, 0x54, 0, 0, 0, 2];
+pub const OWN_MAC: [u8; 6] = [0x52, 0x54, 0, 0, 0, 1];
+pub const PEER_MAC: [u8; 6] = [0x52, 0x54, 0, 0, 0, 2];
 pub const OWN_IP: [u8; 4] = [10, 0, 0, 1];
 pub const PEER_IP: [u8; 4] = [10, 0, 0, 2];
 
@@ -58,7 +58,7 @@ impl TestPort {
         Self {
             facts: NicInfo {
                 name: "eth0",
-                hardware_address: OWN,
+                hardware_address: OWN_MAC,
                 is_link_up: true,
                 mtu: 1500,
                 has_checksum_offload: false,
@@ -135,7 +135,7 @@ pub struct Rig {
 impl Rig {
     /// A stack at 10.0.0.1 that has finished IPv6 DAD, with an open firewall.
     pub fn new() -> Self {
-        Self::with(|_| {})
+        Self::with_nic_info(|_| {})
     }
 
     /// Like `new`, with the peer in the neighbour cache.
@@ -145,7 +145,7 @@ impl Rig {
         rig
     }
 
-    pub fn with(change: impl FnOnce(&mut NicInfo)) -> Self {
+    pub fn with_nic_info(change: impl FnOnce(&mut NicInfo)) -> Self {
         let [a, b, c, d] = OWN_IP;
         let setup = NetworkConfig {
             secret: [7; 32],
@@ -220,7 +220,7 @@ impl Rig {
 
     /// Adds the peer to the neighbour cache with an ARP request.
     pub fn introduce_peer(&mut self) {
-        let request = arp(1, PEER, PEER_IP, OWN_IP);
+        let request = arp(1, PEER_MAC, PEER_IP, OWN_IP);
         assert_eq!(self.inject(&request).len(), 1);
     }
 
@@ -274,7 +274,7 @@ pub fn ipv4(source: [u8; 4], protocol: u8, fragment: (u16, u16, bool), payload: 
     let sum = rayos_socket::checksum::checksum(&packet);
     packet[10..12].copy_from_slice(&sum.to_be_bytes());
     packet.extend_from_slice(payload);
-    ethernet(OWN, PEER, 0x0800, &packet)
+    ethernet(OWN_MAC, PEER_MAC, 0x0800, &packet)
 }
 
 pub fn echo(size: usize) -> Vec<u8> {

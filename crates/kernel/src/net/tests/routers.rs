@@ -1,6 +1,6 @@
 //! Router advertisements: valid ones apply, and forged ones evict nothing.
 
-use super::{OWN, Rig, ethernet};
+use super::{OWN_MAC, Rig, ethernet};
 use crate::net::limits::{ROUTER_PREFIXES_MAX, ROUTERS_MAX};
 use crate::net::routes::RouteSource;
 use core::net::{IpAddr, Ipv6Addr};
@@ -32,7 +32,7 @@ fn message(source: Ipv6Addr, destination: Ipv6Addr, hop_limit: u8, bytes: &[u8])
     let [.., a, b] = source.octets();
     let to = match destination.is_multicast() {
         true => [0x33, 0x33, 0, 0, 0, 1],
-        false => OWN,
+        false => OWN_MAC,
     };
     ethernet(to, [2, 0, 0, 0, a, b], 0x86dd, &packet)
 }

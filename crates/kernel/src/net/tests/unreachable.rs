@@ -83,7 +83,7 @@ fn a_ping_without_a_route_fails_at_once() {
     rig.network
         .stack
         .routes
-        .remove(|route| route.gateway.is_some());
+        .remove_if(|route| route.gateway.is_some());
     let view = ping(&mut rig, [192, 0, 2, 1], Duration::from_millis(1));
     assert_eq!((view.is_done, view.error), (true, Some(NoRoute)));
 }

@@ -1,6 +1,6 @@
 //! Frame delivery between bridged VMs, the node and the wire.
 
-use super::{OWN, PEER, Rig};
+use super::{OWN_MAC, PEER_MAC, Rig};
 use crate::net::vm_nics::STATION_FRAMES_MAX;
 use std::vec::Vec;
 
@@ -52,29 +52,32 @@ fn dropped(rig: &Rig) -> u64 {
 #[test]
 fn frames_are_delivered_by_destination_address() {
     let mut rig = rig();
-    assert_eq!(send(&mut rig, &frame(PEER, ONE)), [frame(PEER, ONE)]);
+    assert_eq!(
+        send(&mut rig, &frame(PEER_MAC, ONE)),
+        [frame(PEER_MAC, ONE)]
+    );
     assert!(send(&mut rig, &frame(TWO, ONE)).is_empty());
-    assert!(send(&mut rig, &frame(OWN, ONE)).is_empty());
+    assert!(send(&mut rig, &frame(OWN_MAC, ONE)).is_empty());
     assert_eq!((waiting(&mut rig, ONE), waiting(&mut rig, TWO)), (0, 1));
     assert_eq!(send(&mut rig, &frame(ALL, ONE)), [frame(ALL, ONE)]);
-    rig.inject(&frame(ONE, PEER));
-    rig.inject(&frame(ALL, PEER));
+    rig.inject(&frame(ONE, PEER_MAC));
+    rig.inject(&frame(ALL, PEER_MAC));
     assert_eq!((waiting(&mut rig, ONE), waiting(&mut rig, TWO)), (2, 2));
 }
 
 #[test]
 fn spoofed_frames_are_dropped_and_queues_are_bounded() {
     let mut rig = rig();
-    for from in [PEER, OWN, [3; 6]] {
-        assert!(send(&mut rig, &frame(PEER, from)).is_empty());
+    for from in [PEER_MAC, OWN_MAC, [3; 6]] {
+        assert!(send(&mut rig, &frame(PEER_MAC, from)).is_empty());
     }
     assert!(send(&mut rig, &[1, 2, 3]).is_empty());
     for _ in 0..STATION_FRAMES_MAX + 5 {
-        rig.inject(&frame(ONE, PEER));
+        rig.inject(&frame(ONE, PEER_MAC));
     }
     assert_eq!(waiting(&mut rig, ONE), STATION_FRAMES_MAX);
     assert_eq!(dropped(&rig), 5);
     rig.network.detach_vm_nic(ONE);
-    assert!(send(&mut rig, &frame(PEER, ONE)).is_empty());
+    assert!(send(&mut rig, &frame(PEER_MAC, ONE)).is_empty());
     assert!(rig.network.attach_vm_nic("eth9", ONE).is_err());
 }

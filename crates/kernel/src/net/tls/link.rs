@@ -142,26 +142,26 @@ impl TlsLink {
             }
             LinkStage::Failed(_) => StreamState::Closed,
             LinkStage::Open(_) if self.is_tcp_closed => StreamState::Closed,
-            LinkStage::Open(_) if self.buffers.is_ended && self.plain().is_empty() => {
+            LinkStage::Open(_) if self.buffers.is_ended && self.plaintext().is_empty() => {
                 StreamState::Ended
             }
             LinkStage::Open(_) => StreamState::Open,
         }
     }
 
-    pub fn plain(&self) -> &[u8] {
+    pub fn plaintext(&self) -> &[u8] {
         self.buffers.plain.get(self.consumed..).unwrap_or_default()
     }
 
     pub fn consume(&mut self, count: usize) {
         self.consumed += count;
-        if self.plain().is_empty() {
+        if self.plaintext().is_empty() {
             (self.buffers.plain, self.consumed) = (Vec::new(), 0);
         }
     }
 
     /// Reads from TCP up to the end of a record. Returns whether the record is complete.
-    pub fn pull(&mut self, tcp: &mut Tcp, tick: &mut Tick) -> Result<bool, Reason> {
+    pub fn read_record(&mut self, tcp: &mut Tcp, tick: &mut Tick) -> Result<bool, Reason> {
         loop {
             let bytes = tcp.readable(self.id);
             if bytes.is_empty() {
@@ -193,7 +193,7 @@ impl TlsLink {
     /// Decrypts until there is something to read. Returns `false` if it must continue in the next tick.
     pub fn fill(&mut self, tcp: &mut Tcp, tick: &mut Tick) -> Result<bool, Reason> {
         let before = tick.decrypted;
-        while self.plain().is_empty() && !self.buffers.is_ended {
+        while self.plaintext().is_empty() && !self.buffers.is_ended {
             // On a closed connection an empty read means EOF, so decryption cannot be deferred.
             if self.is_tcp_closed && tick.decrypted - before >= TLS_BYTES_A_TICK {
                 return Err(TlsError::Protocol.text());
@@ -201,8 +201,8 @@ impl TlsLink {
             if !self.is_tcp_closed && tick.decrypted >= TLS_BYTES_A_TICK {
                 return Ok(false);
             }
-            if self.pull(tcp, tick)? {
-                self.with(Connection::receive)?;
+            if self.read_record(tcp, tick)? {
+                self.with_connection(Connection::receive)?;
             } else if !self.is_drained(tcp) {
                 break;
             } else if self.framing.is_between_records() {
@@ -217,7 +217,7 @@ impl TlsLink {
     }
 
     /// Runs `work` on the connection if its handshake is complete.
-    pub fn with(
+    pub fn with_connection(
         &mut self,
         work: impl FnOnce(&mut Connection, &mut Buffers) -> Result<(), TlsError>,
     ) -> Result<(), Reason> {
@@ -230,7 +230,7 @@ impl TlsLink {
     }
 
     /// Bytes that may still be encrypted in this tick.
-    pub fn share(&self, tick: &Tick) -> usize {
+    pub fn tick_budget(&self, tick: &Tick) -> usize {
         let is_writable =
             matches!(self.stage, LinkStage::Open(_)) && !self.is_finished && !self.is_tcp_closed;
         match self.share {
@@ -242,13 +242,13 @@ impl TlsLink {
     }
 
     pub fn spend(&mut self, count: usize, tick: &mut Tick) {
-        self.share = (tick.number, self.share(tick).saturating_sub(count));
+        self.share = (tick.number, self.tick_budget(tick).saturating_sub(count));
         self.active_at = tick.now;
         tick.encrypted += count;
     }
 
     /// Writes pending ciphertext to TCP, followed by FIN if the stream is finished.
-    pub fn push(&mut self, tcp: &mut Tcp) {
+    pub fn flush(&mut self, tcp: &mut Tcp) {
         let outgoing = &mut self.buffers.outgoing;
         if !outgoing.is_empty() {
             *outgoing = outgoing[tcp.write(self.id, outgoing)..].to_vec();

@@ -138,7 +138,7 @@ impl Tls {
         }
     }
 
-    pub const fn connections(&self) -> usize {
+    pub const fn connection_count(&self) -> usize {
         self.links.count()
     }
 
@@ -147,7 +147,7 @@ impl Tls {
             .used(self.links.bytes() as u64)
             .refused(self.counters.evicted);
         visit(&bytes);
-        visit(&usage!(TLS_JOBS_MAX, used: self.handshakes.running()));
+        visit(&usage!(TLS_JOBS_MAX, used: self.handshakes.running_count()));
     }
 
     pub fn listen(&mut self, tcp: &mut Tcp, port: u16, kind: TlsPort) -> Result<(), TcpError> {
@@ -254,18 +254,20 @@ impl Tls {
     fn forward(&mut self, id: StreamId, tcp: &Tcp) -> Result<(), Reason> {
         let link = self.links.get(id).ok_or(REFUSED)?;
         let requested = link
-            .plain()
+            .plaintext()
             .first_chunk()
             .map(|port| u16::from_be_bytes(*port));
         let service = requested.and_then(|port| self.service_at(port, tcp));
         let link = self.links.get_mut(id).ok_or(REFUSED)?;
-        match (&link.role, link.plain()) {
+        match (&link.role, link.plaintext()) {
             (_, []) if !link.buffers.is_ended => return Ok(()),
             (Role::NodeClient, [1, ..]) => link.consume(1),
             (Role::NodeClient, [0, ..]) => return Err(REFUSED),
             (Role::NodeServer, [_, _, ..]) => {
                 link.consume(2);
-                link.with(|it, buffers| it.send(&[u8::from(service.is_some())], buffers))?;
+                link.with_connection(|it, buffers| {
+                    it.send(&[u8::from(service.is_some())], buffers)
+                })?;
                 link.service = service.ok_or(REFUSED)?;
             }
             _ => return Err(TlsError::Protocol.text()),
@@ -282,7 +284,7 @@ impl TlsLink {
         self.stage = LinkStage::Forwarding(connection);
         let port = self.service.port.to_be_bytes();
         match self.role {
-            Role::NodeClient => self.with(|it, buffers| it.send(&port, buffers)),
+            Role::NodeClient => self.with_connection(|it, buffers| it.send(&port, buffers)),
             _ => Ok(()),
         }
     }

@@ -46,7 +46,7 @@ pub struct Handshakes {
 }
 
 impl Handshakes {
-    pub const fn running(&self) -> usize {
+    pub const fn running_count(&self) -> usize {
         self.running.len()
     }
 
@@ -130,7 +130,7 @@ impl Tls {
         tcp: &mut Tcp,
     ) {
         match (result, self.links.get_mut(id)) {
-            (Ok(()), Some(link)) => link.push(tcp),
+            (Ok(()), Some(link)) => link.flush(tcp),
             (Ok(()), None) => {}
             (Err(reason), _) => self.fail(id, reason, tcp),
         }
@@ -141,7 +141,7 @@ impl Tls {
         let Some(link) = self.links.get_mut(id) else {
             return;
         };
-        let is_wanted = link.service.timeout.is_none() || !link.plain().is_empty();
+        let is_wanted = link.service.timeout.is_none() || !link.plaintext().is_empty();
         match (link.owner, link.state()) {
             (_, StreamState::Connecting) => {}
             (LinkOwner::User(_), _) if link.has_event => {}
@@ -171,7 +171,7 @@ impl Tls {
         };
         if let Some(link) = self.links.get_mut(id) {
             self.counters.sent_bytes += self.staged.len() as u64;
-            let sent = link.with(|it, buffers| it.send(&self.staged, buffers));
+            let sent = link.with_connection(|it, buffers| it.send(&self.staged, buffers));
             self.flush_or_fail(id, sent, tcp);
         }
         self.staged.clear();
@@ -182,7 +182,7 @@ impl Tls {
         if let Some(link) = self.links.get_mut(id)
             && !core::mem::replace(&mut link.is_finished, true)
         {
-            let finished = link.with(Connection::finish);
+            let finished = link.with_connection(Connection::finish);
             self.flush_or_fail(id, finished, tcp);
         }
     }
@@ -219,7 +219,7 @@ impl Tls {
         // Without an alert, only a reset tells the peer that the stream is incomplete.
         let has_alert = !link.buffers.outgoing.is_empty();
         link.is_finished = true;
-        link.push(tcp);
+        link.flush(tcp);
         if !has_alert || !link.buffers.outgoing.is_empty() {
             tcp.abort(id);
         }
@@ -312,7 +312,7 @@ impl Tls {
         let mut has_work = self.handshakes.waiting.contains(&link.queue_key());
         if !has_work {
             for _ in 0..RECORDS_PER_JOB {
-                if !link.pull(tcp, &mut self.tick)? {
+                if !link.read_record(tcp, &mut self.tick)? {
                     break;
                 }
                 has_work = true;
@@ -335,7 +335,7 @@ impl Tls {
 
     pub fn start_jobs(&mut self, tcp: &mut Tcp, cx: &mut KernelContext) {
         while self.has_waiting_handshakes()
-            && self.handshakes.running() < TLS_JOBS_MAX
+            && self.handshakes.running_count() < TLS_JOBS_MAX
             && cx.jobs.has_capacity()
             && let Some(config) = self.config.clone()
             && let Some(id) = self.handshakes.next()

@@ -60,12 +60,12 @@ impl<'a> TlsStreams<'a> {
         // write.
         let record_bytes = tcp.writable(id).clamp(OVERHEAD_BYTES, RECORD_BYTES);
         let space = record_bytes.saturating_sub(tls.staged.len()).max(1);
-        let count = bytes.len().min(link.share(&tls.tick)).min(space);
+        let count = bytes.len().min(link.tick_budget(&tls.tick)).min(space);
         if count == 0 {
             return 0;
         }
         link.spend(count, &mut tls.tick);
-        if link.share(&tls.tick) < SMALL_SHARE_BYTES {
+        if link.tick_budget(&tls.tick) < SMALL_SHARE_BYTES {
             tls.links.wake(id);
         }
         tls.staged_for = Some(id);
@@ -106,7 +106,7 @@ impl Streams for TlsStreams<'_> {
             return self.release(id);
         };
         (link.owner, link.deadline) = (LinkOwner::Port, Some(self.plain.now + timeout));
-        if link.state() != StreamState::Open || !link.plain().is_empty() {
+        if link.state() != StreamState::Open || !link.plaintext().is_empty() {
             self.tls.links.wake(id);
         }
     }
@@ -185,7 +185,7 @@ impl Streams for TlsStreams<'_> {
 
     fn readable(&self, id: StreamId) -> &[u8] {
         match self.link(id) {
-            Some(link) if matches!(link.stage, LinkStage::Open(_)) => link.plain(),
+            Some(link) if matches!(link.stage, LinkStage::Open(_)) => link.plaintext(),
             Some(_) => &[],
             None => self.plain.readable(id),
         }
@@ -202,7 +202,7 @@ impl Streams for TlsStreams<'_> {
         link.consume(count);
         link.active_at = tls.tick.now;
         tls.counters.received_bytes += count as u64;
-        if link.plain().is_empty() {
+        if link.plaintext().is_empty() {
             let filled = tls.fill(id, tcp);
             tls.flush_or_fail(id, filled, tcp);
         }
@@ -212,7 +212,7 @@ impl Streams for TlsStreams<'_> {
         let space = self.plain.write_space(id);
         self.link(id).map_or(space, |link| {
             let space = space.saturating_sub(self.staged(id) + OVERHEAD_BYTES);
-            space.min(link.share(&self.tls.tick))
+            space.min(link.tick_budget(&self.tls.tick))
         })
     }
 

@@ -11,7 +11,7 @@ use rayos_base::time::Duration;
 
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub const ROWS: CommandTable = &[extend_command(
+pub const COMMANDS: CommandTable = &[extend_command(
     "network",
     actions! {
         "capture" [required("NAME", ArgumentKind::Text), optional("-o", ArgumentKind::Keyword(&["-o"])), optional("FILE", ArgumentKind::File)]

@@ -9,7 +9,7 @@ use rayos_base::time::Instant;
 const OPEN_METRICS: &str = "openmetrics";
 const PROMETHEUS: &str = "prometheus";
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Observe,
     "observe",
     "show what is measured, for people and for Prometheus",
@@ -75,7 +75,7 @@ fn metrics(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
     for sample in &samples.all {
         if let SampleValue::Histogram(times) = &sample.value {
             let columns = columns![name labels count p50_ns p99_ns longest_ns];
-            let (p50, p99) = (times.per_mille(500), times.per_mille(990));
+            let (p50, p99) = (times.quantile_per_mille(500), times.quantile_per_mille(990));
             report.continue_table("latencies", columns).row(cells! {
                 sample.name, samples.labels_of(sample), times.count(), p50, p99, times.longest()
             });

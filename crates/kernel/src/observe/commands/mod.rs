@@ -10,12 +10,12 @@ pub mod trace_ring;
 use super::tracing;
 use crate::subsystem::CommandTable;
 
-pub const ROWS: &[CommandTable] = &[
-    status::ROWS,
-    metrics::ROWS,
-    limits::ROWS,
-    log::ROWS,
-    trace_ring::ROWS,
-    tracing::ROWS,
-    capture::ROWS,
+pub const COMMANDS: &[CommandTable] = &[
+    status::COMMANDS,
+    metrics::COMMANDS,
+    limits::COMMANDS,
+    log::COMMANDS,
+    trace_ring::COMMANDS,
+    tracing::COMMANDS,
+    capture::COMMANDS,
 ];

@@ -21,12 +21,12 @@ use rayos_base::report::Value;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Observe,
     "status",
     "show the state of the system, missing devices and full tables",
     "A table is near its limit when 80 % of it is or was in use, or when it was full.",
-    &[only(&[], READ_ONLY, read_only(run))],
+    &[sole_action(&[], READ_ONLY, read_only(run))],
 )];
 
 /// Usage at which a table counts as near its limit.

@@ -9,12 +9,12 @@ const EVENT_COUNT: ArgumentKind = ArgumentKind::Number {
     max: TRACE_EVENTS_MAX as u64,
 };
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Observe,
     "trace-ring",
     "show the newest events of the trace ring",
     "COUNT defaults to 32.",
-    &[only(
+    &[sole_action(
         &[optional("COUNT", EVENT_COUNT)],
         READ_ONLY,
         read_only(run),

@@ -7,7 +7,7 @@ use crate::clients::commands::invalid_argument;
 use crate::subsystem::*;
 use rayos_base::report::Report;
 
-pub const ROWS: CommandTable = &[
+pub const COMMANDS: CommandTable = &[
     extend_command(
         "log",
         actions! {
@@ -56,7 +56,7 @@ fn export(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRe
         Some(url) => lines.line(format_args!("new spans are sent to {url}")),
         None => lines.line("spans are not sent any more"),
     };
-    let next = cx.spans.written();
+    let next = cx.spans.ended_count();
     cx.get_mut::<Exporter>().spans.set_url(url, next);
     Ok(CommandOutcome::Done)
 }

@@ -20,7 +20,7 @@ use syslog::{Syslog, SyslogTarget};
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Security", "Network", "NetClients", "Cluster"],
-    commands: &[commands::ROWS],
+    commands: &[commands::COMMANDS],
     ..SubsystemEntry::of(new)
 };
 

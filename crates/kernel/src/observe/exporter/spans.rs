@@ -75,7 +75,7 @@ impl SpanExport {
         if let Some(outcome) = self.sender.take_outcome(now) {
             self.on_outcome(outcome);
         }
-        if self.url.is_none() || !self.is_due(now, cx.spans.written()) {
+        if self.url.is_none() || !self.is_due(now, cx.spans.ended_count()) {
             return;
         }
         // Wait for the wall clock: spans dated 1970 are useless.
@@ -148,7 +148,7 @@ impl SpanExport {
 
     pub fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
         self.url.as_ref()?;
-        let has_more = self.in_flight_end.is_none() && self.next < cx.spans.written();
+        let has_more = self.in_flight_end.is_none() && self.next < cx.spans.ended_count();
         let post = self.sender.next_deadline(has_more)?;
         // A span that has just ended is seen in the next tick.
         Some(self.due.map_or(Instant::ZERO, |due| due.max(post)))
@@ -191,7 +191,7 @@ mod tests {
         let mut now = Instant::ZERO;
         for _ in 0..count {
             now = now + Duration::from_secs(1);
-            let open = spans.request(now, "GET", TraceContext::parse(header));
+            let open = spans.begin_request(now, "GET", TraceContext::parse(header));
             spans.end(now, open);
         }
         now
@@ -209,18 +209,18 @@ mod tests {
     fn spans_are_batched_and_retried_until_accepted() {
         let (mut export, mut spans) = (SpanExport::default(), SpanRecorder::new(1));
         let now = end(&mut spans, BATCH_SPANS + 2);
-        assert!(export.is_due(now, spans.written()));
+        assert!(export.is_due(now, spans.ended_count()));
         assert_eq!(begin_batch(&mut export, &spans), BATCH_SPANS);
-        assert!(!export.is_due(now, spans.written()));
+        assert!(!export.is_due(now, spans.ended_count()));
         export.on_outcome(DeliveryOutcome::Retry);
         assert_eq!(begin_batch(&mut export, &spans), BATCH_SPANS);
         export.on_outcome(DeliveryOutcome::Accepted);
         // The last two spans wait for the batch to fill.
-        assert!(!export.is_due(now, spans.written()));
-        assert!(export.is_due(now + BATCH_DELAY, spans.written()));
+        assert!(!export.is_due(now, spans.ended_count()));
+        assert!(export.is_due(now + BATCH_DELAY, spans.ended_count()));
         assert_eq!(begin_batch(&mut export, &spans), BATCH_SPANS + 2);
         export.on_outcome(DeliveryOutcome::Rejected);
-        assert!(!export.is_due(now + BATCH_DELAY, spans.written()));
+        assert!(!export.is_due(now + BATCH_DELAY, spans.ended_count()));
         let expected = SpanCounters {
             delivered: BATCH_SPANS,
             refused: 2,

@@ -5,7 +5,7 @@ use crate::subsystem::*;
 use rayos_base::fixed::Text;
 use rayos_base::report::{Report, Value};
 
-pub const ROWS: CommandTable = &[extend_command(
+pub const COMMANDS: CommandTable = &[extend_command(
     "observe",
     actions! {
         "history" [optional("SERIES", ArgumentKind::Keyword(RECORDED))]
@@ -91,9 +91,9 @@ fn add_sparklines<'h>(
 ) {
     let mut table = report.table(form.title, form.columns);
     for series in series {
-        let values = || history.seconds().filter_map(|row| amount(series, &row));
+        let values = || history.second_rows().filter_map(|row| amount(series, &row));
         let highest = values().max();
-        let newest = history.seconds().next_back();
+        let newest = history.second_rows().next_back();
         let now = newest.and_then(|row| amount(series, &row));
         table.row(cells! {
             series.name, series.label.as_str(), shown(series, now), shown(series, values().min()),
@@ -145,7 +145,7 @@ fn sparkline(
     highest: u64,
 ) -> Text<{ 3 * SPARKLINE_BARS }> {
     let mut sparkline = Text::new();
-    let mut rows = history.seconds();
+    let mut rows = history.second_rows();
     while rows.len() > 0 {
         let values = rows
             .by_ref()

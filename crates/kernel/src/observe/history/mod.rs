@@ -65,7 +65,7 @@ const SLOTS: usize = HISTORY_SECONDS + HISTORY_TENS;
 const _: () = assert!(HISTORY_SECONDS.is_multiple_of(DOWNSAMPLE_FACTOR));
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
-    commands: &[commands::ROWS],
+    commands: &[commands::COMMANDS],
     limits: &[LIMITS],
     ..SubsystemEntry::of(|_| Box::<History>::default())
 };
@@ -157,7 +157,7 @@ impl History {
     }
 
     /// The 1 s rows, oldest first.
-    pub fn seconds(
+    pub fn second_rows(
         &self,
     ) -> impl DoubleEndedIterator<Item = HistoryRow> + ExactSizeIterator + Clone {
         let seconds = self.seconds.saturating_sub(HISTORY_SECONDS)..self.seconds;
@@ -166,7 +166,7 @@ impl History {
 
     /// All rows, oldest first: 10 s rows up to where the 1 s rows begin.
     pub fn rows(&self) -> impl Iterator<Item = HistoryRow> {
-        let seconds = self.seconds();
+        let seconds = self.second_rows();
         let first = seconds.clone().next().map(|row| row.from);
         let tens = self.tens.saturating_sub(HISTORY_TENS)..self.tens;
         let tens = tens.map(|number| self.rows[HISTORY_SECONDS + number % HISTORY_TENS]);
@@ -178,14 +178,14 @@ impl History {
 
     /// The newest value of a series, and the duration of its row.
     pub fn newest(&self, name: &str, label: &str) -> Option<(u64, Duration)> {
-        let row = self.seconds().next_back()?;
+        let row = self.second_rows().next_back()?;
         let mut series = self.series.iter();
         let series = series.find(|it| it.name == name && &*it.label == label)?;
         Some((row.value(series)?, row.to.since(row.from)))
     }
 
     /// The first row that starts at or after `seen`.
-    pub fn after(&self, seen: Instant) -> Option<HistoryRow> {
+    pub fn row_after(&self, seen: Instant) -> Option<HistoryRow> {
         let has_newer = self.seen.is_some_and(|newest| newest > seen);
         let mut rows = has_newer.then(|| self.rows())?;
         rows.find(|row| row.from >= seen)
@@ -293,7 +293,7 @@ impl HistorySeries {
             Value::TimeCounter(time) => self.increase(time.as_nanos()),
             Value::Distribution(times) => {
                 let before = self.last_histogram.get_or_insert_default();
-                let recent = times.since(before).per_mille(990);
+                let recent = times.since(before).quantile_per_mille(990);
                 (**before).clone_from(times);
                 recent.map(|time| time.as_nanos())
             }

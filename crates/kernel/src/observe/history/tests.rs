@@ -72,7 +72,7 @@ fn rows_cover_the_last_hour_without_gaps_or_overlaps() {
 fn a_follower_sees_every_row_once() {
     let history = counting(900);
     let (mut seen, mut count) = (Instant::ZERO, 0);
-    while let Some(row) = history.after(seen) {
+    while let Some(row) = history.row_after(seen) {
         (seen, count) = (row.to, count + 1);
     }
     assert_eq!((seen, count), (at(900), history.rows().count()));

@@ -196,7 +196,10 @@ fn write_histogram(
         _ => (",", "{", "}"),
     };
     for power in POWERS {
-        let (count, bound) = (times.below_power(power), Duration::from_nanos(1 << power));
+        let (count, bound) = (
+            times.count_below_pow2(power),
+            Duration::from_nanos(1 << power),
+        );
         let bound = Seconds(bound);
         writeln!(f, "{name}_bucket{{{labels}{comma}le=\"{bound}\"}} {count}")?;
     }

@@ -20,7 +20,7 @@ const COUNT: ArgumentKind = ArgumentKind::Number {
 /// Events shown by default.
 const EVENTS_SHOWN: u64 = 20;
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Observe,
     "monitor",
     "show alerts and change the rules that they come from",
@@ -69,7 +69,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
     let (firing, counters) = (firing.count(), &monitor.sinks.counters);
     report
         .fields("monitor")
-        .value("rules", monitor.watcher.watches().len())
+        .value("rules", monitor.watcher.rules().len())
         .value("alerts_firing", firing)
         .counters(counters);
     let webhook = &monitor.sinks.webhook;
@@ -79,7 +79,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         None => fields.text("url", "none"),
     };
     fields
-        .value("waiting", webhook.waiting())
+        .value("waiting", webhook.queued_count())
         .counters(&webhook.counters);
     if !webhook.sender.last_error.is_empty() {
         fields.text("problem", &webhook.sender.last_error);
@@ -112,7 +112,7 @@ fn format_reading(reading: Option<AlertReading>) -> Option<Text<24>> {
 
 fn rules(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table("rules", columns![name rule from silent_for_ns]);
-    for watch in cx.get::<Monitor>().watcher.watches() {
+    for watch in cx.get::<Monitor>().watcher.rules() {
         let now = cx.now();
         let silent_for = watch.silent_until.filter(|until| *until > now);
         let silent_for = silent_for.map_or(Value::Text("no"), |until| until.since(now).into());
@@ -176,7 +176,7 @@ fn add(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResul
 fn rule_name<'c>(call: &Call<'c>, cx: &KernelContext) -> Result<&'c str, Failure> {
     let name = call.text(0).unwrap_or_default();
     let is_known = cx.get::<Monitor>().watcher.find(name).is_some();
-    let unknown = format_args!("no rule \"{}\"; see monitor rules", shown(name));
+    let unknown = format_args!("no rule \"{}\"; see monitor rules", excerpt(name));
     is_known
         .then_some(name)
         .ok_or_else(|| Failure::new(unknown))
@@ -209,7 +209,7 @@ fn silence(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandR
     let (name, word) = (rule_name(call, cx)?, call.text(1).unwrap_or_default());
     let usage = "use a number with a unit, such as 30m or 1h";
     let time = parse_duration(word).ok_or_else(|| {
-        Failure::malformed(format_args!("invalid TIME \"{}\"; {usage}", shown(word)))
+        Failure::malformed(format_args!("invalid TIME \"{}\"; {usage}", excerpt(word)))
     })?;
     let until = cx.now() + time;
     cx.get_mut::<Monitor>().watcher.silence(name, until);
@@ -223,7 +223,7 @@ fn silence(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandR
 
 fn webhook(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let word = call.text(0).unwrap_or_default();
-    let refuse = |reason| Failure::malformed(format_args!("\"{}\": {reason}", shown(word)));
+    let refuse = |reason| Failure::malformed(format_args!("\"{}\": {reason}", excerpt(word)));
     let url = match word {
         "off" => None,
         _ => Some(Url::parse(word).map_err(refuse)?),

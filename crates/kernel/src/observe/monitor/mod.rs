@@ -80,7 +80,7 @@ impl Monitor {
     /// The differences from the built-in and configured rules, one per line.
     fn changes(&self) -> String {
         let mut text = String::new();
-        let added = self.watcher.watches().iter();
+        let added = self.watcher.rules().iter();
         for watch in added.filter(|watch| watch.origin == RuleOrigin::Added) {
             // Writing to a string cannot fail.
             let _ = writeln!(text, "add {}", watch.rule.line());

@@ -18,7 +18,7 @@ use alloc::format;
 use core::fmt::{self, Display, Write};
 use rayos_base::digest::{Hex, sha256};
 use rayos_base::fixed::{Table, Text};
-use rayos_base::json::Quoted;
+use rayos_base::json::JsonString;
 use rayos_base::log::Level;
 use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
@@ -217,7 +217,7 @@ impl Webhook {
         self.sending = None;
     }
 
-    pub fn waiting(&self) -> usize {
+    pub fn queued_count(&self) -> usize {
         self.waiting.len()
     }
 
@@ -241,16 +241,16 @@ impl AlertPayload<'_> {
     /// Writes the labels that identify the alert throughout its life: all but the severity.
     fn write_identity(&self, out: &mut dyn Write) -> fmt::Result {
         let AlertNotice { event, rule } = self.notice;
-        write!(out, "\"alertname\":{}", Quoted(&event.rule))?;
+        write!(out, "\"alertname\":{}", JsonString(&event.rule))?;
         for label in event.labels.split(',') {
             if let Some((key, value)) = label.split_once('=') {
-                write!(out, ",{}:{}", Quoted(key), Quoted(value))?;
+                write!(out, ",{}:{}", JsonString(key), JsonString(value))?;
             }
         }
         if self.node.is_some() && CLUSTER_WIDE.contains(&rule.measurement.as_str()) {
             return Ok(());
         }
-        write!(out, ",\"instance\":{}", Quoted(self.instance))?;
+        write!(out, ",\"instance\":{}", JsonString(self.instance))?;
         self.node
             .map_or(Ok(()), |node| write!(out, ",\"node\":\"{node}\""))
     }
@@ -278,15 +278,15 @@ impl Display for AlertPayload<'_> {
         let summary = Text::<160>::format(format_args!("{}", event.summary(rule)));
         let annotations = Text::<640>::format(format_args!(
             "{{\"summary\":{},\"description\":{}}}",
-            Quoted(&summary),
-            Quoted(&rule.text)
+            JsonString(&summary),
+            JsonString(&rule.text)
         ));
         let (starts_at, instance) = (self.time(event.since), self.instance);
         let digest = sha256(&[identity.as_bytes()]);
         write!(
             f,
             "{{\"version\":\"4\",\"groupKey\":{},\"truncatedAlerts\":0,\"status\":\"{status}\",",
-            Quoted(&identity)
+            JsonString(&identity)
         )?;
         write!(
             f,

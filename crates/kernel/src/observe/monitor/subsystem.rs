@@ -13,7 +13,7 @@ use rayos_http::Url;
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Storage", "Network", "Cluster"],
-    commands: &[commands::ROWS],
+    commands: &[commands::COMMANDS],
     limits: &[LIMITS],
     logs: &[LOG],
     ..SubsystemEntry::of(new)
@@ -50,7 +50,7 @@ impl Monitor {
         if core::mem::replace(&mut self.is_checked, true) {
             return;
         }
-        let watches = self.watcher.watches().iter();
+        let watches = self.watcher.rules().iter();
         for watch in watches.filter(|watch| watch.origin == RuleOrigin::Settings) {
             if let Some(reason) = RuleMetrics::look_up(cx, &watch.rule).unit_mismatch(&watch.rule) {
                 let name = &watch.rule.name;
@@ -101,7 +101,7 @@ impl Subsystem for Monitor {
             visit(&Measurement {
                 name: "alerts_active",
                 help: "Alerts that fire now.",
-                value: Value::Gauge(self.watcher.firing(severity) as u64),
+                value: Value::Gauge(self.watcher.firing_count(severity) as u64),
                 labels: &[("severity", severity.name())],
             });
         }

@@ -12,7 +12,7 @@ use crate::config::alert_rule::{
 };
 use crate::subsystem::KernelContext;
 use core::fmt::{self, Write};
-use rayos_base::closest::closest;
+use rayos_base::closest::closest_match;
 use rayos_base::fixed::{Full, Table, Text};
 use rayos_base::measurement::Measurement;
 use rayos_base::metric::Usage;
@@ -245,7 +245,7 @@ impl AlertEvaluator {
         self.evaluated_at = Some(now);
     }
 
-    pub fn watches(&self) -> &[ActiveRule] {
+    pub fn rules(&self) -> &[ActiveRule] {
         &self.watches
     }
 
@@ -262,7 +262,7 @@ impl AlertEvaluator {
     }
 
     /// How many alerts of that severity fire.
-    pub fn firing(&self, severity: Severity) -> usize {
+    pub fn firing_count(&self, severity: Severity) -> usize {
         let firing = self.series.iter().filter_map(AlertSeries::firing);
         firing.filter(|it| it.severity == severity).count()
     }
@@ -558,7 +558,7 @@ impl RuleMetrics {
         }
         self.suggestion = self
             .suggestion
-            .or(closest(measured, [it.name]).map(|_| it.name));
+            .or(closest_match(measured, [it.name]).map(|_| it.name));
     }
 
     /// A hint for the user if the metric does not currently exist.

@@ -182,7 +182,7 @@ impl BenchResults {
     ) {
         let percentiles = tables.measure(series, clock, grants);
         if series == Series::FirewallCheck {
-            self.fast_path = tables.firewall.fast_path();
+            self.fast_path = tables.firewall.fast_path_hits();
         }
         // The vector has capacity for every series.
         let _ = self.percentiles.push(percentiles);
@@ -201,7 +201,7 @@ impl BenchResults {
         let (of, to) = self.fast_path;
         report
             .fields("firewall, packets of a busy node")
-            .value("rules", workload::RULES)
+            .value("rules", workload::RULE_COUNT)
             .value("packets", to)
             .value("without_search_ratio", Value::Ratio { of, to });
     }
@@ -222,7 +222,7 @@ impl Tables {
             packets: core::array::from_fn(|_| workload::packet(0)),
             history: History::of(&metric),
             spans: SpanRecorder::new(0),
-            policy: Policy::filled(),
+            policy: Policy::with_full_table(),
             mesh: mesh::registry(),
             trail: AuditTrail::with_capacity(TRAIL_ENTRIES),
             signature: key.sign(SAMPLED),

@@ -14,7 +14,7 @@ const LEVEL: ArgumentKind = ArgumentKind::Number {
     max: OptimizeLevel::MAX,
 };
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Observe,
     "optimize",
     "trade processor time for speed, and measure fast paths",
@@ -73,18 +73,18 @@ fn profile(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
 
 fn stats(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let firewall = cx.get::<Network>().firewall();
-    let (without_search, checks) = firewall.fast_path();
+    let (without_search, checks) = firewall.fast_path_hits();
     let grants = cx.handlers.grants();
     let by_subject = Subject::all().flat_map(|subject| {
         let held = Capability::ALL.into_iter();
-        held.map(move |capability| grants.passes(subject, capability))
+        held.map(move |capability| grants.fast_pass_count(subject, capability))
     });
     let fast_checks: u64 = by_subject.sum();
     let looked_up = [
         CapabilityEventKind::CheckPass,
         CapabilityEventKind::CheckFail,
     ]
-    .map(|kind| grants.count(kind));
+    .map(|kind| grants.event_count(kind));
     let paths = [
         ("firewall", without_search, checks),
         (

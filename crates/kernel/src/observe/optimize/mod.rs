@@ -13,7 +13,7 @@ use rayos_base::time::{Duration, Instant};
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Network"],
-    commands: &[commands::ROWS],
+    commands: &[commands::COMMANDS],
     ..SubsystemEntry::of(|cx| {
         let mut optimizer = Box::new(Optimizer {
             level: OptimizeLevel::Cache,

@@ -12,7 +12,7 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 use core::panic::Location;
-use rayos_base::options::{self, Choice};
+use rayos_base::options::{self, OptionSpec};
 use rayos_base::profiler::Profiler;
 use rayos_base::quantity::parse_duration;
 use rayos_base::report::{Report, Value};
@@ -24,7 +24,7 @@ const NUMBER: ArgumentKind = ArgumentKind::Number {
     max: u64::MAX,
 };
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Observe,
     "profile",
     "show which functions keep the cores busy",
@@ -144,7 +144,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
 }
 
 /// The sampling rate and the duration.
-const OPTIONS: &[Choice<(u64, Option<Duration>)>] = choices! { it, word;
+const OPTIONS: &[OptionSpec<(u64, Option<Duration>)>] = choices! { it, word;
     "--rate" "1 to 1000 samples a second" =>
         it.0 = word.trim_end_matches("Hz").parse().ok().filter(|hz| (1..=RATE_MAX).contains(hz))?;
     "--for" "a number with a unit, such as 10s" => it.1 = Some(parse_duration(word).filter(|it| *it > Duration::ZERO)?);
@@ -245,7 +245,7 @@ fn hotspots(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), 
         columns![self_ratio total_ratio samples function],
     );
     for spot in spots.iter().take(HOTSPOTS_SHOWN) {
-        let name = names.of(spot.function);
+        let name = names.name_of(spot.function);
         table.row(cells! {
             ratio(spot.self_samples, samples), ratio(spot.total, samples), spot.self_samples, format_args!("{name}")
         });
@@ -281,7 +281,7 @@ fn tree(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
     let mut next = Some((0, 0, false));
     while let Some((node, indent, has_siblings)) = next {
         if node > 0 {
-            let name = names.of(tree.nodes[node].function);
+            let name = names.name_of(tree.nodes[node].function);
             let own = tree.nodes[node].self_samples;
             table.row(cells! {
                 ratio(totals[node], tree.samples), ratio(own, tree.samples), totals[node],
@@ -335,7 +335,7 @@ fn differences(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(
         columns![before_ratio after_ratio noise_ratio change function],
     );
     for it in differences.iter().take(HOTSPOTS_SHOWN.max(significant)) {
-        let name = names.of(it.function);
+        let name = names.name_of(it.function);
         let noise = Value::Ratio {
             of: it.noise.unsigned_abs(),
             to: SHARE_SCALE.unsigned_abs(),
@@ -357,7 +357,7 @@ const fn change_of(difference: &ProfileDifference) -> &'static str {
 }
 
 pub fn is_allocator_frame(names: Symbolizer, frame: u32) -> bool {
-    let name = names.of(frame).to_string();
+    let name = names.name_of(frame).to_string();
     ALLOCATOR_PREFIXES
         .iter()
         .any(|start| name.starts_with(start))
@@ -406,7 +406,7 @@ pub fn threads_and_jobs(_: &Call, cx: &KernelContext, report: &mut Report) -> Re
     for JobSite { location, waits } in sites {
         let (file, line) = file_and_line(location);
         table.row(cells! {
-            format_args!("{file}:{line}"), waits.count(), waits.sum(), waits.per_mille(990),
+            format_args!("{file}:{line}"), waits.count(), waits.sum(), waits.quantile_per_mille(990),
             waits.longest()
         });
     }
@@ -443,7 +443,7 @@ pub fn memory(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
         columns![size_bytes share_ratio function],
     );
     for spot in spots.iter().take(HOTSPOTS_SHOWN) {
-        let name = names.of(spot.function);
+        let name = names.name_of(spot.function);
         let bytes = u64::from(spot.self_samples) * KIB;
         table.row(cells! { bytes, ratio(spot.self_samples, tree.samples), format_args!("{name}") });
     }

@@ -12,7 +12,7 @@ use rayos_platform::memory::control::{AllocationSite, HeapError, control};
 
 const UNCHECKED: &str = "the heap is not checked; boot with heap-debug=check";
 
-pub const ROWS: CommandTable = &[
+pub const COMMANDS: CommandTable = &[
     extend_command(
         "mem",
         actions! {
@@ -52,8 +52,8 @@ fn sums(
     }
     let name = |call| match names.source(call) {
         _ if call == 0 => "unknown".into(),
-        Some((file, line)) => format!("{} ({file}:{line})", names.of(call)),
-        None => format!("{}", names.of(call)),
+        Some((file, line)) => format!("{} ({file}:{line})", names.name_of(call)),
+        None => format!("{}", names.name_of(call)),
     };
     Ok(sums
         .into_iter()

@@ -28,7 +28,7 @@ limits! {
 }
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
-    commands: &[commands::ROWS, heap::ROWS],
+    commands: &[commands::COMMANDS, heap::COMMANDS],
     limits: &[LIMITS],
     routes: &[commands::PPROF_ROUTE],
     ..SubsystemEntry::of(|cx| Box::new(Profiles::new(cx)))
@@ -223,7 +223,7 @@ fn cores(cx: &KernelContext) -> (u64, Duration) {
     let cpu = cx.cpu();
     let online = cpu.cores.iter().filter(|core| core.is_online);
     online.fold((0, Duration::ZERO), |(count, busy), core| {
-        (count + 1, busy.plus(core.busy))
+        (count + 1, busy.saturating_add(core.busy))
     })
 }
 

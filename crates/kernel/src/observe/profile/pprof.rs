@@ -86,7 +86,7 @@ fn write(
     for (index, spot) in spots.iter().enumerate() {
         let (number, string) = (index as u64 + 1, (STRINGS.len() + 2 * index) as u64);
         let (file, line) = names.source(spot.function).unwrap_or_default();
-        out.text(field::STRING, &format!("{}", names.of(spot.function)))?;
+        out.text(field::STRING, &format!("{}", names.name_of(spot.function)))?;
         out.text(field::STRING, file)?;
         out.message(field::FUNCTION, |out| {
             out.uint(1, number)?;

@@ -167,7 +167,7 @@ pub struct Symbolizer(pub Option<Symbols<'static>>);
 
 impl Symbolizer {
     /// Displays a function's name, or else its address.
-    pub fn of(self, function: u32) -> impl fmt::Display {
+    pub fn name_of(self, function: u32) -> impl fmt::Display {
         let address = address_of(function);
         fmt::from_fn(
             move |f| match self.0.and_then(|it| it.function_at(address)) {
@@ -225,7 +225,13 @@ impl LazyLines for FoldedStacks {
         for level in (0..depth).rev() {
             if let Some(node) = callers.clone().nth(level) {
                 // The separator also occurs in types such as `[u8; 4]`.
-                f.write_str(&self.names.of(node.function).to_string().replace(';', ","))?;
+                f.write_str(
+                    &self
+                        .names
+                        .name_of(node.function)
+                        .to_string()
+                        .replace(';', ","),
+                )?;
                 f.write_str(if level > 0 { ";" } else { "" })?;
             }
         }

@@ -30,7 +30,7 @@ const REQUESTS_DEFAULT: u64 = 20;
 
 const PERCENT: Argument = required("PERCENT", ArgumentKind::Number { min: 0, max: 100 });
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Observe,
     "trace",
     "show requests, and where their time went",
@@ -56,7 +56,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         .value("traces_max_per_s", spans.sampler.traces_per_second())
         .value("spans_live", spans.live().count())
         .value("spans_kept", spans.ended().1.count())
-        .count("spans_ended", spans.written());
+        .count("spans_ended", spans.ended_count());
     report.fields("requests").counters(spans.counts());
     Ok(())
 }
@@ -89,7 +89,8 @@ fn latency(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
     let mut table = report.table("latency", columns);
     for latency in cx.spans.latencies() {
         let times = &latency.times;
-        let [p50, p90, p99, p999] = [500, 900, 990, 999].map(|share| times.per_mille(share));
+        let [p50, p90, p99, p999] =
+            [500, 900, 990, 999].map(|share| times.quantile_per_mille(share));
         let ended = cx.spans.ended().1;
         let retained = ended.filter(|span| span.name == latency.name);
         let slowest = retained.max_by_key(|span| span.duration());
@@ -157,7 +158,7 @@ fn find(digits: &str, spans: &SpanRecorder) -> Result<TraceId, Failure> {
     let mut matching = all
         .map(|span| span.context.trace)
         .filter(|trace| trace.text().starts_with(digits));
-    let digits = shown(digits);
+    let digits = excerpt(digits);
     let Some(trace) = matching.next() else {
         return Err(Failure::new(format_args!(
             "no trace here begins with {digits}; see trace spans, or give all 32 digits"
@@ -184,7 +185,8 @@ impl AlignedSpan<'_> {
 
     /// The span's end, or its start if it is still open.
     pub fn end(&self) -> Duration {
-        self.start.plus(self.duration().unwrap_or_default())
+        self.start
+            .saturating_add(self.duration().unwrap_or_default())
     }
 }
 
@@ -303,7 +305,7 @@ const DATA: &[&str] = columns![
 ];
 
 fn add_data(aligned: &[AlignedSpan<'_>], report: &mut Report) {
-    let mut table = report.data("tree", DATA);
+    let mut table = report.data_table("tree", DATA);
     for it in aligned {
         let span = it.span;
         let id = format_args!("{}", span.id);
@@ -341,7 +343,7 @@ fn events(it: &AlignedSpan<'_>) -> String {
     let mut text = String::new();
     for (name, at) in &it.span.events {
         let since = at.since(it.span.start);
-        let _ = writeln!(text, "{} {name}", it.start.plus(since).as_nanos());
+        let _ = writeln!(text, "{} {name}", it.start.saturating_add(since).as_nanos());
     }
     text
 }

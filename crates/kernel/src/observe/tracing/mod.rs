@@ -2,4 +2,4 @@
 
 mod commands;
 
-pub use commands::ROWS;
+pub use commands::COMMANDS;

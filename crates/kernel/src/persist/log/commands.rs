@@ -4,7 +4,7 @@ use crate::persist::limits::CHRONICLE_SHOWN_MAX;
 use crate::persist::log::PersistentLog;
 use crate::persist::log::{self, LogQuery, LogQueryRequest};
 use crate::security::Security;
-use crate::security::audit::{AuditTrail, Kind, Level, Outcome as AuditOutcome, VERIFY_LIMIT};
+use crate::security::audit::{AuditTrail, Kind, Level, Outcome as AuditOutcome, VERIFY_TIMEOUT};
 use crate::storage::Storage;
 use crate::storage::commands::files::is_ready;
 use crate::subsystem::*;
@@ -19,13 +19,13 @@ const COUNT: ArgumentKind = ArgumentKind::Number {
     max: CHRONICLE_SHOWN_MAX as u64,
 };
 
-pub const ROWS: CommandTable = &[
+pub const COMMANDS: CommandTable = &[
     command(
         Group::Observe,
         "log-previous",
         "show the kernel log of the previous boot, and why it ended",
         "The log is read from disk. A panic is known unless the machine was switched off since then; log panic shows its whole report.",
-        &[only(&[], AUDIT, change(previous))],
+        &[sole_action(&[], AUDIT, change(previous))],
     ),
     command(
         Group::Security,
@@ -111,7 +111,7 @@ fn earlier(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult 
 /// Runs a query and shows its result.
 pub fn read(request: LogQueryRequest) -> CommandOutcome {
     CommandOutcome::wait(log::TIMEOUT, async move |mut cx| {
-        cx.until(is_ready).await;
+        cx.wait_until(is_ready).await;
         let query = cx
             .request(|kernel, reply| begin(kernel, request, reply))
             .await?;
@@ -144,7 +144,7 @@ fn report_verification(trail: &AuditTrail, report: &mut Report) {
     fields
         .value("entries", verified.map(|verified| verified.entries))
         .value("slices", last.map(|last| last.slices))
-        .count("with_findings", verification.findings());
+        .count("with_findings", verification.failure_count());
 }
 
 fn report_anchors(trail: &AuditTrail, report: &mut Report) {
@@ -175,8 +175,8 @@ fn report_counts<'n>(
 }
 
 fn verify(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
-    Ok(CommandOutcome::wait(VERIFY_LIMIT, async |mut cx| {
-        cx.until(is_ready).await;
+    Ok(CommandOutcome::wait(VERIFY_TIMEOUT, async |mut cx| {
+        cx.wait_until(is_ready).await;
         let has_disk = cx.with(|kernel, _| kernel.get::<Storage>().system_disk.logs().is_some());
         let on_disk = match has_disk {
             true => Some(
@@ -207,7 +207,7 @@ fn previous(_: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResu
         return Ok(read(LogQueryRequest::Messages));
     };
     Ok(CommandOutcome::wait(log::TIMEOUT, async move |mut cx| {
-        cx.until(is_ready).await;
+        cx.wait_until(is_ready).await;
         if let Ok(receiver) =
             cx.start_request(|kernel, reply| begin(kernel, LogQueryRequest::Messages, reply))
         {

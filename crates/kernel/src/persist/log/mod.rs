@@ -112,9 +112,10 @@ impl PersistentLog {
         let is_durable = |log: &Log| !log.is_recovering() && (!log.is_open() || log.is_flushed());
         is_durable(logs.get(&LogArea::AUDIT))
             && is_durable(logs.get(&LogArea::MESSAGES))
-            && !(logs.get(&LogArea::AUDIT).is_open() && self.trail.next() < trail.head().entries)
+            && !(logs.get(&LogArea::AUDIT).is_open()
+                && self.trail.next_number() < trail.head().entries)
             && !(logs.get(&LogArea::MESSAGES).is_open()
-                && self.messages.next() < messages.view().written)
+                && self.messages.next_number() < messages.view().written)
     }
 
     fn complete_query(&mut self) {
@@ -154,15 +155,15 @@ fn range(
     let (is_known, records) = match request {
         LogQueryRequest::Trail { count } => (
             trail.boot().is_some(),
-            trail.earlier(logs.get(&LogArea::AUDIT), count),
+            trail.earlier_range(logs.get(&LogArea::AUDIT), count),
         ),
         LogQueryRequest::Messages => (
             messages.is_replayed(),
-            messages.earlier(logs.get(&LogArea::MESSAGES)),
+            messages.previous_boot_range(logs.get(&LogArea::MESSAGES)),
         ),
         LogQueryRequest::Check => {
             let log = logs.get(&LogArea::AUDIT);
-            let records = (log.first_lsn(), log.durable().through());
+            let records = (log.first_lsn(), log.durable().last_lsn());
             (log.is_open(), Some(records))
         }
     };
@@ -324,12 +325,12 @@ impl KernelLogWriter {
     }
 
     /// The number of the next message to write.
-    pub const fn next(&self) -> u64 {
+    pub const fn next_number(&self) -> u64 {
         self.next
     }
 
     /// The newest messages of the boot before this one.
-    pub fn earlier(&self, log: &Log) -> Option<(Lsn, Lsn)> {
+    pub fn previous_boot_range(&self, log: &Log) -> Option<(Lsn, Lsn)> {
         let last = self.last?;
         let shown = last.last.0.saturating_sub(CHRONICLE_SHOWN_MAX as u64 - 1);
         // The oldest may have been overwritten since.
@@ -511,17 +512,17 @@ impl AuditTrailWriter {
 
     /// Whether `step` can make progress.
     pub fn is_due(&self, log: &Log, trail: &AuditTrail) -> bool {
-        let has_more = self.current.is_none() || self.next() < trail.head().entries;
+        let has_more = self.current.is_none() || self.next_number() < trail.head().entries;
         log.is_open() && has_more && !self.is_blocked
     }
 
     /// The number of the next entry to write.
-    pub fn next(&self) -> u64 {
+    pub fn next_number(&self) -> u64 {
         self.current.map_or(0, |current| current.at.entries)
     }
 
     /// The newest `count` records of earlier boots.
-    pub fn earlier(&self, log: &Log, count: u64) -> Option<(Lsn, Lsn)> {
+    pub fn earlier_range(&self, log: &Log, count: u64) -> Option<(Lsn, Lsn)> {
         let end = self.current?.lsn.0;
         let first = log.first_lsn().0.max(end.saturating_sub(count));
         (first < end).then(|| (Lsn(first), Lsn(end - 1)))

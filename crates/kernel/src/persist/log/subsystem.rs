@@ -10,7 +10,7 @@ use rayos_wal::LogArea;
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Security", "Storage"],
-    commands: &[super::commands::ROWS],
+    commands: &[super::commands::COMMANDS],
     logs: &[LogArea::AUDIT, LogArea::MESSAGES],
     limits: &[crate::persist::limits::LIMITS],
     ..SubsystemEntry::of(|_| Box::<PersistentLog>::default())

@@ -8,7 +8,7 @@
 use super::AuditTrail;
 use super::entry::{Kind, Level, Outcome, TrailEvent, Verb};
 use crate::handlers::limits::DEVICE_AUDIT_MAX;
-use crate::handlers::{AuditEvent, AuditRecord, DENIALS_MERGED_WITHIN, DeviceHandlers, QuotaKind};
+use crate::handlers::{AuditEvent, AuditRecord, DENIAL_MERGE_WINDOW, DeviceHandlers, QuotaKind};
 use core::fmt;
 use rayos_base::fixed::Vec;
 use rayos_base::subject::Subject;
@@ -158,7 +158,7 @@ impl DeviceCursor {
     fn watch(&mut self, record: &AuditRecord) {
         let open = OpenRecord {
             number: record.number,
-            until: record.at + DENIALS_MERGED_WITHIN,
+            until: record.at + DENIAL_MERGE_WINDOW,
             copied: times(record),
         };
         // If the list is full, the handlers have overwritten records too. The repeats are then missing from

@@ -3,7 +3,7 @@
 use super::entry::{AuditEntry, Kind, Level, Outcome, Verb};
 use alloc::string::String;
 use rayos_base::failure::Failure;
-use rayos_base::options::{self, Choice};
+use rayos_base::options::{self, OptionSpec};
 use rayos_base::quantity::parse_duration;
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
@@ -24,7 +24,7 @@ pub struct AuditFilter {
 }
 
 /// Clauses offered by tab completion.
-pub const OFFERED: &[&str] = &[
+pub const COMPLETIONS: &[&str] = &[
     "kind=security",
     "kind=performance",
     "kind=system",
@@ -44,7 +44,7 @@ pub const OFFERED: &[&str] = &[
     "since=10m",
 ];
 
-const CLAUSES: &[Choice<AuditFilter>] = choices! { it, word;
+const CLAUSES: &[OptionSpec<AuditFilter>] = choices! { it, word;
     "kind=" Kind::ONE_OF => it.kind = Some(Kind::parse(word)?);
     "level=" Level::ONE_OF => it.level = Some(Level::parse(word)?);
     "level>=" Level::ONE_OF => it.level_min = Some(Level::parse(word)?);

@@ -27,10 +27,10 @@ pub use entry::{
     AuditEntry, AuditObject, AuditText, ChainLink, Kind, Level, Outcome, TrailEvent, Verb,
 };
 pub use export::{BaseLine, EntryLine, HeadLine};
-pub use filter::{AuditFilter, OFFERED as FILTERS_OFFERED};
+pub use filter::{AuditFilter, COMPLETIONS as FILTER_COMPLETIONS};
 pub use verify::{
-    ChainCheck, ChainFinding, ChainSource, IntactChain, LIMIT as VERIFY_LIMIT, LinkedEntry, Tamper,
-    VERIFY_PERIOD, Verification, VerificationResult, verify,
+    ChainCheck, ChainFinding, ChainSource, IntactChain, LinkedEntry, Tamper, VERIFY_PERIOD,
+    VERIFY_TIMEOUT, Verification, VerificationResult, verify,
 };
 
 use crate::handlers::DeviceHandlers;
@@ -43,12 +43,12 @@ use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 
 /// Identical events within this window are merged.
-pub const MERGE_WITHIN: Duration = Duration::from_secs(1);
+pub const MERGE_WINDOW: Duration = Duration::from_secs(1);
 
 pub struct AuditTrail {
     chain: AuditChain,
     counts: AuditCounts,
-    repeats: Repeats,
+    repeats: RepeatMerger,
     anchors: Anchors,
     devices: DeviceCursor,
     verification: Verification,
@@ -81,7 +81,7 @@ impl AuditTrail {
         Self {
             chain,
             counts: AuditCounts::default(),
-            repeats: Repeats::default(),
+            repeats: RepeatMerger::default(),
             anchors: Anchors::default(),
             devices: DeviceCursor::default(),
             verification: Verification::default(),
@@ -98,7 +98,7 @@ impl AuditTrail {
             return number;
         }
         let number = self.seal(now, &event);
-        self.repeats.open(now, &event, number);
+        self.repeats.open_window(now, &event, number);
         number
     }
 
@@ -355,7 +355,7 @@ impl ChainSource for AuditChain {
 }
 
 #[derive(Default)]
-pub struct Repeats {
+pub struct RepeatMerger {
     open: Table<Repeat, AUDIT_REPEATS_MAX>,
 }
 
@@ -369,7 +369,7 @@ struct Repeat {
     times: u32,
 }
 
-impl Repeats {
+impl RepeatMerger {
     /// Counts a repeat and returns the entry number of the first occurrence; `None` if the event is not a repeat.
     pub fn merge(&mut self, now: Instant, event: &TrailEvent) -> Option<u64> {
         let mut open = self.open.iter_mut();
@@ -381,11 +381,11 @@ impl Repeats {
     }
 
     /// Starts merging repeats of an event that has just been recorded.
-    pub fn open(&mut self, now: Instant, event: &TrailEvent, number: u64) {
+    pub fn open_window(&mut self, now: Instant, event: &TrailEvent, number: u64) {
         if matches!(event.outcome, Outcome::Denied | Outcome::Failed) {
             let repeat = Repeat {
                 event: *event,
-                until: now + MERGE_WITHIN,
+                until: now + MERGE_WINDOW,
                 number,
                 times: 0,
             };

@@ -25,7 +25,7 @@ pub const VERIFY_PERIOD: Duration = Duration::from_secs(300);
 /// The first automatic verification, after boot.
 const VERIFY_FIRST: Duration = Duration::from_secs(1);
 /// The time limit of an `audit verify`.
-pub const LIMIT: Duration = Duration::from_secs(30);
+pub const VERIFY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A chain to verify: in memory, or in an export.
 pub trait ChainSource {
@@ -112,11 +112,11 @@ pub struct ChainCheck {
 
 impl ChainCheck {
     pub fn new(source: &dyn ChainSource) -> Self {
-        Self::from(0, source.base())
+        Self::starting_at(0, source.base())
     }
 
     /// Starts at entry `index`, which must continue from `at`.
-    pub const fn from(index: usize, at: ChainLink) -> Self {
+    pub const fn starting_at(index: usize, at: ChainLink) -> Self {
         Self {
             index,
             at,
@@ -137,7 +137,7 @@ impl ChainCheck {
             // The next entry itself was evicted: continue at the new first entry.
             None => {
                 let checked = self.checked;
-                *self = Self::from(0, base);
+                *self = Self::starting_at(0, base);
                 self.checked = checked;
             }
         }
@@ -364,7 +364,7 @@ impl Verification {
     }
 
     /// Failed verifications.
-    pub const fn findings(&self) -> u64 {
+    pub const fn failure_count(&self) -> u64 {
         self.findings
     }
 

@@ -1,7 +1,7 @@
 //! `audit`: searches, verifies and exports the audit trail.
 
 use crate::security::Security;
-use crate::security::audit::FILTERS_OFFERED;
+use crate::security::audit::FILTER_COMPLETIONS;
 use crate::security::audit::{AuditEntry, AuditFilter, SealedEntry};
 use crate::subsystem::*;
 use rayos_base::digest::Hex;
@@ -19,9 +19,9 @@ const NUMBER: ArgumentKind = ArgumentKind::Number {
     max: u64::MAX,
 };
 const CLAUSES: ArgumentKind =
-    ArgumentKind::Phrase(|_, offer| FILTERS_OFFERED.iter().for_each(|word| offer(word)));
+    ArgumentKind::Phrase(|_, offer| FILTER_COMPLETIONS.iter().for_each(|word| offer(word)));
 
-pub const ROWS: CommandTable = &[extend_command(
+pub const COMMANDS: CommandTable = &[extend_command(
     "audit",
     actions! {
         "tail" [optional("COUNT", COUNT)] "show the newest entries", AUDIT, read_only(tail);

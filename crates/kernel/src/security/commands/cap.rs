@@ -8,7 +8,7 @@ use rayos_base::capability::{
     GrantChange, GrantError, GrantRequest, Grants, PortRange, Right,
 };
 use rayos_base::fixed::Text;
-use rayos_base::options::{self, Choice};
+use rayos_base::options::{self, OptionSpec};
 use rayos_base::quantity::{Quantity, parse_duration};
 use rayos_base::report::{Report, Value};
 use rayos_base::subject::Subject;
@@ -30,7 +30,7 @@ const NUMBER: ArgumentKind = ArgumentKind::Number {
     max: u64::MAX,
 };
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Security,
     "cap",
     "show, grant, delegate and revoke capabilities",
@@ -92,7 +92,7 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
             "delegations",
             rights().filter(|right| right.source.is_some()).count() as u64,
         )
-        .count("changes_refused", grants.refused());
+        .count("changes_refused", grants.refused_count());
     let columns = columns![subject standing for_a_time policy];
     let mut table = report.table("subjects", columns);
     for &subject in grants.subjects() {
@@ -209,7 +209,7 @@ fn apply(call: &Call, cx: &mut KernelContext, change: &GrantChange) -> CommandRe
     let changed = cx.handlers.grants_mut().apply(now, call.subject, change);
     changed.map_err(GrantError::reason)?;
     // The policy must apply to a tenant as soon as it gets its first right.
-    cx.with(|security: &mut Security, cx| security.enforce(&mut cx.handlers));
+    cx.with(|security: &mut Security, cx| security.sync_masks(&mut cx.handlers));
     Ok(CommandOutcome::Done)
 }
 
@@ -254,7 +254,7 @@ fn audit(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
         .count("forgotten", grants.events_dropped());
     let mut table = report.table("totals since boot", columns![event times]);
     for kind in CapabilityEventKind::ALL {
-        table.row(cells! { kind.name(), grants.count(kind) });
+        table.row(cells! { kind.name(), grants.event_count(kind) });
     }
     let columns = columns![at_ns event subject capabilities right by times];
     let mut table = report.table("latest events", columns);
@@ -270,7 +270,7 @@ fn audit(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
     let mut table = report.table("fast checks passed", columns![subject capability times]);
     for &subject in grants.subjects() {
         for capability in Capability::ALL {
-            let times = grants.passes(subject, capability);
+            let times = grants.fast_pass_count(subject, capability);
             if times > 0 {
                 table.row(cells! { format_args!("{subject}"), capability.name(), times });
             }
@@ -282,7 +282,10 @@ fn audit(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
 type ParseResult<T> = Result<T, Failure>;
 
 fn invalid(what: &'static str, word: &str, usage: &'static str) -> Failure {
-    Failure::malformed(format_args!("invalid {what} \"{}\"; {usage}", shown(word)))
+    Failure::malformed(format_args!(
+        "invalid {what} \"{}\"; {usage}",
+        excerpt(word)
+    ))
 }
 
 /// Parses `SUBJECT CAPABILITIES TTL [CONSTRAINT...]`.
@@ -332,10 +335,10 @@ fn parse_ttl(word: &str) -> ParseResult<Duration> {
     parse_duration(word).ok_or_else(|| invalid("time to live", word, usage))
 }
 
-const CONSTRAINTS: &[Choice<Constraints>] = choices! { it, word;
+const CONSTRAINTS: &[OptionSpec<Constraints>] = choices! { it, word;
     "ports=" "PORT or FIRST-LAST" => it.ports = Some(parse_ports(word)?);
     "bandwidth=" "bytes per second above 0, such as 1MiB" =>
-        it.bandwidth_bytes_per_s = Some(NonZeroU64::new(Quantity::parse(word, Unit::Bytes)?.whole()?)?);
+        it.bandwidth_bytes_per_s = Some(NonZeroU64::new(Quantity::parse(word, Unit::Bytes)?.integer_part()?)?);
     "concurrency=" "a number above 0" => it.concurrency = Some(word.parse().ok()?);
 };
 

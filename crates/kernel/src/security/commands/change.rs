@@ -10,7 +10,7 @@ use rayos_policy::parser::offer_next;
 use rayos_policy::parser::parse_rule;
 use rayos_policy::{
     CapabilityBits, Label, Name, NewContext, ObjectName, Owner, PermissionMode, PolicyChange,
-    PolicySyntaxError, SensitivityLevel, is_context_name, shown,
+    PolicySyntaxError, SensitivityLevel, excerpt, is_context_name,
 };
 
 const CAPABILITY: ArgumentKind = ArgumentKind::Keyword(&Capability::NAMES);
@@ -25,7 +25,7 @@ const NUMBER: ArgumentKind = ArgumentKind::Number {
     max: POLICY_RULES_MAX as u64,
 };
 
-pub const ROWS: CommandTable = &[extend_command(
+pub const COMMANDS: CommandTable = &[extend_command(
     "security",
     actions! {
         "label set" [
@@ -101,7 +101,7 @@ fn apply(cx: &mut KernelContext, change: PolicyChange) -> CommandResult {
     let policy = &mut cx.get_mut::<Security>().policy;
     policy.apply(change)?;
     // Apply the changed policy to device operations at once.
-    cx.with(|security: &mut Security, cx| security.enforce(&mut cx.handlers));
+    cx.with(|security: &mut Security, cx| security.sync_masks(&mut cx.handlers));
     Ok(CommandOutcome::Done)
 }
 
@@ -138,12 +138,12 @@ fn set_label(call: &Call, cx: &mut KernelContext, report: &mut Report) -> Comman
         level: read_level(call, 1),
         owner: match call.text(2) {
             Some(word) => Owner::parse(word)
-                .ok_or_else(|| malformed(PolicySyntaxError::NotAnOwner(shown(word))))?,
+                .ok_or_else(|| malformed(PolicySyntaxError::NotAnOwner(excerpt(word))))?,
             None => before.owner,
         },
         mode: match call.text(3) {
             Some(word) => PermissionMode::parse(word)
-                .ok_or_else(|| malformed(PolicySyntaxError::NotAMode(shown(word))))?,
+                .ok_or_else(|| malformed(PolicySyntaxError::NotAMode(excerpt(word))))?,
             None => before.mode,
         },
     };
@@ -228,6 +228,6 @@ fn read_context(call: &Call, index: usize) -> Result<Name, Failure> {
     let word = call.text(index).unwrap_or_default();
     match is_context_name(word) {
         true => Ok(Name::truncated(word)),
-        false => Err(malformed(PolicySyntaxError::NotAContextName(shown(word)))),
+        false => Err(malformed(PolicySyntaxError::NotAContextName(excerpt(word)))),
     }
 }

@@ -8,7 +8,7 @@ use rayos_base::report::Value;
 use rayos_base::subject::Subject;
 use rayos_policy::{
     ContextId, DecisionReason, Explanation, Object, ObjectName, PermissionMode, Policy,
-    PolicySyntaxError, SecurityContext, Verb, shown,
+    PolicySyntaxError, SecurityContext, Verb, excerpt,
 };
 
 const VERB: ArgumentKind = ArgumentKind::Keyword(&Verb::NAMES);
@@ -16,7 +16,7 @@ const VERB: ArgumentKind = ArgumentKind::Keyword(&Verb::NAMES);
 /// Shows the result of every stage, not only of the one that decides.
 const WHY: ArgumentKind = ArgumentKind::Keyword(&["--why"]);
 
-pub const ROWS: CommandTable = &[extend_command(
+pub const COMMANDS: CommandTable = &[extend_command(
     "security",
     actions! {
         "check" [
@@ -63,12 +63,12 @@ pub fn malformed(error: PolicySyntaxError) -> Failure {
 fn read_subject(policy: &Policy, word: &str) -> Result<ContextId, Failure> {
     let subject = Subject::parse(word).map(|subject| policy.context_of(subject));
     let id = subject.or_else(|| policy.find_context(word));
-    id.ok_or_else(|| malformed(PolicySyntaxError::UnknownSubject(shown(word))))
+    id.ok_or_else(|| malformed(PolicySyntaxError::UnknownSubject(excerpt(word))))
 }
 
 pub fn read_object(word: &str) -> Result<ObjectName, Failure> {
     let object = ObjectName::parse(word);
-    object.ok_or_else(|| malformed(PolicySyntaxError::NotAnObject(shown(word))))
+    object.ok_or_else(|| malformed(PolicySyntaxError::NotAnObject(excerpt(word))))
 }
 
 struct CheckedAccess<'a> {

@@ -6,7 +6,7 @@ use crate::subsystem::*;
 use rayos_base::report::Report;
 use rayos_base::report::Value;
 
-pub const ROWS: CommandTable = &[extend_command(
+pub const COMMANDS: CommandTable = &[extend_command(
     "audit",
     actions! {
         "compliance" [] "show the compliance requirements and their violations", READ_ONLY, read_only(run);

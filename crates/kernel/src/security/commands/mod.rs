@@ -11,13 +11,13 @@ pub mod tpm;
 
 use crate::subsystem::CommandTable;
 
-pub const ROWS: &[CommandTable] = &[
-    policy::ROWS,
-    check::ROWS,
-    change::ROWS,
-    cap::ROWS,
-    tpm::ROWS,
-    audit::ROWS,
-    compliance::ROWS,
-    tamper::ROWS,
+pub const COMMANDS: &[CommandTable] = &[
+    policy::COMMANDS,
+    check::COMMANDS,
+    change::COMMANDS,
+    cap::COMMANDS,
+    tpm::COMMANDS,
+    audit::COMMANDS,
+    compliance::COMMANDS,
+    tamper::COMMANDS,
 ];

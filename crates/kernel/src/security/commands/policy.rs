@@ -9,7 +9,7 @@ use rayos_base::report::Value;
 use rayos_base::subject::Subject;
 use rayos_policy::{ContextId, Effect, Label, ObjectClass, Policy, PolicyStage, PolicyTable};
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Security,
     "security",
     "show and change the security policy",

@@ -10,7 +10,7 @@ const NUMBER: ArgumentKind = ArgumentKind::Number {
     max: u64::MAX,
 };
 
-pub const ROWS: CommandTable = &[extend_command(
+pub const COMMANDS: CommandTable = &[extend_command(
     "debug",
     actions! {
         "audit change" [required("NUMBER", NUMBER)] "change the text of an audit entry",

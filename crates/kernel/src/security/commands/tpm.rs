@@ -18,7 +18,7 @@ const OFFSET: ArgumentKind = ArgumentKind::Number {
     max: EVENT_LOG_BYTES_MAX as u64,
 };
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Security,
     "tpm",
     "show the measured boot, and get quotes from the TPM",
@@ -70,7 +70,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
     report
         .fields("event log")
         .count("events", log.len() as u64)
-        .count("firmware_events", log.firmware_events() as u64)
+        .count("firmware_events", log.firmware_event_count() as u64)
         .text("firmware_log", measured.firmware_log_name())
         .count("bytes", log.bytes().len() as u64)
         .count("refused", log.refused());
@@ -144,15 +144,18 @@ fn quote(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
 }
 
 fn request(wanted: TpmRequest) -> CommandResult {
-    Ok(CommandOutcome::wait(request::LIMIT, async move |mut cx| {
-        let response = cx.request(|kernel, reply| request_tpm(kernel, wanted, reply));
-        let response = response.await?;
-        cx.with(|kernel, report| {
-            let measured = &kernel.get::<Security>().measured;
-            measured.report(&response, report);
-        });
-        Ok(())
-    }))
+    Ok(CommandOutcome::wait(
+        request::TPM_TIMEOUT,
+        async move |mut cx| {
+            let response = cx.request(|kernel, reply| request_tpm(kernel, wanted, reply));
+            let response = response.await?;
+            cx.with(|kernel, report| {
+                let measured = &kernel.get::<Security>().measured;
+                measured.report(&response, report);
+            });
+            Ok(())
+        },
+    ))
 }
 
 fn nv_record(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {

@@ -248,7 +248,7 @@ impl MeasuredBoot {
             }
         }
         // Extends that are not logged cannot be replayed, so log and PCRs will never match.
-        if is_tpm && self.initial_pcrs != Some(self.log.expected().shown()) {
+        if is_tpm && self.initial_pcrs != Some(self.log.expected_pcrs().shown()) {
             self.unattested_reason = Some(UNLOGGED_EVENTS);
             self.warning = Some(Text::truncated(UNLOGGED_EVENTS));
         }
@@ -266,16 +266,13 @@ impl MeasuredBoot {
 
     fn measure_settings(&mut self, now: Instant) {
         let line = self.inputs.command_line;
-        self.measure_required(
-            now,
-            Measurement::of(pcr::CONFIGURATION, "command-line", &line),
-        );
+        self.measure_required(now, Measurement::of(pcr::PCR_CONFIG, "command-line", &line));
         let token = match &self.inputs.token {
             Some(fingerprint) => Measurement::new(
-                pcr::CONFIGURATION,
+                pcr::PCR_CONFIG,
                 format_args!("rayos token fingerprint={}", Hex(fingerprint)),
             ),
-            None => Measurement::new(pcr::CONFIGURATION, format_args!("rayos token none")),
+            None => Measurement::new(pcr::PCR_CONFIG, format_args!("rayos token none")),
         };
         self.measure_required(now, token.ending(MeasuredPhase::Configuration));
     }
@@ -287,11 +284,12 @@ impl MeasuredBoot {
 
     /// Measures the kernel's code, and everything that has waited for it.
     pub fn on_code(&mut self, now: Instant, code: &SizedDigest, policy: &Policy) {
-        self.measure_required(now, Measurement::of(pcr::KERNEL, "kernel-code", code));
-        let data = Measurement::of_optional(pcr::KERNEL, "kernel-data", self.inputs.data.as_ref());
+        self.measure_required(now, Measurement::of(pcr::PCR_KERNEL, "kernel-code", code));
+        let data =
+            Measurement::of_optional(pcr::PCR_KERNEL, "kernel-data", self.inputs.data.as_ref());
         self.measure_required(now, data.ending(MeasuredPhase::Kernel));
         let ramdisk =
-            Measurement::of_optional(pcr::RAMDISK, "ramdisk", self.inputs.ramdisk.as_ref());
+            Measurement::of_optional(pcr::PCR_RAMDISK, "ramdisk", self.inputs.ramdisk.as_ref());
         self.measure_required(now, ramdisk.ending(MeasuredPhase::Ramdisk));
         self.policy = self.active_policy;
         let measurement = Measurement::policy(policy.version(), policy.digest());
@@ -516,7 +514,7 @@ impl MeasuredBoot {
     }
 
     /// The number of logged measurements.
-    pub const fn logged(&self) -> Sequence {
+    pub const fn logged_count(&self) -> Sequence {
         self.logged
     }
 
@@ -567,7 +565,7 @@ impl MeasuredBoot {
     pub const fn firmware_log_name(&self) -> &'static str {
         match self.firmware_problem {
             Some(reason) => reason,
-            None if self.log.firmware_events() > 0 => "included",
+            None if self.log.firmware_event_count() > 0 => "included",
             None => "none",
         }
     }

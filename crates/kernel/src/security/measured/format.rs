@@ -127,7 +127,7 @@ impl LogBanks {
     }
 
     /// The algorithms that this kernel supports.
-    pub fn known(&self) -> impl Iterator<Item = HashAlgorithm> {
+    pub fn known_algorithms(&self) -> impl Iterator<Item = HashAlgorithm> {
         self.0
             .iter()
             .filter_map(|(id, _)| HashAlgorithm::from_id(*id))
@@ -135,7 +135,7 @@ impl LogBanks {
 
     /// Whether this kernel supports the algorithms of all banks.
     pub fn are_all_known(&self) -> bool {
-        self.known().count() == self.0.len()
+        self.known_algorithms().count() == self.0.len()
     }
 
     fn size_of(&self, id: u16) -> Option<usize> {
@@ -284,7 +284,7 @@ pub fn emit(pcr: u8, kind: u32, data: &[u8], banks: &LogBanks, put: &mut dyn FnM
     put(&u32::from(pcr).to_le_bytes());
     put(&kind.to_le_bytes());
     put(&(banks.len() as u32).to_le_bytes());
-    for bank in banks.known() {
+    for bank in banks.known_algorithms() {
         put(&bank.id().to_le_bytes());
         put(bank.hash(&[data]).as_bytes());
     }

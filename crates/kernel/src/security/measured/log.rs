@@ -27,7 +27,7 @@ use rayos_tpm::limits::PCRS_SHOWN;
 const HEAP_SHARE_DIVISOR: usize = 16;
 
 /// PCRs of a PC Client TPM; the last eight are for debugging and dynamic launch.
-pub const PCRS: usize = 24;
+pub const PCR_COUNT: usize = 24;
 const STARTUP_LOCALITY: &[u8] = b"StartupLocality\0";
 
 /// Bytes of event data; the longest text has a digest and a number.
@@ -104,7 +104,10 @@ impl EventLog {
         if !banks.are_all_known() {
             return Err(AdoptError::UnknownBank);
         }
-        if banks.known().all(|bank| bank != HashAlgorithm::Sha256) {
+        if banks
+            .known_algorithms()
+            .all(|bank| bank != HashAlgorithm::Sha256)
+        {
             return Err(AdoptError::NoSha256);
         }
         let mut count = 0;
@@ -135,11 +138,16 @@ impl EventLog {
         data_bytes: usize,
         count: usize,
     ) -> Result<(), MeasureError> {
-        let digests: usize = self.banks.known().map(|bank| 2 + bank.digest_bytes()).sum();
+        let digests: usize = self
+            .banks
+            .known_algorithms()
+            .map(|bank| 2 + bank.digest_bytes())
+            .sum();
         let needed = self.bytes.len() + (16 + digests + data_bytes) * count;
         // Anyone who generates audit entries also triggers anchors, so anchors must not use up the log space needed for
         // launches.
-        if needed > self.bytes_max || (pcr == pcr::AUDIT && self.anchor_bytes > self.bytes_max / 2)
+        if needed > self.bytes_max
+            || (pcr == pcr::PCR_AUDIT && self.anchor_bytes > self.bytes_max / 2)
         {
             self.refused += 1;
             return Err(MeasureError::LogFull);
@@ -161,7 +169,7 @@ impl EventLog {
         let digest = HashAlgorithm::Sha256.hash(&[data]);
         self.expected.extend(usize::from(pcr), digest.as_bytes());
         self.event_hashes.push(sha256(&[&self.bytes[begin..]]));
-        if pcr == pcr::AUDIT {
+        if pcr == pcr::PCR_AUDIT {
             self.anchor_bytes += self.bytes.len() - begin;
         }
     }
@@ -190,7 +198,7 @@ impl EventLog {
     }
 
     /// The PCRs that result from replaying the log.
-    pub const fn expected(&self) -> &PcrBank {
+    pub const fn expected_pcrs(&self) -> &PcrBank {
         &self.expected
     }
 
@@ -212,7 +220,7 @@ impl EventLog {
         self.event_hashes.is_empty()
     }
 
-    pub const fn firmware_events(&self) -> usize {
+    pub const fn firmware_event_count(&self) -> usize {
         self.firmware_events
     }
 
@@ -228,12 +236,12 @@ impl EventLog {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct PcrBank([Digest; PCRS]);
+pub struct PcrBank([Digest; PCR_COUNT]);
 
 impl PcrBank {
     /// The reset state (PC Client Platform TPM Profile, 4.6).
     pub const fn new() -> Self {
-        let mut registers = [[0; DIGEST_BYTES]; PCRS];
+        let mut registers = [[0; DIGEST_BYTES]; PCR_COUNT];
         let mut index = 17;
         while index < 23 {
             registers[index] = [0xff; DIGEST_BYTES];
@@ -287,13 +295,13 @@ impl Default for PcrBank {
 
 /// PCR numbers by purpose.
 pub mod pcr {
-    pub const FIRMWARE: u8 = 0;
-    pub const CONFIGURATION: u8 = 4;
-    pub const KERNEL: u8 = 8;
-    pub const RAMDISK: u8 = 9;
-    pub const POLICY: u8 = 10;
-    pub const LAUNCHES: u8 = 11;
-    pub const AUDIT: u8 = 12;
+    pub const PCR_FIRMWARE: u8 = 0;
+    pub const PCR_CONFIG: u8 = 4;
+    pub const PCR_KERNEL: u8 = 8;
+    pub const PCR_RAMDISK: u8 = 9;
+    pub const PCR_POLICY: u8 = 10;
+    pub const PCR_LAUNCHES: u8 = 11;
+    pub const PCR_AUDIT: u8 = 12;
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -342,7 +350,7 @@ impl Measurement {
     pub fn policy(version: u64, digest: &Digest) -> Self {
         let digest = Hex(digest);
         Self::new(
-            pcr::POLICY,
+            pcr::PCR_POLICY,
             format_args!("rayos policy sha256={digest} version={version}"),
         )
     }
@@ -350,7 +358,7 @@ impl Measurement {
     /// The launch of a workload.
     pub fn launch(subject: Subject, what: fmt::Arguments<'_>) -> Self {
         Self::new(
-            pcr::LAUNCHES,
+            pcr::PCR_LAUNCHES,
             format_args!("rayos launch for={subject} {what}"),
         )
     }
@@ -359,7 +367,7 @@ impl Measurement {
     pub fn audit(head: &Digest, entries: u64) -> Self {
         let head = Hex(head);
         Self::new(
-            pcr::AUDIT,
+            pcr::PCR_AUDIT,
             format_args!("rayos audit head={head} entries={entries}"),
         )
     }
@@ -368,7 +376,7 @@ impl Measurement {
     pub fn loader(path: &str) -> Self {
         Self {
             kind: EV_ACTION,
-            ..Self::new(pcr::FIRMWARE, format_args!("rayos loader {path}"))
+            ..Self::new(pcr::PCR_FIRMWARE, format_args!("rayos loader {path}"))
         }
     }
 
@@ -478,7 +486,7 @@ pub fn verify(log: &EventLog, live: &[Digest; PCRS_SHOWN]) -> Result<(), EventLo
         let pcr = event.pcr;
         if let Some(digest) = event.digest(&banks, HashAlgorithm::Sha256)
             // Not checked for events of the firmware, whose data is often only a name.
-            && index >= log.firmware_events()
+            && index >= log.firmware_event_count()
             && digest != HashAlgorithm::Sha256.hash(&[event.data]).as_bytes()
         {
             return Err(EventLogMismatch::ForgedData { event: index, pcr });

@@ -17,7 +17,7 @@ use rayos_tpm::client::{Nonce, QuoteReport, TpmError, TpmJob, TpmJobId, TpmOutpu
 use rayos_tpm::limits::{PCRS_SHOWN, TPM_NV_BYTES};
 
 /// A quote can take long: TPMs are slow, and other requests may be ahead of it.
-pub const LIMIT: Duration = Duration::from_secs(60);
+pub const TPM_TIMEOUT: Duration = Duration::from_secs(60);
 /// From the range for owner indices (TCG Registry of Reserved TPM 2.0 Handles, 2.2).
 pub const NV_INDEX: u32 = 0x0180_5250;
 const KEY_MAGIC: &[u8; 8] = b"RAYOSKEY";
@@ -222,7 +222,7 @@ impl MeasuredBoot {
     pub fn report(&self, request: &TpmExchange, report: &mut Report) {
         match &request.outcome {
             None => {
-                let pcrs = self.log().expected().shown();
+                let pcrs = self.log().expected_pcrs().shown();
                 self.report_pcrs(request, &pcrs, report);
             }
             Some(Ok(answer)) => self.report_response(request, answer, report),
@@ -297,7 +297,7 @@ impl MeasuredBoot {
                     .value("fits", true)
                     .text("registers", self.root_name())
                     .count("events", self.log().len() as u64)
-                    .count("firmware_events", self.log().firmware_events() as u64)
+                    .count("firmware_events", self.log().firmware_event_count() as u64)
                     .count("refused", self.log().refused());
             }
             Err(mismatch) => self.report_mismatch(&mismatch, report),

@@ -41,7 +41,7 @@ fn filled() -> EventLog {
 }
 
 fn live(log: &EventLog) -> [Digest; PCRS_SHOWN] {
-    log.expected().shown()
+    log.expected_pcrs().shown()
 }
 
 #[test]
@@ -97,7 +97,7 @@ fn registers_depend_on_order_and_number_of_extensions() {
 #[test]
 fn a_firmware_log_is_continued_in_all_its_banks() {
     let log = filled();
-    assert_eq!((log.firmware_events(), log.len()), (10, 13));
+    assert_eq!((log.firmware_event_count(), log.len()), (10, 13));
     assert!(log.bytes().starts_with(&firmware_log()));
     let last = log.events().last().unwrap();
     for bank in [HashAlgorithm::Sha1, HashAlgorithm::Sha256] {
@@ -108,7 +108,7 @@ fn a_firmware_log_is_continued_in_all_its_banks() {
     let mut bank = PcrBank::new();
     bank.extend(0, &sha256(&[b"a firmware"]));
     bank.extend(0, &sha256(&[&[0; 4]]));
-    assert_ne!(log.expected().get(0), bank.get(0));
+    assert_ne!(log.expected_pcrs().get(0), bank.get(0));
     assert_eq!(verify(&log, &live(&log)), Ok(()));
 }
 

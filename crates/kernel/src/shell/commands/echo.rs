@@ -3,12 +3,12 @@
 use crate::subsystem::*;
 use rayos_base::report::Report;
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Shell,
     "echo",
     "print its arguments",
     "",
-    &[only(
+    &[sole_action(
         &[any_number_of("WORD", ArgumentKind::Text)],
         READ_ONLY,
         read_only(run),

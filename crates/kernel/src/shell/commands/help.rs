@@ -6,12 +6,12 @@ use crate::subsystem::*;
 use rayos_base::report::Report;
 use rayos_editor::filter::FILTER_USAGE;
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Shell,
     "help",
     "list the commands, explain one, or search with -s",
     "Filters follow a command after a |: where COLUMN=VALUE, sort COLUMN [desc], limit N, match TEXT, json, text. A ; separates commands.",
-    &[only(
+    &[sole_action(
         &[any_number_of(
             "COMMAND|GROUP|-s",
             ArgumentKind::Phrase(offer),

@@ -7,4 +7,9 @@ pub mod watch;
 
 use crate::subsystem::CommandTable;
 
-pub const ROWS: &[CommandTable] = &[help::ROWS, echo::ROWS, session::ROWS, watch::ROWS];
+pub const COMMANDS: &[CommandTable] = &[
+    help::COMMANDS,
+    echo::COMMANDS,
+    session::COMMANDS,
+    watch::COMMANDS,
+];

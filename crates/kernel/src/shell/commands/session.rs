@@ -4,13 +4,13 @@ use crate::subsystem::*;
 use rayos_base::report::Report;
 use rayos_editor::history::History;
 
-pub const ROWS: CommandTable = &[
+pub const COMMANDS: CommandTable = &[
     command(
         Group::Shell,
         "clear",
         "clear the screen",
         "",
-        &[only(
+        &[sole_action(
             &[],
             READ_ONLY,
             ActionHandler::Session(SessionAction::ClearScreen),
@@ -21,7 +21,7 @@ pub const ROWS: CommandTable = &[
         "exit",
         "end an SSH session",
         "So does Ctrl-D on an empty line.",
-        &[only(
+        &[sole_action(
             &[],
             READ_ONLY,
             ActionHandler::Session(SessionAction::Exit),
@@ -32,7 +32,7 @@ pub const ROWS: CommandTable = &[
         "history",
         "show the command history of this console",
         "",
-        &[only(
+        &[sole_action(
             &[],
             READ_ONLY,
             ActionHandler::Session(SessionAction::History),
@@ -43,7 +43,7 @@ pub const ROWS: CommandTable = &[
         "pager",
         "switch the pager of this console on or off",
         "The pager shows answers that are longer than the screen page by page: space, b, j, k, g and G move, /TEXT searches, n searches again, q quits.",
-        &[only(
+        &[sole_action(
             &[required("on|off", ArgumentKind::Keyword(&["on", "off"]))],
             READ_ONLY,
             ActionHandler::Session(SessionAction::Pager),
@@ -58,7 +58,7 @@ pub fn history(history: Option<&History>, report: &mut Report) {
         return;
     };
     for (index, line) in history.oldest_first().enumerate() {
-        let number = history.evicted() + index as u64 + 1;
+        let number = history.evicted_count() + index as u64 + 1;
         table.row(cells! { number, line });
     }
 }

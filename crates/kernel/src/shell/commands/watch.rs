@@ -3,12 +3,12 @@
 use crate::subsystem::*;
 use rayos_base::report::Report;
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Shell,
     "watch",
     "repeat a command until a key is pressed",
     "SECONDS is from 0.1 to 86400.",
-    &[only(
+    &[sole_action(
         &[
             required("SECONDS", ArgumentKind::Text),
             required("COMMAND", ArgumentKind::Command),

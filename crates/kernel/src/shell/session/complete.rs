@@ -36,9 +36,9 @@ impl<'a> SessionCompleter<'a> {
 
     fn offer_files(&self, prefix: &str, out: &mut Candidates<'_>) {
         let directory = prefix.rfind('/').map_or("", |end| &prefix[..=end]);
-        let Some(names) = self.files.of(directory) else {
+        let Some(names) = self.files.entries_of(directory) else {
             *self.directory_to_list.borrow_mut() = Some(directory.into());
-            return out.wait();
+            return out.set_pending();
         };
         for name in names {
             out.offer(&[directory, name].concat());

@@ -46,7 +46,7 @@ pub struct FileNameCache {
 
 impl FileNameCache {
     /// The entries of `directory`, if cached.
-    pub fn of(&self, directory: &str) -> Option<impl Iterator<Item = &str>> {
+    pub fn entries_of(&self, directory: &str) -> Option<impl Iterator<Item = &str>> {
         (self.is_known && self.directory == directory).then(|| self.names.lines())
     }
 

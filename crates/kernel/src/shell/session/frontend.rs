@@ -120,9 +120,14 @@ impl ShellFrontend {
     }
 
     /// Decodes a byte into keys outside line editing; framed input yields none.
-    pub fn keys(&mut self, now: Instant, byte: u8, output: &mut SessionOutput) -> Vec<Key, 2> {
+    pub fn decode_keys(
+        &mut self,
+        now: Instant,
+        byte: u8,
+        output: &mut SessionOutput,
+    ) -> Vec<Key, 2> {
         match self {
-            Self::Editor(editor) => editor.keys(now, byte, output.queue()),
+            Self::Editor(editor) => editor.decode_keys(now, byte, output.queue()),
             Self::Framed(_) => Vec::new(),
         }
     }

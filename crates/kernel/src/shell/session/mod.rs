@@ -46,7 +46,7 @@ const CHUNK: usize = 256;
 /// Kept free for prompts and frames while a report is printed.
 const OUTPUT_RESERVE: usize = 2 * LINE_MAX;
 const _: () =
-    assert!(SESSION_OUTPUT_BYTES >= 2 * (SessionOutput::worst_case(CHUNK) + OUTPUT_RESERVE));
+    assert!(SESSION_OUTPUT_BYTES >= 2 * (SessionOutput::output_bytes_max(CHUNK) + OUTPUT_RESERVE));
 const _: () = assert!(SESSION_OUTPUT_BYTES >= 2 * NOTICE_BYTES_MAX);
 /// Bounds a session's work per tick, so that it cannot stall the event loop.
 const STEPS_PER_TICK: usize = 32;
@@ -230,7 +230,7 @@ impl ShellSession {
             }
             let space = self.input.space().min(bytes.len());
             let count = console.read(&mut bytes[..space]);
-            self.input.push_some(&bytes[..count]);
+            self.input.push_partial(&bytes[..count]);
             self.watch_for_interrupt(&bytes[..count]);
             if count < space {
                 return;
@@ -250,7 +250,7 @@ impl ShellSession {
         self.frontend.drop_pasted();
         if !is_typing {
             self.input.clear();
-            self.input.push_some(&received[at + 1..]);
+            self.input.push_partial(&received[at + 1..]);
             self.is_interrupted = true;
         }
     }
@@ -467,7 +467,7 @@ impl ShellSession {
         mut terminal: Box<dyn Terminal>,
         cx: &mut ContextOwner,
     ) -> bool {
-        let waiting = self.input.oldest();
+        let waiting = self.input.front_slice();
         let keys = waiting
             .split(|key| *key == DETACH_KEY)
             .next()

@@ -17,7 +17,7 @@ use rayos_editor::keys::Key;
 use rayos_editor::limits::SESSION_OUTPUT_BYTES;
 use rayos_editor::line::TerminalWriter;
 use rayos_editor::pager::{Pager, PagerOutcome, STEP_OUTPUT_MAX};
-use rayos_editor::render::{Escaped, RenderMode};
+use rayos_editor::render::{EscapedText, RenderMode};
 
 /// Erases the rest of the row.
 const ERASE_REST: &str = "\x1b[K";
@@ -70,14 +70,14 @@ impl SessionOutput {
     }
 
     /// Maximum output of `push_lines` for `length` bytes.
-    pub const fn worst_case(length: usize) -> usize {
+    pub const fn output_bytes_max(length: usize) -> usize {
         // The worst case is all line feeds.
         length * (ERASE_REST.len() + "\r\n".len())
     }
 
     /// Adds bytes as they are.
     pub fn push(&mut self, bytes: &[u8]) {
-        let pushed = self.queue.push_some(bytes);
+        let pushed = self.queue.push_partial(bytes);
         self.refused += (bytes.len() - pushed) as u64;
     }
 
@@ -101,7 +101,7 @@ impl SessionOutput {
     /// Writes as much as the console accepts.
     pub fn send(&mut self, console: &mut dyn Console) {
         while !self.queue.is_empty() && console.write_space() > 0 {
-            let taken = console.write(self.queue.oldest());
+            let taken = console.write(self.queue.front_slice());
             self.queue.skip(taken);
             if taken == 0 {
                 return;
@@ -122,7 +122,7 @@ impl SessionOutput {
 
 impl ShellSession {
     pub(super) fn has_space_to_print(&self) -> bool {
-        self.output.space() >= SessionOutput::worst_case(CHUNK) + OUTPUT_RESERVE
+        self.output.space() >= SessionOutput::output_bytes_max(CHUNK) + OUTPUT_RESERVE
     }
 
     /// Renders a chunk if it fits in the output; moves on once the report is done.
@@ -235,7 +235,7 @@ impl ShellSession {
             && let Some(byte) = self.input.pop()
         {
             // If a byte yields two keys, the first is only a replacement character.
-            if let Some(key) = self.frontend.keys(now, byte, &mut self.output).pop() {
+            if let Some(key) = self.frontend.decode_keys(now, byte, &mut self.output).pop() {
                 return Some(key);
             }
         }
@@ -255,7 +255,7 @@ pub fn greet(boot: &BootView, output: &mut SessionOutput) {
         let _ = writeln!(lines, "missing: {what}: {reason}");
     }
     for problem in &boot.config.problems {
-        let word = Escaped(&problem.word);
+        let word = EscapedText(&problem.word);
         let _ = writeln!(lines, "configuration: {word}: {}", problem.reason);
     }
     if boot.config.problems_dropped > 0 {
@@ -304,7 +304,7 @@ impl LogNotices {
             if record.level <= Level::Warn {
                 shown += 1;
                 let (at, level, source) = (record.at, record.level.name(), record.source);
-                let text = Escaped(&record.text);
+                let text = EscapedText(&record.text);
                 let _ = writeln!(Lines(output), "[{at}] {level} {source}: {text}");
             }
         });

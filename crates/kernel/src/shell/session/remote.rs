@@ -17,7 +17,7 @@ use rayos_base::caller::Caller;
 use rayos_base::limits::LINE_MAX;
 use rayos_base::time::Instant;
 use rayos_base::verdict::Verdict;
-use rayos_editor::render::Escaped;
+use rayos_editor::render::EscapedText;
 
 /// State specific to remote sessions.
 pub(super) struct Remote {
@@ -158,7 +158,7 @@ impl ShellSession {
         if self.frontend.is_terminal() || self.report.block_count() > 0 {
             return false;
         }
-        let text = format!("error: {}\n", Escaped(error));
+        let text = format!("error: {}\n", EscapedText(error));
         remote.pipe.borrow_mut().errors.extend(text.as_bytes());
         self.state = State::Running(Progress {
             command: execution.progress.command + 1,

@@ -254,7 +254,7 @@ impl CommandExecution {
 /// Notifies subsystems that an authorised command failed. Malformed commands are not reported.
 pub fn notify_failure(cx: &mut KernelContext, permit: &Permit, failure: &Failure) {
     if failure.verdict == Verdict::Failed {
-        cx.each(|subsystem, cx| subsystem.on_refused(cx, permit, &failure.text));
+        cx.for_each(|subsystem, cx| subsystem.on_refused(cx, permit, &failure.text));
     }
 }
 

@@ -26,7 +26,7 @@ use rayos_block::overwrite::OverwritePermit;
 use rayos_block::schedulers::IoPolicy;
 use rayos_block::{IoDone, IoError, IoMemory, IoOwner, IoRequest, SubmitIo};
 use rayos_partition::DiskState;
-use task::{DiskBenchTask, LARGE, TASKS};
+use task::{DiskBenchTask, LARGE_BYTES, TASKS};
 
 /// Sectors skipped at each end of a disk, where the partition tables are.
 const EDGE_SECTORS: u64 = (1 << 20) / SECTOR_BYTES as u64;
@@ -119,11 +119,11 @@ struct TaskResult {
 
 impl DiskBenchmark {
     pub const BUSY: &str = "a benchmark is already running; try again later";
-    pub const GONE: &str = "the disk was unplugged; see disk list";
+    pub const UNPLUGGED: &str = "the disk was unplugged; see disk list";
     pub const NO_MEMORY: &str = "no memory for the benchmark; give the machine more";
     pub const TOO_SMALL: &str = "the disk is too small; a benchmark needs 4 MiB";
     pub const BAD_DEPTH: &str = "unsupported depth; omit DEPTH to run all supported depths";
-    pub const OURS: &str = "the disk is in use by RayOS; disk bench DISK measures reads";
+    pub const IN_USE: &str = "the disk is in use by RayOS; disk bench DISK measures reads";
     pub const READ_ONLY: &str = "the disk is read-only; disk bench DISK measures reads";
 
     /// Starts a benchmark. `state` is the disk's current state.
@@ -135,13 +135,13 @@ impl DiskBenchmark {
         io: &dyn SubmitIo,
         memory: &mut dyn IoMemory,
     ) -> Result<(), &'static str> {
-        let facts = io.facts(config.disk).ok_or(Self::GONE)?;
+        let facts = io.facts(config.disk).ok_or(Self::UNPLUGGED)?;
         if self.run.is_some() {
             self.refused += 1;
             return Err(Self::BUSY);
         }
         if config.permission.is_some() && state.layout().is_some() {
-            return Err(Self::OURS);
+            return Err(Self::IN_USE);
         }
         if config.permission.is_some() && facts.is_read_only {
             return Err(Self::READ_ONLY);
@@ -151,11 +151,11 @@ impl DiskBenchmark {
         }
         let inside = facts.sectors.saturating_sub(2 * EDGE_SECTORS);
         let span_sectors = inside.min(SPAN_SECTORS_MAX);
-        if span_sectors < EDGE_SECTORS || facts.transfer_bytes_max < LARGE {
+        if span_sectors < EDGE_SECTORS || facts.transfer_bytes_max < LARGE_BYTES {
             return Err(Self::TOO_SMALL);
         }
         while !self.buffers.is_full() {
-            let buffer = memory.take_buffer(LARGE).ok_or(Self::NO_MEMORY)?;
+            let buffer = memory.take_buffer(LARGE_BYTES).ok_or(Self::NO_MEMORY)?;
             // Cannot fail: the list is not full.
             let _ = self.buffers.push(buffer);
         }
@@ -334,12 +334,15 @@ impl DiskBenchRun {
             return;
         }
         let results = TaskResult {
-            scheduler: self.comparison.as_ref().map(IoPolicyComparison::wanted),
+            scheduler: self
+                .comparison
+                .as_ref()
+                .map(IoPolicyComparison::target_policy),
             task,
             done: self.load.done,
             elapsed: now.since(started_at),
-            p50: self.load.latency.per_mille(500),
-            p99: self.load.latency.per_mille(990),
+            p50: self.load.latency.quantile_per_mille(500),
+            p99: self.load.latency.quantile_per_mille(990),
         };
         // Cannot fail: there is one entry per task.
         let _ = self.results.push(results);
@@ -507,20 +510,20 @@ impl IoPolicyComparison {
         }
     }
 
-    pub fn wanted(&self) -> IoPolicy {
+    pub fn target_policy(&self) -> IoPolicy {
         let current = IoPolicy::ALL.get(self.index);
         current.copied().unwrap_or(self.original)
     }
 
     /// Whether the disk has the wanted scheduler.
     pub fn is_applied(&self) -> bool {
-        self.applied == self.wanted()
+        self.applied == self.target_policy()
     }
 
     /// The scheduler to switch to, if it differs from the current one.
     pub fn take_change(&mut self) -> Option<IoPolicy> {
         let is_applied = self.is_applied();
-        self.applied = self.wanted();
+        self.applied = self.target_policy();
         (!is_applied).then_some(self.applied)
     }
 

@@ -17,7 +17,7 @@ pub struct DiskBenchTask {
 
 const SMALL: usize = 4 << 10;
 /// Bytes of the largest request.
-pub const LARGE: usize = 128 << 10;
+pub const LARGE_BYTES: usize = 128 << 10;
 
 const fn task(
     name: &'static str,
@@ -42,18 +42,18 @@ const DEEP: usize = MEASURE_DEPTH_MAX;
 pub const TASKS: [DiskBenchTask; 17] = {
     use DiskOperation::{Read, Write};
     [
-        task("write-128k", Write, LARGE, false, 1),
-        task("write-128k", Write, LARGE, false, DEEP),
-        task("read-128k", Read, LARGE, false, 1),
-        task("read-128k", Read, LARGE, false, DEEP),
-        task("randread-128k", Read, LARGE, true, 1),
-        task("randread-128k", Read, LARGE, true, DEEP),
+        task("write-128k", Write, LARGE_BYTES, false, 1),
+        task("write-128k", Write, LARGE_BYTES, false, DEEP),
+        task("read-128k", Read, LARGE_BYTES, false, 1),
+        task("read-128k", Read, LARGE_BYTES, false, DEEP),
+        task("randread-128k", Read, LARGE_BYTES, true, 1),
+        task("randread-128k", Read, LARGE_BYTES, true, DEEP),
         task("read-4k", Read, SMALL, false, 1),
         task("read-4k", Read, SMALL, false, DEEP),
         task("randread-4k", Read, SMALL, true, 1),
         task("randread-4k", Read, SMALL, true, DEEP),
-        task("randwrite-128k", Write, LARGE, true, 1),
-        task("randwrite-128k", Write, LARGE, true, DEEP),
+        task("randwrite-128k", Write, LARGE_BYTES, true, 1),
+        task("randwrite-128k", Write, LARGE_BYTES, true, DEEP),
         task("write-4k", Write, SMALL, false, 1),
         task("write-4k", Write, SMALL, false, DEEP),
         task("randwrite-4k", Write, SMALL, true, 1),

@@ -184,7 +184,7 @@ fn a_rayos_disk_is_not_written_to_even_with_force() {
     };
     let rig = Rig::new(&[65_536]);
     let started = DiskBenchmark::default().start(reply, config, state, &rig, &mut Rig::default());
-    assert_eq!(started, Err(DiskBenchmark::OURS));
+    assert_eq!(started, Err(DiskBenchmark::IN_USE));
 }
 
 #[test]

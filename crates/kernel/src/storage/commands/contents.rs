@@ -14,7 +14,7 @@ const COUNT: ArgumentKind = ArgumentKind::Number {
 const OFFSET: Argument = required("OFFSET", ArgumentKind::Text);
 const KEY: Argument = required("KEY", ArgumentKind::Text);
 
-pub const ROWS: CommandTable = &[extend_command(
+pub const COMMANDS: CommandTable = &[extend_command(
     "storage",
     actions! {
         "read" [VOLUME, OFFSET, optional("COUNT", COUNT)]

@@ -8,7 +8,7 @@ use alloc::format;
 use alloc::string::String;
 use rayos_base::disk::DiskOperation::{self, Discard, Flush, Read, Write, WriteZeroes};
 use rayos_base::disk::{DiskInfo, SECTOR_BYTES};
-use rayos_base::report::{ByteCount, Report, dump_from};
+use rayos_base::report::{ByteCount, Report, hex_dump_from};
 use rayos_base::time::Duration;
 use rayos_block::overwrite::{self, OverwritePermit};
 use rayos_block::{IoOwner, IoRequest};
@@ -55,7 +55,7 @@ const DISK: Argument = required("DISK", ArgumentKind::Text);
 
 const FORCE: Argument = optional("FORCE", ArgumentKind::Keyword(&[overwrite::FORCE]));
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Storage,
     "disk",
     "list disks, read and write single sectors, run benchmarks",
@@ -159,7 +159,7 @@ fn measure(
 /// Runs a benchmark once the disks have been probed.
 pub fn run_benchmark(request: benchmark::DiskBenchConfig) -> CommandOutcome {
     CommandOutcome::wait(benchmark::TIMEOUT, async move |mut cx| {
-        cx.until(|kernel| kernel.get::<Storage>().layouts.is_idle())
+        cx.wait_until(|kernel| kernel.get::<Storage>().layouts.is_idle())
             .await;
         let run = cx.request(|kernel, reply| {
             kernel.with(|storage: &mut Storage, kernel| {
@@ -227,7 +227,7 @@ fn submit(call: &Call, kernel: &KernelContext, operation: DiskOperation) -> Comm
                     .text("disk", name)
                     .count("sector", first)
                     .count("sectors", count);
-                dump_from(0, &bytes, report);
+                hex_dump_from(0, &bytes, report);
             }),
             Write => cx.print_line(format_args!(
                 "wrote {} to {span} of {name}; run disk flush {name} to make them durable",

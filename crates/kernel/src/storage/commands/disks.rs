@@ -9,7 +9,7 @@ use rayos_base::report::Value;
 use rayos_partition::gpt::GptError;
 use rayos_partition::{DiskContents, DiskState, FormatRequest};
 
-pub const ROWS: CommandTable = &[
+pub const COMMANDS: CommandTable = &[
     command(
         Group::Storage,
         "storage",
@@ -26,7 +26,7 @@ pub const ROWS: CommandTable = &[
         "install",
         "install RayOS from the boot stick on a disk",
         "Copies the boot loader, the kernel and rayos.cfg, and formats the rest of the disk. Without CODE it only shows what would be lost.",
-        &[only(
+        &[sole_action(
             &[
                 required("DISK", ArgumentKind::Text),
                 optional("CODE", ArgumentKind::Text),
@@ -81,13 +81,13 @@ fn note(state: &DiskState, row: impl FnOnce(Value<'_>)) {
 
 fn format(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let disk = disk_of(call, cx)?;
-    let code = call.text(1).map(code).transpose()?;
+    let code = call.text(1).map(parse_code).transpose()?;
     run_layout(FormatRequest::Format { disk, code })
 }
 
 fn install(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let disk = disk_of(call, cx)?;
-    let code = call.text(1).map(code).transpose()?;
+    let code = call.text(1).map(parse_code).transpose()?;
     run_layout(FormatRequest::Install { disk, code })
 }
 
@@ -95,7 +95,7 @@ fn run_layout(request: FormatRequest) -> CommandResult {
     Ok(CommandOutcome::wait(
         FormatRequest::TIMEOUT,
         async move |mut cx| {
-            cx.until(|kernel| kernel.get::<Storage>().layouts.is_idle())
+            cx.wait_until(|kernel| kernel.get::<Storage>().layouts.is_idle())
                 .await;
             let outcome = cx.request(|kernel, reply| {
                 let storage = kernel.get_mut::<Storage>();
@@ -109,13 +109,13 @@ fn run_layout(request: FormatRequest) -> CommandResult {
 }
 
 /// Parses a confirmation code, as shown by `format` and `accept-loss`.
-pub fn code(word: &str) -> Result<u32, Failure> {
+pub fn parse_code(word: &str) -> Result<u32, Failure> {
     let is_code = word.len() == 8 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
     let code = u32::from_str_radix(word, 16).ok().filter(|_| is_code);
     code.ok_or_else(|| {
         Failure::new(format_args!(
             "invalid code \"{}\"; run the command without a code to get one",
-            shown(word)
+            excerpt(word)
         ))
     })
 }

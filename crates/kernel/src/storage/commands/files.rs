@@ -16,13 +16,13 @@ const TEXT: Argument = any_number_of("TEXT", ArgumentKind::Text);
 const DESTINATION: Argument = required("DESTINATION", ArgumentKind::File);
 const SOURCE: Argument = required("SOURCE", ArgumentKind::File);
 
-pub const ROWS: CommandTable = &[
+pub const COMMANDS: CommandTable = &[
     command(
         Group::Storage,
         "ls",
         "list the files of the exchange partition",
         "PATH is a directory or a file, such as logs/today; the default is the root directory. Names are not case-sensitive.",
-        &[only(
+        &[sole_action(
             &[optional("PATH", ArgumentKind::File)],
             DISK_READ,
             change(list),
@@ -33,63 +33,71 @@ pub const ROWS: CommandTable = &[
         "cat",
         "show the contents of a file",
         "Of a binary file it shows the first bytes.",
-        &[only(&[FILE], DISK_READ, change(show))],
+        &[sole_action(&[FILE], DISK_READ, change(show))],
     ),
     command(
         Group::Storage,
         "sum",
         "compute the SHA-256 of a file, like sha256sum",
         "",
-        &[only(&[FILE], DISK_READ, change(sum))],
+        &[sole_action(&[FILE], DISK_READ, change(sum))],
     ),
     command(
         Group::Storage,
         "put",
         "write a line of text to a file, replacing its contents",
         "The old contents are kept until the new ones are safe on the disk. Without TEXT the file is empty.",
-        &[only(&[FILE, TEXT], DISK_WRITE, change(put))],
+        &[sole_action(&[FILE, TEXT], DISK_WRITE, change(put))],
     ),
     command(
         Group::Storage,
         "append",
         "append a line of text to a file",
         "The file is created if it does not exist.",
-        &[only(&[FILE, TEXT], DISK_WRITE, change(append))],
+        &[sole_action(&[FILE, TEXT], DISK_WRITE, change(append))],
     ),
     command(
         Group::Storage,
         "cp",
         "copy a file",
         "If DESTINATION is a directory, the copy goes into it. An existing file is replaced once the copy is complete.",
-        &[only(&[SOURCE, DESTINATION], DISK_WRITE, change(copy))],
+        &[sole_action(
+            &[SOURCE, DESTINATION],
+            DISK_WRITE,
+            change(copy),
+        )],
     ),
     command(
         Group::Storage,
         "mv",
         "move or rename a file or a directory",
         "If DESTINATION is a directory, SOURCE goes into it. An existing file is replaced, an existing directory is not.",
-        &[only(&[SOURCE, DESTINATION], DISK_WRITE, change(rename))],
+        &[sole_action(
+            &[SOURCE, DESTINATION],
+            DISK_WRITE,
+            change(rename),
+        )],
     ),
     command(
         Group::Storage,
         "edit",
         "edit a text file",
         "Ctrl-S saves, Ctrl-Q quits. The file is replaced once the new text is safe on the disk. At most 32 KiB.",
-        &[only(&[FILE], DISK_READ_WRITE, change(edit))],
+        &[sole_action(&[FILE], DISK_READ_WRITE, change(edit))],
     ),
     command(
         Group::Storage,
         "rm",
         "remove a file or an empty directory",
         "",
-        &[only(&[FILE], DISK_WRITE, change(remove))],
+        &[sole_action(&[FILE], DISK_WRITE, change(remove))],
     ),
     command(
         Group::Storage,
         "mkdir",
         "create a directory",
         "",
-        &[only(
+        &[sole_action(
             &[required("DIRECTORY", ArgumentKind::File)],
             DISK_WRITE,
             change(make_directory),
@@ -100,14 +108,14 @@ pub const ROWS: CommandTable = &[
         "df",
         "show the free space of the exchange partition",
         "Reclaimed is what belonged to no file, as power cuts leave it, and was freed since the boot.",
-        &[only(&[], DISK_READ, change(free_space))],
+        &[sole_action(&[], DISK_READ, change(free_space))],
     ),
     command(
         Group::Storage,
         "run",
         "run the commands in a file",
         "Empty lines and lines that begin with # are skipped. The script stops at the first line that fails. Scripts can run other scripts, up to four deep.",
-        &[only(&[FILE], DISK_READ, change(run))],
+        &[sole_action(&[FILE], DISK_READ, change(run))],
     ),
 ];
 
@@ -164,7 +172,7 @@ fn run(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
 /// Builds a request; fails if `path` is invalid.
 pub fn request(path: &str, action: FileAction) -> Result<FileRequest, Failure> {
     FileRequest::new(path, action)
-        .map_err(|error| Failure::malformed(format_args!("\"{}\": {error}", shown(path))))
+        .map_err(|error| Failure::malformed(format_args!("\"{}\": {error}", excerpt(path))))
 }
 
 fn submit(call: &Call, action: FileAction) -> CommandResult {
@@ -180,7 +188,7 @@ fn submit(call: &Call, action: FileAction) -> CommandResult {
 /// Returns a task that runs the request and streams its output.
 pub fn task(request: FileRequest, purpose: TaskPurpose) -> Task {
     Task::new(files::TIMEOUT, purpose, async move |mut cx| {
-        cx.until(is_ready).await;
+        cx.wait_until(is_ready).await;
         let (notifier, mut notifications) = channel();
         let id = cx.with(|kernel, _| files(kernel).start(request, Some(notifier)))?;
         loop {
@@ -224,7 +232,7 @@ pub async fn stream_chunks(
 ) -> Result<(), Failure> {
     let request = request(path, FileAction::Send)?;
     let about = |reason: &dyn fmt::Display| Failure::new(format_args!("{path}: {reason}"));
-    cx.until(is_ready).await;
+    cx.wait_until(is_ready).await;
     let (notifier, mut notifications) = channel();
     let id = cx.with(|kernel, _| files(kernel).start(request, Some(notifier)))?;
     loop {
@@ -254,7 +262,7 @@ async fn execute(
     mut rest: &[u8],
 ) -> Result<(), Failure> {
     let request = request(path, action)?;
-    cx.until(is_ready).await;
+    cx.wait_until(is_ready).await;
     let (notifier, mut notifications) = channel();
     let id = cx.with(|kernel, _| files(kernel).start(request, Some(notifier)))?;
     loop {

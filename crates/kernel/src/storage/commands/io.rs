@@ -25,7 +25,7 @@ const DEPTH: ArgumentKind = ArgumentKind::Number {
 };
 const DISK: Argument = required("DISK", ArgumentKind::Text);
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Storage,
     "io",
     "show and tune the disk queues and their schedulers",
@@ -151,7 +151,12 @@ fn stats(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
 
 fn latency_values(times: &Histogram) -> [Value<'static>; 3] {
     let value = |taken: Option<Duration>| taken.map_or(Value::Unknown, |it| it.as_micros().into());
-    [times.per_mille(500), times.per_mille(990), times.longest()].map(value)
+    [
+        times.quantile_per_mille(500),
+        times.quantile_per_mille(990),
+        times.longest(),
+    ]
+    .map(value)
 }
 
 fn merged_ratio(view: &BlockQueueView<'_>) -> Value<'static> {

@@ -13,7 +13,7 @@ use rayos_volumes::VolumeName;
 use rayos_wal::LogArea;
 use rayos_wal::{Log, LogDamage, LogState};
 
-pub const ROWS: CommandTable = &[extend_command(
+pub const COMMANDS: CommandTable = &[extend_command(
     "storage",
     actions! {
         "logs" [] "show the write-ahead logs", READ_ONLY, read_only(run);
@@ -99,7 +99,7 @@ pub fn visit_problems(storage: &Storage, visit: &mut dyn FnMut(&'static str, fmt
 
 /// Shows the lost records and a confirmation code; given that code, deletes them.
 fn accept_loss(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let given = call.text(1).map(super::disks::code).transpose()?;
+    let given = call.text(1).map(super::disks::parse_code).transpose()?;
     let storage = cx.get::<Storage>();
     let wanted = call.text(0).unwrap_or_default();
     if logs(storage).next().is_none() {

@@ -11,13 +11,13 @@ pub mod volumes;
 
 use crate::subsystem::CommandTable;
 
-pub const ROWS: &[CommandTable] = &[
-    disk::ROWS,
-    io::ROWS,
-    files::ROWS,
-    disks::ROWS,
-    logs::ROWS,
-    pool::ROWS,
-    volumes::ROWS,
-    contents::ROWS,
+pub const COMMANDS: &[CommandTable] = &[
+    disk::COMMANDS,
+    io::COMMANDS,
+    files::COMMANDS,
+    disks::COMMANDS,
+    logs::COMMANDS,
+    pool::COMMANDS,
+    volumes::COMMANDS,
+    contents::COMMANDS,
 ];

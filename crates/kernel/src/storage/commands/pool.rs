@@ -6,7 +6,7 @@ use crate::storage::pool::MountDecision;
 use crate::subsystem::*;
 use rayos_base::report::Report;
 
-pub const ROWS: CommandTable = &[extend_command(
+pub const COMMANDS: CommandTable = &[extend_command(
     "storage",
     actions! {
         "join" [required("DISK", ArgumentKind::Text)] "mirror the pool to another disk",

@@ -21,7 +21,7 @@ const TYPE: Argument = required("TYPE", ArgumentKind::Keyword(TYPES));
 pub(super) const VOLUME: Argument = required("VOLUME", ArgumentKind::Text);
 const SNAPSHOT: Argument = required("SNAPSHOT", ArgumentKind::Text);
 
-pub const ROWS: CommandTable = &[extend_command(
+pub const COMMANDS: CommandTable = &[extend_command(
     "storage",
     actions! {
         "volumes" [] "list volumes", READ_ONLY, read_only(volumes);
@@ -78,7 +78,7 @@ pub fn pool(volumes: &Volumes, report: &mut Report) {
         });
     }
     let mut table = report.table("lost", columns![of where]);
-    volumes.visit_damages(&mut |found| {
+    volumes.visit_lost_blocks(&mut |found| {
         let location = format_args!("{}", found.damage);
         table.row(cells! { found.name.as_str(), location });
     });
@@ -309,7 +309,7 @@ pub(super) fn submit(request: VolumeCommand) -> CommandResult {
     Ok(CommandOutcome::wait(
         commands::TIMEOUT,
         async move |mut cx| {
-            cx.until(|kernel| !kernel.get::<Storage>().is_preparing())
+            cx.wait_until(|kernel| !kernel.get::<Storage>().is_preparing())
                 .await;
             let result = cx.request(|kernel, reply| {
                 let volumes = &mut kernel.get_mut::<Storage>().volumes;
@@ -323,7 +323,7 @@ pub(super) fn submit(request: VolumeCommand) -> CommandResult {
 }
 
 pub(super) fn not_a_size(word: &str) -> Failure {
-    let word = shown(word);
+    let word = excerpt(word);
     Failure::new(format_args!(
         "invalid size \"{word}\"; expected for example 4096, 64M or 1G"
     ))

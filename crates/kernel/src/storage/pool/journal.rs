@@ -265,7 +265,7 @@ impl JournalCopy {
     }
 
     /// Volumes and snapshots that the lost records changed.
-    pub fn lost(&self) -> &[VolumeName] {
+    pub fn lost_volumes(&self) -> &[VolumeName] {
         match &self.state {
             JournalCopyState::Open(_, replay) => &replay.lost,
             _ => &[],
@@ -333,7 +333,7 @@ impl JournalCopy {
             _ => false,
         };
         if may_reopen && self.retry.is_due(now) {
-            let is_strict = self.retry.begin(now);
+            let is_strict = self.retry.record_attempt(now);
             self.change(|state| match state {
                 JournalCopyState::Failed(mut log) => {
                     log.reopen(is_strict);

@@ -73,7 +73,7 @@ impl DiskPool {
                 Some(copy) => copy.should_retry_open(now).then_some(copy.retry),
             };
             if let (Some(mut retry), Some(layout)) = (retry, layout) {
-                retry.begin(now);
+                retry.record_attempt(now);
                 let memory = &mut buffers.with_fallback(memory);
                 self.copies[disk] = Some(JournalCopy::open(layout, retry, memory));
             }
@@ -269,7 +269,7 @@ impl DiskPool {
                 copy.join(member, (*disk == source).then_some(0));
             }
         }
-        volumes.take_table(&mut table);
+        volumes.swap_table(&mut table);
         // Errors are reported through `Volumes::view`.
         let _ = volumes.mount(now, &locations, new_id, memory);
     }
@@ -350,7 +350,7 @@ impl DiskPool {
     /// Volumes and snapshots changed by the disk's lost records, as far as those are readable.
     pub fn affected_by_loss(&self, disk: usize) -> &[VolumeName] {
         match self.copies.get(disk).and_then(Option::as_ref) {
-            Some(copy) => copy.lost(),
+            Some(copy) => copy.lost_volumes(),
             None => &[],
         }
     }

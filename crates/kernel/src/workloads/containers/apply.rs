@@ -22,7 +22,7 @@ use rayos_base::time::{Duration, Instant};
 /// Time a service has to pass its probes.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub const ROWS: CommandTable = &[extend_command(
+pub const COMMANDS: CommandTable = &[extend_command(
     "containers",
     actions! {
         "apply" [required("FILE", ArgumentKind::File)]
@@ -237,7 +237,7 @@ async fn wait_for(
         if let Some(outcome) = cx.with(|kernel, _| check(kernel)) {
             return outcome;
         }
-        cx.until(|kernel| check(kernel).is_some()).await;
+        cx.wait_until(|kernel| check(kernel).is_some()).await;
     }
 }
 

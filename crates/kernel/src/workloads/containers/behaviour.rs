@@ -84,7 +84,7 @@ impl Container {
             }
             _ => slice.elapsed,
         };
-        self.behaviour.cpu_time = self.behaviour.cpu_time.plus(cpu_time);
+        self.behaviour.cpu_time = self.behaviour.cpu_time.saturating_add(cpu_time);
         let pause = |cap| cpu_time.as_nanos() * (100 - cap) / cap;
         Duration::from_nanos(self.behaviour.cpu_cap.map_or(0, pause))
     }

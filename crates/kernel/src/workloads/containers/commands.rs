@@ -20,7 +20,7 @@ use rayos_base::subject::Subject;
 
 const NAME: Argument = required("NAME", ArgumentKind::Text);
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Workloads,
     "containers",
     "run WebAssembly programs",
@@ -70,7 +70,7 @@ pub fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
     let mut table = report.table("containers", columns);
     for container in cx.get::<Containers>().table.listed() {
         let settings = &container.settings;
-        let ports = settings.published().collect::<Vec<_>>().join(" ");
+        let ports = settings.published_ports().collect::<Vec<_>>().join(" ");
         table.row(cells! {
             settings.name.as_str(),
             settings.image.as_str(),
@@ -102,7 +102,7 @@ fn new_container(call: &Call, is_started: bool) -> CommandResult {
     Ok(CommandOutcome::wait(
         COMMAND_TIMEOUT,
         async move |mut cx| {
-            cx.until(files::is_ready).await;
+            cx.wait_until(files::is_ready).await;
             cx.with(|kernel, _| kernel.get::<Containers>().table.check_name(&settings))?;
             resolve(&mut cx, subject, &mut settings).await?;
             let name = settings.name.clone();
@@ -266,7 +266,7 @@ pub async fn halt(cx: &mut TaskContext, name: &str) {
 /// Waits until the program has ended and that state is persisted.
 pub async fn wait_until_ended(cx: &mut TaskContext, name: &str) {
     while !cx.with(|kernel, _| kernel.get::<Containers>().table.has_ended(name)) {
-        cx.until(|kernel| kernel.get::<Containers>().table.has_ended(name))
+        cx.wait_until(|kernel| kernel.get::<Containers>().table.has_ended(name))
             .await;
     }
     wait_until_persisted(cx).await;
@@ -295,7 +295,7 @@ fn limit(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRes
     }
     let is_later = container.state.is_alive() && arguments.contains(&"--memory");
     let mut settings = container.settings.clone();
-    settings.change(arguments, Changeable)?;
+    settings.apply_options(arguments, Changeable)?;
     container.settings = settings;
     container.apply_bandwidth();
     cx.get_mut::<Containers>().table.is_dirty = true;

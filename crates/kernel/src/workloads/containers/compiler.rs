@@ -58,8 +58,8 @@ fn run(compiler: &Program, module: &[u8]) -> Result<Vec<u8>, ProgramError> {
         let outcome = instance.run();
         let output = &mut instance.wasi_mut().output;
         while !output.is_empty() {
-            diagnostics.extend_from_slice(output.oldest());
-            output.skip(output.oldest().len());
+            diagnostics.extend_from_slice(output.front_slice());
+            output.skip(output.front_slice().len());
         }
         match outcome {
             SliceOutcome::Preempted | SliceOutcome::Blocked(_) => {}

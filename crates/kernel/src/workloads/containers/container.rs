@@ -173,15 +173,17 @@ impl Container {
             outcome,
             elapsed,
         } = slice;
-        self.busy = self.busy.plus(elapsed);
+        self.busy = self.busy.saturating_add(elapsed);
         self.has_waited |= matches!(outcome, SliceOutcome::Blocked(_));
         self.burst = match outcome {
-            SliceOutcome::Preempted => self.burst.plus(elapsed),
-            SliceOutcome::Blocked(Some(until)) if until <= now => self.burst.plus(elapsed),
+            SliceOutcome::Preempted => self.burst.saturating_add(elapsed),
+            SliceOutcome::Blocked(Some(until)) if until <= now => {
+                self.burst.saturating_add(elapsed)
+            }
             _ => Duration::ZERO,
         };
         self.memory_bytes = instance.memory_bytes();
-        let has_output = self.stdout.take(&mut instance.wasi_mut().output);
+        let has_output = self.stdout.drain_from(&mut instance.wasi_mut().output);
         self.instance = InstanceSlot::Idle(instance);
         // A container limited to less than a whole core pauses after each slice.
         let share = (self.settings.cpu_percent >> halvings).max(1);
@@ -391,11 +393,11 @@ pub struct StdoutBuffer {
 
 impl StdoutBuffer {
     /// Drains `from`. Returns whether it held any output.
-    pub fn take<const N: usize>(&mut self, from: &mut Queue<u8, N>) -> bool {
+    pub fn drain_from<const N: usize>(&mut self, from: &mut Queue<u8, N>) -> bool {
         let is_any = !from.is_empty();
         while !from.is_empty() {
-            let count = from.oldest().len();
-            self.add(from.oldest());
+            let count = from.front_slice().len();
+            self.add(from.front_slice());
             from.skip(count);
         }
         is_any

@@ -13,7 +13,7 @@ use rayos_base::time::Duration;
 pub const DETACH: [&str; 2] = ["-d", "--detach"];
 const FORCE: [&str; 2] = ["-f", "--force"];
 
-pub const ROWS: CommandTable = &[extend_command(
+pub const COMMANDS: CommandTable = &[extend_command(
     "containers",
     actions! {
         "ps" [optional("ALL", ArgumentKind::Keyword(&["-a"]))] "the same as list", READ_ONLY, read_only(list);

@@ -30,7 +30,7 @@ const IMAGE: Argument = required("IMAGE", ArgumentKind::Text);
 /// The number of the HTTP request that uploaded a file.
 pub const REQUEST: Argument = required("REQUEST", ArgumentKind::Number { min: 0, max: 1_000 });
 
-pub const ROWS: CommandTable = &[extend_command(
+pub const COMMANDS: CommandTable = &[extend_command(
     "containers",
     actions! {
         "images" [] "list images", READ_ONLY, read_only(list);
@@ -158,7 +158,7 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
 /// Parses an image name into its canonical form.
 pub fn name_of(text: &str) -> Result<ImageName, Failure> {
     parse_name(text).ok_or_else(|| {
-        let text = shown(text);
+        let text = excerpt(text);
         Failure::malformed(format_args!(
             "invalid image \"{text}\"; expected a name such as hello:1, of at most 64 letters, digits and -_./"
         ))
@@ -221,7 +221,7 @@ pub async fn remove_if_unused(cx: &mut TaskContext, digest: Digest) {
 
 /// Waits until all changes are on disk.
 pub async fn wait_until_persisted(cx: &mut TaskContext) {
-    cx.until(|kernel| kernel.get::<Containers>().is_persisted(kernel))
+    cx.wait_until(|kernel| kernel.get::<Containers>().is_persisted(kernel))
         .await;
 }
 
@@ -240,7 +240,7 @@ impl Containers {
             &cx.get::<Security>().policy,
             Object::command("containers.receive"),
         );
-        let held = cx.handlers.grants().held(subject);
+        let held = cx.handlers.grants().held_capabilities(subject);
         ADMINISTER_TO_FILE.needs().without(held).is_empty()
             && policy
                 .check(subject, Verb::Administer, &command)

@@ -183,7 +183,7 @@ impl Links {
         for Link { slot, stream, .. } in self.streams.drain(..) {
             let connection = connections.as_mut().and_then(|it| it.get(slot).ok());
             let is_flushed = connection.is_some_and(|connection| {
-                while let count @ 1.. = streams.write(stream, connection.sent.oldest()) {
+                while let count @ 1.. = streams.write(stream, connection.sent.front_slice()) {
                     connection.sent.skip(count);
                 }
                 streams.consume(stream, streams.readable(stream).len());
@@ -212,11 +212,11 @@ impl Link {
             handlers,
         } = io;
         let mut take = |meter: &mut TrafficMeter, wanted, operation: fn(usize) -> Operation| {
-            meter.take(*now, handlers, self.port, wanted, operation)
+            meter.admit_bytes(*now, handlers, self.port, wanted, operation)
         };
         let (id, mut has_moved) = (self.stream, false);
         while !connection.sent.is_empty() {
-            let bytes = connection.sent.oldest();
+            let bytes = connection.sent.front_slice();
             let wanted = bytes.len().min(streams.write_space(id));
             let allowed = take(meter, wanted, |bytes| Operation::NetworkSend { bytes })?;
             let count = streams.write(id, &bytes[..allowed]);
@@ -236,7 +236,7 @@ impl Link {
             if count == 0 {
                 return Ok(has_moved);
             }
-            connection.received.push_some(&bytes[..count]);
+            connection.received.push_partial(&bytes[..count]);
             streams.consume(id, count);
             has_moved = true;
         }
@@ -334,8 +334,8 @@ impl Pipe {
 
     /// Moves bytes to and from a program. Returns whether anything changed.
     pub fn transfer(&self, connection: &mut WasiConnection) -> bool {
-        let mut has_changed = self.read(|bytes| connection.received.push_some(bytes)) > 0;
-        while let count @ 1.. = self.write(connection.sent.oldest()) {
+        let mut has_changed = self.read(|bytes| connection.received.push_partial(bytes)) > 0;
+        while let count @ 1.. = self.write(connection.sent.front_slice()) {
             connection.sent.skip(count);
             has_changed = true;
         }
@@ -386,7 +386,7 @@ impl TrafficMeter {
     }
 
     /// How many of the wanted bytes may pass now.
-    pub fn take(
+    pub fn admit_bytes(
         &mut self,
         now: Instant,
         handlers: &mut DeviceHandlers,
@@ -428,7 +428,7 @@ mod tests {
         let (mut writer, mut reader) = (WasiConnection::default(), WasiConnection::default());
         let mut sent = 0;
         for _ in 0..5 {
-            sent += writer.sent.push_some(&[7; PIPE_BYTES]);
+            sent += writer.sent.push_partial(&[7; PIPE_BYTES]);
             near.transfer(&mut writer);
             far.transfer(&mut reader);
         }

@@ -74,7 +74,7 @@ impl ProgramLoader {
         if let Some(load) = self.0.take() {
             let result = load.result.try_recv().and_then(Result::ok);
             let mut result = result.unwrap_or_else(|| Err(CHECK_FAILED.into()));
-            if let Ok(Some(code)) = result.as_ref().map(Program::code) {
+            if let Ok(Some(code)) = result.as_ref().map(Program::code_digest) {
                 let measured = cx.get_mut::<Security>().measure_program(now, &code);
                 result = measured.map_err(ProgramError::from).and(result);
             }
@@ -228,7 +228,7 @@ impl Load {
             code.len()
         );
         cx.with(|kernel, _| kernel.write_log(Level::Info, "compiler", text));
-        let tag = self.key?.tag(&program.code()?);
+        let tag = self.key?.tag(&program.code_digest()?);
         code.try_grow_exact(tag.len()).ok()?;
         code.extend(tag);
         Some(code)

@@ -10,7 +10,7 @@ use rayos_base::report::Report;
 const CTRL_C: u8 = 0x03;
 const DEFAULT_LINES: usize = 20;
 
-pub const ROWS: CommandTable = &[extend_command(
+pub const COMMANDS: CommandTable = &[extend_command(
     "containers",
     actions! {
         "logs" [required("NAME", ArgumentKind::Text), any_number_of("OPTION", ArgumentKind::Text)]

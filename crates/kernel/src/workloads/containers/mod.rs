@@ -49,7 +49,7 @@ pub(super) use self::loader::{LOAD_TIMEOUT, finish_file};
 pub use self::secrets::SECRET_BYTES_MAX;
 pub(super) use self::settings::{ContainerSettings, RestartPolicy};
 pub use self::throttle::ProgramUsage;
-pub use pull::MANIFEST;
+pub use pull::MANIFEST_TYPE;
 pub(super) use settings::ContainerOptions;
 
 use self::container::{StartSender, State};
@@ -83,14 +83,14 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         "Cluster",
     ],
     commands: &[
-        commands::ROWS,
-        logs::ROWS,
-        images::ROWS,
-        pull::ROWS,
-        apply::ROWS,
-        pods::ROWS,
-        secrets::ROWS,
-        docker::ROWS,
+        commands::COMMANDS,
+        logs::COMMANDS,
+        images::COMMANDS,
+        pull::COMMANDS,
+        apply::COMMANDS,
+        pods::COMMANDS,
+        secrets::COMMANDS,
+        docker::COMMANDS,
     ],
     limits: &[
         LIMITS,

@@ -37,7 +37,7 @@ const STACK_BYTES: usize = 256 << 10;
 /// The compiler's functions are large and call each other deeply.
 const COMPILER_STACK_BYTES: usize = 2 << 20;
 /// Slice length in ticks of `slices`; the first tick may come at once.
-pub const TICKS: u64 = 2;
+pub const SLICE_TICKS: u64 = 2;
 /// WebAssembly page size.
 const PAGE_BYTES: u64 = 64 << 10;
 /// Compiled code begins with this.
@@ -410,7 +410,7 @@ impl EngineInstance for Instance {
         };
         self.shared.lock().wasi = self.wasi.take();
         slices::begin();
-        call.resume(TICKS);
+        call.resume(SLICE_TICKS);
         slices::end();
         let (wasi, stop, result, has_lost) = {
             let shared = &mut *self.shared.lock();

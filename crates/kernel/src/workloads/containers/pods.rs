@@ -28,7 +28,7 @@ limits! {
 
 const POD: Argument = required("POD", ArgumentKind::Text);
 
-pub const ROWS: CommandTable = &[extend_command(
+pub const COMMANDS: CommandTable = &[extend_command(
     "containers",
     actions! {
         "pods" [] "list pods", READ_ONLY, read_only(list);

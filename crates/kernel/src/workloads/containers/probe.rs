@@ -90,7 +90,7 @@ impl Probes {
     }
 
     /// A failed probe that requires the program to be ended.
-    pub fn fatal(&self, now: Instant) -> Option<&Probe> {
+    pub fn fatal_probe(&self, now: Instant) -> Option<&Probe> {
         let mut failed = self
             .0
             .iter()
@@ -402,7 +402,8 @@ impl Container {
     }
 
     fn end_if_unhealthy(&mut self, now: Instant) {
-        if let (InstanceSlot::Idle(_), Some(probe)) = (&self.instance, self.probes.fatal(now)) {
+        if let (InstanceSlot::Idle(_), Some(probe)) = (&self.instance, self.probes.fatal_probe(now))
+        {
             let why = format!(
                 "{} probe failed: {}",
                 probe.settings.kind.name(),
@@ -443,7 +444,7 @@ mod tests {
         simulate(&mut probes, 0..40, b"HTTP/1.0 200 OK\r\n\r\n");
         assert!(probes.is_ready());
         simulate(&mut probes, 40..90, b"nonsense 200");
-        assert!(!probes.is_ready() && probes.fatal(at(90)).is_none());
+        assert!(!probes.is_ready() && probes.fatal_probe(at(90)).is_none());
         simulate(&mut probes, 90..110, b"HTTP/1.0 302 Found\r\n\r\n");
         assert!(probes.is_ready());
     }
@@ -452,9 +453,9 @@ mod tests {
     fn a_program_has_time_to_start() {
         let mut probes = probes(ProbeKind::Health);
         simulate(&mut probes, 0..50, b"HTTP/1.0 503 No\r\n\r\n");
-        assert!(probes.fatal(at(50)).is_none());
+        assert!(probes.fatal_probe(at(50)).is_none());
         assert_eq!(
-            probes.fatal(at(60)).map(|it| &*it.error),
+            probes.fatal_probe(at(60)).map(|it| &*it.error),
             Some("status 503")
         );
     }

@@ -136,11 +136,11 @@ impl Program {
 
     /// Whether the program is compiled. Compiled programs use dedicated pages; interpreted ones use the heap.
     pub fn is_compiled(&self) -> bool {
-        self.code().is_some()
+        self.code_digest().is_some()
     }
 
     /// The digest of its machine code, if it was compiled.
-    pub fn code(&self) -> Option<Digest> {
+    pub fn code_digest(&self) -> Option<Digest> {
         self.0.code()
     }
 

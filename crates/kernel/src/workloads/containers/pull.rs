@@ -26,7 +26,7 @@ use rayos_http::Url;
 use rayos_http::websocket::base64;
 use serde_json::Value;
 
-pub const ROWS: CommandTable = &[extend_command(
+pub const COMMANDS: CommandTable = &[extend_command(
     "containers",
     actions! {
         "pull" [required("SOURCE", ArgumentKind::File), optional("IMAGE", ArgumentKind::Text), any_number_of("OPTION", ArgumentKind::Text)]
@@ -37,12 +37,12 @@ pub const ROWS: CommandTable = &[extend_command(
     },
 )];
 
-pub const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
-pub const INDEX: &str = "application/vnd.oci.image.index.v1+json";
+pub const MANIFEST_TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
+pub const INDEX_TYPE: &str = "application/vnd.oci.image.index.v1+json";
 /// The manifest of a single-layer artefact is under 1 KiB.
 pub const MANIFEST_BYTES_MAX: usize = 16 << 10;
 /// The configuration of an artefact that has none.
-pub const EMPTY: &[u8] = b"{}";
+pub const EMPTY_CONFIG: &[u8] = b"{}";
 /// Media types of WebAssembly layers: the CNCF type, and those used by older tools.
 const LAYERS: [&str; 3] = [
     "application/wasm",
@@ -147,7 +147,11 @@ impl ImageDownload {
         let version = digest.map_or(reference.tag.clone(), |it| format!("sha256:{}", Hex(&it)));
         let url = format!("{}/manifests/{version}", reference.base);
         let bytes = self
-            .fetch(cx, &url, &format!("Accept: {MANIFEST}, {INDEX}\r\n"))
+            .fetch(
+                cx,
+                &url,
+                &format!("Accept: {MANIFEST_TYPE}, {INDEX_TYPE}\r\n"),
+            )
             .await?;
         if bytes.len() > MANIFEST_BYTES_MAX {
             return Err("the manifest is larger than 16 KiB".into());
@@ -224,7 +228,7 @@ async fn content(cx: &mut TaskContext, path: &str) -> Result<Vec<u8>, Failure> {
     let digest = parse_digest(digest).ok_or_else(unknown)?;
     match cx.with(|kernel, _| kernel.get::<Containers>().images.contains(&digest)) {
         true => read(cx, &path_of(&digest)).await,
-        false if digest == sha256(&[EMPTY]) => Ok(EMPTY.into()),
+        false if digest == sha256(&[EMPTY_CONFIG]) => Ok(EMPTY_CONFIG.into()),
         false => Err(unknown()),
     }
 }
@@ -318,12 +322,12 @@ pub fn manifest_of(image: &Image) -> String {
     let kind = LAYERS[0];
     let config = entry(
         "application/vnd.oci.empty.v1+json",
-        &sha256(&[EMPTY]),
-        EMPTY.len() as u64,
+        &sha256(&[EMPTY_CONFIG]),
+        EMPTY_CONFIG.len() as u64,
     );
     let layer = entry(kind, &image.digest, image.size);
     format!(
-        r#"{{"schemaVersion":2,"mediaType":"{MANIFEST}","artifactType":"{kind}","config":{config},"layers":[{layer}]}}"#
+        r#"{{"schemaVersion":2,"mediaType":"{MANIFEST_TYPE}","artifactType":"{kind}","config":{config},"layers":[{layer}]}}"#
     )
 }
 

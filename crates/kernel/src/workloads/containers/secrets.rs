@@ -32,7 +32,7 @@ pub const SECRET_BYTES_MAX: usize = 4096;
 const NO_KEY: &str = "this node has no disk key; boot with its TPM or disk-key";
 const NAME: Argument = required("NAME", ArgumentKind::Text);
 
-pub const ROWS: CommandTable = &[extend_command(
+pub const COMMANDS: CommandTable = &[extend_command(
     "containers",
     actions! {
         "secrets" [] "list secrets, without their values", AUDIT, read_only(list);
@@ -193,7 +193,7 @@ async fn store(cx: &mut TaskContext, name: &str, value: Vec<u8>) -> Result<(), F
     let is_ready = |kernel: &KernelContext| {
         files::is_ready(kernel) && !kernel.get::<Containers>().secrets.key.is_pending()
     };
-    cx.until(is_ready).await;
+    cx.wait_until(is_ready).await;
     let is_encrypted = cx.with(|kernel, _| {
         let logs = kernel.get::<Storage>().system_disk.logs();
         logs.ok_or("no disk is formatted for RayOS; see storage format")?;

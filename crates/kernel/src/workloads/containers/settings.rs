@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 use rayos_base::digest::Digest;
 use rayos_base::failure::Failure;
 use rayos_base::fixed::Text;
-use rayos_base::options::{Choice, read};
+use rayos_base::options::{OptionSpec, read};
 use rayos_base::quantity::Quantity;
 use rayos_base::tenant::Tenant;
 use rayos_base::unit::Unit;
@@ -25,7 +25,7 @@ const CPU_SHARE: &str = "a share of one core, such as 50%";
 const PROBE: &str =
     "/PATH, tcp or exec:ARGUMENTS, and maybe ,period=10s,timeout=5s,failures=3,delay=0s,port=80";
 
-const FIXED: &[Choice<ContainerSettings>] = choices! { it, word;
+const FIXED: &[OptionSpec<ContainerSettings>] = choices! { it, word;
     "--name" NAME => it.name = name::parse(word)?;
     "--port" "a port of this node and maybe one of the container, such as 8081:80" => {
         let word = word.strip_suffix("/tcp").unwrap_or(word);
@@ -59,7 +59,7 @@ const FIXED: &[Choice<ContainerSettings>] = choices! { it, word;
 };
 
 /// Options that can be changed after creation.
-const CHANGEABLE: &[Choice<ContainerSettings>] = choices! { it, word;
+const CHANGEABLE: &[OptionSpec<ContainerSettings>] = choices! { it, word;
     "--memory" SIZE => it.memory_bytes = usize::try_from(parse_size(word)?).ok()?;
     "--cpu" CPU_SHARE => it.cpu_percent = cpu_share(word.strip_suffix('%').unwrap_or(word).parse().ok()?)?;
     "--disk" SIZE => it.disk_bytes = match word {
@@ -76,7 +76,7 @@ const CHANGEABLE: &[Choice<ContainerSettings>] = choices! { it, word;
     };
 };
 
-const PROJECT: &[Choice<ContainerSettings>] = choices! { it, word;
+const PROJECT: &[OptionSpec<ContainerSettings>] = choices! { it, word;
     "--project" "a file" => it.project = Some(word.into());
 };
 
@@ -175,7 +175,7 @@ pub enum ContainerOptions {
 }
 
 impl ContainerOptions {
-    const fn tables(self) -> &'static [&'static [Choice<ContainerSettings>]] {
+    const fn tables(self) -> &'static [&'static [OptionSpec<ContainerSettings>]] {
         match self {
             Self::All => &[FIXED, CHANGEABLE, PROJECT],
             Self::Changeable => &[CHANGEABLE],
@@ -214,7 +214,7 @@ impl ContainerSettings {
                 "the image comes first, then its options"
             )));
         }
-        self.change(options, ContainerOptions::All)?;
+        self.apply_options(options, ContainerOptions::All)?;
         if !self.secrets.is_empty() && self.volumes.iter().any(|it| it.1 == "/") {
             return Err(Failure::malformed(format_args!(
                 "a volume at / would hide the secrets"
@@ -242,7 +242,7 @@ impl ContainerSettings {
     }
 
     /// The values of `--port`.
-    pub fn published(&self) -> impl Iterator<Item = String> {
+    pub fn published_ports(&self) -> impl Iterator<Item = String> {
         let pairs = self.ports.iter().zip(&self.inner_ports);
         pairs.map(|(port, inner)| match port == inner {
             true => port.to_string(),
@@ -312,7 +312,11 @@ impl ContainerSettings {
     }
 
     /// Applies the given options; fails on any that is not in `allowed`.
-    pub fn change(&mut self, arguments: &[&str], allowed: ContainerOptions) -> Result<(), Failure> {
+    pub fn apply_options(
+        &mut self,
+        arguments: &[&str],
+        allowed: ContainerOptions,
+    ) -> Result<(), Failure> {
         let mut arguments = arguments.iter().copied();
         while let Some(argument) = arguments.find(|it| !docker::DETACH.contains(it)) {
             if argument == "--" && allowed == ContainerOptions::All {
@@ -366,7 +370,7 @@ impl ContainerSettings {
         if self.tenant != Tenant::KERNEL {
             add("--tenant", self.tenant.to_string());
         }
-        self.published().for_each(|it| add("--port", it));
+        self.published_ports().for_each(|it| add("--port", it));
         for port in &self.exposed {
             add("--expose", port.to_string());
         }
@@ -445,7 +449,7 @@ fn parse_size(text: &str) -> Option<u64> {
     // Docker writes 32m.
     let bytes = parse(text)
         .or_else(|| parse(&text.to_ascii_uppercase()))?
-        .whole();
+        .integer_part();
     bytes.filter(|bytes| *bytes > 0)
 }
 

@@ -3,7 +3,7 @@
 use super::native;
 use super::program::SLICE;
 use crate::sched::{
-    PRIORITY_HIGH, SpawnError, SpawnOptions, ThreadId, park, park_until, table, unpark,
+    PRIORITY_HIGH, SpawnError, SpawnOptions, ThreadId, park, park_until, spawn, unpark,
 };
 use core::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use rayos_base::time::Duration;
@@ -70,7 +70,7 @@ pub fn set_alone(is_alone: bool) {
 /// Preempts all running slices.
 pub fn end_all() {
     if RUNNING.load(SeqCst) > 0 {
-        fiber::advance(native::TICKS);
+        fiber::advance(native::SLICE_TICKS);
     }
 }
 

@@ -239,7 +239,7 @@ impl SliceScheduler {
                 || (it.settings.cpu_percent < 100
                     && matches!(it.instance, InstanceSlot::OnWorker(_)))
         };
-        if is_throttled || cx.jobs.pending() > 1 || all.iter().any(needs_short) {
+        if is_throttled || cx.jobs.pending_count() > 1 || all.iter().any(needs_short) {
             self.contended_until = cx.now() + CONTENTION_HOLD;
         }
         set_alone(cx.now() >= self.contended_until);

@@ -117,7 +117,10 @@ impl Container {
     }
 
     fn rights(&self, cx: &KernelContext) -> RightsSnapshot {
-        let held = cx.handlers.grants().held(Subject::Tenant(self.tenant()));
+        let held = cx
+            .handlers
+            .grants()
+            .held_capabilities(Subject::Tenant(self.tenant()));
         (cx.get::<Security>().policy.epoch(), held)
     }
 

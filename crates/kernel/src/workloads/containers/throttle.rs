@@ -100,7 +100,7 @@ impl Containers {
     }
 
     /// Images that no container uses, and that the scheduler has not pinned.
-    pub fn unused_images(&self) -> usize {
+    pub fn unused_image_count(&self) -> usize {
         self.images.prunable(&self.table).count()
     }
 

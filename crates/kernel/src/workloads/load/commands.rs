@@ -22,7 +22,7 @@ const TENANT: ArgumentKind = ArgumentKind::Tenant { min: 0 };
 const GUEST: ArgumentKind = ArgumentKind::Tenant { min: 1 };
 const WORK: ArgumentKind = ArgumentKind::Keyword(&LoadKind::NAMES);
 
-pub const ROWS: CommandTable = &[extend_command(
+pub const COMMANDS: CommandTable = &[extend_command(
     "device",
     actions! {
         "tenant" [required("TENANT", GUEST)]
@@ -134,7 +134,7 @@ fn amount(word: &str) -> Result<u64, Failure> {
         .ok_or_else(|| {
             Failure::new(format_args!(
                 "invalid rate \"{}\"; use a number above 0, such as 5MB or 200",
-                shown(word)
+                excerpt(word)
             ))
         })
 }
@@ -144,7 +144,7 @@ fn target(word: &str) -> Result<Endpoint, Failure> {
     let address = address.map_err(|_| {
         Failure::new(format_args!(
             "invalid target \"{}\"; use an address with a port, such as 10.0.2.2:9",
-            shown(word)
+            excerpt(word)
         ))
     })?;
     Ok(Endpoint {

@@ -13,7 +13,7 @@ use rayos_base::time::Instant;
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Security", "Storage", "Network"],
-    commands: &[super::commands::ROWS],
+    commands: &[super::commands::COMMANDS],
     limits: &[crate::workloads::limits::LIMITS],
     ..SubsystemEntry::of(new)
 };
@@ -52,7 +52,7 @@ impl Subsystem for Loads {
             .copied()
             .filter(|tenant| !self.is_busy(*tenant))
         {
-            policy.leave(Subject::Tenant(tenant));
+            policy.reset_context(Subject::Tenant(tenant));
         }
     }
 

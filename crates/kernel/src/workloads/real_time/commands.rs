@@ -1,12 +1,12 @@
 //! `rt`: creates real-time tasks and measures the scheduler.
 
-use super::{Client, NO_CORE, Probe, RealTime, cores, online, reports};
+use super::{Client, NO_CORE, Probe, RealTime, cores, online_cores, reports};
 use crate::subsystem::*;
 use crate::workloads::name::{self, Name};
 use rayos_base::failure::Failure;
 use rayos_base::job::JobOptions;
 use rayos_base::limits::CORES_MAX;
-use rayos_base::options::{self, Choice, read};
+use rayos_base::options::{self, OptionSpec, read};
 use rayos_base::quantity::parse_duration;
 use rayos_base::report::Report;
 use rayos_base::tenant::Tenant;
@@ -25,8 +25,9 @@ const CORE: Argument = required(
         max: CORES_MAX as u64 - 1,
     },
 );
-const TASK_OPTIONS: Argument =
-    phrase(|arguments, offer| options::complete_options(arguments, &[TIMING, PLACEMENT], offer));
+const TASK_OPTIONS: Argument = phrase(|arguments, offer| {
+    options::complete_options(arguments, &[TIMING, PLACEMENT_OPTIONS], offer)
+});
 const TIMING_OPTIONS: Argument =
     phrase(|arguments, offer| options::complete_options(arguments, &[TIMING], offer));
 const PROBE_OPTIONS: Argument =
@@ -43,7 +44,7 @@ const fn phrase(expect: CompleteFn) -> Argument {
     any_number_of("OPTION", ArgumentKind::Phrase(expect))
 }
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Workloads,
     "rt",
     "run real-time tasks",
@@ -133,7 +134,7 @@ fn delete(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRe
 }
 
 fn isolate(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let core = online(cx)
+    let core = online_cores(cx)
         .into_iter()
         .find(|it| call.number(0) == Some(*it as u64));
     let (core, cores) = (core.ok_or(NO_CORE)?, cores(cx)?);
@@ -194,7 +195,7 @@ fn latency(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult 
         Ok::<_, Failure>(cores(kernel)?.load(probe_options.has_load.then_some(task.core))?)
     };
     Ok(CommandOutcome::wait(
-        span.plus(TIMEOUT),
+        span.saturating_add(TIMEOUT),
         async move |mut cx| {
             let statistics = cx
                 .request(|kernel, reply| {
@@ -242,7 +243,7 @@ fn time(word: &str) -> Option<Nanos> {
 }
 
 /// Options that can be changed on an existing task.
-pub const TIMING: &[Choice<TaskOptions>] = choices! { it, word;
+pub const TIMING: &[OptionSpec<TaskOptions>] = choices! { it, word;
     "--policy" "fixed, rm, dm, edf, llf, share, cbs or sporadic" => it.spec.algorithm = SchedulingAlgorithm::parse(word)?;
     "--budget" TIME => it.spec.budget = time(word)?;
     "--period" TIME => it.spec.period = time(word)?;
@@ -255,7 +256,7 @@ pub const TIMING: &[Choice<TaskOptions>] = choices! { it, word;
     "--run" "a time, or forever" => it.run = Some(if word == "forever" { NEVER } else { time(word)? });
 };
 
-pub const PLACEMENT: &[Choice<TaskOptions>] = choices! { it, word;
+pub const PLACEMENT_OPTIONS: &[OptionSpec<TaskOptions>] = choices! { it, word;
     "--core" "a number" => it.core = Some(word.parse().ok()?);
     "--container" "a name" => it.set_work(RealTimeWork::Tenant, Some(Client::Container(name::parse(word)?)));
     "--vm" "a name" => it.set_work(RealTimeWork::Tenant, Some(Client::Guest(name::parse(word)?)));
@@ -291,7 +292,7 @@ impl TaskOptions {
         let defaults =
             RealTimeSpec::new(SchedulingAlgorithm::ConstantBandwidth, 0, PERIOD_MAX / 100);
         let mut options = Self::of(defaults, None);
-        read(arguments, &[TIMING, PLACEMENT], &mut options)?;
+        read(arguments, &[TIMING, PLACEMENT_OPTIONS], &mut options)?;
         let spec = &mut options.spec;
         spec.deadline = options.deadline.unwrap_or(spec.period);
         // The rest of the budget is for interrupts and context switches.
@@ -321,7 +322,7 @@ pub struct ProbeOptions {
     pub has_load: bool,
 }
 
-pub const PROBE: &[Choice<ProbeOptions>] = choices! { it, word;
+pub const PROBE: &[OptionSpec<ProbeOptions>] = choices! { it, word;
     "--for" "a time of up to 24h" => it.span = time(word).filter(|it| *it <= DAY)?;
     "--interval" "100us to 1s" => it.interval = time(word).filter(|it| (PERIOD_MIN..=PERIOD_MAX).contains(it))?;
     "--core" "a number" => it.core = Some(word.parse().ok()?);

@@ -42,7 +42,7 @@ const _: () = assert!(REAL_TIME_TASKS_MAX + 2 * CORES_MAX + 16 <= THREADS_MAX);
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Storage", "Containers", "Guests"],
-    commands: &[commands::ROWS],
+    commands: &[commands::COMMANDS],
     limits: &[LIMITS, rayos_realtime::LIMITS],
     ..SubsystemEntry::of(|_| {
         Box::new(RealTime {
@@ -135,7 +135,7 @@ fn cores(cx: &KernelContext) -> Result<&'static dyn RealTimeCores, &'static str>
         .ok_or("not available on a simulated machine")
 }
 
-pub fn online(cx: &KernelContext) -> Vec<usize> {
+pub fn online_cores(cx: &KernelContext) -> Vec<usize> {
     cx.cpu()
         .cores
         .iter()
@@ -376,7 +376,7 @@ impl RealTime {
         {
             return Err("its group, service or lock is on another core".into());
         }
-        let mut cores = online(cx);
+        let mut cores = online_cores(cx);
         cores.retain(|core| bound_to.or(options.core).is_none_or(|it| it == *core));
         cores.first().ok_or(NO_CORE)?;
         let of_kind = |is_isolated| {

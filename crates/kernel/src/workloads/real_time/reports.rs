@@ -1,7 +1,7 @@
 //! Output of `rt`: reservations, tasks, misses and the analysis.
 
 use super::commands::TaskOptions;
-use super::{Client, NamedTask, RealTime, cores, online};
+use super::{Client, NamedTask, RealTime, cores, online_cores};
 use crate::subsystem::{Call, KernelContext};
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -27,7 +27,7 @@ pub fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
         .counters(&real_time.counters)
         .value("ordinary_reserve_ratio", reserve);
     let mut table = report.table("cores", columns![core isolated tasks utilization_ratio]);
-    for core in online(cx) {
+    for core in online_cores(cx) {
         let reserving = real_time
             .on(core)
             .filter(|it| it.spec.has_budget() && it.spec.group.is_none());
@@ -132,7 +132,7 @@ pub fn analyze(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(
             id.core == *core
         })
     };
-    for core in online(cx).into_iter().filter(is_shown) {
+    for core in online_cores(cx).into_iter().filter(is_shown) {
         for check in real_time.checks(core, new.map(|(id, spec)| (id.index, spec))) {
             let (test, subject) = real_time.describe(core, check.test);
             let result = match (check.is_passed(), check.is_required) {
@@ -174,7 +174,7 @@ pub fn latency(statistics: &RealTimeStatistics, report: &mut Report) {
             "average_ns",
             times.sum().as_nanos().checked_div(times.count()),
         )
-        .value("p50_ns", times.per_mille(500))
-        .value("p99_ns", times.per_mille(990))
+        .value("p50_ns", times.quantile_per_mille(500))
+        .value("p99_ns", times.quantile_per_mille(990))
         .value("max_ns", times.longest());
 }

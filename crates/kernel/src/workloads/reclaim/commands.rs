@@ -30,7 +30,7 @@ const PERCENT: Argument = required(
     },
 );
 
-pub const ROWS: CommandTable = &[
+pub const COMMANDS: CommandTable = &[
     command(
         Group::Workloads,
         "compress",

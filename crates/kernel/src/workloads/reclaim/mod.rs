@@ -24,7 +24,7 @@ use rayos_platform::memory::view::MemoryView;
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Containers", "Guests"],
-    commands: &[commands::ROWS],
+    commands: &[commands::COMMANDS],
     ..SubsystemEntry::of(|cx| Box::new(Reclaim::new(cx)))
 };
 

@@ -61,7 +61,10 @@ impl ContainerAgent {
         tcp: &Tcp,
         containers: &mut Containers,
     ) -> BTreeMap<ReplicaId, ReplicaStatus> {
-        let own: Vec<_> = plan.on(node).filter(|it| !it.needs.is_machine()).collect();
+        let own: Vec<_> = plan
+            .replicas_on(node)
+            .filter(|it| !it.needs.is_machine())
+            .collect();
         let mut statuses = BTreeMap::new();
         self.started.retain(|id, started| {
             let Some(container) = containers.table.scheduled(&started.name) else {
@@ -129,7 +132,7 @@ impl ContainerAgent {
         ReplicaStatus::Starting
     }
 
-    pub fn savable(&self, containers: &Containers) -> BTreeSet<ReplicaId> {
+    pub fn savable_replicas(&self, containers: &Containers) -> BTreeSet<ReplicaId> {
         let savable = self.started.iter().filter(|(_, it)| {
             containers
                 .table

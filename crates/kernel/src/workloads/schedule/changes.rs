@@ -18,9 +18,9 @@ use crate::workloads::{name, vm};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use rayos_base::failure::{Failure, shown};
+use rayos_base::failure::{Failure, excerpt};
 use rayos_base::membership::parse_node;
-use rayos_base::options::Choice;
+use rayos_base::options::OptionSpec;
 use rayos_base::report::Report;
 use rayos_base::subject::Subject;
 use rayos_base::time::Duration;
@@ -30,7 +30,7 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 /// A plan has up to three versions of each service, and a node has several copies of the plan.
 const SERVICES_HEAP_DIVISOR: usize = 1024;
 
-pub const ROWS: CommandTable = &[extend_command(
+pub const COMMANDS: CommandTable = &[extend_command(
     "schedule",
     actions! {
         "run" [required("IMAGE", ArgumentKind::File), any_number_of("OPTION", ArgumentKind::Phrase(offer))]
@@ -48,7 +48,7 @@ pub const ROWS: CommandTable = &[extend_command(
     },
 )];
 
-const OPTIONS: &[Choice<ServiceSpec>] = choices! { it, word;
+const OPTIONS: &[OptionSpec<ServiceSpec>] = choices! { it, word;
     "--replicas" "a number" => it.replicas = Some(word.parse::<u16>().ok()?.into());
     "--group" "at most 32 letters, digits, - or _" => it.needs.group = name::parse(word)?.to_string();
     "--placement" "spread, cluster, partition or anti-affinity" =>
@@ -155,7 +155,7 @@ async fn deploy(
     subject: Subject,
     mut services: Vec<ServiceSpec>,
 ) -> Result<(), Failure> {
-    cx.until(files::is_ready).await;
+    cx.wait_until(files::is_ready).await;
     cx.with(|kernel, _| kernel.get::<Database>().check_running())?;
     // Nothing changes unless all images are there.
     for ServiceSpec { settings, .. } in services.iter_mut().filter(|it| !it.needs.is_machine()) {
@@ -403,7 +403,7 @@ impl ServiceSpec {
         if let Some(other) = options.find(|it| it.starts_with('-') && deploy_key(it).is_none()) {
             return Err(Failure::malformed(format_args!(
                 "{} is no option of a virtual machine; see help schedule",
-                shown(other)
+                excerpt(other)
             )));
         }
         let mut it = Self::parse("machine", &own)?;
@@ -465,8 +465,8 @@ impl ServiceSpec {
             spec.set(option, value).map_err(|expected| {
                 Failure::malformed(format_args!(
                     "invalid {} \"{}\"; expected {expected}",
-                    shown(option),
-                    shown(value)
+                    excerpt(option),
+                    excerpt(value)
                 ))
             })?;
         }

@@ -14,7 +14,7 @@ use rayos_base::report::{Report, Value};
 
 pub const SERVICE: Argument = required("SERVICE", ArgumentKind::Text);
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Workloads,
     "schedule",
     "keep containers running on the nodes of the cluster",
@@ -47,7 +47,7 @@ fn summary(state: &ScheduleState, name: &str, service: &Service) -> &'static str
     let Some(rollout) = state.plan.rollouts.get(name) else {
         return "pending";
     };
-    let own = state.plan.of(name).filter(|it| !it.is_leaving());
+    let own = state.plan.replicas_of(name).filter(|it| !it.is_leaving());
     let any = |predicate: &dyn Fn(&Replica) -> bool| own.clone().any(predicate);
     let revision = service.template.revision;
     let tests = [
@@ -111,10 +111,14 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
             .rollouts
             .get(name)
             .map_or(&service.template, |it| &it.target);
-        let ready = state.plan.of(name).filter(|it| state.is_ready(it)).count();
+        let ready = state
+            .plan
+            .replicas_of(name)
+            .filter(|it| state.is_ready(it))
+            .count();
         let updated = state
             .plan
-            .of(name)
+            .replicas_of(name)
             .filter(|it| state.is_ready(it) && it.revision == template.revision);
         table.row(cells! {
             name.as_str(), template.image.as_str(), service.replicas, updated.count(), ready,
@@ -184,7 +188,10 @@ fn nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
             columns![node machines reserved_bytes allocatable_bytes],
         );
         for (node, node_report) in &state.reports {
-            let on_node = state.plan.on(*node).filter(|it| it.needs.is_machine());
+            let on_node = state
+                .plan
+                .replicas_on(*node)
+                .filter(|it| it.needs.is_machine());
             let bytes: u64 = on_node
                 .clone()
                 .map(|it| it.needs.resources.memory_bytes)
@@ -205,7 +212,10 @@ fn explain_no_reports(state: &ScheduleState, report: &mut Report) {
 }
 
 fn reserved(state: &ScheduleState, node: NodeNumber) -> Resources {
-    let on_node = state.plan.on(node).filter(|it| !it.needs.is_machine());
+    let on_node = state
+        .plan
+        .replicas_on(node)
+        .filter(|it| !it.needs.is_machine());
     on_node.fold(Resources::NONE, |sum, it| sum.plus(it.needs.resources))
 }
 
@@ -301,7 +311,7 @@ fn why(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
             &format!("{}: {}", service.template.image, why.reason),
         );
     }
-    list(state, state.plan.of(name).collect(), report);
+    list(state, state.plan.replicas_of(name).collect(), report);
     let mut table = report.table("nodes", columns![node has_image eligible reason]);
     let request = PlacementRequest {
         service: name,
@@ -324,10 +334,13 @@ fn crashes(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
         .rollouts
         .get(name)
         .and_then(|it| it.rejected.as_ref());
-    let failed = state.plan.of(name).filter_map(|it| match state.status(it) {
-        Some(ReplicaStatus::Failed(crash)) => Some((it.name(), crash)),
-        _ => None,
-    });
+    let failed = state
+        .plan
+        .replicas_of(name)
+        .filter_map(|it| match state.status(it) {
+            Some(ReplicaStatus::Failed(crash)) => Some((it.name(), crash)),
+            _ => None,
+        });
     let mut text = report.text("");
     for (name, crash) in failed.chain(rejected.map(|(_, crash)| ("the last update".into(), crash)))
     {

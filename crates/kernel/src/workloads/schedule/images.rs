@@ -92,7 +92,7 @@ pub fn holders<'a>(
 impl ImageReplicator {
     /// Pins the needed images, starts fetching a missing one, and removes an unneeded one. Returns the needed images
     /// that this node has.
-    pub fn follow(
+    pub fn reconcile(
         &mut self,
         state: &ScheduleState,
         is_current: bool,

@@ -72,7 +72,7 @@ impl NodeLeases {
 
     /// Nodes whose leases have expired. Silence counts only up to this node's own last heartbeat, so a lagging node
     /// never declares another gone.
-    pub fn gone(&self) -> BTreeSet<NodeNumber> {
+    pub fn expired_nodes(&self) -> BTreeSet<NodeNumber> {
         let silent = self
             .seen
             .iter()

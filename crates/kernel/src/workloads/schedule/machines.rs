@@ -48,7 +48,7 @@ impl MachineAgent {
         cx: &mut KernelContext,
     ) -> BTreeMap<ReplicaId, ReplicaStatus> {
         let (now, guests) = (cx.now(), cx.get_mut::<Guests>());
-        let own = plan.on(node).filter(|it| it.needs.is_machine());
+        let own = plan.replicas_on(node).filter(|it| it.needs.is_machine());
         let mut statuses = BTreeMap::new();
         self.started.retain(|id, (name, kill_at)| {
             let action = own

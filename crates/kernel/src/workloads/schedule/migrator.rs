@@ -60,7 +60,7 @@ impl Migrator {
         has_lease: bool,
         mover: &mut dyn Mover,
     ) {
-        let own = state.plan.on(node).filter(|it| !it.is_leaving());
+        let own = state.plan.replicas_on(node).filter(|it| !it.is_leaving());
         let mut own: Vec<_> = own.filter_map(|it| Some((it, it.migration?))).collect();
         own.sort_by_key(|(_, it)| it.number);
         self.known.retain(|number, outcome| {

@@ -16,7 +16,7 @@ use rayos_base::time::Duration;
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 const NODE: Argument = required("NODE", ArgumentKind::Number { min: 1, max: 254 });
 
-pub const ROWS: CommandTable = &[extend_command(
+pub const COMMANDS: CommandTable = &[extend_command(
     "schedule",
     actions! {
         "migrate" [required("CONTAINER", ArgumentKind::Text), NODE]
@@ -208,7 +208,7 @@ pub fn has_replicas_here(cx: &KernelContext) -> bool {
 /// Number of this node's containers that are moving away or would fit on another node.
 pub fn movable_count(cx: &KernelContext) -> usize {
     let (node, Scheduler { state, .. }) = (subsystem::node(cx), cx.get());
-    let here = state.plan.on(node);
+    let here = state.plan.replicas_on(node);
     let is_movable = |it: &&Replica| {
         let wanted = state
             .desired
@@ -216,7 +216,7 @@ pub fn movable_count(cx: &KernelContext) -> usize {
             .get(&it.service)
             .map(|it| it.replicas);
         let has_replacement =
-            wanted.is_some_and(|wanted| state.plan.of(&it.service).count() > wanted);
+            wanted.is_some_and(|wanted| state.plan.replicas_of(&it.service).count() > wanted);
         let is_moving =
             it.migration.is_some() || (has_replacement && state.desired.drained.contains(&node));
         is_moving

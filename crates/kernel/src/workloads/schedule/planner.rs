@@ -148,7 +148,7 @@ impl Planner {
                 (before.remove(name).unwrap_or_default(), &service.template);
             let new = state
                 .plan
-                .of(name)
+                .replicas_of(name)
                 .filter(|it| it.revision == desired.revision && !it.is_leaving());
             let failure = new.clone().find_map(|it| match state.status(it) {
                 Some(ReplicaStatus::Failed(why)) => Some((desired.revision, why.clone())),
@@ -164,7 +164,11 @@ impl Planner {
                 .filter(|_| rollout.rejected.is_some())
                 .unwrap_or_else(|| desired.clone());
             let ready = new.filter(|it| state.is_ready(it)).count();
-            let staying = state.plan.of(name).filter(|it| !it.is_leaving()).count();
+            let staying = state
+                .plan
+                .replicas_of(name)
+                .filter(|it| !it.is_leaving())
+                .count();
             if rollout.rejected.is_none() && ready > 0 && ready == staying {
                 let before = rollout.stable.replace(desired.clone());
                 rollout.previous = before
@@ -179,7 +183,7 @@ impl Planner {
     fn count(&self, service: &str, predicate: fn(&ScheduleState, &Replica) -> bool) -> usize {
         self.state
             .plan
-            .of(service)
+            .replicas_of(service)
             .filter(|it| predicate(&self.state, it))
             .count()
     }
@@ -202,7 +206,12 @@ impl Planner {
             let state = &self.state;
             let has_too_many = self.count(service, ScheduleState::is_current) > wanted;
             let has_spare = self.count(service, ScheduleState::is_ready) > wanted;
-            let staying = || state.plan.of(service).filter(|it| !it.is_leaving());
+            let staying = || {
+                state
+                    .plan
+                    .replicas_of(service)
+                    .filter(|it| !it.is_leaving())
+            };
             let spare = staying().filter(|it| match state.is_current(it) {
                 true => has_too_many,
                 false => has_spare || !state.is_ready(it),
@@ -253,7 +262,10 @@ impl Planner {
 
     fn choose(&self, request: PlacementRequest<'_>) -> Option<NodeNumber> {
         let state = &self.state;
-        let mut moved = state.plan.of(request.service).filter(|it| !it.is_leaving());
+        let mut moved = state
+            .plan
+            .replicas_of(request.service)
+            .filter(|it| !it.is_leaving());
         let requested = moved.find_map(|it| state.desired.moves.get(&it.id));
         let requested = requested.and_then(|requested| {
             request.choose(state, &|node| {
@@ -289,7 +301,7 @@ impl Planner {
         if wanted == 1 && !request.needs.is_exclusive {
             return false;
         }
-        let own = state.plan.of(request.service);
+        let own = state.plan.replicas_of(request.service);
         let blocking = own.clone().filter(|it| !state.is_current(it)).find(|old| {
             let nodes = request.candidates(state, &|it| it.id == old.id);
             nodes
@@ -327,7 +339,10 @@ impl Planner {
                 .services
                 .get(&victim.service)
                 .map_or(0, |it| it.replicas);
-            let own = state.plan.of(&victim.service).filter(|it| !it.is_leaving());
+            let own = state
+                .plan
+                .replicas_of(&victim.service)
+                .filter(|it| !it.is_leaving());
             let is_failing = own
                 .clone()
                 .any(|it| matches!(state.status(it), Some(ReplicaStatus::Failed(_))));
@@ -352,7 +367,11 @@ impl Planner {
 
     /// Starts with all lower-priority replicas, and spares each one that need not go, highest priority first.
     fn victims(&self, request: PlacementRequest<'_>, node: NodeNumber) -> Vec<Replica> {
-        let on_node = self.state.plan.on(node).filter(|it| !it.is_leaving());
+        let on_node = self
+            .state
+            .plan
+            .replicas_on(node)
+            .filter(|it| !it.is_leaving());
         let mut preemptible: Vec<_> = on_node
             .filter(|it| it.needs.priority < request.needs.priority)
             .collect();

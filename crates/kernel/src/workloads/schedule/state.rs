@@ -296,12 +296,15 @@ pub struct Plan {
 }
 
 impl Plan {
-    pub fn of<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a Replica> + Clone {
+    pub fn replicas_of<'a>(
+        &'a self,
+        service: &'a str,
+    ) -> impl Iterator<Item = &'a Replica> + Clone {
         self.replicas.iter().filter(move |it| it.service == service)
     }
 
     /// The replicas that run on `node` or are migrating to it.
-    pub fn on(&self, node: NodeNumber) -> impl Iterator<Item = &Replica> + Clone {
+    pub fn replicas_on(&self, node: NodeNumber) -> impl Iterator<Item = &Replica> + Clone {
         self.replicas.iter().filter(move |it| it.is_on(node))
     }
 
@@ -525,12 +528,12 @@ impl ScheduleReader {
             state.reports.insert(node, report);
         }
         self.versions = hashes.map(|(version, _)| version);
-        let before = core::mem::replace(&mut state.gone, leases.gone());
+        let before = core::mem::replace(&mut state.gone, leases.expired_nodes());
         Some(has_changed || before != state.gone)
     }
 
     /// An update that deletes one obsolete field.
-    pub fn garbage(&self, state: &ScheduleState) -> Option<TableUpdate> {
+    pub fn next_cleanup(&self, state: &ScheduleState) -> Option<TableUpdate> {
         if let Some(number) = self.superseded {
             return Some(TableUpdate::new(PLANS).delete(&number.to_string()));
         }

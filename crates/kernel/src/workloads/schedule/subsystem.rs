@@ -37,9 +37,9 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         "Database",
     ],
     commands: &[
-        super::commands::ROWS,
-        super::changes::ROWS,
-        super::moves::ROWS,
+        super::commands::COMMANDS,
+        super::changes::COMMANDS,
+        super::moves::COMMANDS,
     ],
     limits: &[super::LIMITS],
     ..SubsystemEntry::of(|_| Box::<Scheduler>::default())
@@ -222,7 +222,7 @@ impl Scheduler {
         let (now, node, plan) = (cx.now(), node(cx), &self.state.plan);
         let images = self
             .images
-            .follow(&self.state, self.leases.is_held(now), cx);
+            .reconcile(&self.state, self.leases.is_held(now), cx);
         let mut replicas = cx.with(|network: &mut Network, cx| {
             self.agent
                 .step(now, node, plan, &self.leases, network.tcp(), cx.get_mut())
@@ -242,7 +242,7 @@ impl Scheduler {
             region: config.cluster.region.as_ref().map(ToString::to_string),
             capacity: self.gauge.capacity(cx),
             load: self.gauge.load,
-            savable: self.agent.savable(cx.get()),
+            savable: self.agent.savable_replicas(cx.get()),
             migrations: self.migrator.known.clone(),
             replicas,
             images,
@@ -294,7 +294,7 @@ impl Scheduler {
         if !self.leases.may_plan(cx.now()) || !cx.get::<Database>().is_leader() {
             return None;
         }
-        if let Some(request) = self.reader.garbage(&self.state) {
+        if let Some(request) = self.reader.next_cleanup(&self.state) {
             return Some(Planning::Writing(write(request, cx)));
         }
         let state = self.is_stale.then(|| self.state.clone())?;
@@ -349,7 +349,7 @@ fn listings(state: &ScheduleState, network: &Network) -> ServiceListings {
     let listings = served.map(|(name, _)| {
         let servers = state
             .plan
-            .of(name)
+            .replicas_of(name)
             .filter(|it| state.is_ready(it))
             .filter_map(|replica| {
                 let node = state.reports.get(&replica.node)?;
@@ -427,7 +427,11 @@ impl Subsystem for Scheduler {
         self.counters.visit(&[], visit);
         let state = &self.state;
         for (name, service) in &state.desired.services {
-            let ready = state.plan.of(name).filter(|it| state.is_ready(it)).count();
+            let ready = state
+                .plan
+                .replicas_of(name)
+                .filter(|it| state.is_ready(it))
+                .count();
             let missing = Value::Gauge(service.replicas.saturating_sub(ready) as u64);
             let help = "Replicas of a service that are not ready.";
             emit(

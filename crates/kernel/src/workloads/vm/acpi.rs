@@ -110,7 +110,7 @@ fn dsdt(devices: &[VmDeviceKind]) -> Vec<u8> {
         serial::FIRST_PORT,
         serial::FIRST_PORT,
         1,
-        serial::PORTS as u8,
+        serial::PORT_COUNT as u8,
     );
     let interrupt = Interrupt::new(true, true, false, false, serial::PIN as u32);
     let resources = ResourceTemplate::new(alloc::vec![&ports, &interrupt]);

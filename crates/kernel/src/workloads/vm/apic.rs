@@ -10,7 +10,7 @@ pub const TSC_DEADLINE: u32 = 0x6e0;
 
 const TASK_PRIORITY: u32 = 0x808;
 const END_OF_INTERRUPT: u32 = 0x80b;
-pub const COMMAND: u32 = 0x830;
+pub const MSR_ICR: u32 = 0x830;
 const TIMER: u32 = 0x832;
 const SELF_IPI: u32 = 0x83f;
 
@@ -156,7 +156,7 @@ impl Apic {
     pub fn is_awake(&self) -> bool {
         match self.activity {
             VcpuActivity::Runs | VcpuActivity::StartsAt(_) => true,
-            VcpuActivity::Halted => self.has_pending_nmi || self.next().is_some(),
+            VcpuActivity::Halted => self.has_pending_nmi || self.next_vector().is_some(),
             VcpuActivity::Stopped => self.has_pending_nmi,
             VcpuActivity::Unstarted => false,
         }
@@ -184,7 +184,7 @@ impl Apic {
     }
 
     /// The highest pending vector, if it exceeds the processor priority.
-    pub fn next(&self) -> Option<u8> {
+    pub fn next_vector(&self) -> Option<u8> {
         let priority = self
             .in_service
             .highest()
@@ -202,7 +202,7 @@ impl Apic {
         if state.event.is_none() && core::mem::take(&mut self.has_pending_nmi) {
             state.event = Some(InjectedEvent::NonMaskable);
         }
-        let Some(vector) = self.next() else {
+        let Some(vector) = self.next_vector() else {
             return;
         };
         if state.is_interruptible && state.event.is_none() {
@@ -235,14 +235,14 @@ mod tests {
         let mut state = interruptible();
         apic.deliver(&mut state);
         assert_eq!(state.event, Some(InjectedEvent::Interrupt(0xec)));
-        assert_eq!(apic.next(), None);
+        assert_eq!(apic.next_vector(), None);
         apic.write(END_OF_INTERRUPT, 0);
         let mut state = VcpuState::default();
         apic.deliver(&mut state);
         assert!(state.event.is_none() && state.wants_interrupt_window);
-        assert_eq!(apic.next(), Some(0x32));
+        assert_eq!(apic.next_vector(), Some(0x32));
         apic.write(TASK_PRIORITY, 0x30);
-        assert_eq!(apic.next(), None);
+        assert_eq!(apic.next_vector(), None);
     }
 
     #[test]
@@ -251,9 +251,12 @@ mod tests {
         apic.write(TIMER, 2 << 17 | 0xec);
         apic.write(TSC_DEADLINE, 100);
         apic.update_timer(99);
-        assert_eq!(apic.next(), None);
+        assert_eq!(apic.next_vector(), None);
         apic.update_timer(100);
-        assert_eq!((apic.next(), apic.read(0, TSC_DEADLINE)), (Some(0xec), 0));
+        assert_eq!(
+            (apic.next_vector(), apic.read(0, TSC_DEADLINE)),
+            (Some(0xec), 0)
+        );
         assert_eq!(apic.read(0, 0x827), 1 << 12);
     }
 }

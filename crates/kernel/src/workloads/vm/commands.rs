@@ -35,7 +35,7 @@ const REPLAY_BYTES: u64 = 1024;
 const NAME: Argument = required("NAME", ArgumentKind::Text);
 const VOLUME: Argument = required("VOLUME", ArgumentKind::Text);
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Workloads,
     "vm",
     "run virtual machines",

@@ -7,24 +7,24 @@ use serde::{Deserialize, Serialize};
 pub const ADDRESS: u64 = 0xfec0_0000;
 pub const BYTES: u64 = 0x1000;
 /// Just enough for the serial port and devices: Linux reads each pin several times at boot.
-pub const PINS: usize = 12;
+pub const PIN_COUNT: usize = 12;
 
 const SELECT: u64 = 0;
 const WINDOW: u64 = 0x10;
-const VERSION: u32 = 0x11 | (PINS as u32 - 1) << 16;
+const VERSION: u32 = 0x11 | (PIN_COUNT as u32 - 1) << 16;
 const MASKED: u64 = 1 << 16;
 
 #[derive(Serialize, Deserialize)]
 pub struct IoApic {
     selected: u32,
-    pins: [u64; PINS],
+    pins: [u64; PIN_COUNT],
 }
 
 impl Default for IoApic {
     fn default() -> Self {
         Self {
             selected: 0,
-            pins: [MASKED; PINS],
+            pins: [MASKED; PIN_COUNT],
         }
     }
 }
@@ -58,7 +58,7 @@ impl IoApic {
     fn entry(&self) -> Option<(usize, u32)> {
         let half = self.selected.checked_sub(0x10)?;
         let pin = half as usize / 2;
-        (pin < PINS).then_some((pin, half % 2 * 32))
+        (pin < PIN_COUNT).then_some((pin, half % 2 * 32))
     }
 
     /// The message for an interrupt on `pin`, unless the pin is masked.
@@ -84,7 +84,7 @@ mod tests {
         io_apic.write(SELECT, 0x19);
         assert_eq!(io_apic.read(WINDOW), 0x0100_0000);
         io_apic.write(SELECT, 1);
-        assert_eq!(io_apic.read(WINDOW) >> 16, PINS as u32 - 1);
-        assert_eq!(io_apic.signal(PINS), None);
+        assert_eq!(io_apic.read(WINDOW) >> 16, PIN_COUNT as u32 - 1);
+        assert_eq!(io_apic.signal(PIN_COUNT), None);
     }
 }

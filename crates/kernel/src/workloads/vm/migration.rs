@@ -241,8 +241,12 @@ impl OutgoingMigration {
         let pages = self
             .claim
             .with(cx, |_, board, _| {
-                let dirty = board.memory.protect();
-                if is_first { board.memory.used() } else { dirty }
+                let dirty = board.memory.write_protect();
+                if is_first {
+                    board.memory.used_pages()
+                } else {
+                    dirty
+                }
             })
             .await?;
         for numbers in pages.chunks(PAGES_PER_TICK) {
@@ -277,7 +281,7 @@ impl OutgoingMigration {
         }
         let until = now(cx) + SLICE;
         retry(cx, SLICE, |_, kernel| {
-            Ok((kernel.now() >= until || kernel.jobs.pending() == 0).then_some(()))
+            Ok((kernel.now() >= until || kernel.jobs.pending_count() == 0).then_some(()))
         })
         .await?;
         self.busy_since = Some(now(cx));

@@ -67,7 +67,7 @@ limits! {
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Security", "Storage", "Network", "Cluster"],
-    commands: &[commands::ROWS, zones::ROWS],
+    commands: &[commands::COMMANDS, zones::COMMANDS],
     limits: &[LIMITS, zones::LIMITS],
     ..SubsystemEntry::of(|_| Box::<Guests>::default())
 };
@@ -266,7 +266,7 @@ impl Guests {
             .filter_map(|(index, it)| Some((it.running()?.next_due()?, index)));
         due.min().filter(|_| {
             cx.jobs.has_capacity()
-                && self.running().map(RunningVm::jobs).sum::<usize>() < VCPU_JOBS_MAX
+                && self.running().map(RunningVm::job_count).sum::<usize>() < VCPU_JOBS_MAX
         })
     }
 

@@ -172,7 +172,7 @@ impl RunningVm {
     }
 
     /// The number of vCPUs that are queued or running.
-    pub fn jobs(&self) -> usize {
+    pub fn job_count(&self) -> usize {
         self.processors
             .iter()
             .filter(|it| matches!(it.0, VcpuSlot::OnWorker(_)))
@@ -181,7 +181,7 @@ impl RunningVm {
 
     /// Whether nothing can currently modify the VM's memory or disk.
     pub fn is_quiescent(&self) -> bool {
-        self.jobs() == 0 && self.disk.as_ref().is_none_or(GuestDisk::is_idle)
+        self.job_count() == 0 && self.disk.as_ref().is_none_or(GuestDisk::is_idle)
     }
 
     pub fn is_finished(&self) -> bool {
@@ -236,7 +236,7 @@ impl RunningVm {
                 None => {}
                 Some(Err(_)) => (*slot, self.stop_reason) = (VcpuSlot::Lost, Some(LOST)),
                 Some(Ok((mut processor, outcome, elapsed))) => {
-                    statistics.busy = statistics.busy.plus(elapsed);
+                    statistics.busy = statistics.busy.saturating_add(elapsed);
                     let exits = statistics
                         .exits
                         .iter_mut()

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// The I/O ports and interrupt of COM1.
 pub const FIRST_PORT: u16 = 0x3f8;
-pub const PORTS: u16 = 8;
+pub const PORT_COUNT: u16 = 8;
 pub const PIN: usize = 4;
 
 /// Output limit per slice; a guest writes a few hundred bytes in that time.

@@ -9,8 +9,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt::Display;
 use rayos_base::digest::{Hex, parse_hex};
-use rayos_base::failure::{Failure, shown};
-use rayos_base::options::{self, Choice};
+use rayos_base::failure::{Failure, excerpt};
+use rayos_base::options::{self, OptionSpec};
 use rayos_base::quantity::Quantity;
 use rayos_base::unit::Unit;
 use rayos_platform::memory::guest::{BYTES_MAX, PAGE_BYTES};
@@ -21,7 +21,7 @@ const MEMORY_MIN: usize = 8 << 20;
 const PROCESSORS_MAX: usize = 8;
 const COMMAND_LINE_DEFAULT: &str = "console=ttyS0";
 
-pub const OPTIONS: &[Choice<VmSettings>] = choices! { it, word;
+pub const OPTIONS: &[OptionSpec<VmSettings>] = choices! { it, word;
     "kernel=" "a file" => it.kernel = word.into();
     "initrd=" "a file" => it.initrd = word.into();
     "mem=" "a size from 8M to 3G" => it.memory_bytes = parse_memory(word)?;
@@ -62,7 +62,7 @@ pub fn parse_name(word: &str) -> Result<Name, Failure> {
     name::parse(word).ok_or_else(|| {
         Failure::malformed(format_args!(
             "invalid name \"{}\"; use at most {NAME_BYTES_MAX} letters, digits, - or _",
-            shown(word)
+            excerpt(word)
         ))
     })
 }
@@ -74,7 +74,7 @@ pub fn parse_size(word: &str) -> Option<usize> {
     } else {
         1
     };
-    usize::try_from(Quantity::parse(word, Unit::Bytes)?.whole()?)
+    usize::try_from(Quantity::parse(word, Unit::Bytes)?.integer_part()?)
         .ok()?
         .checked_mul(unit)
 }

@@ -171,7 +171,7 @@ async fn save(cx: &mut TaskContext, claim: &VmClaim, name: &str) -> Result<(), F
         next_tick(cx, Duration::ZERO).await
     };
     for numbers in claim
-        .with(cx, |_, board, _| board.memory.used())
+        .with(cx, |_, board, _| board.memory.used_pages())
         .await?
         .chunks(PAGES_PER_TICK)
     {
@@ -219,7 +219,7 @@ pub fn restore(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> Comma
         parse_name(call.text(1).unwrap_or_default())?,
     );
     Ok(CommandOutcome::wait(COPY_TIMEOUT, async move |mut cx| {
-        cx.until(is_ready).await;
+        cx.wait_until(is_ready).await;
         let (parts, digest) = load(&mut cx, &settings, &name).await?;
         // Roll the disk back too, so that it matches the guest's caches.
         if with_guests(&mut cx, |guests, kernel| {

@@ -147,7 +147,7 @@ impl Vcpu {
     /// Delivers pending work and interrupts. Returns the deadline of the next run, or why the slice ends.
     fn prepare(&mut self, board: &mut VmBoard, end: Instant) -> Result<Instant, SliceOutcome> {
         board.doorbells[self.index].acknowledge();
-        board.chipset.devices.work(&mut board.memory);
+        board.chipset.devices.process(&mut board.memory);
         self.must_wake_node |= board.interrupt(Some(self.index));
         let time = self.time();
         let apic = &mut board.chipset.apics[self.index];
@@ -278,7 +278,7 @@ impl Vcpu {
             }
         };
         match register {
-            apic::COMMAND => {
+            apic::MSR_ICR => {
                 self.must_wake_node |= board.send(Some(self.index), ApicMessage(value))
             }
             clock::SYSTEM_TIME if value & 1 != 0 => put(&clock::system_time(board.chipset.hz)),
@@ -301,7 +301,7 @@ impl Vcpu {
         if access.is_read {
             let mask = u64::MAX >> (64 - 8 * u32::from(access.bytes.clamp(1, 4)));
             // Unassigned ports read as all ones.
-            let read = match register < serial::PORTS {
+            let read = match register < serial::PORT_COUNT {
                 true => board.chipset.serial.read(register).into(),
                 false => mask,
             };
@@ -309,7 +309,7 @@ impl Vcpu {
             return Ok(());
         }
         match access.port {
-            _ if register < serial::PORTS => board.chipset.serial.write(register, value as u8),
+            _ if register < serial::PORT_COUNT => board.chipset.serial.write(register, value as u8),
             acpi::SLEEP_PORT if value as u8 & acpi::SLEEP_ENABLE != 0 => {
                 return Err(SliceOutcome::PoweredOff);
             }

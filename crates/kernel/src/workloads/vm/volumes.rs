@@ -160,7 +160,7 @@ impl VmVolumeClient {
         change: VolumeChange,
     ) -> Receiver<Result<(), VolumeError>> {
         let (sender, receiver) = channel();
-        match cx.get_mut::<Storage>().volumes.change(change) {
+        match cx.get_mut::<Storage>().volumes.submit_change(change) {
             Ok(id) => self.changes.push((id, sender)),
             Err(error) => sender.send(Err(error)),
         }

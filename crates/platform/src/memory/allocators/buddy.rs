@@ -73,7 +73,7 @@ impl<'a> Buddy<'a> {
 
     /// The lowest free block of at least `units`, aligned to its size.
     #[inline]
-    pub fn lowest(&self, units: usize) -> Option<usize> {
+    pub fn lowest_free(&self, units: usize) -> Option<usize> {
         let order = units.next_power_of_two().ilog2();
         if u32::from(self.tree[1]) <= order {
             return None;
@@ -109,7 +109,7 @@ impl<'a> Buddy<'a> {
     }
 
     /// Number of free units in the range; only whole bitmap words are counted.
-    pub fn free_among(&self, units: Range<usize>) -> usize {
+    pub fn count_free_in(&self, units: Range<usize>) -> usize {
         let words = self
             .words
             .iter()
@@ -120,7 +120,7 @@ impl<'a> Buddy<'a> {
 
     /// The lowest free run of any alignment. This takes linear time.
     pub fn lowest_run(&self, units: usize) -> Option<usize> {
-        let mut start = self.lowest(1)?;
+        let mut start = self.lowest_free(1)?;
         let mut next = start;
         while next - start < units {
             let rest = self.words.get(next / 64)? >> (next % 64);
@@ -135,7 +135,7 @@ impl<'a> Buddy<'a> {
     }
 
     /// The size of the largest free block.
-    pub fn largest(&self) -> usize {
+    pub fn largest_free(&self) -> usize {
         1 << self.tree[1] >> 1
     }
 

@@ -106,7 +106,7 @@ impl Region for (FitAllocator<'_, UNIT>, FitPolicy) {
 impl Region for (Buddy<'_>, usize) {
     fn allocate(&mut self, layout: Layout) -> Option<usize> {
         let units = layout.size().div_ceil(UNIT);
-        let first = self.0.lowest(units.max(layout.align() / UNIT));
+        let first = self.0.lowest_free(units.max(layout.align() / UNIT));
         let first = first.filter(|_| layout.align() <= ALIGN)?;
         self.0.mark(first..first + units, false);
         Some(self.1 + first * UNIT)

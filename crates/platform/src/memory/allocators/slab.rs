@@ -6,7 +6,7 @@ use super::fit::{FitAllocator, FitPolicy};
 use core::alloc::Layout;
 
 pub const OBJECT_BYTES_MAX: usize = 4096;
-pub const CLASSES: usize = 36;
+pub const CLASS_COUNT: usize = 36;
 /// Also the largest alignment of an object.
 const HEADER_BYTES: usize = 64;
 /// Cache limits per size class.
@@ -17,13 +17,13 @@ const CACHED_OBJECTS: usize = 32;
 pub type Blocks<'a> = FitAllocator<'a, 512>;
 
 #[derive(Clone, Copy)]
-pub struct Class {
+pub struct SizeClass {
     pub object_bytes: usize,
     pub slab_bytes: usize,
 }
 
 /// Steps of 8 bytes up to 128, then four steps for each power of two.
-pub const fn class(index: usize) -> Class {
+pub const fn class(index: usize) -> SizeClass {
     let object_bytes = match index {
         0..16 => 8 * (index + 1),
         _ => (5 + index % 4) << (index / 4 + 1),
@@ -32,7 +32,7 @@ pub const fn class(index: usize) -> Class {
         0..=512 => 8 << 10,
         _ => 32 << 10,
     };
-    Class {
+    SizeClass {
         object_bytes,
         slab_bytes,
     }
@@ -88,7 +88,7 @@ struct Slab {
 
 /// Objects of one size.
 pub struct Pool {
-    pub class: Class,
+    pub class: SizeClass,
     capacity: usize,
     first: usize,
     pub slabs: usize,
@@ -96,7 +96,7 @@ pub struct Pool {
 }
 
 impl Pool {
-    pub const fn new(class: Class) -> Self {
+    pub const fn new(class: SizeClass) -> Self {
         let capacity = (class.slab_bytes - HEADER_BYTES) / class.object_bytes;
         Self {
             class,
@@ -187,7 +187,7 @@ impl Pool {
 /// Slabs for small objects, TLSF for the others.
 pub struct Slabs<'a> {
     pub blocks: Blocks<'a>,
-    pub pools: [Pool; CLASSES],
+    pub pools: [Pool; CLASS_COUNT],
 }
 
 impl<'a> Slabs<'a> {
@@ -241,11 +241,11 @@ impl<'a> Slabs<'a> {
 }
 
 /// Per-core or per-thread cache: a free list and its length for each size class.
-pub struct Cache([(FreeList, usize); CLASSES]);
+pub struct Cache([(FreeList, usize); CLASS_COUNT]);
 
-static CACHED_MAX: [u8; CLASSES] = {
-    let (mut table, mut index) = ([CACHED_OBJECTS as u8; CLASSES], 0);
-    while index < CLASSES {
+static CACHED_MAX: [u8; CLASS_COUNT] = {
+    let (mut table, mut index) = ([CACHED_OBJECTS as u8; CLASS_COUNT], 0);
+    while index < CLASS_COUNT {
         let count = CACHED_BYTES / class(index).object_bytes;
         if count < CACHED_OBJECTS {
             table[index] = count as u8;
@@ -256,7 +256,7 @@ static CACHED_MAX: [u8; CLASSES] = {
 };
 
 impl Cache {
-    pub const EMPTY: Self = Self([(FreeList(0), 0); CLASSES]);
+    pub const EMPTY: Self = Self([(FreeList(0), 0); CLASS_COUNT]);
 
     #[inline]
     pub fn take(&mut self, layout: Layout) -> Option<usize> {

@@ -83,7 +83,7 @@ fn the_buddy_tree_finds_what_a_linear_search_finds() {
             !it.contains(&false)
         });
         assert_eq!(
-            buddy.lowest(wanted),
+            buddy.lowest_free(wanted),
             model.chunks_exact(block).position(all).map(|it| it * block)
         );
         assert_eq!(

@@ -15,7 +15,7 @@ const ROUNDS: usize = 5;
 const PAGE_BYTES: usize = 4096;
 
 /// A recorded call in one word: 32 bits for the block, 28 for the size, which is 0 for a free, and 4 for the alignment.
-pub fn event(address: usize, allocated: Option<Layout>) -> u64 {
+pub fn encode_event(address: usize, allocated: Option<Layout>) -> u64 {
     let layout = allocated.map_or(0, |it| {
         it.size().min((1 << 28) - 1) << 4 | it.align().ilog2().min(15) as usize
     });
@@ -71,7 +71,7 @@ impl Trace {
         Self::new((0..allocations).map(|_| {
             let max = 32 << below(10).min(below(10));
             let layout = Layout::from_size_align(1 + below(max) as usize, 1 << below(5));
-            event(8 * below(1000) as usize, layout.ok())
+            encode_event(8 * below(1000) as usize, layout.ok())
         }))
     }
 

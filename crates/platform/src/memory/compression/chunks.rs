@@ -4,7 +4,7 @@
 //! begins with the address of the next one.
 
 use super::PAGE_BYTES;
-use crate::memory::allocators::slab::{Class, Pool};
+use crate::memory::allocators::slab::{Pool, SizeClass};
 use crate::memory::control::PoolView;
 use crate::memory::guest::page::source;
 use rayos_base::sync::IrqLock;
@@ -19,7 +19,7 @@ static POOLS: IrqLock<Option<[Pool; SIZES.len()]>> = IrqLock::new(None);
 fn with_pool<R>(index: usize, body: impl FnOnce(&mut Pool) -> R) -> R {
     let new = || {
         SIZES.map(|object_bytes| {
-            Pool::new(Class {
+            Pool::new(SizeClass {
                 object_bytes,
                 slab_bytes: PAGE_BYTES,
             })

@@ -17,7 +17,7 @@ impl Page {
         Some(page)
     }
 
-    pub fn start(&self) -> *mut u8 {
+    pub fn as_mut_ptr(&self) -> *mut u8 {
         source::to_direct(self.physical) as *mut u8
     }
 
@@ -29,8 +29,8 @@ impl Page {
         let old = core::mem::replace(self, Self { physical: higher });
         // SAFETY: both are whole pages that nobody else uses.
         unsafe {
-            self.start()
-                .copy_from_nonoverlapping(old.start(), PAGE_BYTES)
+            self.as_mut_ptr()
+                .copy_from_nonoverlapping(old.as_mut_ptr(), PAGE_BYTES)
         };
         drop(old);
         unreserve(1);
@@ -39,7 +39,7 @@ impl Page {
 
     fn clear(&self) {
         // SAFETY: the page is mapped, and no guest has access to it.
-        unsafe { self.start().write_bytes(0, PAGE_BYTES) };
+        unsafe { self.as_mut_ptr().write_bytes(0, PAGE_BYTES) };
     }
 }
 

@@ -9,7 +9,7 @@ use crate::memory::owner::allocate_table;
 use crate::memory::{MemoryError, heap_samples};
 use core::alloc::{GlobalAlloc, Layout};
 use core::hint::black_box;
-use rayos_base::late::Late;
+use rayos_base::late::LateInit;
 use rayos_base::sync::IrqLock;
 
 const SITES: usize = 16 * 1024;
@@ -39,7 +39,7 @@ struct Checker {
     oldest: usize,
 }
 
-static CHECKER: IrqLock<Late<Checker>> = IrqLock::new(Late::new());
+static CHECKER: IrqLock<LateInit<Checker>> = IrqLock::new(LateInit::new());
 
 fn with<R>(body: impl FnOnce(&mut Checker) -> R) -> Option<R> {
     CHECKER.with(|it| it.as_mut().map(body))

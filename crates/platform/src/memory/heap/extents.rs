@@ -12,7 +12,7 @@ use crate::memory::owner::{Memory, allocate_table, unused_bytes, with};
 use crate::memory::{MemoryError, cores};
 use core::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use rayos_base::fixed::Vec;
-use rayos_base::late::Late;
+use rayos_base::late::LateInit;
 use rayos_base::sync::IrqLock;
 
 /// Below this size, a half-used huge page wastes too much.
@@ -26,7 +26,7 @@ struct Addresses {
     stale: Buddy<'static>,
 }
 
-static ADDRESSES: IrqLock<Late<Addresses>> = IrqLock::new(Late::new());
+static ADDRESSES: IrqLock<LateInit<Addresses>> = IrqLock::new(LateInit::new());
 static EXTENT_BYTES: AtomicUsize = AtomicUsize::new(0);
 static MAPPED_BYTES: AtomicU64 = AtomicU64::new(0);
 

@@ -12,7 +12,7 @@ pub(super) mod recording;
 pub(super) use extents::{extent_bytes, mapped_bytes};
 
 use super::allocators::fit::FitPolicy;
-use super::allocators::slab::{Blocks, CLASSES, Cache, Slabs};
+use super::allocators::slab::{Blocks, CLASS_COUNT, Cache, Slabs};
 use super::control::PoolView;
 use super::heap_samples::{on_allocated, on_freed, set_heap};
 use super::layout::{HEAP_BASE, HUGE_PAGE_BYTES};
@@ -20,7 +20,7 @@ use super::{MemoryError, cores, owner};
 use crate::limits::HEAP_BYTES_MAX;
 use core::alloc::{GlobalAlloc, Layout};
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use rayos_base::late::Late;
+use rayos_base::late::LateInit;
 use rayos_base::limits::CORES_MAX;
 use rayos_base::memory_settings::{HeapDebug, MemorySettings};
 use rayos_base::metric::Counter;
@@ -54,7 +54,7 @@ static LOCALS: [IrqLock<Local>; CORES_MAX] = [const {
         used_bytes: 0,
     })
 }; CORES_MAX];
-static SHARED: IrqLock<Late<Shared>> = IrqLock::new(Late::new());
+static SHARED: IrqLock<LateInit<Shared>> = IrqLock::new(LateInit::new());
 static FREE_BYTES: AtomicU64 = AtomicU64::new(0);
 static RESERVED_BYTES: AtomicU64 = AtomicU64::new(0);
 static SHARE_BYTES: AtomicU64 = AtomicU64::new(0);
@@ -84,7 +84,7 @@ pub(super) fn start(total_bytes: u64, settings: &MemorySettings) -> Result<(), M
     let share = share_of(total_bytes, owner::free_bytes(), settings);
     SHARE_BYTES.store(share, Relaxed);
     set_heap(share);
-    rayos_base::heap::register(free_bytes);
+    rayos_base::heap::set_free_bytes_fn(free_bytes);
     update_reserve();
     match settings.heap_debug {
         HeapDebug::Off => return Ok(()),
@@ -236,7 +236,7 @@ fn unmap_free(count_max: usize) -> usize {
     // Drain the caches: each cached object could pin an extent.
     for (local, index) in LOCALS
         .iter()
-        .flat_map(|local| (0..CLASSES).map(move |index| (local, index)))
+        .flat_map(|local| (0..CLASS_COUNT).map(move |index| (local, index)))
     {
         local.with(|local| {
             // SAFETY: there are no other slabs.
@@ -275,7 +275,7 @@ pub(super) fn usage() -> (u64, u64, u64) {
 }
 
 pub(super) fn pools() -> impl Iterator<Item = PoolView> {
-    (0..CLASSES)
+    (0..CLASS_COUNT)
         .filter_map(|index| with_shared(|shared| PoolView::of("heap", &shared.slabs.pools[index])))
 }
 

@@ -107,7 +107,7 @@ impl Store {
                     stamp_quota(&mut entry, QUOTA as u64);
                     let executed =
                         heap.charge(|| state.apply(&entry, clients, Some(session.replies())));
-                    session.executed(executed.unwrap(), &node(state), clients);
+                    session.on_executed(executed.unwrap(), &node(state), clients);
                     heap.charge(|| {
                         clients.deliver(&mut |id, event| sessions[id as usize].on_event(event))
                     });

@@ -37,7 +37,7 @@ fn replies_of_one_store(state: &mut StoreState, lines: &str) -> Vec<Reply> {
                 let executed = state
                     .apply(&entry, clients, Some(session.replies()))
                     .unwrap();
-                session.executed(executed, &node_info(state, Instant::ZERO, 0), clients);
+                session.on_executed(executed, &node_info(state, Instant::ZERO, 0), clients);
             }
         }
     }
@@ -153,10 +153,10 @@ fn open_transactions_are_limited_and_end_by_rule() {
             .contains("too large")
     );
     drop(one);
-    world.borrow_mut().pass(200);
+    world.borrow_mut().run_for_ms(200);
     assert_eq!(last().reason, "its client has gone");
     other.text("DTXN BEGIN");
-    world.borrow_mut().pass(61_000);
+    world.borrow_mut().run_for_ms(61_000);
     assert_eq!(last().reason, "idle for 60 s");
 }
 
@@ -167,10 +167,10 @@ fn a_coordinator_that_dies_at_any_moment_blocks_nobody() {
         let world = &cluster(3, 2);
         let doomed = Client::new(world, 2);
         doomed.send("MSET a 1 b 1");
-        world.borrow_mut().pass(millis);
+        world.borrow_mut().run_for_ms(millis);
         world.borrow_mut().crash(2);
         seen.push(Client::new(world, 0).text("MGET a b"));
-        assert!(world.borrow_mut().until(World::has_no_transactions));
+        assert!(world.borrow_mut().run_until(World::has_no_transactions));
     }
     seen.dedup();
     assert_eq!(seen, [",", "1,1"]);
@@ -207,7 +207,7 @@ fn long_values_other_databases_cursors_and_expiry_survive_moves() {
     keys.sort_unstable();
     assert_eq!(keys, (0..300).collect::<Vec<_>>());
     assert!(client.text("GET b") == long && client.text("LINDEX a 2") == long);
-    world.borrow_mut().pass(101_000);
+    world.borrow_mut().run_for_ms(101_000);
     assert_eq!(client.text("DBSIZE"), "2");
 }
 
@@ -239,7 +239,7 @@ fn a_client_waits_for_lists_of_several_shards() {
     let mut waiting = Client::new(world, 4);
     assert_eq!(waiting.text("BLPOP a b 0.5"), "");
     waiting.send("BLPOP a b 0");
-    world.borrow_mut().pass(500);
+    world.borrow_mut().run_for_ms(500);
     Client::new(world, 0).text("RPUSH b job");
     assert_eq!(
         finish(world, waiting.replies(1)).unwrap()[0].text(),
@@ -262,7 +262,7 @@ fn load_splits_shards_and_quiet_merges_them() {
     assert!(
         world
             .borrow_mut()
-            .until(|it| it.directory().shards.len() == 2)
+            .run_until(|it| it.directory().shards.len() == 2)
     );
 }
 
@@ -281,16 +281,16 @@ fn replicas_leave_dead_nodes_and_lost_disks_and_return_by_load() {
     {
         let world = &mut *world.borrow_mut();
         world.crash(3);
-        assert!(world.until(|it| on(it, 4) == 0 && it.is_stable()));
+        assert!(world.run_until(|it| on(it, 4) == 0 && it.is_stable()));
         world.start(3);
         // Below 4 requests per second, nothing is quiet enough to be merged.
         world.request(ShardAdminRequest::Balance(Some(3))).unwrap();
-        assert!(world.until(|it| on(it, 4) >= 2 && it.is_stable()));
+        assert!(world.run_until(|it| on(it, 4) >= 2 && it.is_stable()));
         world.request(ShardAdminRequest::Balance(None)).unwrap();
         world.crash(1);
         world.machines[1].disk = Disk::new(77, DISK_BYTES);
         world.start(1);
-        world.pass(1000);
+        world.run_for_ms(1000);
         let (new, leader) = (
             world.node(1).first.raft.me(),
             world.nodes().position(|it| it.first.is_leader()),
@@ -301,7 +301,7 @@ fn replicas_leave_dead_nodes_and_lost_disks_and_return_by_load() {
             .raft
             .change_membership(&[MembershipChange::Add(new)])
             .unwrap();
-        assert!(world.until(|it| {
+        assert!(world.run_until(|it| {
             it.directory()
                 .shards
                 .values()
@@ -335,7 +335,7 @@ fn impossible_admin_requests_are_refused() {
         Some(ShardError::TooSmall)
     );
     world.crash(2);
-    world.pass(2000);
+    world.run_for_ms(2000);
     assert_eq!(
         world.request(ShardAdminRequest::Split(17)),
         Err(ShardError::TooFewNodes)

@@ -180,7 +180,7 @@ impl Node {
         let append = &mut |parts: &[&[u8]]| {
             let record = &parts.concat();
             // Small batches, so that a power cut can fall into the middle of an image.
-            let is_busy = disk.log.last_lsn().0 >= durable.through().0 + 4;
+            let is_busy = disk.log.last_lsn().0 >= durable.last_lsn().0 + 4;
             let size = record.len() + RECORD_BYTES;
             let lsn = (!is_busy && disk.bytes + size <= disk.bytes_max)
                 .then(|| disk.log.append(record))?;

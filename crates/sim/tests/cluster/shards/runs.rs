@@ -49,7 +49,7 @@ impl World {
                     .map(|other| (one, other)),
             ),
             5 => self.machines[one].paused_until = self.now + span,
-            6 => self.machines[one].ahead = self.machines[one].ahead.plus(span),
+            6 => self.machines[one].ahead = self.machines[one].ahead.saturating_add(span),
             7 => self.machines[one].wall_ms = self.prng.below(1 << 32),
             8 => {
                 all.for_each(|index| self.crash(index));
@@ -90,7 +90,12 @@ async fn run_client(world: &RefCell<World>, workload: &Workload, is_over: &Cell<
     while !is_over.get() {
         let index = world.borrow_mut().pick();
         let mut client = Client::new(world, index);
-        while !is_over.get() && workload.act(&mut client, &mut prng).await.is_some() {}
+        while !is_over.get()
+            && workload
+                .run_random_op(&mut client, &mut prng)
+                .await
+                .is_some()
+        {}
         let again = world.borrow().now + Duration::from_millis(20);
         until(|| world.borrow().now >= again).await;
     }
@@ -131,7 +136,7 @@ pub fn run(seed: u64, bug: Option<Bug>, tally: &mut Tally) -> Result<(), String>
     with().fault_one_in = u64::MAX;
     with().bug = None;
     // Let delayed messages and admin requests finish.
-    with().pass(3500);
+    with().run_for_ms(3500);
     with()
         .request(ShardAdminRequest::Balance(None))
         .map_err(|it| it.to_string())?;
@@ -139,12 +144,12 @@ pub fn run(seed: u64, bug: Option<Bug>, tally: &mut Tally) -> Result<(), String>
         with().request(ShardAdminRequest::Split(0)).unwrap();
     }
     assert!(
-        with().until(World::has_no_transactions),
+        with().run_until(World::has_no_transactions),
         "locks or decisions stay"
     );
-    finish(world, workload.conclude(&mut Client::new(world, 0)))
+    finish(world, workload.final_read(&mut Client::new(world, 0)))
         .ok_or("no service after the faults")?;
-    tally.committed += workload.committed();
+    tally.committed += workload.committed_count();
     tally.shards += with().directory().last_shard_id;
     tally.replicas += with().directory().last_replica_id;
     for node in with().nodes() {

@@ -59,7 +59,7 @@ impl World {
         (0..nodes).for_each(|index| world.start(index));
         let members: Vec<_> = world.nodes().map(|it| it.first.raft.me()).collect();
         (0..nodes).for_each(|index| world.node(index).first.raft.bootstrap(&members).unwrap());
-        assert!(world.until(|world| world.nodes().any(|it| it.first.is_leader())));
+        assert!(world.run_until(|world| world.nodes().any(|it| it.first.is_leader())));
         world
     }
 
@@ -98,16 +98,16 @@ impl World {
         (*node, disk.flush) = (None, None);
         inbox.clear();
         disk.log
-            .crash(Lsn(disk.log.durable().through().0 + self.prng.below(4)));
+            .crash(Lsn(disk.log.durable().last_lsn().0 + self.prng.below(4)));
     }
 
     /// Submits an admin request at the first node and waits for its completion.
     pub fn request(&mut self, request: ShardAdminRequest) -> Result<(), ShardError> {
         self.node(0).outcome = None;
         self.node(0).shards.submit_admin(request);
-        assert!(self.until(|world| world.nodes().next().unwrap().outcome.is_some()));
+        assert!(self.run_until(|world| world.nodes().next().unwrap().outcome.is_some()));
         assert!(
-            self.until(Self::is_stable),
+            self.run_until(Self::is_stable),
             "{request:?}: {:?}",
             self.directory()
         );
@@ -122,14 +122,14 @@ impl World {
     }
 
     /// Runs for up to a minute; returns whether `condition` became true.
-    pub fn until(&mut self, condition: impl Fn(&Self) -> bool) -> bool {
+    pub fn run_until(&mut self, condition: impl Fn(&Self) -> bool) -> bool {
         (0..3000).any(|_| {
-            self.pass(20);
+            self.run_for_ms(20);
             condition(self)
         })
     }
 
-    pub fn pass(&mut self, millis: u64) {
+    pub fn run_for_ms(&mut self, millis: u64) {
         let end = self.now + Duration::from_millis(millis);
         while self.advance(end) {}
     }

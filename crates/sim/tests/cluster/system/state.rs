@@ -85,7 +85,10 @@ fn old_logs_and_snapshots_are_migrated_once_before_a_client_reaches_them() {
         }
         assert_eq!(tables(&state), "diststore join:01 mesh schedule:plans");
         assert_eq!(**state.table("mesh").unwrap().1.get(b"a").unwrap(), *b"old");
-        assert_eq!((state.keys(), state.next_expiry()), (2, Some(3_600_000)));
+        assert_eq!(
+            (state.key_count(), state.next_expiry()),
+            (2, Some(3_600_000))
+        );
         snapshot(&mut state)
     });
     assert_eq!(first, second);
@@ -112,7 +115,7 @@ fn an_old_backup_reaches_the_tables_only_through_a_system_entry() {
         update(&mut state, TableUpdate::new("newer").put("a", "b")).unwrap();
         let _ = apply(&mut state, upload.bytes());
         let _ = apply(&mut state, last.bytes());
-        assert_eq!((state.keys(), tables(&state).as_str()), (1, expected));
+        assert_eq!((state.key_count(), tables(&state).as_str()), (1, expected));
     }
 }
 

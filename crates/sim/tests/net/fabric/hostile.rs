@@ -16,7 +16,7 @@ fn seeds(own: Mac, card: Mac) -> Vec<Vec<u8>> {
     ]
     .concat();
     vec![
-        sample_frame(own, ALL),
+        sample_frame(own, BROADCAST_MAC),
         sample_frame(own, mac(7)),
         dhcp(own, &[53, 1, 3, 50, 4, 10, 88, 0, 2, 12, 1, b'a']),
         udp(
@@ -31,7 +31,7 @@ fn seeds(own: Mac, card: Mac) -> Vec<Vec<u8>> {
         packet(inside, out, 1, &quoting),
         vxlan(card, &vxlan(card, &datagram)),
         [
-            &ALL[..],
+            &BROADCAST_MAC[..],
             &own,
             &[0x86, 0xdd, 0x60, 0, 0, 0, 0, 16, 44, 9],
             &[0xfe; 32],
@@ -103,7 +103,7 @@ fn a_hundred_thousand_mutated_frames_at_each_kind_of_port_do_no_harm() {
         (0x5252, "quiet"),
     ]
     .map(|(number, it)| site.attach(0, number, it));
-    site.pass(4_000_000);
+    site.run_for_us(4_000_000);
     let bpdu = site
         .receive(Wire(1))
         .into_iter()
@@ -134,8 +134,11 @@ fn a_hundred_thousand_mutated_frames_at_each_kind_of_port_do_no_harm() {
     ] {
         assert!(site.count(0, reason) > 100, "{reason}");
     }
-    site.pass(100_000_000);
-    assert_eq!(site.copies(machine, &sample_frame(mac(1), ALL), Wire(1)), 1);
+    site.run_for_us(100_000_000);
+    assert_eq!(
+        site.count_copies(machine, &sample_frame(mac(1), BROADCAST_MAC), Wire(1)),
+        1
+    );
     // Otherwise a BPDU is always waiting for address resolution.
     site.ask(0, "network peers remove lan 192.0.2.99");
     site.assert_no_buffers_leaked();
@@ -146,7 +149,7 @@ fn a_million_addresses_take_nothing_from_other_hosts() {
     let mut site = Site::single(&[
         "network create lan --uplink eth1 --uplink eth2 --uplink eth3 --subnet 10.1.0.0/24",
     ]);
-    site.exchange(Wire(2), &sample_frame(mac(2), ALL), Wire(3));
+    site.exchange(Wire(2), &sample_frame(mac(2), BROADCAST_MAC), Wire(3));
     let mut frame = sample_frame(mac(0), mac(1000));
     for number in 1000..1_001_000 {
         frame[6..12].copy_from_slice(&mac(number));
@@ -156,14 +159,14 @@ fn a_million_addresses_take_nothing_from_other_hosts() {
         }
         if number % 200 == 199 {
             assert_eq!(
-                site.copies(Wire(3), &sample_frame(mac(3), mac(2)), Wire(2)),
+                site.count_copies(Wire(3), &sample_frame(mac(3), mac(2)), Wire(2)),
                 1
             );
         }
     }
-    site.exchange(Wire(3), &sample_frame(mac(4), ALL), Wire(2));
+    site.exchange(Wire(3), &sample_frame(mac(4), BROADCAST_MAC), Wire(2));
     assert_eq!(
-        site.copies(Wire(2), &sample_frame(mac(2), mac(4)), Wire(1)),
+        site.count_copies(Wire(2), &sample_frame(mac(2), mac(4)), Wire(1)),
         0,
         "a new host is learned, not flooded to"
     );
@@ -174,6 +177,6 @@ fn a_million_addresses_take_nothing_from_other_hosts() {
         .to_string();
     assert!(limits.contains(&(1_000_000 - 1024).to_string()), "{limits}");
     assert!(site.count(0, "no address to lease") > 700);
-    site.pass(302_000_000);
+    site.run_for_us(302_000_000);
     assert!(!site.ask(0, "network bridges").contains("02:00"));
 }

@@ -12,7 +12,7 @@ fn nodes_share_hosts_and_names_and_nobody_reads_or_replays_their_frames() {
         [site.lease(one, mac(1)), site.lease(two, mac(2))],
         [[10, 135, 1, 2], [10, 135, 2, 2]]
     );
-    site.pass(2_100_000);
+    site.run_for_us(2_100_000);
     assert!(
         site.ask(0, "network bridges").contains("02:00:00:00:00:02"),
         "before it has sent anything"
@@ -39,20 +39,20 @@ fn nodes_share_hosts_and_names_and_nobody_reads_or_replays_their_frames() {
     }
     assert_eq!(site.count(1, "forged or replayed"), 2);
     site.world.restart(1);
-    site.pass(3_000_000);
+    site.run_for_us(3_000_000);
     site.ask(1, CREATE);
     site.attach(1, 2, "all");
-    site.pass(3_000_000);
+    site.run_for_us(3_000_000);
     assert!(site.exchange(Wire(1), &sealed, two).is_empty());
     assert_eq!(
         (
-            site.copies(one, &frame, two),
-            site.copies(two, &sample_frame(mac(2), ALL), one)
+            site.count_copies(one, &frame, two),
+            site.count_copies(two, &sample_frame(mac(2), BROADCAST_MAC), one)
         ),
         (1, 1)
     );
     site.world.crash(1);
-    site.pass(12_000_000);
+    site.run_for_us(12_000_000);
     assert!(site.ask(0, "network").contains("configuring"));
 }
 

@@ -23,7 +23,7 @@ fn offer<const N: usize>(commands: &[&str], streams: [Stream; N]) -> [(f64, u64)
         ]
         .concat(),
     );
-    site.exchange(Wire(2), &sample_frame(mac(2), ALL), Wire(1));
+    site.exchange(Wire(2), &sample_frame(mac(2), BROADCAST_MAC), Wire(1));
     let mut delays = streams.map(|_| Vec::new());
     for step in 0..2 * STEPS {
         for (port, (dscp, bytes, _)) in streams
@@ -38,9 +38,9 @@ fn offer<const N: usize>(commands: &[&str], streams: [Stream; N]) -> [(f64, u64)
                 &format!("10.1.0.2:{port}"),
                 &payload,
             );
-            site.send(Wire(1), &with_byte(frame, TOS, dscp << 2));
+            site.send(Wire(1), &with_byte(frame, TOS_OFFSET, dscp << 2));
         }
-        site.pass(STEP_US);
+        site.run_for_us(STEP_US);
         for frame in site.receive(Wire(2)).iter().filter(|_| step >= STEPS) {
             delays[usize::from(frame[37])]
                 .push((step + 1 - u64::from_le_bytes(frame[42..50].try_into().unwrap())) * STEP_US);

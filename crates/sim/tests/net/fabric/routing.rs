@@ -15,7 +15,11 @@ fn web() -> (Site, Host, (Mac, Mac), (Mac, Mac)) {
 
 /// The frame that the node is expected to route to `host`.
 fn routed((host, node): (Mac, Mac), from: &str, to: &str, payload: &[u8]) -> [Vec<u8>; 1] {
-    [with_byte(udp((node, host), from, to, payload), TTL, 63)]
+    [with_byte(
+        udp((node, host), from, to, payload),
+        TTL_OFFSET,
+        63,
+    )]
 }
 
 fn public_end(frame: &[u8]) -> String {
@@ -46,11 +50,11 @@ fn nat_lets_in_replies_and_errors_and_nothing_else() {
     let expected = error(
         (inside.1, inside.0),
         [10, 88, 0, 2],
-        &with_byte(request.clone(), TTL, 63),
+        &with_byte(request.clone(), TTL_OFFSET, 63),
     );
     assert_eq!(
         site.exchange(Wire(0), &error(outside, [192, 0, 2, 1], &sent[0]), machine),
-        [with_byte(expected, TTL, 63)]
+        [with_byte(expected, TTL_OFFSET, 63)]
     );
     for uninvited in [
         udp(outside, "192.0.2.99:8", &public, b""),
@@ -63,7 +67,7 @@ fn nat_lets_in_replies_and_errors_and_nothing_else() {
             .is_empty()
     );
     assert_eq!(
-        site.exchange(machine, &with_byte(request, TTL, 1), machine)[0][34],
+        site.exchange(machine, &with_byte(request, TTL_OFFSET, 1), machine)[0][34],
         11
     );
     let too_large = site.exchange(machine, &udp(inside, own, server, &[0; 1500]), machine);
@@ -71,7 +75,7 @@ fn nat_lets_in_replies_and_errors_and_nothing_else() {
         (&too_large[0][34..36], &too_large[0][40..42]),
         (&[3, 4][..], &1500_u16.to_be_bytes()[..])
     );
-    site.pass(122_000_000);
+    site.run_for_us(122_000_000);
     assert!(site.exchange(Wire(0), &reply, machine).is_empty());
 }
 
@@ -83,7 +87,7 @@ fn a_forward_works_while_a_machine_opens_all_the_connections_it_may() {
             machine,
             &udp(inside, &format!("10.88.0.2:{port}"), "192.0.2.99:7", b""),
         );
-        site.pass(10);
+        site.run_for_us(10);
     }
     assert!(site.count(0, "too many connections") >= 904);
     site.ask(0, "network nat add udp 8053 10.88.0.2:53");
@@ -143,7 +147,7 @@ fn a_machine_reaches_a_container_of_its_network_and_the_outside_does_not() {
     const SYN_ACK: u8 = 0x12;
     let (mut site, machine, inside, outside) = web();
     site.world.format_disk(0, "disk0");
-    site.pass(1_000_000);
+    site.run_for_us(1_000_000);
     let program = rayos_sim::programs::compile("web").unwrap();
     site.world.put_file(0, "page.wasm", &program).unwrap();
     site.ask(0, "containers run page.wasm --network web --expose 81");

@@ -10,7 +10,7 @@ use serde_json::Value;
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 pub type Mac = [u8; 6];
-pub const ALL: Mac = [0xff; 6];
+pub const BROADCAST_MAC: Mac = [0xff; 6];
 
 pub const fn mac(number: u32) -> Mac {
     let [a, b, c, d] = number.to_be_bytes();
@@ -133,7 +133,7 @@ impl Site {
         std::iter::from_fn(next).collect()
     }
 
-    pub fn pass(&mut self, micros: u64) {
+    pub fn run_for_us(&mut self, micros: u64) {
         self.world.run_for(Duration::from_micros(micros));
     }
 
@@ -141,12 +141,12 @@ impl Site {
     pub fn exchange(&mut self, from: Host, frame: &[u8], to: Host) -> Vec<Vec<u8>> {
         self.receive(to);
         self.send(from, frame);
-        self.pass(1000);
+        self.run_for_us(1000);
         self.receive(to)
     }
 
     /// Sends the frame and returns the number of unmodified copies that arrive.
-    pub fn copies(&mut self, from: Host, frame: &[u8], to: Host) -> usize {
+    pub fn count_copies(&mut self, from: Host, frame: &[u8], to: Host) -> usize {
         self.exchange(from, frame, to)
             .iter()
             .filter(|it| *it == frame)
@@ -156,7 +156,7 @@ impl Site {
     /// Sends an ARP request for the node's address in the host's /24, so that each learns the other's MAC.
     pub fn introduce(&mut self, host: Host, own: Mac, [a, b, c, d]: [u8; 4]) -> Mac {
         let request = [
-            &ALL[..],
+            &BROADCAST_MAC[..],
             &own,
             &[8, 6, 0, 1, 8, 0, 6, 4, 0, 1],
             &own,
@@ -185,7 +185,7 @@ impl Site {
     }
 
     pub fn assert_no_buffers_leaked(&mut self) {
-        self.pass(40_000_000);
+        self.run_for_us(40_000_000);
         let report = self.report(0, "netio packets");
         assert!(
             report[0]["rows"]
@@ -232,11 +232,11 @@ pub fn packet(
         34,
         false,
     );
-    with_byte(frame, TTL, 64)
+    with_byte(frame, TTL_OFFSET, 64)
 }
 
-pub const TOS: usize = 15;
-pub const TTL: usize = 22;
+pub const TOS_OFFSET: usize = 15;
+pub const TTL_OFFSET: usize = 22;
 
 /// Changes a byte of the IP header.
 pub fn with_byte(mut frame: Vec<u8>, at: usize, value: u8) -> Vec<u8> {
@@ -283,7 +283,7 @@ pub fn dhcp(own: Mac, options: &[u8]) -> Vec<u8> {
         &[255],
     ];
     udp(
-        (own, ALL),
+        (own, BROADCAST_MAC),
         "0.0.0.0:68",
         "255.255.255.255:67",
         &message.concat(),

@@ -9,16 +9,16 @@ fn a_flow_is_decided_once_and_not_copied_until_its_address_ages() {
     ]);
     let frame = sample_frame(mac(1), mac(2));
     assert_eq!(
-        site.copies(Wire(1), &frame, Wire(3)),
+        site.count_copies(Wire(1), &frame, Wire(3)),
         1,
         "unknown, so flooded"
     );
     assert_eq!(
-        site.copies(Wire(2), &sample_frame(mac(2), mac(1)), Wire(3)),
+        site.count_copies(Wire(2), &sample_frame(mac(2), mac(1)), Wire(3)),
         0
     );
     let (copied, decided) = (site.count(0, "copied_bytes"), site.count(0, "decisions"));
-    (0..100).for_each(|_| assert_eq!(site.copies(Wire(1), &frame, Wire(2)), 1));
+    (0..100).for_each(|_| assert_eq!(site.count_copies(Wire(1), &frame, Wire(2)), 1));
     assert!(site.receive(Wire(3)).is_empty());
     assert_eq!(
         (site.count(0, "copied_bytes"), site.count(0, "decisions")),
@@ -31,14 +31,18 @@ fn a_flow_is_decided_once_and_not_copied_until_its_address_ages() {
         ("network resume lan", 1),
     ] {
         site.ask(0, command);
-        assert_eq!(site.copies(Wire(1), &frame, Wire(2)), copies, "{command}");
+        assert_eq!(
+            site.count_copies(Wire(1), &frame, Wire(2)),
+            copies,
+            "{command}"
+        );
     }
     for (now_at, not_at) in [(2, 3), (3, 2)] {
         site.exchange(Wire(now_at), &sample_frame(mac(2), mac(1)), Wire(1));
-        assert_eq!(site.copies(Wire(1), &frame, Wire(not_at)), 0);
+        assert_eq!(site.count_copies(Wire(1), &frame, Wire(not_at)), 0);
     }
-    site.pass(12_000_000);
-    assert_eq!(site.copies(Wire(1), &frame, Wire(2)), 1);
+    site.run_for_us(12_000_000);
+    assert_eq!(site.count_copies(Wire(1), &frame, Wire(2)), 1);
     site.assert_no_buffers_leaked();
 }
 
@@ -50,7 +54,10 @@ fn vlans_keep_their_frames_and_a_port_can_set_the_class() {
         "network connect lan eth2 --access 10",
         "network connect lan vm3 --access 20 --class voice",
     ]);
-    let (machine, frame) = (site.attach(0, 3, "lan"), sample_frame(mac(1), ALL));
+    let (machine, frame) = (
+        site.attach(0, 3, "lan"),
+        sample_frame(mac(1), BROADCAST_MAC),
+    );
     assert_eq!(
         site.exchange(Wire(2), &frame, Wire(1)),
         [tagged(&frame, 10)]
@@ -64,7 +71,7 @@ fn vlans_keep_their_frames_and_a_port_can_set_the_class() {
         (2, tagged(&frame, 20)),
         (2, tagged(&tagged(&frame, 20), 0)),
         (1, frame),
-        (1, tagged(&sample_frame(mac(3), ALL), 20)),
+        (1, tagged(&sample_frame(mac(3), BROADCAST_MAC), 20)),
     ] {
         assert!(site.exchange(Wire(wire), &hopping, machine).is_empty());
     }
@@ -72,10 +79,13 @@ fn vlans_keep_their_frames_and_a_port_can_set_the_class() {
         ["VLAN not allowed", "stacked VLAN tags", "false source"].map(|it| site.count(0, it)),
         [2, 1, 1]
     );
-    let mut marked = tagged(&with_byte(sample_frame(mac(3), ALL), TOS, 46 << 2), 20);
+    let mut marked = tagged(
+        &with_byte(sample_frame(mac(3), BROADCAST_MAC), TOS_OFFSET, 46 << 2),
+        20,
+    );
     marked[14] = 5 << 5;
     assert_eq!(
-        site.exchange(machine, &sample_frame(mac(3), ALL), Wire(1)),
+        site.exchange(machine, &sample_frame(mac(3), BROADCAST_MAC), Wire(1)),
         [marked]
     );
 }
@@ -105,11 +115,11 @@ fn a_direct_network_is_a_cable_and_ends_with_its_machine() {
     let mut site = Site::single(&["network create cable --direct --uplink eth2"]);
     let machine = site.attach(0, 1, "cable");
     assert_eq!(
-        site.copies(Wire(2), &tagged(&sample_frame(mac(7), mac(8)), 5), machine),
+        site.count_copies(Wire(2), &tagged(&sample_frame(mac(7), mac(8)), 5), machine),
         1
     );
     assert_eq!(
-        site.copies(machine, &sample_frame(mac(1), mac(8)), Wire(2)),
+        site.count_copies(machine, &sample_frame(mac(1), mac(8)), Wire(2)),
         1
     );
     assert!(
@@ -128,7 +138,11 @@ fn a_direct_network_is_a_cable_and_ends_with_its_machine() {
 /// Asserts that each broadcast reaches the other hosts exactly once.
 fn assert_tree(site: &mut Site, when: &str) {
     for (from, to) in [(4, 5), (5, 6), (6, 4), (5, 4)] {
-        let copies = site.copies(Wire(from), &sample_frame(mac(from as u32), ALL), Wire(to));
+        let copies = site.count_copies(
+            Wire(from),
+            &sample_frame(mac(from as u32), BROADCAST_MAC),
+            Wire(to),
+        );
         assert_eq!(
             copies,
             1,
@@ -147,7 +161,7 @@ fn a_loop_of_three_switches_is_broken_and_heals_at_every_link() {
             "network create lan --stp --uplink eth1 --uplink eth2 --uplink eth3",
         )
     });
-    site.pass(3_100_000);
+    site.run_for_us(3_100_000);
     assert_tree(&mut site, "at first");
     for link in 1..=3 {
         let (segment, one, other) = (site.segments[link].clone(), 4 * link, 4 * link + 1);
@@ -155,22 +169,22 @@ fn a_loop_of_three_switches_is_broken_and_heals_at_every_link() {
             segment.set_link(one, is_up);
             segment.set_link(other, is_up);
             (0..3).for_each(|it| site.world.wake(it));
-            site.pass(300_000);
+            site.run_for_us(300_000);
             assert_eq!(
-                site.copies(Wire(4), &sample_frame(mac(4), mac(5)), Wire(5)),
+                site.count_copies(Wire(4), &sample_frame(mac(4), mac(5)), Wire(5)),
                 1,
                 "old addresses are forgotten"
             );
             assert_tree(&mut site, "after a change of the carrier");
-            site.pass(5_000_000);
+            site.run_for_us(5_000_000);
         }
         segment.cut(one, other);
         segment.cut(other, one);
-        site.pass(6_300_000);
+        site.run_for_us(6_300_000);
         assert_tree(&mut site, "after three silent hellos");
         segment.heal();
-        site.pass(2_300_000);
+        site.run_for_us(2_300_000);
         assert_tree(&mut site, "after the next hello");
-        site.pass(5_000_000);
+        site.run_for_us(5_000_000);
     }
 }

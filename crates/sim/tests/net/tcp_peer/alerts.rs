@@ -1,7 +1,7 @@
 //! Tests posting alerts to an HTTP server on the peer.
 
 use crate::net::tcp_peer::http::read;
-use crate::net::tcp_peer::lab::{Lab, PEER};
+use crate::net::tcp_peer::lab::{Lab, PEER_IP};
 use rayos_base::time::Duration;
 use rayos_sim::DiskFaults;
 use serde_json::Value;
@@ -39,7 +39,7 @@ fn receive(lab: &mut Lab, answer: &str) -> Value {
 #[test]
 fn a_failing_disk_is_reported_until_it_recovers() {
     let mut lab = Lab::new(0);
-    lab.ask(&format!("monitor webhook http://{PEER}:{PORT}/alerts"));
+    lab.ask(&format!("monitor webhook http://{PEER_IP}:{PORT}/alerts"));
     let set_faults = |lab: &mut Lab, bad_sectors| {
         lab.world.machine(0).disks[0].set_faults(DiskFaults {
             bad_sectors,
@@ -74,7 +74,7 @@ fn a_webhook_added_later_gets_the_alerts_already_firing() {
     lab.run_for(Duration::from_secs(10));
     let alerts = lab.ask("monitor alerts").to_string();
     assert!(alerts.contains("firing"), "{alerts}");
-    lab.ask(&format!("monitor webhook http://{PEER}:{PORT}/alerts"));
+    lab.ask(&format!("monitor webhook http://{PEER_IP}:{PORT}/alerts"));
     let fired = receive(&mut lab, TAKEN);
     assert_eq!(fired["alerts"][0]["labels"]["alertname"], "up", "{fired}");
 }

@@ -24,7 +24,7 @@ fn a_reset_by_the_peer_ends_the_connection() {
     let (mut lab, stream) = flooded();
     lab.peer.socket(stream.socket).abort();
     lab.run_for(Duration::from_millis(10));
-    assert_eq!(lab.connections(), 0);
+    assert_eq!(lab.connection_count(), 0);
 }
 
 #[test]

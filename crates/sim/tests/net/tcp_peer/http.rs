@@ -1,6 +1,6 @@
 //! Tests the kernel's HTTP server and client against the peer.
 
-use crate::net::tcp_peer::lab::{LOSSES, Lab, PEER, SEEDS};
+use crate::net::tcp_peer::lab::{LOSSES, Lab, PEER_IP, SEEDS};
 use rayos_base::seeds::seeds;
 use smoltcp::socket::tcp::{RecvError, Socket};
 
@@ -61,7 +61,7 @@ fn the_kernel_fetches_what_the_peer_serves_for_any_seed() {
         let call = lab.peer.listen(socket, PORT);
         let body = text(1 + lab.prng.below(1000) as usize);
         let answer = format!("HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\n\r\n{body}");
-        lab.type_line(&format!("net fetch http://{PEER}/"));
+        lab.type_line(&format!("net fetch http://{PEER_IP}/"));
         // Connect before adding loss: address resolution fails after three tries.
         lab.run_until(|peer| !peer.socket(call).is_listening());
         // Four losses in a row would exceed the client's timeout.

@@ -13,7 +13,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::ops::Range;
 
 const KERNEL: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
-pub const PEER: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 2);
+pub const PEER_IP: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 2);
 /// The link-local address that the kernel derives from its MAC address.
 const KERNEL_IPV6: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0x5054, 0xff, 0xfe77, 1);
 const PEER_IPV6: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0x5054, 0xff, 0xfe77, 2);
@@ -44,7 +44,7 @@ impl Lab {
         world.run_for(BOOT_TIME);
         let mut prng = Prng::new(seed);
         let mtu = pick(&mut prng, &[1500, 1280]);
-        let addresses = [(PEER.into(), 24), (PEER_IPV6.into(), 64)];
+        let addresses = [(PEER_IP.into(), 24), (PEER_IPV6.into(), 64)];
         let peer = Peer::new(&segment, seed, &addresses, mtu);
         Self {
             prng,
@@ -129,7 +129,7 @@ impl Lab {
     }
 
     /// The number of open and half-open connections in the kernel.
-    pub fn connections(&mut self) -> u64 {
+    pub fn connection_count(&mut self) -> u64 {
         let sockets = self.ask("net sockets");
         let counts = &sockets["report"][2]["fields"];
         let count = |name: &str| counts[name].as_u64().unwrap();
@@ -138,7 +138,7 @@ impl Lab {
 
     pub fn expect_no_connection(&mut self) {
         let end = self.world.now() + TIMEOUT;
-        while self.connections() > 0 {
+        while self.connection_count() > 0 {
             assert!(self.world.now() < end, "{}", self.ask("net sockets"));
             self.run_for(Duration::from_secs(1));
         }

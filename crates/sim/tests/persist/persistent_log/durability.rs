@@ -1,6 +1,6 @@
 //! Audit entries and log messages survive a restart, and tampering is detected.
 
-use crate::persist::persistent_log::rig::{MEBIBYTES, Rig};
+use crate::persist::persistent_log::rig::{DISK_MIB, Rig};
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::log::Level;
 use rayos_base::time::Duration;
@@ -160,7 +160,7 @@ fn commands_during_boot_wait_for_the_disk() {
 #[test]
 fn a_freshly_formatted_disk_can_be_used_at_once() {
     let mut rig = Rig(World::single(Settings {
-        disks: vec![DiskSettings::ssd(MEBIBYTES)],
+        disks: vec![DiskSettings::ssd(DISK_MIB)],
         ..Settings::default()
     }));
     rig.quiesce();

@@ -7,7 +7,7 @@ use rayos_kernel::subsystem::Machine as _;
 use rayos_sim::framed::Answer;
 use rayos_sim::{DiskSettings, Settings, World};
 
-pub const MEBIBYTES: u64 = 24;
+pub const DISK_MIB: u64 = 24;
 
 pub struct Rig(pub World);
 
@@ -16,7 +16,7 @@ impl Rig {
     pub fn new() -> Self {
         let mut rig = Self(World::single(Settings {
             command_line: "shell=framed debug=1".to_string(),
-            disks: vec![DiskSettings::ssd(MEBIBYTES)],
+            disks: vec![DiskSettings::ssd(DISK_MIB)],
             // Without an RTC the boot logs nothing, so the test's message stays the last.
             rtc: None,
             ..Settings::default()

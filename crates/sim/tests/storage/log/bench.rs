@@ -11,7 +11,7 @@ use rayos_sim::{DiskModel, DiskSettings, SimDisk};
 use rayos_wal::{Log, LogError, LogId, LogSetup, LogState, Lsn, ReadEnd};
 
 /// Sizes in sectors of the log region, which holds two copies, and of the largest batch.
-pub const REGION: u64 = 16 + 2 * 90;
+pub const REGION_SECTORS: u64 = 16 + 2 * 90;
 const BATCH: usize = 6;
 const FIRST: u64 = 5;
 
@@ -65,7 +65,7 @@ pub fn setup() -> LogSetup {
         region: DiskRegion {
             disk: 0,
             first: FIRST,
-            sectors: REGION,
+            sectors: REGION_SECTORS,
         },
         batch_bytes: BATCH * SECTOR_BYTES,
         new_identity: None,
@@ -75,7 +75,7 @@ pub fn setup() -> LogSetup {
 /// A disk that completes requests out of order.
 pub fn settings(tears_writes: bool) -> DiskSettings {
     DiskSettings {
-        sectors: FIRST + REGION,
+        sectors: FIRST + REGION_SECTORS,
         model: DiskModel::Fixed(Duration::from_micros(100)),
         jitter: Duration::from_micros(300),
         tears_writes,
@@ -176,14 +176,14 @@ impl Bench {
 
     fn update_model(&mut self) {
         if self.log.is_open() && self.is_checked {
-            let through = self.log.durable().through().0;
+            let through = self.log.durable().last_lsn().0;
             let is_truncated = !self.log.is_truncating();
             self.model.on_durable(through, is_truncated);
         }
     }
 
     /// Performs a random log operation.
-    pub fn act(&mut self, prng: &mut Prng) {
+    pub fn run_random_op(&mut self, prng: &mut Prng) {
         if prng.one_in(8) {
             self.begin_read(prng);
         }
@@ -218,7 +218,7 @@ impl Bench {
             self.reading = Some(Reading {
                 from,
                 through,
-                durable: self.log.durable().through().0,
+                durable: self.log.durable().last_lsn().0,
                 got: Vec::new(),
                 is_truncated: false,
                 is_checkpointed: false,

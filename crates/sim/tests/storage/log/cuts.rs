@@ -13,15 +13,15 @@ fn cut_at_every_boundary(seed: u64, tears_writes: bool) {
     let (mut boundary, mut cuts) = (0, 0);
     while boundary < 1_500 {
         if prng.one_in(2) {
-            bench.act(&mut prng);
+            bench.run_random_op(&mut prng);
         }
         if !bench.step() {
-            bench.act(&mut prng);
+            bench.run_random_op(&mut prng);
         }
-        if bench.disk.0.boundaries() == boundary {
+        if bench.disk.0.mutation_count() == boundary {
             continue;
         }
-        boundary = bench.disk.0.boundaries();
+        boundary = bench.disk.0.mutation_count();
         for chance in 0..2 {
             let context = format!("seed {seed}, boundary {boundary}, chance {chance}");
             let disk = bench.disk.0.after_cut(prng.next_u64());
@@ -40,7 +40,7 @@ fn cut_at_every_boundary(seed: u64, tears_writes: bool) {
 /// Runs a short workload, cuts the power, and cuts it again, possibly during recovery.
 fn run_and_cut_again(mut bench: Bench, prng: &mut Prng) -> Result<(), String> {
     for _ in 0..prng.below(12) {
-        bench.act(prng);
+        bench.run_random_op(prng);
         bench.step();
     }
     let disk = bench.disk.0.after_cut(prng.next_u64());
@@ -68,7 +68,7 @@ fn a_disk_whose_power_goes_hundreds_of_times_keeps_its_log() {
     let mut prng = Prng::new(77);
     let mut bench = Bench::fresh(SimDisk::new(0, settings(true), 77));
     for cut in 0..400 {
-        let boundaries = bench.disk.0.boundaries();
+        let boundaries = bench.disk.0.mutation_count();
         bench.disk.0.cut_after(boundaries + prng.below(60));
         while !bench.disk.0.is_off() {
             // The log may still be recovering.
@@ -76,7 +76,7 @@ fn a_disk_whose_power_goes_hundreds_of_times_keeps_its_log() {
                 bench
                     .check()
                     .unwrap_or_else(|why| panic!("cut {cut}: {why}"));
-                bench.act(&mut prng);
+                bench.run_random_op(&mut prng);
             }
             bench.step();
         }

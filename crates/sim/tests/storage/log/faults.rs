@@ -14,7 +14,7 @@ fn reopened(seed: u64, faults: DiskFaults) -> Bench {
     bench.disk.0.set_faults(faults);
     bench.is_faulty = true;
     for _ in 0..150 {
-        bench.act(&mut prng);
+        bench.run_random_op(&mut prng);
         bench.step();
     }
     bench.disk.0.set_faults(DiskFaults::default());
@@ -38,7 +38,7 @@ fn count_outcomes(faults: &DiskFaults) -> (u32, u32) {
                     matches!(state, LogState::Damaged(_) | LogState::Failed(_)),
                     "seed {seed}: {why}, and it is {state:?}"
                 );
-                let invented = model.invented(&bench.recovered);
+                let invented = model.has_phantom_record(&bench.recovered);
                 assert!(!invented, "seed {seed}: what came out was never appended");
                 found += 1;
             }
@@ -92,7 +92,7 @@ fn a_dying_disk_fails_its_log_and_what_was_acknowledged_is_still_there_for_any_s
             if !bench.log.is_open() {
                 break;
             }
-            bench.act(&mut prng);
+            bench.run_random_op(&mut prng);
             bench.step();
         }
         assert_eq!(bench.log.view().state.name(), "failed", "seed {seed}");

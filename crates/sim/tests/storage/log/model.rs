@@ -82,7 +82,7 @@ impl Model {
     }
 
     /// Whether any recovered record was never appended.
-    pub fn invented(&self, recovered: &[(u64, Vec<u8>)]) -> bool {
+    pub fn has_phantom_record(&self, recovered: &[(u64, Vec<u8>)]) -> bool {
         let is_known = |lsn: u64, bytes: &Vec<u8>| {
             let mut all = self.everything.iter();
             all.any(|(known, record)| *known == lsn && record == bytes)

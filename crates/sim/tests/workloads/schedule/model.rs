@@ -254,7 +254,7 @@ impl Node {
             self.is_stale = true;
         }
         self.applied = log.len();
-        let gone = self.leases.gone();
+        let gone = self.leases.expired_nodes();
         if bug != Some(Bug::NobodyIsGone) && gone != state.gone {
             (state.gone, self.is_stale) = (gone, true);
         }

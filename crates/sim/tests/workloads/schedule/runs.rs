@@ -81,7 +81,7 @@ fn disturb(model: &mut Model, prng: &mut Prng) {
             .extend([(node.state.plan.last_id, number)]),
         11 => model.desired.policy.strategy = PlacementStrategy::ALL[prng.below(4) as usize],
         14.. => {
-            let id = node.state.plan.of(name).last().map(|it| it.id);
+            let id = node.state.plan.replicas_of(name).last().map(|it| it.id);
             model
                 .desired
                 .migrations
@@ -184,7 +184,11 @@ fn check_desired_state(model: &Model) -> Result<(), String> {
                 || (service.template.image != "bad"
                     && replica.revision != service.template.revision)
         };
-        let problem = if state.plan.of(name).any(|it| it.migration.is_some()) {
+        let problem = if state
+            .plan
+            .replicas_of(name)
+            .any(|it| it.migration.is_some())
+        {
             "migrates for ever"
         } else if count < service.replicas && has_capacity(service.template.needs.priority) {
             "lacks replicas"

@@ -1,6 +1,6 @@
 //! Round trips of every command and response.
 
-use crate::codec::attest::{Attest, CreatePrimary, Quote, QuoteKey, Quoted};
+use crate::codec::attest::{Attest, CreatePrimary, Quote, QuoteKey, SignedQuote};
 use crate::codec::capability::{ActiveBanks, GetCapability, TpmIdentity, emit_banks};
 use crate::codec::codes::{CommandCode as Code, ErrorLocation, ResponseCode};
 use crate::codec::nv::{
@@ -160,7 +160,7 @@ fn every_recorded_response_round_trips() {
                 parameters.to_vec()
             }
             Code::Quote => {
-                let quoted = Quoted::parse(parameters).unwrap();
+                let quoted = SignedQuote::parse(parameters).unwrap();
                 let attest = Attest::parse(quoted.message).unwrap();
                 assert_eq!(bytes_written(|out| attest.emit(out)), quoted.message);
                 bytes_written(|out| quoted.emit(out))

@@ -35,7 +35,7 @@ impl SftpFileOperation {
         action: FileAction,
     ) -> Result<Self, SftpError> {
         let request = request(path, action)?;
-        cx.until(|kernel| is_ready(kernel) && kernel.get::<Storage>().files.has_free_slot())
+        cx.wait_until(|kernel| is_ready(kernel) && kernel.get::<Storage>().files.has_free_slot())
             .await;
         let (waker, mut wakeups) = channel();
         let id = with_files(cx, |files| files.start(request, Some(waker)))?;

@@ -74,7 +74,7 @@ impl SftpLocation {
             _ => return Err(FatError::NotFound.into()),
         };
         let (name, action) = location.command_for(access)?;
-        let rows = commands::ROWS
+        let rows = commands::COMMANDS
             .iter()
             .copied()
             .flatten()

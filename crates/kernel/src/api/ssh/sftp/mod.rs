@@ -109,7 +109,7 @@ impl FileLock {
             open.borrow().len() < SSH_OPEN_FILES_MAX && !open.borrow().iter().any(|it| it == path)
         };
         while !is_free() {
-            cx.until(|_| is_free() || pipe.borrow().is_disconnected)
+            cx.wait_until(|_| is_free() || pipe.borrow().is_disconnected)
                 .await;
             if pipe.borrow().is_disconnected {
                 return Err("the client has left".into());

@@ -21,7 +21,7 @@ fn file(name: &str, size_bytes: u64) -> Name {
 }
 
 pub async fn all(cx: &mut TaskContext) -> Vec<Name> {
-    cx.until(is_ready).await;
+    cx.wait_until(is_ready).await;
     let mut names = Vec::new();
     cx.with(|kernel, _| {
         kernel
@@ -54,7 +54,7 @@ pub async fn submit(
     cx: &mut TaskContext,
     request: VolumeCommand,
 ) -> Result<VolumeOutput, SftpError> {
-    cx.until(|kernel| kernel.get::<Storage>().volumes.can_start_command())
+    cx.wait_until(|kernel| kernel.get::<Storage>().volumes.can_start_command())
         .await;
     let served = cx.request(|kernel, sender| {
         kernel

@@ -210,9 +210,9 @@ impl ShardHub {
 
 /// A task's handle on the hub. Tasks are never cancelled.
 #[derive(Clone)]
-pub struct HubHandle(Rc<RefCell<ShardHub>>);
+pub struct SharedShardHub(Rc<RefCell<ShardHub>>);
 
-impl HubHandle {
+impl SharedShardHub {
     pub fn new(config: ShardsConfig, mut prng: Prng, tasks: ExecutorHandle) -> Self {
         Self(Rc::new(RefCell::new(ShardHub {
             directory: Rc::default(),
@@ -240,7 +240,7 @@ impl HubHandle {
         })))
     }
 
-    pub fn hub(&self) -> RefMut<'_, ShardHub> {
+    pub fn hub_mut(&self) -> RefMut<'_, ShardHub> {
         self.0.borrow_mut()
     }
 
@@ -257,7 +257,7 @@ impl HubHandle {
     }
 
     pub fn random(&self) -> u64 {
-        self.hub().prng.next_u64()
+        self.hub_mut().prng.next_u64()
     }
 
     /// Sleeps before a retry. Fails if the operation, begun at `since`, has timed out.
@@ -267,7 +267,7 @@ impl HubHandle {
             return Err(Failure::Busy);
         }
         let micros = 200 + self.random() % waited.as_micros().clamp(1000, 30_000);
-        self.hub().counters.retries += 1;
+        self.hub_mut().counters.retries += 1;
         let tasks = self.view().tasks.clone();
         tasks.sleep(Duration::from_micros(micros)).await;
         Ok(())
@@ -356,7 +356,7 @@ impl HubHandle {
         };
         // The leader may have answered a repeated read twice, with different data.
         let may_differ = is_read && self.now() >= since + RESEND_PERIOD;
-        if bytes.len() < total && !may_differ && self.hub().try_reserve(total) {
+        if bytes.len() < total && !may_differ && self.hub_mut().try_reserve(total) {
             while bytes.len() < total {
                 match self
                     .exchange(
@@ -373,7 +373,7 @@ impl HubHandle {
                     _ => break,
                 }
             }
-            self.hub().reserved_bytes -= total;
+            self.hub_mut().reserved_bytes -= total;
         }
         match postcard::from_bytes(&bytes) {
             Err(_) if is_read => Ok(ShardResponse::Busy),
@@ -387,7 +387,7 @@ impl HubHandle {
         shard: ShardId,
         kind: CallKind,
     ) -> impl Future<Output = Result<Received, Failure>> {
-        let hub = &mut *self.hub();
+        let hub = &mut *self.hub_mut();
         hub.last_call += 1;
         let id = (shard, hub.last_call);
         let (reply, receiver) = channel();

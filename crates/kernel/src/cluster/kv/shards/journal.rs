@@ -168,8 +168,8 @@ impl Shards {
                     });
                 }
                 if needs_space && !replica.is_writing_snapshot() && !replica.raft.is_saving() {
-                    retention.image = replica.raft.image().into();
-                    self.handle.hub().counters.images += 1;
+                    retention.image = replica.raft.to_records().into();
+                    self.handle.hub_mut().counters.images += 1;
                 }
                 let left = retention.image.len();
                 retention.write_image(replica_id, log);

@@ -40,7 +40,7 @@ impl Shards {
             return;
         };
         if directory.version != self.view().directory.version {
-            let mut hub = self.handle.hub();
+            let mut hub = self.handle.hub_mut();
             (hub.directory, hub.changed) = (Rc::new(directory.clone()), tick.now);
         }
         if self
@@ -102,7 +102,7 @@ impl Shards {
     ) -> Option<ShardGroup> {
         let needed_from = recovery
             .as_ref()
-            .map_or(tick.durable.through(), RaftRecovery::needed_from);
+            .map_or(tick.durable.last_lsn(), RaftRecovery::needed_from);
         let start = RaftStartup {
             node: self.config.me.node,
             new_identity: replica_id.into(),
@@ -128,7 +128,7 @@ impl Shards {
         let now = tick.now;
         self.maintenance_at = align_to_heartbeat(now + Duration::from_millis(1));
         self.outbox.expire(now);
-        let mut hub = self.handle.hub();
+        let mut hub = self.handle.hub_mut();
         hub.counters.dropped = self.outbox.dropped;
         hub.recheck_calls();
         hub.abort_abandoned(None);
@@ -172,7 +172,7 @@ impl Shards {
                 } else if let Ok(ShardResponse::Welcome { boot, version }) =
                     handle.call(FIRST_SHARD, &ShardOperation::Hello).await
                 {
-                    handle.hub().registration = Some((boot, version));
+                    handle.hub_mut().registration = Some((boot, version));
                 }
             });
         }
@@ -186,7 +186,7 @@ impl Shards {
         for (&shard, group) in &mut self.groups {
             let replica = group.replica.as_deref().unwrap_or(first);
             let raft = &replica.raft;
-            let count = raft.applied() + group.calls.reads_served;
+            let count = raft.applied_index() + group.calls.reads_served;
             // A moving average over about a second. Entries applied as a follower are excluded.
             let new = group.last_count.map_or(0, |before| count - before);
             group.rate = (group.rate + new) * 1000 / (1000 + millis);
@@ -198,14 +198,14 @@ impl Shards {
                 led.push(ShardReport {
                     shard,
                     term: raft.term(),
-                    keys: replica.state.keys() as u64,
+                    keys: replica.state.key_count() as u64,
                     bytes: group.bytes,
                     rate: group.rate,
                     voters: voters.map(|it| it.identity).collect(),
                 });
             }
         }
-        let mut hub = self.handle.hub();
+        let mut hub = self.handle.hub_mut();
         let report = NodeReport {
             address: self.address,
             version: hub.directory.version,
@@ -310,7 +310,7 @@ impl ShardHub {
         let Some(placement) = directory.shards.get(&shard).filter(|_| knows_all) else {
             return;
         };
-        let wanted = || placement.staying().map(member_of);
+        let wanted = || placement.staying_replicas().map(member_of);
         let added = wanted()
             .find(|it| !raft.members().contains(*it))
             .map(MembershipChange::Add);
@@ -326,7 +326,7 @@ impl ShardHub {
                 .is_some_and(|at| self.now < at + ELECTION_TIMEOUT);
             peer.member.node.0 == placement.leader
                 && is_responsive
-                && peer.matched + 64 >= raft.applied()
+                && peer.matched + 64 >= raft.applied_index()
         });
         if let Some(change) = added
             .or(promoted)

@@ -30,7 +30,7 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use core::cell::Ref;
 use core::net::SocketAddr;
-use hub::HubHandle;
+use hub::SharedShardHub;
 use journal::LogRetention;
 use message::ShardOutbox;
 use rayos_base::crash_guard::CrashGuard;
@@ -138,7 +138,7 @@ pub struct Shards {
     corrupt: Vec<u32>,
     /// Round-robin position of the group that writes first.
     write_cursor: usize,
-    handle: HubHandle,
+    handle: SharedShardHub,
     tasks: LocalSet,
     /// ID of the hello or planner task.
     control_task: u64,
@@ -170,7 +170,7 @@ impl Shards {
             directory_version: 0,
             corrupt: Vec::new(),
             write_cursor: 0,
-            handle: HubHandle::new(config, Prng::new(prng.next_u64()), tasks.handle().clone()),
+            handle: SharedShardHub::new(config, Prng::new(prng.next_u64()), tasks.handle().clone()),
             tasks,
             control_task: 0,
             outbox: ShardOutbox::new(config.me.node.0, config.buffer_bytes),
@@ -214,7 +214,7 @@ impl Shards {
     }
 
     /// A shard that would lose its majority without this node.
-    pub fn needs_this_node(&self) -> Option<ShardId> {
+    pub fn shard_at_risk(&self) -> Option<ShardId> {
         let hub = self.view();
         let is_other =
             |it: Member| it.node != self.config.me.node && hub.report(it.node.0).is_some();
@@ -229,19 +229,19 @@ impl Shards {
     /// Submits a client request; `next_outcome` returns the result.
     pub fn submit(&mut self, client: ClientId, request: RoutedBatch) {
         let (handle, bytes) = (self.handle.clone(), request.entry.len());
-        if self.tasks.count() >= SHARD_REQUESTS_MAX || !handle.hub().try_reserve(bytes) {
-            handle.hub().counters.refused += 1;
+        if self.tasks.count() >= SHARD_REQUESTS_MAX || !handle.hub_mut().try_reserve(bytes) {
+            handle.hub_mut().counters.refused += 1;
             return handle
-                .hub()
+                .hub_mut()
                 .outcomes
                 .push_back(ShardOutcome::Request(client, Err(Failure::Busy)));
         }
-        handle.hub().counters.requests += 1;
+        handle.hub_mut().counters.requests += 1;
         self.spawn(async move {
             let served = handle.serve(client, &request).await;
-            handle.hub().reserved_bytes -= bytes;
+            handle.hub_mut().reserved_bytes -= bytes;
             handle
-                .hub()
+                .hub_mut()
                 .outcomes
                 .push_back(ShardOutcome::Request(client, served));
         });
@@ -253,18 +253,18 @@ impl Shards {
         self.spawn(async move {
             let result = handle.execute_admin(request).await;
             handle
-                .hub()
+                .hub_mut()
                 .outcomes
                 .push_back(ShardOutcome::Admin(number, result));
         })
     }
 
     pub fn next_outcome(&mut self) -> Option<ShardOutcome> {
-        self.handle.hub().outcomes.pop_front()
+        self.handle.hub_mut().outcomes.pop_front()
     }
 
     pub fn on_client_gone(&mut self, client: ClientId) {
-        self.handle.hub().abort_abandoned(Some(client));
+        self.handle.hub_mut().abort_abandoned(Some(client));
     }
 
     fn spawn(&mut self, task: impl Future<Output = ()> + 'static) -> u64 {
@@ -273,7 +273,7 @@ impl Shards {
 
     /// Processes a bundle from another node's `send`.
     pub fn receive(&mut self, now: Instant, from: u8, mut bundle: &[u8]) {
-        self.handle.hub().now = now;
+        self.handle.hub_mut().now = now;
         while !bundle.is_empty() {
             match ShardMessage::take(&mut bundle) {
                 Some(message) => self.on_message(now, from, message),
@@ -323,17 +323,17 @@ impl Shards {
                 bytes,
             } => {
                 self.handle
-                    .hub()
+                    .hub_mut()
                     .on_response(origin, (shard, number), (from, total, bytes.0));
             }
-            ShardMessage::Report(report) => self.handle.hub().on_report(from, report),
+            ShardMessage::Report(report) => self.handle.hub_mut().on_report(from, report),
         }
     }
 
     /// Advances replicas and tasks. Call it after the first shard has applied its entries.
     pub fn step(&mut self, tick: ShardTick, first: &mut Replica, clients: &mut RedisClients) {
         let now = tick.now;
-        self.handle.hub().now = now;
+        self.handle.hub_mut().now = now;
         self.tasks.handle().set_now(now);
         self.follow_directory(tick, first);
         let mut has_won = false;
@@ -356,7 +356,7 @@ impl Shards {
             if let Some(leader) = replica.raft.leader_node() {
                 let is_new = self
                     .handle
-                    .hub()
+                    .hub_mut()
                     .on_leader(*shard, leader.0, replica.raft.term());
                 has_won |= is_new && replica.is_leader();
             }
@@ -368,7 +368,7 @@ impl Shards {
         for round in 0..ROUNDS {
             self.deliver_loopback(now);
             self.tasks.poll_ready();
-            self.handle.hub().send_calls(&mut self.outbox);
+            self.handle.hub_mut().send_calls(&mut self.outbox);
             if (self.deliver_loopback(now) || round == 0) && tick.is_clock_usable {
                 self.serve(tick, first, clients, slice_end);
             }

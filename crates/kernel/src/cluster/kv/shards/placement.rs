@@ -2,14 +2,14 @@
 //!
 //! The planner is stateless. The next leader repeats a transfer from the start, and a stale leader does no harm.
 
-use super::hub::HubHandle;
+use super::hub::SharedShardHub;
 use super::{SHARD_REPLICAS, SHARDS_MAX, ShardHub};
 use alloc::vec::Vec;
 use rayos_raft::Member;
 use rayos_redis::session::Failure;
 use rayos_redis::sharding::{
-    BLOCKS, FIRST_SHARD, ShardDirectory, ShardId, ShardOperation, ShardPlacement, ShardReplica,
-    ShardResponse, SlotTransfer, TransferChunk,
+    BLOCK_COUNT, FIRST_SHARD, ShardDirectory, ShardId, ShardOperation, ShardPlacement,
+    ShardReplica, ShardResponse, SlotTransfer, TransferChunk,
 };
 
 /// Approximate amount of data per slot transfer, during which its keys are frozen.
@@ -58,7 +58,7 @@ impl From<Failure> for ShardError {
 }
 
 fn blocks_of(owners: &[ShardId], shard: ShardId) -> Vec<usize> {
-    (0..BLOCKS).filter(|it| owners[*it] == shard).collect()
+    (0..BLOCK_COUNT).filter(|it| owners[*it] == shard).collect()
 }
 
 fn add_replica(next: &mut ShardDirectory, shard: ShardId, member: Member) {
@@ -78,7 +78,7 @@ fn mark_leaving(next: &mut ShardDirectory, shard: ShardId, number: u32) {
         replica.is_leaving |= replica.id == number;
     }
     if !placement.is_on(placement.leader) {
-        placement.leader = placement.staying().last().map_or(0, |it| it.node);
+        placement.leader = placement.staying_replicas().last().map_or(0, |it| it.node);
     }
 }
 
@@ -117,8 +117,8 @@ impl ShardHub {
                 while wanted.len() < count {
                     wanted.push(self.add_shard(&mut next)?);
                 }
-                next.goal = (0..BLOCKS)
-                    .map(|block| wanted[block * count / BLOCKS])
+                next.goal = (0..BLOCK_COUNT)
+                    .map(|block| wanted[block * count / BLOCK_COUNT])
                     .collect();
             }
             ShardAdminRequest::Split(shard) => {
@@ -142,7 +142,7 @@ impl ShardHub {
                 let replica = next
                     .shards
                     .get(&check(shard)?)
-                    .and_then(|it| it.staying().find(|it| it.node == from));
+                    .and_then(|it| it.staying_replicas().find(|it| it.node == from));
                 let number = replica.ok_or(ShardError::NoReplica(from))?.id;
                 let member = self.candidates(&next, shard).find(|it| it.node.0 == to);
                 add_replica(&mut next, shard, member.ok_or(ShardError::Ineligible(to))?);
@@ -236,7 +236,7 @@ impl ShardHub {
     /// Replaces replicas whose node was removed, has a new disk or stays silent, and deletes those that have left.
     fn repair(&self, shard: ShardId, placement: &ShardPlacement) -> Option<ShardDirectory> {
         let (voters, since) = (&self.status(shard)?.voters, self.planner_since?);
-        let count = placement.staying().count();
+        let count = placement.staying_replicas().count();
         let is_silent = |replica: &&ShardReplica| {
             let last_seen = self
                 .reports
@@ -245,9 +245,9 @@ impl ShardHub {
             self.now >= last_seen + self.config.node_timeout
         };
         let lost = placement
-            .staying()
+            .staying_replicas()
             .find(|replica| !self.members.iter().any(|it| is_hosted_by(replica, it)));
-        let failed = lost.or_else(|| placement.staying().find(is_silent));
+        let failed = lost.or_else(|| placement.staying_replicas().find(is_silent));
         let spare = (failed.is_some() || count < SHARD_REPLICAS)
             .then(|| self.least_loaded(&self.directory, shard))
             .flatten();
@@ -257,8 +257,10 @@ impl ShardHub {
             failed.inspect(|replica| mark_leaving(&mut next, shard, replica.id));
             return Some(next);
         }
-        let has_moved =
-            voters.len() == count && placement.staying().all(|it| voters.contains(&it.id.into()));
+        let has_moved = voters.len() == count
+            && placement
+                .staying_replicas()
+                .all(|it| voters.contains(&it.id.into()));
         let mut next = (has_moved && count < placement.replicas.len())
             .then(|| ShardDirectory::clone(&self.directory))?;
         next.shards
@@ -272,7 +274,7 @@ impl ShardHub {
         let directory =
             Some(&*self.directory).filter(|it| it.transfer.is_none() && it.owners != it.goal)?;
         let route = |block: usize| (directory.owners[block], directory.goal[block]);
-        let mut routes: Vec<_> = (0..BLOCKS)
+        let mut routes: Vec<_> = (0..BLOCK_COUNT)
             .map(route)
             .filter(|(from, to)| from != to)
             .collect();
@@ -300,7 +302,7 @@ impl ShardHub {
                 .max(block_bytes)
                 .min(free_bytes);
             let count = Some(bytes / block_bytes).filter(|count| *count > 0)?;
-            let blocks = (0..BLOCKS)
+            let blocks = (0..BLOCK_COUNT)
                 .filter(|it| route(*it) == (from, to))
                 .take(count as usize)
                 .collect();
@@ -348,7 +350,10 @@ impl ShardHub {
         // Move only if the improvement exceeds normal load fluctuation.
         let is_worthwhile = |shard, from: u64, to: u64| 2 * from > 2 * to + 3 * self.weight(shard);
         requests.extend(directory.shards.iter().filter_map(|(&shard, placement)| {
-            let from = placement.staying().map(|it| it.node).max_by_key(held)?;
+            let from = placement
+                .staying_replicas()
+                .map(|it| it.node)
+                .max_by_key(held)?;
             let to = self.least_loaded(directory, shard)?.node.0;
             is_worthwhile(shard, held(&from), held(&to)).then_some(ShardAdminRequest::Move {
                 shard,
@@ -362,7 +367,7 @@ impl ShardHub {
             .or_else(|| {
                 directory.shards.iter().find_map(|(&shard, placement)| {
                     let to = placement
-                        .staying()
+                        .staying_replicas()
                         .map(|it| it.node)
                         .filter(|it| self.report(*it).is_some())
                         .min_by_key(led)?;
@@ -375,7 +380,7 @@ impl ShardHub {
     }
 }
 
-impl HubHandle {
+impl SharedShardHub {
     pub async fn execute_admin(&self, request: ShardAdminRequest) -> Result<(), ShardError> {
         let since = self.now();
         // Nodes report only once they are asked to, and some may be dead.
@@ -474,7 +479,7 @@ impl HubHandle {
         for shard in [from, to] {
             next.shards.get_mut(&shard)?.epoch = transfer.number;
         }
-        self.hub().counters.transfers += 1;
+        self.hub_mut().counters.transfers += 1;
         Some(next)
     }
 }

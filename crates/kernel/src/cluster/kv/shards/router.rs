@@ -3,7 +3,7 @@
 //! Every node is a master, with the slots of the shards that it leads.
 
 use super::ShardHub;
-use super::hub::HubHandle;
+use super::hub::SharedShardHub;
 use super::transactions::CommitVerdict;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -32,7 +32,7 @@ pub fn reply(protocol: RespVersion, write: impl FnOnce(&mut RespWriter<'_>)) -> 
     out
 }
 
-pub fn error(text: &dyn core::fmt::Display) -> Vec<u8> {
+pub fn error_reply(text: &dyn core::fmt::Display) -> Vec<u8> {
     reply(RespVersion::Resp2, |reply| reply.error(text))
 }
 
@@ -43,7 +43,7 @@ fn work_of(builder: &EntryBuilder) -> ShardWork {
     }
 }
 
-impl HubHandle {
+impl SharedShardHub {
     pub async fn serve(
         &self,
         client: ClientId,
@@ -74,7 +74,7 @@ impl HubHandle {
                     ]
                     .concat(),
                     CommitVerdict::Conflict => null(),
-                    CommitVerdict::Refused(reason) => error(&reason),
+                    CommitVerdict::Refused(reason) => error_reply(&reason),
                 }
             }
             // A blocked client polls often, so check with a read, which needs no disk write.
@@ -110,14 +110,14 @@ impl HubHandle {
             }
             return match self.transact(entry, 1).await? {
                 CommitVerdict::Committed(Some(replies)) => Ok(Some(replies)),
-                CommitVerdict::Refused(reason) => Ok(Some(error(&reason))),
+                CommitVerdict::Refused(reason) => Ok(Some(error_reply(&reason))),
                 _ if is_read => Ok(None),
                 _ => Err(Failure::Unknown),
             };
         };
         if directory.redirects
             && request.is_remote
-            && let Some(moved) = self.hub().redirect(shard, first)
+            && let Some(moved) = self.hub_mut().redirect(shard, first)
         {
             return Ok(Some(moved));
         }
@@ -168,7 +168,7 @@ impl HubHandle {
     ) -> Result<Option<Vec<u8>>, Failure> {
         let mut plan = match TransactionPlan::new(entry, 1, directory) {
             Ok(plan) => plan,
-            Err(reason) => return Ok(Some(error(&reason))),
+            Err(reason) => return Ok(Some(error_reply(&reason))),
         };
         let shards = plan.participants();
         let responses = self
@@ -182,9 +182,9 @@ impl HubHandle {
                 plan.on_replies(shard, replies.0);
             }
         }
-        Ok(plan.join(self.random()).map(|joined| {
+        Ok(plan.merge_replies(self.random()).map(|joined| {
             if joined.len() > bytes_max {
-                error(&RedisError::LongReply)
+                error_reply(&RedisError::LongReply)
             } else {
                 joined
             }
@@ -254,7 +254,7 @@ impl ShardHub {
             .master(shard)
             .filter(|it| it.0 != self.config.me.node.0)?;
         self.counters.redirected += 1;
-        Some(error(&format_args!("MOVED {slot} {address}")))
+        Some(error_reply(&format_args!("MOVED {slot} {address}")))
     }
 
     pub(super) fn serve_cluster(&self, args: Arguments<'_>, protocol: RespVersion) -> Vec<u8> {

@@ -10,8 +10,8 @@
 //! Writes are buffered on this node until the commit. A serializable transaction also records the versions that it has
 //! read, and commits only if they are still current.
 
-use super::hub::HubHandle;
-use super::router::{error, reply};
+use super::hub::SharedShardHub;
+use super::router::{error_reply, reply};
 use super::{DTXN_BYTES_MAX, DTXN_LOG_MAX, DTXN_MAX, ShardHub};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
@@ -265,7 +265,7 @@ pub enum CommitVerdict {
 }
 
 struct Attempt<'a> {
-    handle: &'a HubHandle,
+    handle: &'a SharedShardHub,
     /// The transaction's number in this node's table.
     number: u64,
     plan: TransactionPlan<'a>,
@@ -275,7 +275,7 @@ struct Attempt<'a> {
     locked: Vec<ShardId>,
 }
 
-impl HubHandle {
+impl SharedShardHub {
     /// Runs the first `count` commands as one transaction.
     pub fn transact(
         &self,
@@ -285,7 +285,7 @@ impl HubHandle {
         Box::pin(async move {
             let since = self.now();
             loop {
-                let number = self.hub().begin(Isolation::Serializable, None);
+                let number = self.hub_mut().begin(Isolation::Serializable, None);
                 match number {
                     Some(number) => return self.commit(number, entry, count).await,
                     None => self.back_off(since).await?,
@@ -316,7 +316,7 @@ impl HubHandle {
             ),
             Err(_) => (TransactionStage::Aborted, "a shard refused it"),
         };
-        self.hub().end(number, stage, reason);
+        self.hub_mut().end(number, stage, reason);
         result
     }
 
@@ -343,7 +343,7 @@ impl HubHandle {
             };
             return Ok(match attempt.run().await? {
                 ShardResponse::Committed => {
-                    CommitVerdict::Committed(attempt.plan.join(self.random()))
+                    CommitVerdict::Committed(attempt.plan.merge_replies(self.random()))
                 }
                 ShardResponse::Conflict => CommitVerdict::Conflict,
                 ShardResponse::Full => CommitVerdict::Refused(RedisError::Full),
@@ -371,7 +371,7 @@ impl HubHandle {
         let result = self
             .call(shard, &ShardOperation::Finish { id, is_committed })
             .await;
-        self.hub().counters.recovered += u64::from(result.is_ok());
+        self.hub_mut().counters.recovered += u64::from(result.is_ok());
     }
 
     /// Commits on all participants, so that the primary can forget its decision.
@@ -407,17 +407,17 @@ impl HubHandle {
             (b"del", 4) => self.put(handle, key, None).map(ok),
             (b"commit", 3) => self.close(handle).await.map(ok),
             (b"abort", 3) => {
-                let found = self.hub().pending(handle, 0).map(drop);
+                let found = self.hub_mut().pending(handle, 0).map(drop);
                 found
                     .map(|()| {
-                        self.hub()
+                        self.hub_mut()
                             .end(handle.0, TransactionStage::Aborted, "on request")
                     })
                     .map(ok)
             }
             _ => Err(RedisError::Syntax),
         };
-        result.unwrap_or_else(|reason| error(&reason))
+        result.unwrap_or_else(|reason| error_reply(&reason))
     }
 
     fn open(
@@ -438,7 +438,7 @@ impl HubHandle {
             writes: BTreeMap::new(),
         };
         let number = self
-            .hub()
+            .hub_mut()
             .begin(isolation.ok_or(RedisError::Syntax)?, Some(buffer))
             .ok_or(TOO_MANY)?;
         Ok(reply(entry.protocol, |reply| reply.integer(number as i64)))
@@ -451,7 +451,7 @@ impl HubHandle {
         key: &[u8],
     ) -> Result<Vec<u8>, RedisError> {
         let (isolation, database) = self
-            .hub()
+            .hub_mut()
             .pending(handle, 0)
             .map(|it| (it.0, it.1.database))?;
         if let Some(value) = self
@@ -470,7 +470,7 @@ impl HubHandle {
         );
         let (value, version) = read.await.map_err(to_redis_error)?;
         if isolation == Isolation::Serializable {
-            let mut hub = self.hub();
+            let mut hub = self.hub_mut();
             let (_, buffer) = hub.pending(handle, KEY_OVERHEAD_BYTES + key.len())?;
             if *buffer.reads.entry(key.into()).or_insert(version) != version {
                 hub.end(
@@ -486,7 +486,7 @@ impl HubHandle {
 
     fn put(&self, handle: Handle, key: &[u8], value: Option<&[u8]>) -> Result<(), RedisError> {
         let bytes = KEY_OVERHEAD_BYTES + key.len() + value.map_or(0, <[u8]>::len);
-        self.hub()
+        self.hub_mut()
             .pending(handle, bytes)?
             .1
             .writes
@@ -495,7 +495,7 @@ impl HubHandle {
     }
 
     async fn close(&self, handle: Handle) -> Result<(), RedisError> {
-        let builder = self.hub().pending(handle, 0)?.1.to_entry();
+        let builder = self.hub_mut().pending(handle, 0)?.1.to_entry();
         let entry = StoreEntry::parse(builder.bytes()).map_err(|_| RedisError::Syntax)?;
         match self
             .commit(handle.0, &entry, builder.len())
@@ -518,7 +518,7 @@ impl Attempt<'_> {
         };
         let set_stage = |number, stage| {
             handle
-                .hub()
+                .hub_mut()
                 .transactions
                 .set_stage(number, stage, shards.len())
         };
@@ -529,7 +529,7 @@ impl Attempt<'_> {
                 .await?;
             return Ok(self.record_response(primary, response));
         }
-        let Some(id) = handle.hub().next_attempt() else {
+        let Some(id) = handle.hub_mut().next_attempt() else {
             return Ok(ShardResponse::Busy);
         };
         let decision = self.decide(id, &shards, primary, others).await;
@@ -550,7 +550,7 @@ impl Attempt<'_> {
             .call_all(recipients, &|_| ShardOperation::Finish { id, is_committed })
             .await;
         if is_committed && responses.iter().all(Result::is_ok) {
-            handle.hub().transactions.on_finished(primary, id);
+            handle.hub_mut().transactions.on_finished(primary, id);
             for (shard, response) in others.iter().zip(responses) {
                 self.record_response(*shard, response?);
             }
@@ -574,7 +574,7 @@ impl Attempt<'_> {
         others: &[ShardId],
     ) -> Result<ShardResponse, Failure> {
         let handle = self.handle;
-        if self.plan.gathers()
+        if self.plan.needs_gather()
             && let Some(rejection) = self.prepare(id, primary, all).await?
         {
             return Ok(rejection);
@@ -582,7 +582,7 @@ impl Attempt<'_> {
         if let Some(rejection) = self.prepare(id, primary, others).await? {
             return Ok(rejection);
         }
-        let finished = handle.hub().transactions.take_finished(primary);
+        let finished = handle.hub_mut().transactions.take_finished(primary);
         let decide = ShardOperation::Decide {
             id,
             others: others.into(),
@@ -600,7 +600,7 @@ impl Attempt<'_> {
         primary: ShardId,
         shards: &[ShardId],
     ) -> Result<Option<ShardResponse>, Failure> {
-        let (handle, wants_items) = (self.handle, self.plan.gathers());
+        let (handle, wants_items) = (self.handle, self.plan.needs_gather());
         let operation = |shard| ShardOperation::Prepare {
             id,
             primary,

@@ -8,7 +8,7 @@ use super::cores::ForwardingCore;
 use super::flows::FlowCache;
 use super::path::DataPath;
 use super::queues::RateShaper;
-use super::{Fabric, NICS, ROUTED_CONNECTIONS_MAX};
+use super::{Fabric, NIC_COUNT, ROUTED_CONNECTIONS_MAX};
 use crate::net::network::Network;
 use crate::subsystem::{Call, CommandOutcome, CommandResult, KernelContext};
 use alloc::boxed::Box;
@@ -72,7 +72,8 @@ impl Network {
     ) -> Result<(), &'static str> {
         let (running, seed) =
             self.change_fabric(cx, |path| (path.fabric.cores.len(), path.fabric.flows.seed))?;
-        let pairs = (0..NICS).filter_map(|nic| Some(cx.machine.port(nic)?.extra_queue_pairs()));
+        let pairs =
+            (0..NIC_COUNT).filter_map(|nic| Some(cx.machine.port(nic)?.extra_queue_pairs()));
         if pairs.max().unwrap_or(0) < count {
             return Err(
                 "no card has enough queues; virtio-net needs mq=on, a pair for each core and one more",
@@ -113,7 +114,7 @@ fn parse_rate(word: &str) -> Option<RateShaper> {
     }
     // A trailing `it`, as in `mbit`, turns a unit of bytes into a unit of bits.
     let (word, bits) = word.strip_suffix("it").map_or((word, 1), |it| (it, 8));
-    let rate = Quantity::parse(word, Unit::BytesPerSecond)?.whole()? / bits;
+    let rate = Quantity::parse(word, Unit::BytesPerSecond)?.integer_part()? / bits;
     (rate >= 1000).then_some(RateShaper::new(Some(rate)))
 }
 
@@ -133,7 +134,7 @@ impl Fabric {
     /// `eth0`, or `NETWORK/PORT`.
     pub(super) fn full_name(&self, index: usize) -> String {
         let port = &self.ports[index];
-        match port.network.filter(|_| index >= NICS) {
+        match port.network.filter(|_| index >= NIC_COUNT) {
             Some(network) => alloc::format!("{}/{}", self.switches[network].name, port.name),
             None => port.name.clone(),
         }

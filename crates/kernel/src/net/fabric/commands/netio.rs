@@ -7,14 +7,14 @@ use crate::net::fabric::queues::{
     ClassShare, QUEUE_MARKS, QueueDiscipline, RateShaper, TrafficClass,
 };
 use crate::net::fabric::setup::NO_NIC;
-use crate::net::fabric::switch::NODE;
-use crate::net::fabric::{Fabric, NICS, POOL, PathCounters, bench};
+use crate::net::fabric::switch::NODE_PEER;
+use crate::net::fabric::{Fabric, NIC_COUNT, POOL_OWNER, PathCounters, bench};
 use crate::net::network::Network;
 use crate::subsystem::*;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use rayos_base::options::{self, Choice};
+use rayos_base::options::{self, OptionSpec};
 use rayos_base::report::Report;
 use rayos_drivers::limits::FORWARDING_CORES_MAX;
 use rayos_firewall::protocol_name;
@@ -36,7 +36,7 @@ const SHARE: Argument = any_number_of(
     }),
 );
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Network,
     "netio",
     "show and shape the data path between ports",
@@ -58,12 +58,12 @@ pub const ROWS: CommandTable = &[command(
     },
 )];
 
-const SHAPE_OPTIONS: &[Choice<(RateShaper, QueueDiscipline)>] = choices! { shape, word;
+const SHAPE_OPTIONS: &[OptionSpec<(RateShaper, QueueDiscipline)>] = choices! { shape, word;
     "--rate" RATE => shape.0 = parse_rate(word)?;
     "--scheduler" "priority, wfq, drr or fq-codel" => shape.1 = QueueDiscipline::parse(word)?;
 };
 
-const SHARE_OPTIONS: &[Choice<ClassShare>] = choices! { share, word;
+const SHARE_OPTIONS: &[OptionSpec<ClassShare>] = choices! { share, word;
     "--rate" RATE => share.shaper = parse_rate(word)?;
     "--weight" "a number from 1 to 100" => share.weight = word.parse().ok().filter(|it| (1..=100).contains(it))?;
 };
@@ -92,7 +92,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
 fn packets(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table("buffers", columns![owner lent lent_max polled]);
     if let Some(it) = fabric(cx) {
-        for nic in (0..NICS).filter(|nic| !it.ports[*nic].name.is_empty()) {
+        for nic in (0..NIC_COUNT).filter(|nic| !it.ports[*nic].name.is_empty()) {
             table.row(cells![
                 &*it.ports[nic].name,
                 it.lent[nic],
@@ -103,7 +103,7 @@ fn packets(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
         table.row(cells![
             "pool",
             cx.get::<Network>().stack.handoff.pool.used(),
-            it.lendable[POOL],
+            it.lendable[POOL_OWNER],
             false
         ]);
     }
@@ -153,7 +153,7 @@ fn flows(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
             Some(both) => [0, 1].map(|it| Endpoint::new(both[it], key.ports[it]).to_string()),
             None => [key.from, key.to].map(|it| it.to_string()),
         };
-        let port = if key.origin.peer == NODE {
+        let port = if key.origin.peer == NODE_PEER {
             "stack".into()
         } else {
             fabric.full_name(key.origin.index())
@@ -170,11 +170,10 @@ fn flows(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
 fn queues(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let ports = || {
         fabric(cx).into_iter().flat_map(|fabric| {
-            let used = fabric
-                .ports
-                .iter()
-                .enumerate()
-                .filter(|(index, it)| it.network.is_some() || *index < NICS && it.is_shaped);
+            let used =
+                fabric.ports.iter().enumerate().filter(|(index, it)| {
+                    it.network.is_some() || *index < NIC_COUNT && it.is_shaped
+                });
             used.map(move |(index, it)| (fabric.full_name(index), &it.queues))
         })
     };
@@ -202,7 +201,7 @@ fn queues(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
 
 fn offloads(_: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let mut table = report.table("offloads", columns![card offload offered used why_not]);
-    for index in 0..NICS {
+    for index in 0..NIC_COUNT {
         if let Some(nic) = cx.machine.port(index) {
             nic.visit_offloads(&mut |it| {
                 let why = it.unused_reason;

@@ -11,7 +11,7 @@ use crate::subsystem::*;
 use alloc::format;
 use alloc::vec::Vec;
 use core::net::{Ipv4Addr, SocketAddrV4};
-use rayos_base::options::{self, Choice};
+use rayos_base::options::{self, OptionSpec};
 use rayos_base::quantity::parse_duration;
 use rayos_base::report::Report;
 use rayos_base::time::Duration;
@@ -45,7 +45,7 @@ const SETTINGS: Argument = any_number_of(
     }),
 );
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Network,
     "network",
     "connect virtual machines and cards in virtual networks",
@@ -79,7 +79,7 @@ pub const ROWS: CommandTable = &[command(
     },
 )];
 
-const PLAN_OPTIONS: &[Choice<NetworkSpec>] = choices! { plan, word;
+const PLAN_OPTIONS: &[OptionSpec<NetworkSpec>] = choices! { plan, word;
     "--nat" "" => plan.has_nat = true;
     "--subnet" "an IPv4 network from /8 to /30, such as 10.88.0.0/24" => plan.subnet = Some(parse_subnet(word)?);
     "--no-dhcp" "" => plan.is_dhcp_disabled = true;
@@ -98,7 +98,7 @@ const AGEING: core::ops::RangeInclusive<Duration> =
     Duration::from_secs(10)..=Duration::from_secs(86_400);
 const VLAN: &str = "a VLAN from 1 to 4094";
 
-const PORT_OPTIONS: &[Choice<PortSettings>] = choices! { port, word;
+const PORT_OPTIONS: &[OptionSpec<PortSettings>] = choices! { port, word;
     "--access" VLAN => (port.untagged, port.tagged) = (Some(parse_vlan(word)?), Vec::new());
     "--trunk" "VLANs from 1 to 4094, such as 10,20" =>
         (port.untagged, port.tagged) = (None, word.split(',').map(parse_vlan).collect::<Option<_>>()?);

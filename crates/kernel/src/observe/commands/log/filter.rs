@@ -3,7 +3,7 @@
 use alloc::string::String;
 use rayos_base::failure::Failure;
 use rayos_base::log::{Level, Record};
-use rayos_base::options::{self, Choice};
+use rayos_base::options::{self, OptionSpec};
 use rayos_base::quantity::parse_duration;
 use rayos_base::span::TraceId;
 use rayos_base::time::{Duration, Instant};
@@ -30,7 +30,7 @@ pub struct LogFilter {
 }
 
 const LEVELS: &str = "critical, error, warn, info, debug or trace";
-const CLAUSES: &[Choice<LogFilter>] = choices! { it, word;
+const CLAUSES: &[OptionSpec<LogFilter>] = choices! { it, word;
     "level=" LEVELS => it.level = Some(Level::parse(word)?);
     "level>=" LEVELS => it.level_min = Some(Level::parse(word)?);
     "source=" "a name" => it.source = Some(word.into());

@@ -7,7 +7,7 @@ use crate::subsystem::*;
 use core::fmt;
 use filter::LogFilter;
 use rayos_base::fixed::Text;
-use rayos_base::json::Quoted;
+use rayos_base::json::JsonString;
 use rayos_base::limits::LOG_RECORDS_MAX;
 use rayos_base::log::{Level, Log, Record};
 use rayos_base::report::{Report, Value};
@@ -26,7 +26,7 @@ const FORMATS: &[&str] = &["json", "text"];
 const CLAUSES: ArgumentKind =
     ArgumentKind::Phrase(|_, offer| filter::COMPLETIONS.iter().for_each(|word| offer(word)));
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Observe,
     "log",
     "show the kernel log and set what is logged",
@@ -130,7 +130,7 @@ fn status(_: &Call, cx: &KernelContext, out: &mut Report) -> Result<(), Failure>
         .count("below_level", view.filtered)
         .count("repeats_left_out", view.suppressed);
     let mut table = out.table("repeating now", columns![place source left_out]);
-    log.visit_flooding(|site| {
+    log.visit_rate_limited(|site| {
         let location = Text::<96>::format(format_args!(
             "{}:{}",
             site.location.file(),
@@ -158,7 +158,10 @@ fn level(call: &Call, cx: &mut KernelContext, out: &mut Report) -> CommandResult
     let word = call.text(0).unwrap_or_default();
     let log = cx.log();
     let levels = log.levels().updated(word).map_err(|reason| {
-        Failure::malformed(format_args!("invalid LEVELS \"{}\"; {reason}", shown(word)))
+        Failure::malformed(format_args!(
+            "invalid LEVELS \"{}\"; {reason}",
+            excerpt(word)
+        ))
     })?;
     out.text("").line(format_args!("logging {levels}"));
     log.set_levels(levels);
@@ -174,11 +177,11 @@ pub fn json_line(record: &Record, time: Option<WallTime>) -> impl fmt::Display {
         }
         write!(f, ",\"at_ns\":{}", record.at.as_nanos())?;
         write!(f, ",\"level\":\"{}\"", record.level.name())?;
-        write!(f, ",\"source\":{}", Quoted(record.source))?;
+        write!(f, ",\"source\":{}", JsonString(record.source))?;
         if let Some(trace) = record.trace {
             write!(f, ",\"trace\":\"{trace}\"")?;
         }
-        write!(f, ",\"text\":{}}}", Quoted(&record.text))
+        write!(f, ",\"text\":{}}}", JsonString(&record.text))
     })
 }
 

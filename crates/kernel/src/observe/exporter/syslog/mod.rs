@@ -6,7 +6,7 @@
 mod line;
 
 use crate::clients::NetClients;
-use crate::clients::report::Unresolved;
+use crate::clients::report::UnresolvedHost;
 use crate::net::network::Network;
 use crate::security::Security;
 use crate::security::audit::AuditEntry;
@@ -69,7 +69,7 @@ impl SyslogTarget {
 
     /// The audit trail records user activity, so it is sent only if its level is set explicitly.
     fn wants(&self, entry: &AuditEntry) -> bool {
-        let min = self.levels.of(AUDIT);
+        let min = self.levels.level_of(AUDIT);
         min.is_some_and(|min| line::level_of(entry.level) <= min)
     }
 }
@@ -174,7 +174,7 @@ impl Syslog {
                     self.look_up_at = now + ADDRESS_TTL;
                 }
                 Some(Ok(Err(failure))) => {
-                    self.problem = Text::format(format_args!("{}", Unresolved(name, failure)));
+                    self.problem = Text::format(format_args!("{}", UnresolvedHost(name, failure)));
                 }
                 _ => {}
             }
@@ -241,7 +241,7 @@ impl Syslog {
         let chain = cx.get::<Security>().audit.chain();
         for sealed in chain.iter_from(*entry).take(LINES_PER_TICK / 2) {
             let it = &sealed.entry;
-            if target.levels.of(AUDIT).is_some() {
+            if target.levels.level_of(AUDIT).is_some() {
                 self.counters.dropped += it.number - *entry;
             }
             *entry = it.number + 1;

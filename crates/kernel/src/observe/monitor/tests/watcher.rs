@@ -37,7 +37,7 @@ impl Rig {
         let added = self
             .watcher
             .add(self.now, rule, RuleOrigin::Added, &mut |_, _| {});
-        assert_eq!(added, Ok(()), "{}", self.watcher.watches().len());
+        assert_eq!(added, Ok(()), "{}", self.watcher.rules().len());
     }
 
     /// Runs one evaluation; returns its events.
@@ -263,7 +263,7 @@ fn an_unacknowledged_alert_escalates_once() {
     let mut rig = Rig::new(&["r a > 5 info critical after 10s"]);
     assert_eq!(rig.level(1, 9), ["firing info 9"]);
     assert_eq!(rig.level(9, 9), ["escalated critical 9"]);
-    assert_eq!(rig.watcher.firing(Severity::Critical), 1);
+    assert_eq!(rig.watcher.firing_count(Severity::Critical), 1);
     let mut rig = Rig::new(&["r a > 5 info critical after 10s"]);
     rig.level(1, 9);
     assert_eq!(rig.watcher.acknowledge("r"), 1);

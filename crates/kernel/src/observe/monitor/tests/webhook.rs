@@ -50,7 +50,7 @@ fn notices_go_out_one_by_one_in_their_order() {
     on_response(&mut webhook, at(0), Ok(&response(200, None)));
     assert_eq!(begin(&mut webhook, at(0)), Some(2));
     on_response(&mut webhook, at(0), Ok(&response(204, None)));
-    assert_eq!((webhook.waiting(), webhook.counters.delivered), (0, 2));
+    assert_eq!((webhook.queued_count(), webhook.counters.delivered), (0, 2));
     assert_eq!(webhook.next_deadline(), None);
 }
 
@@ -103,7 +103,7 @@ fn a_full_queue_forgets_the_oldest_and_counts_it() {
     // The notice in flight was dropped; its response must not remove another one.
     on_response(&mut webhook, at(0), Ok(&response(200, None)));
     assert_eq!(
-        (webhook.waiting(), begin(&mut webhook, at(0))),
+        (webhook.queued_count(), begin(&mut webhook, at(0))),
         (ALERT_NOTICES_MAX, Some(2))
     );
 }

@@ -252,7 +252,7 @@ fn verification_runs_in_slices_and_reports_its_finding() {
             (newest.level, newest.text.as_str()),
             (Level::Critical, named)
         );
-        assert_eq!(trail.verification().findings(), 1);
+        assert_eq!(trail.verification().failure_count(), 1);
     }
 }
 

@@ -207,7 +207,7 @@ impl HttpHandler {
             Err((problem, why)) => {
                 wasi.exchange.failed += 1;
                 let line = format!("request failed: {why}\n");
-                wasi.output.push_some(line.as_bytes());
+                wasi.output.push_partial(line.as_bytes());
                 client.refuse(now, problem, self.date.as_str());
             }
         }
@@ -355,7 +355,7 @@ impl HandlerConnection {
         now: Instant,
         connection: &mut WasiConnection,
     ) -> Result<usize, HttpError> {
-        let input = connection.received.oldest();
+        let input = connection.received.front_slice();
         let (framing_bytes, data, is_complete) = match &mut self.stage {
             Stage::Body(missing) => {
                 let count = input.len().min(*missing);
@@ -384,7 +384,7 @@ impl HandlerConnection {
     }
 
     fn receive_head(&mut self, connection: &mut WasiConnection) -> Result<usize, HttpError> {
-        let (input, before) = (connection.received.oldest(), self.bytes.len());
+        let (input, before) = (connection.received.front_slice(), self.bytes.len());
         // Some clients send an empty line after a body (RFC 9112, 2.2).
         if before == 0 && matches!(input, [b'\r' | b'\n', ..]) {
             return Ok(1);
@@ -408,7 +408,7 @@ impl HandlerConnection {
         };
         // Best effort: without 100 Continue, the client sends its body a moment later anyway.
         if head.expects_continue && connection.sent.space() >= CONTINUE.len() {
-            connection.sent.push_some(CONTINUE);
+            connection.sent.push_partial(CONTINUE);
         }
         Ok(end - before)
     }
@@ -433,7 +433,7 @@ impl HandlerConnection {
         let Stage::Response(sent) = &mut self.stage else {
             return;
         };
-        let count = connection.sent.push_some(&self.bytes[*sent..]);
+        let count = connection.sent.push_partial(&self.bytes[*sent..]);
         *sent += count;
         if *sent < self.bytes.len() {
             if count > 0 {

@@ -291,7 +291,7 @@ pub struct MigrationSource {
 }
 
 impl MigrationSource {
-    pub fn step(
+    fn step(
         &mut self,
         transfer: &mut Transfer,
         container: Option<&mut Container>,
@@ -465,7 +465,7 @@ impl MigrationSource {
         Ok(Stage::Sent)
     }
 
-    pub fn on_failure(
+    fn on_failure(
         &self,
         why: ProgramError,
         transfer: &mut Transfer,
@@ -499,7 +499,7 @@ pub enum MigrationDestination {
 }
 
 impl MigrationDestination {
-    pub fn step(
+    fn step(
         &mut self,
         transfer: &mut Transfer,
         container: Option<&mut Container>,
@@ -580,7 +580,7 @@ impl MigrationDestination {
                 *self = Self::Complete(decode(&payload)?.0);
                 // Packets that the source forwards may overtake `Commit`.
                 cx.get_mut::<Network>()
-                    .hold(container.address.ok_or(ENDED)?);
+                    .hold_segments(container.address.ok_or(ENDED)?);
                 transfer.wire.send(&MigrationMessage::Complete, &[]);
             }
             (Self::Complete(saved), MigrationMessage::Commit, _) => {

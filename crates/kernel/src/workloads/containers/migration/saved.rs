@@ -1,6 +1,6 @@
 //! Serialisable state of a stopped container, except its memory.
 
-use super::wire::{COPIES, encode};
+use super::wire::{STATE_COPIES, encode};
 use crate::net::network::Network;
 use crate::subsystem::KernelContext;
 use crate::workloads::containers::container::{Container, InstanceSlot};
@@ -142,12 +142,12 @@ impl Container {
             size_of::<SavedConnection>() + it.send_queue_bytes + it.receive_queue_bytes
         });
         let buffered = instance.handler().map_or(0, |it| it.buffered_bytes());
-        if COPIES * (queued.sum::<usize>() + buffered + instance.wasi_mut().saved_bytes())
+        if STATE_COPIES * (queued.sum::<usize>() + buffered + instance.wasi_mut().saved_bytes())
             > spare_bytes
         {
             return Err(super::SHORT_OF_MEMORY.into());
         }
-        network.hold(address);
+        network.hold_segments(address);
         let links = self
             .links
             .save(now, address, &self.settings.ports, network.tcp_mut());

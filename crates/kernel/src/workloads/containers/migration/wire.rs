@@ -15,7 +15,7 @@ pub const VERSION: u32 = 1;
 /// Size of each message's length prefix.
 const LENGTH_BYTES: usize = 4;
 /// A container's state is in memory several times while it is encoded or decoded.
-pub const COPIES: usize = 4;
+pub const STATE_COPIES: usize = 4;
 pub const UNEXPECTED: &str =
     "the other node has sent an unexpected message; do both run the same version of RayOS?";
 
@@ -111,7 +111,7 @@ impl MigrationStream {
     /// Whether the peer has acknowledged everything sent.
     pub fn is_delivered(&self, cx: &mut KernelContext) -> bool {
         let stream = self.stream.zip(bulk(cx).ok());
-        self.is_flushed() && stream.is_some_and(|(id, bulk)| bulk.unacked(id) == 0)
+        self.is_flushed() && stream.is_some_and(|(id, bulk)| bulk.unacked_bytes(id) == 0)
     }
 
     /// The next message with its payload.
@@ -143,7 +143,7 @@ impl MigrationStream {
         if bytes.len() < wanted {
             // Short messages skip the memory check: they decide which node runs the container, so they must not be
             // refused.
-            if wanted > 1024 && COPIES * wanted > cx.spare_bytes() {
+            if wanted > 1024 && STATE_COPIES * wanted > cx.spare_bytes() {
                 return Err("the destination is short of memory".into());
             }
             bytes.resize(wanted, 0);

@@ -21,7 +21,7 @@ pub struct Balloon {
 
 impl Balloon {
     /// Handles one request; returns whether there may be more.
-    pub fn work(&mut self, transport: &mut GuestTransport, memory: &mut GuestMemory) -> bool {
+    pub fn process(&mut self, transport: &mut GuestTransport, memory: &mut GuestMemory) -> bool {
         let mut queues = [INFLATE, DEFLATE].into_iter();
         let Some((queue, chain)) =
             queues.find_map(|queue| Some((queue, transport.take(queue, memory)?)))

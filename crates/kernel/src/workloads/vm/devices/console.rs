@@ -1,6 +1,6 @@
 //! One terminal for the serial line and virtio console (virtio 1.2, 5.3).
 
-use super::{BATCH, VmAccount, VmDeviceKind};
+use super::{BATCH_CHAINS, VmAccount, VmDeviceKind};
 use crate::handlers::Operation;
 use crate::security::Security;
 use crate::subsystem::KernelContext;
@@ -40,7 +40,7 @@ impl GuestConsole {
         cx.with(|security: &mut Security, cx| {
             security.check_capability(now, &mut cx.handlers, &request, "vm")
         })?;
-        let count = self.input.push_some(keys);
+        let count = self.input.push_partial(keys);
         for key in &keys[..count] {
             match key {
                 b'\r' | b'\n' => cx.handlers.on_console_line(
@@ -71,7 +71,7 @@ impl GuestConsole {
         let uses_console = &mut chipset.devices.uses_console;
         *uses_console &= output.is_empty();
         let transport = &mut chipset.devices.transports[VmDeviceKind::Console as usize];
-        for left in (0..BATCH).rev() {
+        for left in (0..BATCH_CHAINS).rev() {
             let Some(chain) = transport.take(SEND, memory) else {
                 break;
             };
@@ -103,7 +103,7 @@ impl GuestConsole {
         } else if !self.input.is_empty()
             && let Some(chain) = transport.take(RECEIVE, memory)
         {
-            let count = transport.complete(RECEIVE, memory, chain, self.input.oldest());
+            let count = transport.complete(RECEIVE, memory, chain, self.input.front_slice());
             self.input.skip(count);
             account.retry_soon(cx);
         }

@@ -3,7 +3,7 @@
 //! Data is copied once: a volume checksums it, so the guest must not be able to change it meanwhile.
 
 use super::virtio::DescriptorChain;
-use super::{Admitted, BATCH, VmAccount, VmDenial, VmDeviceKind};
+use super::{Admitted, BATCH_CHAINS, VmAccount, VmDenial, VmDeviceKind};
 use crate::handlers::Operation;
 use crate::storage::Storage;
 use crate::subsystem::KernelContext;
@@ -136,7 +136,7 @@ impl GuestDisk {
             .devices
             .transport(VmDeviceKind::Disk)
             .set_notification(0, &mut board.memory, true);
-        for _ in 0..BATCH {
+        for _ in 0..BATCH_CHAINS {
             let transport = board.chipset.devices.transport(VmDeviceKind::Disk);
             if self.pending.len() == PENDING_MAX {
                 return;
@@ -187,7 +187,7 @@ impl GuestDisk {
         );
         let (operation, length) = match header as u32 {
             0 => (VolumeOperation::Read, writable),
-            1 => (WRITE, chain.length() - HEADER_BYTES),
+            1 => (WRITE, chain.readable_bytes() - HEADER_BYTES),
             4 => return Some((VolumeTransfer::flush(self.volume), Operation::BlockFlush)),
             _ => return None,
         };

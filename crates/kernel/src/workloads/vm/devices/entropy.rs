@@ -1,12 +1,12 @@
 //! The guest's entropy device (virtio 1.2, 5.4).
 
-use super::{BATCH, VmAccount, VmDeviceKind};
+use super::{BATCH_CHAINS, VmAccount, VmDeviceKind};
 use crate::subsystem::KernelContext;
 use crate::workloads::vm::machine::VmBoard;
 
 pub fn serve(cx: &mut KernelContext, account: &mut VmAccount, board: &mut VmBoard) {
     let transport = board.chipset.devices.transport(VmDeviceKind::Entropy);
-    for _ in 0..BATCH {
+    for _ in 0..BATCH_CHAINS {
         let Some(chain) = transport.take(0, &board.memory) else {
             return;
         };

@@ -4,7 +4,7 @@
 //!
 //! Limits: `RESOURCES_MAX` resources, each backed by `RUNS_MAX` runs of memory.
 
-use super::{Admitted, BATCH, VmAccount, VmDeviceKind, bytes_of, words_of};
+use super::{Admitted, BATCH_CHAINS, VmAccount, VmDeviceKind, bytes_of, words_of};
 use crate::handlers::Operation;
 use crate::subsystem::KernelContext;
 use crate::workloads::vm::machine::VmBoard;
@@ -187,7 +187,7 @@ impl GpuResourceQuota {
             &mut chipset.devices.gpu,
         );
         self.charge(cx, account, gpu);
-        for _ in 0..BATCH {
+        for _ in 0..BATCH_CHAINS {
             if let Some(chain) = transport.take(CURSOR, memory) {
                 transport.complete(CURSOR, memory, chain, &[]);
                 continue;

@@ -1,6 +1,6 @@
 //! The guest's keyboard (virtio 1.2, 5.8).
 
-use super::{Admitted, BATCH, VmAccount, VmDeviceKind, bytes_of};
+use super::{Admitted, BATCH_CHAINS, VmAccount, VmDeviceKind, bytes_of};
 use crate::handlers::{InputKind, Operation};
 use crate::subsystem::KernelContext;
 use crate::workloads::vm::machine::VmBoard;
@@ -51,7 +51,7 @@ impl KeyQueue {
         const EVENTS: usize = 0;
         const STATUS: usize = 1;
         let transport = chipset.devices.transport(VmDeviceKind::Keyboard);
-        for _ in 0..BATCH {
+        for _ in 0..BATCH_CHAINS {
             let Some(chain) = transport.take(STATUS, memory) else {
                 break;
             };
@@ -76,7 +76,7 @@ impl KeyQueue {
                 EVENTS,
                 memory,
                 second,
-                &bytes_of(&[event::SYNCHRONIZE.into(), 0]),
+                &bytes_of(&[event::EV_SYN.into(), 0]),
             );
             account.release(cx, admitted);
         }

@@ -36,7 +36,7 @@ const STATUS: u64 = 0x70;
 const CONFIGURATION: u64 = 0x100;
 
 /// Descriptor chains that the control loop serves per queue and tick.
-pub const BATCH: usize = 16;
+pub const BATCH_CHAINS: usize = 16;
 const BATCH_DELAY: Duration = Duration::from_millis(1);
 /// Minimum retry delay for a VM over its quota; shorter than a quota's burst.
 const THROTTLE_DELAY: Duration = Duration::from_millis(16);
@@ -165,7 +165,7 @@ impl VmDevices {
     }
 
     /// Does a bounded amount of the work that does not need the control loop.
-    pub fn work(&mut self, memory: &mut GuestMemory) {
+    pub fn process(&mut self, memory: &mut GuestMemory) {
         if self.needs_service {
             // The control loop is already due, and will find further requests without a notification.
             self.transport(VmDeviceKind::Disk)
@@ -175,10 +175,10 @@ impl VmDevices {
             let before = (self.card.sent.len(), self.card.can_receive());
             self.has_work = self
                 .card
-                .work(&mut self.transports[VmDeviceKind::Network as usize], memory)
+                .process(&mut self.transports[VmDeviceKind::Network as usize], memory)
                 | self
                     .balloon
-                    .work(&mut self.transports[VmDeviceKind::Balloon as usize], memory);
+                    .process(&mut self.transports[VmDeviceKind::Balloon as usize], memory);
             self.needs_service |= before != (self.card.sent.len(), self.card.can_receive());
         }
     }

@@ -80,7 +80,7 @@ impl NetworkCard {
     }
 
     /// Delivers received frames and collects transmitted ones; returns whether work remains.
-    pub fn work(&mut self, transport: &mut GuestTransport, memory: &mut GuestMemory) -> bool {
+    pub fn process(&mut self, transport: &mut GuestTransport, memory: &mut GuestMemory) -> bool {
         if !self.received.is_empty() {
             // Enable before checking the queue, or a buffer added by another vCPU could be missed.
             transport.set_notification(RECEIVE, memory, true);

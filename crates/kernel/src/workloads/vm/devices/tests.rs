@@ -86,7 +86,7 @@ fn a_card_sends_only_under_its_own_address() {
         memory.write(DATA + 12, &segment(80, 0));
         memory.write(DATA + at, patch);
         let mut card = NetworkCard::default();
-        card.work(&mut transport, &mut memory);
+        card.process(&mut transport, &mut memory);
         assert_eq!(card.sent.len(), sent);
         assert!(transport.poll_interrupt() && !transport.poll_interrupt());
     }
@@ -106,7 +106,7 @@ fn a_long_frame_waits_until_there_are_buffers_for_all_of_it() {
     });
     for (offered, used) in [(2, 0), (3, 3)] {
         memory.store(0x102, offered);
-        card.work(&mut transport, &mut memory);
+        card.process(&mut transport, &mut memory);
         assert_eq!(memory.load(0x202), Some(used));
     }
     assert_eq!(
@@ -164,7 +164,7 @@ fn random_rings_frames_and_gpu_commands_never_panic() {
         let mut word = || [0, 0, 1, 2, 64, 4096, u32::MAX][prng.below(7) as usize];
         let words: [u32; 10] = core::array::from_fn(|_| word());
         transport.write(4 * prng.below(48), words[0]);
-        Balloon::default().work(
+        Balloon::default().process(
             &mut queue_with(0, &[(words[1] % 999, 0)]).0,
             &mut memory.fork().unwrap(),
         );
@@ -177,7 +177,7 @@ fn random_rings_frames_and_gpu_commands_never_panic() {
                 offset: 0,
             },
         });
-        card.work(&mut transport, &mut memory);
+        card.process(&mut transport, &mut memory);
         assert!(
             card.sent
                 .iter()

@@ -165,7 +165,7 @@ fn a_clock_page_outside_guest_memory_raises_a_fault() {
 #[test]
 fn a_second_processor_waits_until_the_first_starts_it() {
     let (machine, mut processors) = machine(&[(VmExit::WriteMsr, |it| {
-        (it.general[RCX], it.general[RDX], it.general[RAX]) = (apic::COMMAND.into(), 1, 0x609);
+        (it.general[RCX], it.general[RDX], it.general[RAX]) = (apic::MSR_ICR.into(), 1, 0x609);
     })]);
     assert_eq!(processors[1].run(&machine, 1), SliceOutcome::Idle(None));
     processors[0].run(&machine, 1);

@@ -8,7 +8,7 @@ use rayos_base::subject::Subject;
 
 const NAME: Argument = required("NAME", ArgumentKind::Text);
 
-pub const ROWS: CommandTable = &[command(
+pub const COMMANDS: CommandTable = &[command(
     Group::Workloads,
     "scalability",
     "group virtual machines in zones with inherited rules",
@@ -57,7 +57,7 @@ fn machines(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
     for guest in &guests.all {
         let (name, running) = (guest.settings.name.as_str(), guest.running());
         let tenant = running.map(|it| it.account.tenant);
-        let held = tenant.map(|it| cx.handlers.grants().held(Subject::Tenant(it)));
+        let held = tenant.map(|it| cx.handlers.grants().held_capabilities(Subject::Tenant(it)));
         table.row(cells! {
             name, &*guest.settings.parent, guests.zone_of(name).unwrap_or_default(),
             guests.ancestry(name).count(), tenant.map(|it| it.index()),

@@ -5,7 +5,7 @@
 
 mod commands;
 
-pub use commands::ROWS;
+pub use commands::COMMANDS;
 
 use super::Guests;
 use super::running::RunningVm;
@@ -17,7 +17,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 use rayos_base::capability::{Capability, CapabilitySet};
-use rayos_base::failure::{Failure, shown};
+use rayos_base::failure::{Failure, excerpt};
 use rayos_base::log::Level;
 use rayos_base::metric::Usage;
 use rayos_base::quantity::Quantity;
@@ -136,7 +136,7 @@ impl Guests {
         let unknown = || {
             Failure::new(format_args!(
                 "there is no zone or machine \"{}\"; see scalability zones",
-                shown(name)
+                excerpt(name)
             ))
         };
         self.parent_of(name).map(drop).ok_or_else(unknown)
@@ -300,7 +300,7 @@ impl ZoneRule {
     pub fn parse(line: &str) -> Result<Self, Failure> {
         let limit = |word, unit| match word {
             "none" => Some(None),
-            _ => Quantity::parse(word, unit)?.whole().map(Some),
+            _ => Quantity::parse(word, unit)?.integer_part().map(Some),
         };
         let rule = match line.split_whitespace().collect::<Vec<_>>()[..] {
             [verb @ ("allow" | "deny"), name] => Capability::parse(name)
