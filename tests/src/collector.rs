@@ -45,7 +45,7 @@ const FAULTS: [Behaviour; 4] = [
 ];
 /// Minimum number of failed attempts; more may fail while the collector is down.
 pub const FAILURES_MIN: u64 = 3;
-/// Well below the kernel's 15 s timeout for resending spans.
+/// The collector's delay in responding. It is well below the kernel's 15 s timeout for resending spans.
 const DELAY: Duration = Duration::from_millis(200);
 const DOWNTIME: Duration = Duration::from_secs(2);
 

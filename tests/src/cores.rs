@@ -10,7 +10,7 @@ use crate::poll;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 
-/// Waits until every core has halted with its interrupts off, so that nothing will ever wake it.
+/// Waits until every core has halted with interrupts off, so that it can never wake again.
 pub fn wait_until_halted_for_ever(
     machine: &mut Machine,
     cores: u32,

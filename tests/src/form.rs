@@ -25,7 +25,7 @@ pub fn record_skipped(what_and_why: &str) {
     .expect("cannot record a skipped case");
 }
 
-/// Returns `long` in a long run; otherwise `short`, recording what that skips.
+/// Returns `long` in a long run. Otherwise records `skipped` and returns `short`.
 pub fn pick<T>(short: T, long: T, skipped: &str) -> T {
     if skips(skipped) { short } else { long }
 }
@@ -38,7 +38,7 @@ pub fn skips(what_and_why: &str) -> bool {
     !is_long()
 }
 
-/// Returns the long form's cases in a long run; otherwise the short form's, recording the rest as skipped.
+/// Returns the cases for this run's form. A short run records the remaining cases as skipped.
 pub fn cases<T>(short: Vec<T>, long: impl FnOnce() -> Vec<T>) -> Vec<T> {
     if is_long() {
         return long();

@@ -19,7 +19,7 @@ pub fn until<T>(
     let deadline = Deadline::after(within);
     let mut pause = PAUSE_MIN;
     loop {
-        // Checked before probing, so one probe always starts after the deadline and a slow probe causes no timeout.
+        // Check the deadline first, so that one probe always starts after it and a slow probe causes no timeout.
         let is_over = deadline.is_expired();
         if let Some(found) = probe()? {
             return Ok(found);

@@ -14,11 +14,11 @@ const HELP: &[u8] = b"show the state of the system, missing devices and full tab
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KernelSection {
-    /// Between two functions.
+    /// Changes a padding byte between two functions.
     Text,
-    /// A letter of a help text.
+    /// Changes a letter of a help text.
     ReadOnlyData,
-    /// The only long run of zeros: the empty result of a scheduler benchmark, which a boot does not read.
+    /// Changes the only long run of zeros, which is the empty result of a scheduler benchmark. A boot does not read it.
     Data,
 }
 

@@ -16,7 +16,7 @@ impl Deadline {
         )
     }
 
-    /// The time left, or `None` once expired. Never zero, which a socket treats as no timeout.
+    /// The time left, or `None` once expired. It is never zero, because a socket treats zero as no timeout.
     pub fn remaining(self) -> Option<Duration> {
         self.0
             .checked_duration_since(Instant::now())

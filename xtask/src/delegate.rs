@@ -1,6 +1,6 @@
 //! Hands a task to another program of the workspace.
 //!
-//! xtask does not link the kernel: `run` would compile every change twice, for the host and for bare metal.
+//! xtask does not link the kernel, or `run` would compile every change twice: for the host and for bare metal.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::process::CommandExt;

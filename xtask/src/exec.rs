@@ -13,7 +13,7 @@ use crate::run;
 use crate::session::{Failure, Session};
 use crate::shape_options::ShapeOptions;
 
-/// For QEMU to start; `--timeout` applies to the kernel.
+/// Time limit for QEMU to start. `--timeout` applies only to the kernel.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Boot, run shell commands and print their output

@@ -81,7 +81,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     Err(error).context("cannot start cargo")
 }
 
-/// Names and descriptions, from the corpus files, so that listing them builds nothing.
+/// Reads the targets' names and descriptions from the corpus files, so that listing them needs no build.
 fn targets() -> anyhow::Result<BTreeMap<String, String>> {
     let mut targets = BTreeMap::new();
     for file in workspace::files_below(&workspace::root().join("crates/fuzz/corpus")) {

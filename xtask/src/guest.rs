@@ -21,10 +21,11 @@ use crate::{cluster, progress, toolchain};
 pub const KERNEL: &str = "vmlinuz";
 pub const RAM_DISK: &str = "initrd";
 const TIMEOUT: Duration = Duration::from_secs(600);
-/// A sparse file; an eighth of it is the exchange partition.
+/// The size of the sparse disk image. The exchange partition takes an eighth of it.
 pub const DISK_BYTES: u64 = 1 << 30;
 
-/// The first process: a shell on the serial line; the machine ends with it. Variables come from the command line.
+/// The init script. It runs a shell on the serial line, and the machine stops when that shell exits. Its variables come
+/// from the kernel command line.
 const INIT: &str = r#"#!/bin/busybox sh
 /bin/busybox mkdir -p /proc /sys /dev /mnt /sbin /usr/bin /usr/sbin
 /bin/busybox --install -s

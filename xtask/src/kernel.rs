@@ -20,7 +20,8 @@ use crate::workspace;
 /// Names a kernel to boot instead of the one that would be built.
 pub const KERNEL_VARIABLE: &str = "RAYOS_KERNEL";
 
-/// The first build compiles the core library and every dependency, perhaps after fetching them, and beside the host's tests.
+/// Time limit for a kernel build. The first build may fetch and compile every dependency and the core library, while
+/// the host's tests are also being built.
 const BUILD_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
 /// Files outside its crates that the kernel depends on, relative to the root of the checkout.
@@ -105,7 +106,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     Ok(Outcome::Success.into())
 }
 
-/// The path of a kernel that is up to date: the one that `RAYOS_KERNEL` names, else the one built from this checkout.
+/// Returns the kernel that `RAYOS_KERNEL` names, or else an up-to-date build of this checkout.
 ///
 /// Only the first call in a process rebuilds.
 pub fn ensure(build: Build) -> anyhow::Result<PathBuf> {
@@ -204,7 +205,7 @@ fn run_cargo(build: Build, is_own: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The commit that is checked out, with a plus sign when the tree differs from it; nothing without git.
+/// The checked-out commit, followed by a plus sign if the tree has changes. Returns `None` without git.
 fn commit() -> Option<String> {
     let git = |arguments: &[&str]| {
         let output = std::process::Command::new("git")

@@ -66,7 +66,7 @@ pub const KVM_MODULES: &[&str] = &[
     "bridge",
 ];
 
-/// Screen and keyboard of a virtual machine, which only the generic kernel has.
+/// Drivers for a virtual machine's screen and keyboard. Only the generic kernel has them.
 pub const GRAPHICS_MODULES: &[&str] = &[
     "drm",
     "drm_kms_helper",
@@ -86,7 +86,7 @@ pub const DISK_MODULES: &[&str] = &[
     "virtio_blk",
 ];
 
-/// Swap in compressed memory.
+/// Modules for swapping to compressed memory.
 pub const ZRAM_MODULES: &[&str] = &["lz4_compress", "lz4", "zsmalloc", "zram"];
 
 /// The drivers of the hardware in `Model`, which only the generic kernel has.
@@ -235,7 +235,7 @@ pub fn load_modules(names: &[&str]) -> String {
     )
 }
 
-/// Packs a directory with all that is in it, and keeps the archive under this name.
+/// Packs a directory and its contents into an archive called `name`.
 pub fn pack(root: &Path, name: &str) -> anyhow::Result<PathBuf> {
     let archive = directory().join(name);
     let mut pack = Command::new("sh");
@@ -260,7 +260,7 @@ pub fn kernel() -> Option<PathBuf> {
     files.filter(|path| version_of(path).is_some()).max()
 }
 
-/// The kernel's version, when its drivers are there too.
+/// The version of the unpacked kernel, or `None` if the kernel or its drivers are missing.
 pub fn kernel_version() -> Option<String> {
     let version = version_of(&kernel()?)?;
     let mut modules = all_modules();

@@ -1,7 +1,7 @@
 //! `migratable`: prepares a WebAssembly program so that nodes can save it while it runs.
 //!
-//! Binaryen's Asyncify lets it unwind its stack at each system call. Its globals are exported under the names that
-//! `crates/wasi/src/transit.rs` of the kernel looks for.
+//! Binaryen's Asyncify lets the program unwind its stack at each system call. The program's globals are exported under
+//! the names that the kernel's `crates/wasi/src/transit.rs` looks for.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -24,7 +24,7 @@ const FEATURES: [&str; 7] = [
     "sign-ext",
     "simd",
 ];
-/// The destination builds tables from the image, so they must stay as they were at the start.
+/// Instructions that modify tables. A migration's destination rebuilds tables from the image, so they must not change.
 const TABLE_CHANGES: [&str; 5] = [
     "table.set",
     "table.grow",

@@ -120,7 +120,7 @@ impl Drop for Namespace {
 
 /// Lets the command make namespaces without being root, by running it in a user namespace.
 ///
-/// It is returned unchanged for root, and where the system allows no user namespaces.
+/// The command is returned unchanged if this process is root or the system allows no user namespaces.
 pub fn privileged(command: Command) -> Command {
     let unshare = || {
         let mut unshare = Command::new("unshare");

@@ -21,7 +21,7 @@ const PIPE_BYTES: usize = 4096;
 #[derive(Debug)]
 pub struct CommandOutput {
     pub success: bool,
-    /// `None` if killed by a signal.
+    /// The exit code, or `None` if the command was killed by a signal.
     pub exit_code: Option<i32>,
     pub stdout: String,
     pub stderr: String,
@@ -100,7 +100,7 @@ pub fn run(command: &mut Command, deadline: Deadline) -> anyhow::Result<ExitStat
     }
 }
 
-/// Waits for a child until the deadline; `None` when it still runs then.
+/// Waits for a child to exit. Returns `None` if it is still running at the deadline.
 pub fn wait(child: &mut Child, deadline: Deadline) -> io::Result<Option<ExitStatus>> {
     // std has no timed wait, so poll with backoff.
     let mut interval = Duration::from_millis(1);
@@ -118,7 +118,7 @@ pub fn wait(child: &mut Child, deadline: Deadline) -> io::Result<Option<ExitStat
 
 /// Kills and reaps a child.
 pub fn stop(child: &mut Child) {
-    // Both fail only when the child is gone already.
+    // Both calls fail only if the child has already exited.
     let _ = child.kill();
     let _ = child.wait();
 }
@@ -135,7 +135,7 @@ pub fn stop_with_descendants(child: &mut Child) {
             .ok()
             .and_then(rustix::process::Pid::from_raw)
         {
-            // It fails only when the process is gone already.
+            // This fails only if the process has already exited.
             let _ = rustix::process::kill_process(id, rustix::process::Signal::KILL);
         }
     }
@@ -156,7 +156,7 @@ fn list_descendants(parent: u32, processes: &mut Vec<u32>) {
     }
 }
 
-/// "exit status 1" or "signal 9", for messages.
+/// Describes an exit status for messages, such as "exit status 1" or "signal 9".
 pub fn describe(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("exit status {code}"),
@@ -165,7 +165,7 @@ pub fn describe(status: ExitStatus) -> String {
     }
 }
 
-/// The command that starts `program` so that it is killed when this process ends, however it ends.
+/// Builds a command for `program`, whose process is killed when this process exits for any reason.
 pub fn dying_with_parent(program: &Path) -> Command {
     match find_program("setpriv") {
         Some(setpriv) => {

@@ -74,7 +74,7 @@ impl Drop for Task {
     }
 }
 
-/// Prints a line that stays, above the progress line.
+/// Prints a permanent line above the progress line.
 pub fn print(line: &str) {
     let status = status();
     draw(&[]);

@@ -47,7 +47,7 @@ pub struct Toolchain {
     pub origin: CoreOrigin,
     pub cargo: PathBuf,
     pub rustc: PathBuf,
-    /// The compiler's version, as `rustc --version` says it without its name.
+    /// The compiler's version, as printed by `rustc --version` but without the program name.
     pub version: String,
     /// The linker to name to cargo, or `None` when the compiler finds its own.
     pub linker: Option<PathBuf>,
@@ -176,7 +176,7 @@ impl Toolchain {
         self.prepared(&self.cargo, subcommand)
     }
 
-    /// Clippy, prepared in the same way; `None` when it is not installed beside this cargo.
+    /// Like `cargo`, but for clippy. Returns `None` if clippy is not installed next to this toolchain's cargo.
     ///
     /// Avoids `cargo clippy`, which searches the user's directory first and would find rustup's clippy for a different
     /// compiler.

@@ -108,8 +108,8 @@ pub fn new_serial_log() -> io::Result<PathBuf> {
 
 /// A private temporary directory, removed on drop.
 ///
-/// It lies in the system's temporary directory and not under `target`, because the path of a unix socket must fit
-/// into 108 bytes.
+/// The directory is in the system's temporary directory rather than under `target`, because the path of a Unix socket
+/// must fit in 108 bytes.
 #[derive(Debug)]
 pub struct Scratch(PathBuf);
 

@@ -14,7 +14,7 @@ pub struct SizedDigest {
 }
 
 impl SizedDigest {
-    /// Hashes the bytes unchanged.
+    /// Hashes the bytes without redacting anything.
     pub fn of(bytes: &[u8]) -> Self {
         Self::of_parts(&[bytes])
     }

@@ -2,11 +2,11 @@
 
 /// The measurement lasts 2 ms, because the boot waits for it.
 const WINDOWS_PER_SECOND: u64 = 500;
-/// Readings per sample; the fastest is used.
+/// The number of readings taken for each sample. Only the fastest reading is used.
 const READINGS: usize = 4;
-/// Polls after which a timer that has not advanced is considered absent.
+/// The timer is considered absent if it has not advanced after this many polls.
 const POLLS_MAX: usize = 250_000;
-/// The last attempt is used even if it was interrupted.
+/// The maximum number of attempts to measure the rate. The last one is used even if it was interrupted.
 const ATTEMPTS_MAX: usize = 8;
 
 /// Returns ticks per second. `timer` counts upwards at `timer_hz`, in the bits of `mask`.

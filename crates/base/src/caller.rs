@@ -6,7 +6,8 @@ use crate::subject::Subject;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Caller {
     pub subject: Subject,
-    /// False for requests that a browser may send without user action, such as by following a link.
+    /// Whether the caller may change state. This is false for requests that a browser may send without user action,
+    /// such as by following a link.
     pub may_change: bool,
     /// The trace context of the request that carried the command.
     pub cause: Option<TraceContext>,

@@ -10,7 +10,7 @@ const NUMBER_MAX: u64 = 1 << 62;
 /// Why a message or record cannot be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DecodeError {
-    /// A later version of RayOS wrote it.
+    /// The data was written by a later version of RayOS.
     #[error("version {0} of the format is newer than this kernel; update this node")]
     NewerVersion(u8),
     #[error("malformed")]

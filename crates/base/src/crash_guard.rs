@@ -1,7 +1,8 @@
 //! Breaks crash loops: work that crashed the kernel twice is not run again.
 //!
-//! A kernel that panics or hangs saves the counts next to its crash record, and the next boot loads them. A clean
-//! reboot or a power cycle forgets them. That is how an operator retries, and it costs at most two more crashes.
+//! A kernel that panics or hangs saves the crash counts next to its crash record, and the next boot loads them. A clean
+//! reboot or a power cycle clears the counts. This lets an operator retry the work, at the cost of at most two more
+//! crashes.
 
 use crate::crc32::crc32;
 use core::sync::atomic::{AtomicU64, Ordering::Relaxed, Ordering::SeqCst, compiler_fence};
@@ -11,10 +12,10 @@ const CRASHES_MAX: usize = 2;
 /// The number of crashes remembered. Clients retry, so a log may hold several entries that crash the kernel.
 const HISTORY: usize = 64;
 const IDLE: u64 = 0;
-/// A checksum and the history.
+/// The size of the saved record, which holds a checksum and the crash history.
 pub(crate) const RECORD_BYTES: usize = 4 + 8 * HISTORY;
 
-/// Uses atomics, because the panic handler cannot take a lock.
+/// Tracks which work has crashed the kernel. It uses atomics because the panic handler cannot take a lock.
 pub struct CrashGuard {
     running: AtomicU64,
     /// IDs of the work that was running in earlier crashes, newest first.
@@ -32,7 +33,7 @@ impl CrashGuard {
         }
     }
 
-    /// Runs `work` unless it has crashed too often. `id` is not 0, and is the same in every boot.
+    /// Runs `work` unless it has crashed too often. `id` must be non-zero and the same in every boot.
     pub fn run<T>(&self, id: u64, input: &[u8], work: impl FnOnce() -> T) -> Option<T> {
         if self.crashes().filter(|it| *it == id).count() >= CRASHES_MAX {
             return None;
@@ -67,7 +68,7 @@ impl CrashGuard {
         record
     }
 
-    /// Ignores memory that `save` has not written.
+    /// Loads the crash history from `record`. A record that `save` did not write is ignored.
     pub fn load(&self, record: &[u8; RECORD_BYTES]) {
         let (checksum, slots) = record.split_at(4);
         if checksum == crc32(slots).to_le_bytes() {

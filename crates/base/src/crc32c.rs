@@ -2,7 +2,7 @@
 
 /// The reversed polynomial.
 const POLYNOMIAL: u32 = 0x82f6_3b78;
-/// Tables for eight bytes at a time.
+/// Lookup tables for processing eight bytes at a time.
 static TABLES: [[u32; 256]; 8] = tables();
 
 const fn tables() -> [[u32; 256]; 8] {

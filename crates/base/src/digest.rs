@@ -15,7 +15,7 @@ pub fn sha256(parts: &[&[u8]]) -> Digest {
     hasher.finalize().into()
 }
 
-/// Bytes with their digest, so that several checks need only one pass.
+/// Bytes together with their digest, so that they are hashed only once for several checks.
 #[derive(Clone, Copy)]
 pub struct Hashed<'a>(&'a [u8], Digest);
 

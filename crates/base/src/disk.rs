@@ -219,7 +219,7 @@ pub enum DiskError {
     /// The device's queue is full; retry after a completion.
     #[error("the disk takes no more requests now; try again")]
     Busy,
-    /// Past the last sector, or not a whole number of sectors.
+    /// The request extends past the last sector, or does not cover a whole number of sectors.
     #[error("sector {sector} is not on the disk; see disk list")]
     OutOfRange { sector: u64 },
     #[error("the disk is read-only; attach it writable")]

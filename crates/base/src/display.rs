@@ -28,7 +28,7 @@ pub trait Display {
     /// Draws at most `cells_max` changed cells; returns true if more are pending.
     fn draw(&mut self, now: Instant, cells_max: usize) -> bool;
 
-    /// Clears the display and lends it, with its keyboards, to a virtual machine, or returns it to the shell.
+    /// Clears the display. If `is_lent`, a virtual machine gets the display and keyboards; otherwise the shell does.
     fn lend(&mut self, is_lent: bool);
 
     /// Draws part of a scan line while the display is lent. A pixel is blue, green, red and an unused byte.

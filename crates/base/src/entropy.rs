@@ -62,7 +62,8 @@ impl SystemRng {
         (!rng.sources.is_empty()).then_some(rng)
     }
 
-    /// Ignores a seed with a repeated word: faulty processors report success and return all zeros or all ones.
+    /// Mixes in `seed`, unless it has a repeated word. Faulty processors can report success but return all zeros or all
+    /// ones.
     pub fn reseed(&mut self, source: SeedSource, seed: &Seed) {
         let words = seed.as_chunks::<8>().0;
         if (1..words.len()).any(|index| words[..index].contains(&words[index])) {
@@ -82,7 +83,7 @@ impl SystemRng {
         }
     }
 
-    /// Reseeds first, so that clones of a virtual machine diverge at once.
+    /// Returns random bytes. The generator is reseeded first, so that clones of a virtual machine diverge at once.
     pub fn bytes<const COUNT: usize>(
         &mut self,
         now: Instant,
@@ -101,13 +102,13 @@ impl SystemRng {
 
 pub type Seed = [u8; 32];
 
-/// Neither `Clone` nor `Default`: both would repeat output.
+/// The generator. It implements neither `Clone` nor `Default`, because either would lead to repeated output.
 pub struct Csprng {
     key: Seed,
 }
 
 impl Csprng {
-    /// For code that cannot reach the kernel's generator; `seed` comes from `KernelContext::seed`.
+    /// Creates a generator for code that cannot reach the kernel's own. `seed` comes from `KernelContext::seed`.
     pub const fn new(seed: Seed) -> Self {
         Self { key: seed }
     }
@@ -118,7 +119,7 @@ impl Csprng {
     }
 
     pub fn fill(&mut self, bytes: &mut [u8]) {
-        // Encrypted zeros are the key stream. The tag is not needed.
+        // Encrypting zeros yields the key stream. The authentication tag is not needed.
         let cipher = ChaCha20Poly1305::new(&self.key.into());
         for (nonce, output) in [([0; 12], bytes), ([1; 12], &mut self.key[..])] {
             output.fill(0);

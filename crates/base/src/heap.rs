@@ -6,13 +6,13 @@
 use alloc::vec::Vec;
 use spin::Once;
 
-/// Services admit no new work once only this much is free. Work in progress may use half of it; the rest is for
-/// allocations that cannot fail, and for fragmentation.
+/// The heap reserve. Services admit no new work once free memory falls to this level. Work in progress may use half of
+/// the reserve. The rest is for allocations that cannot fail, and for fragmentation.
 pub const RESERVE_BYTES: u64 = 2 << 20;
 
 static FREE_BYTES: Once<fn() -> u64> = Once::new();
 
-/// Registers the allocator's measure of free memory. Until then, it counts as unlimited.
+/// Registers the function that reports free memory. Until this is called, memory is treated as unlimited.
 pub fn set_free_bytes_fn(free_bytes: fn() -> u64) {
     FREE_BYTES.call_once(|| free_bytes);
 }

@@ -6,7 +6,7 @@ use crate::time::Duration;
 
 /// Buckets per power of two.
 const STEPS: u64 = 4;
-/// Beyond 2^44 ns, almost five hours, everything is in the last bucket.
+/// The number of buckets. Durations above 2^44 ns (almost five hours) all fall into the last one.
 const BUCKETS: usize = 43 * STEPS as usize;
 
 #[derive(Clone, PartialEq, Eq, Debug)]

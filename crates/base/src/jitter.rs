@@ -7,7 +7,7 @@ use core::hint::black_box;
 
 /// Each sample is credited with 1/8 bit of entropy.
 const SAMPLES: usize = 2048;
-/// Larger than a level 1 cache.
+/// The size of the memory that the timed loop accesses. It is larger than a level 1 cache.
 const MEMORY_BYTES: usize = 64 << 10;
 /// Memory accesses per sample. A coarse counter needs longer samples to show any variation.
 const ACCESSES: [usize; 3] = [32, 256, 2048];
@@ -32,7 +32,8 @@ pub fn collect_seed(mut counter: impl FnMut() -> u64) -> Option<Seed> {
     })
 }
 
-/// A lag predictor (NIST SP 800-90B, 6.3.8), which also detects a stuck counter and a dominant value.
+/// Tests the samples with a lag predictor (NIST SP 800-90B, 6.3.8), which also detects a stuck counter and a dominant
+/// value.
 fn is_healthy(samples: &[[u8; 2]]) -> bool {
     (1..=LAG_MAX).all(|lag| {
         let pairs = samples.iter().zip(&samples[lag..]);

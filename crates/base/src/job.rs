@@ -80,7 +80,7 @@ pub enum PollOutcome {
 const OLDEST_EVERY: u8 = 8;
 
 pub struct JobQueue {
-    /// In arrival order.
+    /// The queued jobs, in order of arrival.
     waiting: Vec<Job, JOBS_MAX>,
     running: [u8; TENANTS_MAX],
     /// Jobs taken since the oldest one was last given precedence.

@@ -11,7 +11,7 @@ use crate::wall_time::WallTime;
 use alloc::boxed::Box;
 use core::fmt::{self, Write};
 
-/// Followed by the checksum and the length of the rest of the record.
+/// Marks the start of a record. It is followed by the checksum and the length of the rest of the record.
 const MAGIC: &[u8; 8] = b"RayOS \x18\x04";
 const CHECKSUM_AT: usize = 8;
 const LENGTH_AT: usize = 12;

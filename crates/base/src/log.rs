@@ -104,7 +104,7 @@ impl LogFilter {
         level <= self.level_of(source).unwrap_or(self.default)
     }
 
-    /// The source's own level.
+    /// Returns the level that was set specifically for `source`, if any.
     pub fn level_of(&self, source: &str) -> Option<Level> {
         let mut sources = self.sources.iter();
         let own = sources.find(|(name, _)| name.as_str() == source);
@@ -113,7 +113,7 @@ impl LogFilter {
 }
 
 impl fmt::Display for LogFilter {
-    /// Uses the syntax of `parse`.
+    /// Formats the filter in the syntax that `parse` accepts.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.default.name())?;
         let mut sources = self.sources.iter();

@@ -28,7 +28,7 @@ pub enum SelfTest {
 /// The progress of the most recent self test.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct SelfTestView {
-    /// Empty when none was started.
+    /// The name of the test. It is empty if no test has been started.
     pub name: &'static str,
     pub is_running: bool,
     /// Checks that passed.

@@ -21,7 +21,7 @@ pub struct Membership {
     pub bootstrap_nodes: Option<u8>,
     /// Nodes that broadcasts do not reach.
     pub peers: Vec<IpAddr, CLUSTER_ADDRESSES_MAX>,
-    /// The mesh prefers instances in this region.
+    /// The region of this machine. The mesh prefers instances in the same region.
     pub region: Option<Region>,
     /// The bandwidth that scheduled containers may reserve; virtual NICs do not report their speed.
     pub link_mbit_per_s: Option<u32>,

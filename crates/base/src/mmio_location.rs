@@ -9,8 +9,8 @@ pub struct MmioLocation {
 }
 
 impl MmioLocation {
-    /// Valid region sizes: at least the transport registers and some configuration space. No device needs more than the
-    /// maximum.
+    /// The valid sizes of a region. The minimum holds the transport registers and some configuration space, and no
+    /// device needs more than the maximum.
     const BYTES: core::ops::RangeInclusive<usize> = 0x200..=0x10000;
     const ADDRESS_END: u64 = 1 << 46;
 

@@ -45,7 +45,7 @@ pub trait NetworkPort {
     /// queue with transmit buffers in their place.
     fn set_lent(&mut self, _frames: usize) {}
 
-    /// A polled NIC raises no interrupts and keeps the loop awake.
+    /// Turns polling on or off. A polled NIC raises no interrupts and keeps the loop awake.
     fn set_polled(&mut self, _is_polled: bool) {}
 
     /// Whether the device can currently send `tail` by scatter-gather, without copying.
@@ -85,7 +85,7 @@ pub type QueuePair = Arc<IrqLock<dyn NetworkPort + Send>>;
 pub struct OffloadView {
     pub name: &'static str,
     pub is_offered: bool,
-    /// `None` if the offload is in use.
+    /// Why the offload is not used, or `None` if it is in use.
     pub unused_reason: Option<&'static str>,
 }
 

@@ -6,7 +6,7 @@ use crate::fixed::Vec;
 use crate::limits::{CORES_MAX, NUMA_RANGES_MAX};
 use core::ops::Range;
 
-/// Empty if the firmware reports no topology.
+/// The NUMA nodes of memory and cores. The topology is empty if the firmware reports none.
 #[derive(Clone, Debug, Default)]
 pub struct NumaTopology {
     /// Physical addresses with their node.

@@ -1,7 +1,7 @@
 //! Slows down addresses that send wrong passwords.
 //!
-//! Guessing is slow, but a client that shares an attacker's address is only delayed briefly: the right password always
-//! works.
+//! Throttling makes guessing slow. The right password always works, so a client that shares an attacker's address is
+//! only delayed briefly.
 //!
 //! Limits: `OFFENDERS_MAX` addresses; beyond that, the least recently seen is evicted. An IPv6 /64 network counts as
 //! one address.
@@ -13,7 +13,7 @@ use crate::metric::Usage;
 use crate::time::{Duration, Instant};
 use core::net::{IpAddr, Ipv6Addr};
 
-/// Failures allowed before throttling; the count is reset after a minute without one.
+/// The number of failures allowed before throttling. The count is reset after a minute with no failures.
 const FAILURES_MAX: u32 = 5;
 const RESET_AFTER: Duration = Duration::from_secs(60);
 /// Interval between password checks for a throttled address. The right password waits too; otherwise the delay would
@@ -32,7 +32,7 @@ pub struct LoginThrottle {
     known: Table<Offender, OFFENDERS_MAX>,
     /// Evidence for the threat monitor.
     pub evidence: EvidenceQueue,
-    /// Address of the last reported success, and the time until which it is not reported again.
+    /// The address of the last reported login, and the time until which its further logins are not reported.
     last_success: Option<(IpAddr, Instant)>,
 }
 

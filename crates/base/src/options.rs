@@ -4,9 +4,9 @@ use crate::failure::{Failure, excerpt};
 
 /// An option: its name, a description of its value, and a setter.
 pub struct OptionSpec<T> {
-    /// Ends with `=` if the value follows in the same word.
+    /// The option's name. It ends with `=` if the value follows in the same word.
     pub name: &'static str,
-    /// Empty for a flag, which has no value.
+    /// A description of the expected value. It is empty for a flag, which has no value.
     pub expected: &'static str,
     pub set: fn(&mut T, &str) -> Option<()>,
 }

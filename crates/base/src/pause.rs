@@ -4,13 +4,13 @@
 //! meanwhile has not failed. The clock is never adjusted: each timeout opts in, so leases and everything else stay in
 //! real time.
 //!
-//! Invariant: every gap is charged at least `GAP_MAX`, so timeouts expire however often the
-//! machine is paused.
+//! Invariant: timeouts still count the first `GAP_MAX` of every gap, so they expire however often the machine is
+//! paused.
 
 use crate::time::{Duration, Instant};
 use core::cell::Cell;
 
-/// A longer delay of the loop counts as a pause. Less than half of Raft's heartbeat interval.
+/// The longest delay of the loop that is not a pause. It is less than half of Raft's heartbeat interval.
 const GAP_MAX: Duration = Duration::from_millis(20);
 
 /// Finds the gaps in a series of clock readings.
@@ -43,7 +43,7 @@ impl Default for PauseDetector {
 }
 
 impl PauseDetector {
-    /// Announces a sleep, which is not a pause if it ends in time.
+    /// Announces that the loop is about to sleep. A sleep that ends on time does not count as a pause.
     pub fn on_sleep(&self, until: Option<Instant>) {
         let until = until.unwrap_or(Instant::FAR_FUTURE);
         self.due.set(until.max(self.last.get()));

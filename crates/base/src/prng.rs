@@ -2,7 +2,7 @@
 //!
 //! xoshiro256** seeded by splitmix64, as published by Blackman and Vigna.
 
-/// The same seed gives the same numbers on every machine.
+/// A pseudo-random number generator. The same seed gives the same numbers on every machine.
 #[derive(Clone, Debug)]
 pub struct Prng {
     state: [u64; 4],

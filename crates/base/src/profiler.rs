@@ -66,7 +66,7 @@ impl SampleRing {
         &self.words[position % SAMPLE_WORDS_MAX]
     }
 
-    /// Called by the owning core, with interrupts disabled.
+    /// Appends a sample. Only the core that owns the ring calls this, with interrupts disabled.
     pub fn push(&self, frames: &[u32]) {
         let written = self.written.load(Relaxed);
         let used = written.wrapping_sub(self.read.load(Acquire));
@@ -81,7 +81,7 @@ impl SampleRing {
         self.written.store(written + 1 + frames.len(), Release);
     }
 
-    /// Called by the single reader.
+    /// Takes the oldest sample. Only the ring's single reader calls this.
     pub fn pop(&self, frames: &mut StackFrames) -> Option<usize> {
         let read = self.read.load(Relaxed);
         if read == self.written.load(Acquire) {

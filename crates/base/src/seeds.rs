@@ -24,7 +24,7 @@ pub struct Seeds {
 }
 
 struct Search {
-    /// Derived from the clock, so that every search tries different seeds.
+    /// The first seed of the search. It is derived from the clock, so that every search tries different seeds.
     first: u64,
     count: u64,
     deadline: Instant,

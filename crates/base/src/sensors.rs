@@ -5,7 +5,7 @@
 pub struct Sensors {
     /// Corrected machine-check errors since the last reading.
     pub corrected_errors: Option<u64>,
-    /// Degrees Celsius below the temperature at which the processor throttles; 0 while it does.
+    /// The margin to the throttling temperature in degrees Celsius. It is 0 while the processor is throttling.
     pub thermal_margin: Option<u8>,
 }
 

@@ -1,7 +1,8 @@
 //! A single-threaded executor without wakers: its owner decides when to poll.
 //!
-//! An owner that knows which task an event is for calls [`ExecutorHandle::wake`] and [`LocalSet::poll_ready`]. If tasks
-//! wait for conditions on shared state instead, it calls [`ExecutorHandle::notify`] and [`LocalSet::poll_all`].
+//! If the executor's owner knows which task an event is for, it calls [`ExecutorHandle::wake`] and
+//! [`LocalSet::poll_ready`]. If tasks instead wait for conditions on shared state, the owner calls
+//! [`ExecutorHandle::notify`] and [`LocalSet::poll_all`].
 
 use crate::oneshot::Receiver;
 use crate::time::{Duration, Instant};
@@ -189,7 +190,7 @@ impl ExecutorHandle {
         self.timeout(duration, || None::<()>).await;
     }
 
-    /// Returns `None` if the sender was dropped.
+    /// Waits for the value of `receiver`. Returns `None` if the sender was dropped.
     pub async fn wait<T>(&self, receiver: Receiver<T>) -> Option<T> {
         let received = self.timeout_at(Instant::FAR_FUTURE, || receiver.try_recv());
         received.await?.ok()
@@ -200,7 +201,7 @@ impl ExecutorHandle {
 #[derive(Default)]
 pub struct LocalSemaphore<const N: usize>(Rc<()>);
 
-/// Returns to its semaphore when dropped.
+/// A permit that is returned to its semaphore when dropped.
 pub struct SemaphorePermit {
     _held: Rc<()>,
 }

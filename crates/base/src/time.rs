@@ -111,7 +111,7 @@ impl Sub<Instant> for Instant {
 }
 
 impl fmt::Display for Instant {
-    /// Seconds and microseconds, as in a log.
+    /// Formats the instant as seconds and microseconds, as in a log.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let micros = self.0 / 1_000;
         write!(f, "{}.{:06}", micros / 1_000_000, micros % 1_000_000)

@@ -8,7 +8,7 @@ use core::fmt;
 use core::fmt::Write;
 use core::hint::black_box;
 
-/// Shorter tokens could be brute-forced.
+/// The minimum length of a token. A shorter one could be guessed by brute force.
 pub(crate) const TOKEN_BYTES_MIN: usize = 8;
 /// The placeholder for a secret wherever settings are shown.
 pub const REDACTED: &str = "(hidden)";
@@ -123,7 +123,7 @@ pub fn redacted<const N: usize>(settings: &str) -> Text<N> {
     shown
 }
 
-/// The offset of the first secret value. Misspelt keys match too, since their values are real secrets.
+/// Returns the offset of the first secret value. Misspelt keys match too, as their values are still secret.
 fn first_secret(text: &str) -> Option<usize> {
     let is_key = |before: &str| {
         let mut words = before.rsplit(|it: char| !it.is_ascii_alphabetic() && !"-_".contains(it));
@@ -197,7 +197,7 @@ mod tests {
     #[test]
     fn a_fingerprint_is_that_of_the_whole_token() {
         let of = |text| Token::parse(text).unwrap().fingerprint();
-        // Computed with Python's hashlib.
+        // The expected value was computed with Python's hashlib.
         assert_eq!(
             format!("{}", Hex(&of("correct-horse"))),
             "52a3015f1e8f54f4629ba825f206c43a9c7eb0ce6d7945aa892af3dff74a29ba"

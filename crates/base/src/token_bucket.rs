@@ -11,7 +11,7 @@ const NANOS: u128 = 1_000_000_000;
 pub struct TokenBucket {
     rate_per_s: u64,
     burst: u64,
-    /// Tokens x `NANOS`; at most burst x `NANOS`.
+    /// The available tokens multiplied by `NANOS`. It never exceeds the burst size multiplied by `NANOS`.
     credit: u128,
     /// The time of the last refill.
     filled_at: Instant,
@@ -32,9 +32,9 @@ impl TokenBucket {
         self.rate_per_s
     }
 
-    /// Takes `amount` tokens, or takes none and returns when they will be available.
+    /// Takes `amount` tokens. If there are too few, takes none and returns the time at which there will be enough.
     ///
-    /// `Err(None)` means never: `amount` exceeds the burst, or the rate is 0.
+    /// `Err(None)` means that there will never be enough, because `amount` exceeds the burst or the rate is 0.
     pub fn take(&mut self, now: Instant, amount: u64) -> Result<(), Option<Instant>> {
         self.refill(now);
         let wanted = u128::from(amount) * NANOS;
@@ -50,7 +50,7 @@ impl TokenBucket {
         Err(Some(self.filled_at + wait))
     }
 
-    /// Returns unused tokens, up to the burst size.
+    /// Puts unused tokens back into the bucket, up to the burst size.
     pub fn refund(&mut self, amount: u64) {
         let full = u128::from(self.burst) * NANOS;
         let given = u128::from(amount) * NANOS;

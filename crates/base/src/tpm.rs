@@ -51,7 +51,7 @@ pub enum TpmFault {
     /// A register or field has an invalid value.
     #[error("protocol error from the TPM: {name} is {value:#x}; try again")]
     InvalidValue { name: &'static str, value: u64 },
-    /// The response is longer than announced, or than any expected response.
+    /// The response exceeds either its announced length or the longest expected response.
     #[error("the TPM's answer is too long ({bytes} bytes); try again")]
     TooLong { bytes: u64 },
     /// The response was shorter than announced, on two attempts.

@@ -37,7 +37,7 @@ pub struct TraceEvent {
 }
 
 struct Slot {
-    /// Event number + 1 once written, 0 while it is being written.
+    /// The event's number plus one, or 0 while the slot is being written.
     sequence: AtomicU64,
     at: AtomicU64,
     core_and_kind: AtomicU64,

@@ -49,7 +49,7 @@ pub trait VirtualProcessor: Send {
 
 /// Forces a vCPU out of guest mode, from any core.
 pub struct Doorbell {
-    /// The core that runs the guest, plus 1; 0 while none does.
+    /// The number of the core that runs the guest plus one, or 0 if the guest is not running.
     core: AtomicUsize,
     is_rung: AtomicBool,
     /// The core may have cached translations that are no longer valid.
@@ -81,7 +81,7 @@ impl Doorbell {
         self.is_rung.store(false, SeqCst);
     }
 
-    /// Returns when the processor can no longer use old translations. A guest cannot delay that.
+    /// Waits until the processor can no longer use old translations. The guest cannot prolong the wait.
     pub fn flush_tlb(&self) {
         self.is_stale.store(true, SeqCst);
         self.maybe_interrupt();
@@ -95,8 +95,8 @@ impl Doorbell {
         core.map(self.interrupt).is_some()
     }
 
-    /// Enters the guest unless the doorbell is rung. Interrupts are disabled; the argument of `enter` is whether to
-    /// flush the TLB.
+    /// Enters the guest unless the doorbell has been rung. Interrupts must be disabled. The argument passed to `enter`
+    /// says whether to flush the TLB.
     pub fn maybe_enter(&self, core: usize, enter: impl FnOnce(bool)) -> bool {
         self.core.store(core + 1, SeqCst);
         let may_enter = !self.is_rung();
@@ -126,7 +126,7 @@ pub struct VcpuState {
     pub efer: u64,
     /// The page attribute table.
     pub pat: u64,
-    /// Added to the time stamp counter.
+    /// The offset added to the host's time stamp counter to give the guest's.
     pub tsc_offset: u64,
     /// The event to inject before the next instruction.
     pub event: Option<InjectedEvent>,

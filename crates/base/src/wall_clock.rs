@@ -8,7 +8,7 @@ use crate::wall_time::WallTime;
 use core::fmt;
 use core::net::IpAddr;
 
-/// Larger errors are corrected at once (RFC 5905, 12: the step threshold).
+/// Clock errors above this threshold are corrected at once rather than slewed (RFC 5905, 12).
 const STEP_THRESHOLD: Duration = Duration::from_millis(128);
 /// The slew rate is one nanosecond in this many: 500 ppm.
 const SLEW_DIVISOR: i64 = 2_000;
@@ -36,7 +36,7 @@ pub struct ClockAdjustment {
     pub at: Instant,
     pub time: WallTime,
     pub source: TimeSource,
-    /// How far the clock was slow, in nanoseconds; `None` when it is first set.
+    /// How far the clock was behind, in nanoseconds, or `None` if it was set for the first time.
     pub offset_ns: Option<i64>,
     /// The part of the offset that is slewed from `at` on.
     slew_ns: i64,

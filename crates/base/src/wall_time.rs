@@ -26,7 +26,7 @@ pub struct CalendarTime {
 }
 
 impl WallTime {
-    /// 2025-01-01, before this kernel was written; a clock with an earlier time was never set.
+    /// The earliest plausible time, 2025-01-01, which predates this kernel. An earlier clock was never set.
     pub const EARLIEST: Self = Self::from_secs(1_735_689_600);
 
     pub const fn from_secs(secs: u64) -> Self {
@@ -100,7 +100,7 @@ impl core::ops::Add<Duration> for WallTime {
 }
 
 impl fmt::Display for WallTime {
-    /// `2026-01-31T23:59:59Z`
+    /// Formats the time like `2026-01-31T23:59:59Z`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let at = self.calendar();
         write!(f, "{}-{:02}-{:02}T", at.year, at.month, at.day)?;
@@ -114,7 +114,7 @@ mod tests {
 
     #[test]
     fn the_calendar_agrees_with_known_dates() {
-        // From `date -u -d @SECONDS`.
+        // The expected values come from `date -u -d @SECONDS`.
         let cases = [
             (0, "1970-01-01T00:00:00Z"),
             (951_782_399, "2000-02-28T23:59:59Z"),

@@ -94,7 +94,7 @@ impl<'a, E, V: FnMut(&[YamlSegment<'a>], YamlEvent<'a>) -> Result<(), E>> Scanne
         }
     }
 
-    /// Begins a key or a list item in block style, and ends those that are not its ancestors.
+    /// Begins a key or list item in block style, and closes all open keys and items that are not its ancestors.
     fn enter(&mut self, rank: usize, key: Option<&'a str>) -> Result<(), E> {
         let depth = self.ranks.partition_point(|it| *it < rank).min(DEPTH_MAX);
         let segment = match (key, self.path.get(depth)) {

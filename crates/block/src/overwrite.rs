@@ -1,8 +1,8 @@
 //! Raw writes to a disk require the user to type `force`.
 //!
 //! Storage components write only within their own partitions. Any other write needs an `OverwritePermit`, which the
-//! disk's queue checks (`IoOwner::may_write`). No disk is exempt because it looks blank: only reading all of it would
-//! prove that.
+//! disk's queue checks (`IoOwner::may_write`). This applies even to a disk that looks blank, because only reading the
+//! whole disk would prove that it is.
 
 use core::fmt;
 

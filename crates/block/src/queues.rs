@@ -38,7 +38,7 @@ pub enum IoSetting {
 }
 
 pub struct BlockQueues {
-    /// By disk index; created when a disk first appears.
+    /// The queues by disk index. Each is created when its disk first appears.
     queues: [Option<Box<BlockQueue>>; DISKS_MAX],
     /// The features of the disks that are present.
     facts: [Option<DiskInfo>; DISKS_MAX],

@@ -1,6 +1,6 @@
 //! A range of sectors that belongs to one storage component.
 
-/// Contiguous sectors. Their owner accesses nothing outside.
+/// A contiguous range of sectors. Its owner never accesses sectors outside the range.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DiskRegion {
     /// The index of the disk.

@@ -11,7 +11,7 @@ use rayos_base::time::Instant;
 pub struct IoRequest {
     /// The disk's index.
     pub disk: usize,
-    /// Returned with the completion.
+    /// The tag that identifies the request. It is returned with the completion.
     pub tag: IoTag,
     pub operation: DiskOperation,
     pub sector: u64,
@@ -137,9 +137,9 @@ impl IoPriority {
     pub const COUNT: usize = 18;
     /// Class names, highest priority first.
     pub const CLASSES: [&'static str; 4] = ["urgent", "real-time", "best-effort", "idle"];
-    /// For logs, and flushes that acknowledgements wait for.
+    /// The priority of logs, and of flushes that an acknowledgement is waiting for.
     pub const URGENT: Self = Self(0);
-    /// For tenants that have a real-time task.
+    /// The priority of tenants that have a real-time task.
     pub const REAL_TIME: Self = Self::real_time(4);
     pub const DEFAULT: Self = Self(13);
     /// For background work such as scrubbing and resynchronising.
@@ -153,12 +153,12 @@ impl IoPriority {
         }
     }
 
-    /// Level 0 to 7 of real time.
+    /// Returns the real-time priority with the given level, from 0 to 7.
     pub(crate) const fn real_time(level: u8) -> Self {
         Self(1 + if level > 7 { 7 } else { level })
     }
 
-    /// Level 0 to 7 of best effort.
+    /// Returns the best-effort priority with the given level, from 0 to 7.
     pub const fn best_effort(level: u8) -> Self {
         Self(9 + if level > 7 { 7 } else { level })
     }

@@ -1,7 +1,7 @@
 //! The state machine of a DHCP client: timeouts, events and commands.
 //!
-//! States are passed by value, so event handlers are never inlined: their combined frames would take a third of a
-//! kernel stack.
+//! Event handlers are never inlined. They take states by value, so their combined frames would fill a third of a kernel
+//! stack.
 //!
 //! Invariants: renew <= rebind <= expire; an address is used only after a probe found no conflict, and never beyond its
 //! lease; the transaction id stays the same from the first DISCOVER to the ACK.
@@ -34,7 +34,7 @@ pub struct DhcpClient {
     pub(crate) previous_address: Option<Ipv4Addr>,
     /// The lease from before the link went down.
     pub(crate) previous_lease: Option<Lease>,
-    /// The last server that made an offer and then sent a NAK or nothing.
+    /// The last server that made an offer and then either sent a NAK or did not reply.
     pub(crate) failed_server: Option<Ipv4Addr>,
     /// Consecutive NAKs and address conflicts.
     pub(crate) failures: u32,

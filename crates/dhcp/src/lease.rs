@@ -7,7 +7,7 @@ use core::net::Ipv4Addr;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::address::is_host_address;
 
-/// A shorter lease would expire before it could be probed and renewed.
+/// The shortest lease accepted. A shorter one would expire before it could be probed and renewed.
 pub(crate) const LEASE_SECONDS_MIN: u32 = 5;
 /// An infinite lease (RFC 2131 3.3).
 pub const LEASE_INFINITE: u32 = u32::MAX;
@@ -22,7 +22,7 @@ pub struct Lease {
     pub parameters: DhcpParameters,
 }
 
-/// Renew <= rebind <= expire; all `None` for an infinite lease.
+/// The times of a lease, where renew <= rebind <= expire. All three are `None` for an infinite lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseTimes {
     /// The start of the lease: when the acknowledged request was sent.

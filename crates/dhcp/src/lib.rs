@@ -1,8 +1,7 @@
 //! DHCP client: obtains, renews and releases an IPv4 address.
 //!
-//! RFC 2131 and 2132 with the address conflict detection of RFC 5227, client
-//! identifiers of RFC 4361, classless routes of RFC 3442 and, as long as no server
-//! answers, a link-local address of RFC 3927.
+//! The client implements RFC 2131 and 2132, with address conflict detection (RFC 5227), client identifiers (RFC 4361)
+//! and classless routes (RFC 3442). While no server answers, it uses a link-local address (RFC 3927).
 //!
 //! [`DhcpClient`] serves one interface and does no I/O: each step turns a [`DhcpInput`] into [`DhcpOutput`]s for the
 //! caller to carry out. [`DhcpClients`] holds the clients of all interfaces.
@@ -69,7 +68,7 @@ pub type DhcpOutputs = Outbox<DhcpOutput, DHCP_OUTPUTS_MAX>;
 #[derive(Clone, Debug)]
 pub struct DhcpIdentity {
     pub hardware_address: [u8; 6],
-    /// Type 255, IAID, DUID (RFC 4361 6.1).
+    /// The client identifier, which consists of the type 255, the IAID and the DUID (RFC 4361 6.1).
     pub client_id: Vec<u8, 32>,
     /// The requested host name; may be empty.
     pub host_name: LeaseName,

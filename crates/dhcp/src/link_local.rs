@@ -8,7 +8,7 @@ use rayos_base::time::Instant;
 
 #[derive(Clone, Debug)]
 pub(crate) struct LinkLocal {
-    /// Seeded with the hardware address, so that a host always tries the same addresses.
+    /// Picks candidate addresses. It is seeded with the hardware address, so a host always tries the same ones.
     prng: Prng,
     conflicts: u32,
     state: State,
@@ -142,7 +142,7 @@ impl LinkLocal {
         }
     }
 
-    /// 169.254.1.0 to 169.254.254.255 (RFC 3927 2.1).
+    /// Picks an address between 169.254.1.0 and 169.254.254.255 (RFC 3927 2.1).
     fn candidate(&mut self) -> Ipv4Addr {
         let number = self.prng.below(254 * 256) as u16 + 256;
         let [high, low] = number.to_be_bytes();

@@ -16,7 +16,7 @@ pub(crate) enum State {
     Init {
         wake_at: Option<Instant>,
     },
-    /// Waits for offers. One from a server that failed before is held as a fallback.
+    /// Waits for offers. An offer from a server that failed earlier is kept as a fallback.
     Selecting {
         exchange: Exchange,
         fallback: Option<Offer>,

@@ -8,9 +8,9 @@ const RETRANSMIT_MAX: Duration = Duration::from_secs(64);
 /// Maximum random deviation of each delay, so that hosts do not retransmit in step.
 const RETRANSMIT_JITTER: Duration = Duration::from_secs(1);
 
-/// Requests for an offered address before discovery restarts: 4 + 8 + 16 + 32 s, one minute.
+/// How often an offered address is requested before discovery restarts. This takes 4 + 8 + 16 + 32 = 60 s.
 pub(crate) const REQUESTS_MAX: u32 = 4;
-/// Requests for the previous address before discovery starts: 4 + 8 s.
+/// How often the previous address is requested before discovery starts. This takes 4 + 8 s.
 pub(crate) const REBOOT_REQUESTS_MAX: u32 = 2;
 pub(crate) const INFORMS_MAX: u32 = 4;
 /// Unanswered DISCOVERs before the client uses a fallback address: 4 + 8 + 16 s.
@@ -43,7 +43,7 @@ pub(crate) struct ProbeSchedule {
     pub announce_wait: Duration,
 }
 
-/// As in RFC 5227 1.1: between four and seven seconds.
+/// The probe schedule of RFC 5227 1.1, which takes between four and seven seconds.
 pub(crate) const STANDARD_PROBE: ProbeSchedule = ProbeSchedule {
     probes: 3,
     wait_max: Duration::from_secs(1),
@@ -52,10 +52,10 @@ pub(crate) const STANDARD_PROBE: ProbeSchedule = ProbeSchedule {
     announce_wait: Duration::from_secs(2),
 };
 
-/// For a server-assigned address: the same three probes in under a second.
+/// The probe schedule for a server-assigned address. It sends the same three probes in under a second.
 ///
-/// An Ethernet host answers ARP within milliseconds. A later conflict is detected while the address is in use, which is
-/// then declined; see `conflict`.
+/// This is enough because an Ethernet host answers ARP within milliseconds. If a conflict is detected later, while the
+/// address is in use, the client declines the address; see `conflict`.
 pub(crate) const LEASE_PROBE: ProbeSchedule = ProbeSchedule {
     probes: 3,
     wait_max: Duration::from_millis(50),
@@ -64,7 +64,7 @@ pub(crate) const LEASE_PROBE: ProbeSchedule = ProbeSchedule {
     announce_wait: Duration::from_millis(300),
 };
 
-/// 4, 8, 16, 32, 64, 64... seconds, each with up to one second of jitter.
+/// Returns the retransmission delay: 4, 8, 16, 32, 64, 64... seconds, each with up to one second of jitter.
 pub(crate) fn retransmit_after(sent: u32, prng: &mut Prng) -> Duration {
     let delay = RETRANSMIT_MIN.doubled(sent.saturating_sub(1));
     let nanos = delay.min(RETRANSMIT_MAX).as_nanos();
@@ -72,12 +72,12 @@ pub(crate) fn retransmit_after(sent: u32, prng: &mut Prng) -> Duration {
     Duration::from_nanos(nanos - RETRANSMIT_JITTER.as_nanos() + jitter)
 }
 
-/// Half of the remaining time, but at least a minute.
+/// Returns the delay before the next renewal request: half of the remaining time, but at least a minute.
 pub(crate) fn renew_after(left: Duration) -> Duration {
     Duration::from_nanos(left.as_nanos() / 2).max(RENEW_INTERVAL_MIN)
 }
 
-/// No delay after the first NAK, then 1, 2, 4... seconds.
+/// Returns the delay after a NAK. It is zero for the first NAK, and then 1, 2, 4... seconds.
 pub(crate) fn nak_backoff(failures: u32) -> Duration {
     match failures {
         0 | 1 => Duration::ZERO,

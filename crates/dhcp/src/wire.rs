@@ -59,7 +59,7 @@ pub struct DhcpMessage {
     pub transaction: u32,
     /// Seconds since the client began the exchange.
     pub seconds: u16,
-    /// The client cannot be reached by its hardware address before it has an IP address.
+    /// Requests a broadcast reply, for a client that cannot receive unicast until it has an IP address.
     pub is_broadcast: bool,
     pub client_address: Ipv4Addr,
     pub your_address: Ipv4Addr,
@@ -295,7 +295,7 @@ impl<'a> Options<'a> {
         Ok(Self { fields })
     }
 
-    /// The option's value; `None` when the message has none, or one that is too long.
+    /// Returns the option's value, or `None` if the option is absent or too long.
     pub(crate) fn value(&self, code: u8, errors: &mut DhcpErrorCounts) -> Option<Value> {
         let mut joined: Option<Value> = None;
         for field in self.fields {

@@ -146,7 +146,7 @@ impl Exchange {
         self.server = Some(server);
         self.tries += 1;
         cx.counters.retries += u64::from(self.tries > 1);
-        // A random id and a random port for every try: both must be guessed to forge a reply.
+        // Each attempt uses a random id and a random port, so an attacker must guess both to forge a reply.
         self.id = cx.prng.next_u64() as u16;
         if *cx.tls_mode != Protection::None {
             cx.counters.queries_sent += 1;
@@ -180,7 +180,7 @@ impl Exchange {
             }
             match reply {
                 Ok(reply) => return Some(reply),
-                // Possibly forged; the real reply may still arrive.
+                // The invalid reply may be forged, so keep waiting for the real one.
                 Err(bad) => count(bad, cx.counters),
             }
         }

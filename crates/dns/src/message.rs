@@ -1,7 +1,7 @@
 //! DNS messages: writes and parses queries and replies (RFC 1035, section 4).
 //!
-//! Replies are untrusted: name pointers must point backwards, so parsing terminates; records must lie within the
-//! message; counts are only upper bounds.
+//! Replies are untrusted. Name pointers must point backwards, so that parsing terminates. Records must lie within the
+//! message, and record counts are treated only as upper bounds.
 
 use crate::limits::{DNS_ADDRESSES_MAX, DNS_NAME_MAX};
 use crate::view::DnsRecordType;
@@ -11,7 +11,7 @@ use rayos_base::codec::{BIG_ENDIAN, ByteReader, ReadError};
 use rayos_base::fixed::{Text, Vec};
 
 const HEADER: usize = 12;
-/// Size of a header, the longest encoded name, type and class.
+/// The maximum size of a query: a header, the longest encoded name, a type and a class.
 pub(crate) const QUERY_MAX: usize = HEADER + DNS_NAME_MAX + 2 + 4;
 /// Maximum length of a CNAME chain within one reply.
 const ALIASES_MAX: usize = 8;
@@ -78,7 +78,7 @@ pub enum DnsVerdict {
 }
 
 impl<'a> DnsQuestion<'a> {
-    /// `None` for anything but a single ordinary query; answering replies would start a loop.
+    /// Parses a single ordinary query. Anything else gives `None`, because answering a reply would start a loop.
     pub fn parse(bytes: &'a [u8]) -> Option<Self> {
         let mut reader = Reader::over(bytes);
         let (id, flags, count) = (reader.u16().ok()?, reader.u16().ok()?, reader.u16().ok()?);

@@ -44,7 +44,7 @@ struct Lookup {
 }
 
 pub struct Resolver {
-    /// If TLS is configured, there is no fallback to plain DNS.
+    /// Whether queries use TLS. If they do, there is no fallback to plain DNS.
     pub tls_mode: Protection,
     lookups: Vec<Lookup>,
     high_water: usize,
@@ -102,7 +102,7 @@ impl Resolver {
         Ok(id)
     }
 
-    /// `None` while the lookup is pending.
+    /// Returns the result of a lookup, or `None` while it is pending.
     pub fn answer(&self, id: LookupId) -> Option<&Result<DnsAnswer, DnsError>> {
         match &self.lookup(id)?.state {
             State::Done(result) => Some(result),
@@ -265,7 +265,7 @@ impl Lookup {
                 let ttl = ttl_secs.map(|seconds| Duration::from_secs(seconds.into()));
                 self.finish(Err(DnsError::NoAddress), ttl, cx, cache);
             }
-            // Already handled by the exchange.
+            // The exchange has already handled these replies.
             DnsReply::Truncated | DnsReply::Refused => {
                 self.finish(Err(DnsError::ServersFailed), None, cx, cache);
             }
@@ -292,8 +292,8 @@ impl Lookup {
     }
 }
 
-/// Names that resolve to loopback without a query: `localhost` (RFC 6761, 6.3) and `mesh`, as every node is a mesh
-/// gateway.
+/// Answers the names that resolve to loopback without a query. These are `localhost` (RFC 6761, 6.3) and, because every
+/// node is a mesh gateway, `mesh`.
 fn local_answer(name: &DomainName, kind: DnsRecordType) -> Option<DnsAnswer> {
     let last = name.labels().last()?;
     if !matches!(last, "localhost" | "mesh") {

@@ -296,7 +296,7 @@ impl Port<'_> {
                 0x5000 => 2 * (u64::from(word(118)) << 16 | u64::from(word(117))),
                 _ => SECTOR_BYTES as u64,
             },
-            // A disabled cache counts too: a reset may enable it.
+            // A disabled write cache also counts as present, because a reset may enable it.
             has_write_cache: (word(82) | word(85)) & 1 << 5 != 0,
             can_discard: word(169) & 1 != 0,
             slots: if can_queue { last_slot + 1 } else { 1 },

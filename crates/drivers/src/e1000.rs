@@ -19,7 +19,7 @@ pub(crate) const KIND: ControllerKind = ControllerKind {
     halt,
 };
 
-/// 82576, I350, I210 and I211, for copper.
+/// The igb family: the copper variants of the 82576, I350, I210 and I211.
 pub(crate) const IGB: ControllerKind = ControllerKind {
     name: "igb",
     matches: |it| it.vendor == 0x8086 && matches!(it.device, 0x10c9 | 0x1521 | 0x1533 | 0x1539),
@@ -29,7 +29,7 @@ pub(crate) const IGB: ControllerKind = ControllerKind {
 
 const CONTROL: usize = 0x0000;
 const SET_LINK_UP: u32 = 1 << 6;
-/// Link reset, forced speed and duplex, removal of VLAN tags, PHY reset.
+/// The control bits for link reset, forced speed and duplex, VLAN tag removal and PHY reset.
 const OVERRIDES: u32 = 1 << 3 | 3 << 11 | 3 << 30;
 const RESET: u32 = 1 << 26;
 const STATUS: usize = 0x0008;
@@ -44,10 +44,10 @@ const MASK: usize = 0x00d8;
 /// Link status change, and frame received.
 const ENABLED_CAUSES: u32 = 1 << 2 | 1 << 7;
 const RECEIVE_CONTROL: usize = 0x0100;
-/// Enabled, promiscuous (tenants have their own addresses), and stripping the CRC.
+/// Enables the receiver and strips the CRC. It is promiscuous, because tenants have their own addresses.
 const RECEIVE_ALL: u32 = 1 << 1 | 3 << 3 | 1 << 15 | 1 << 26;
 const SEND_CONTROL: usize = 0x0400;
-/// Enabled, padding short frames, with the collision settings and gaps of 4.6.6.
+/// Enables the transmitter and pads short frames, with the collision settings and gaps of 4.6.6.
 const SEND_PADDED: u32 = 1 << 1 | 1 << 3 | 15 << 4 | 63 << 12;
 const SEND_GAPS: (usize, u32) = (0x0410, 8 | 8 << 10 | 6 << 20);
 const SEND_WRITE_BACK: (usize, u32) = (0x3828, 1 << 24 | 1 << 22 | 1 << 16);

@@ -81,7 +81,7 @@ struct Namespace {
 /// Periodically reads the SMART / Health Information log (5.14.1.2), without blocking requests.
 struct HealthLog {
     page: SharedMemory,
-    /// `None` while the command is in flight, and permanently once it has failed.
+    /// When to read the log next. This is `None` while a read is in flight, and stays `None` once one has failed.
     due: Option<Instant>,
 }
 
@@ -137,7 +137,7 @@ async fn run(host: &Host) -> Result {
         .await?;
 
     let mut io = NvmeQueuePair::new(host, entries, [2 * stride, 3 * stride])?;
-    // One pair of queues: number 1, contiguous, with interrupts (5.21.1.7, 5.3, 5.4).
+    // Create I/O queue pair 1, which is physically contiguous and raises interrupts (5.21.1.7, 5.3, 5.4).
     let queue = (entries as u64 - 1) << 16 | 1;
     for (opcode, address, argument) in [
         (SET_FEATURES, 0, 7),
@@ -191,7 +191,7 @@ async fn find_namespaces(admin: &mut NvmeQueuePair<'_>, slots: usize) -> Result<
         needs_whole_pages: true,
         ..Geometry::default()
     };
-    // Controllers of version 1.0 cannot list their namespaces, and have one.
+    // List the namespaces only if there are several. A version 1.0 controller has one, and cannot list it.
     let mut ids = Vec::from([1]);
     if count != 1 {
         admin.execute(IDENTIFY, 0, page.device_address(), 2).await?;

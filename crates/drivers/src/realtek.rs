@@ -70,7 +70,7 @@ const CAUSES: usize = 0x3e;
 const ENABLED_CAUSES: u16 = 0b111_0011;
 /// Standard inter-frame gap, and long DMA bursts.
 const SEND_SETTINGS: (usize, u32) = (0x40, 3 << 24 | 7 << 8);
-/// Promiscuous (tenants have their own addresses); whole frames in long DMA bursts.
+/// Receives whole frames in long DMA bursts. The card is promiscuous, because tenants have their own addresses.
 const RECEIVE_SETTINGS: (usize, u32) = (0x44, 0xf | 7 << 8 | 7 << 13);
 const RECEIVE_MAX_SIZE: usize = 0xda;
 const PLUS_COMMAND: usize = 0xe0;

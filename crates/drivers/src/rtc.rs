@@ -15,7 +15,7 @@ const UPDATING: u8 = 1 << 7;
 const IS_24_HOURS: u8 = 1 << 1;
 const IS_BINARY: u8 = 1 << 2;
 const IS_PM: u8 = 1 << 7;
-/// An update takes 2 ms, and a read of a register a microsecond or more.
+/// The most reads spent waiting for a clock update. An update takes 2 ms, and a read at least a microsecond.
 const UPDATE_READS_MAX: usize = 10_000;
 const ATTEMPTS_MAX: usize = 4;
 /// The default if the ACPI tables name no century register.

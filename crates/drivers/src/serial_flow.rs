@@ -1,11 +1,11 @@
 //! Flow control of a serial line: stops and restarts the other end.
 //!
-//! RTS is always used. An overrun shows that RTS is not wired, so from then on XOFF and XON are sent as well; other
-//! lines never see these bytes.
+//! RTS is always used. An overrun shows that RTS is not wired, so from then on XOFF and XON are sent as well. They are
+//! never sent on a line that has had no overrun.
 
 use crate::limits::SERIAL_RECEIVE_BYTES;
 
-/// High-water mark. The space above it absorbs bytes in flight: USB adapters buffer hundreds.
+/// The queue level at which the peer is stopped. The rest absorbs the hundreds of bytes that USB adapters buffer.
 const STOP_AT: usize = SERIAL_RECEIVE_BYTES / 2;
 const RESUME_AT: usize = SERIAL_RECEIVE_BYTES / 4;
 

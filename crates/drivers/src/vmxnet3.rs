@@ -118,7 +118,7 @@ fn init_shared(host: &Host, shared: &SharedMemory) -> Result<Descriptors> {
         shared.write_u32(at, value);
     }
     shared.write_u64(40, shared.device_address() + QUEUES_AT as u64);
-    // vfTable: all VLANs.
+    // Fill `vfTable` with ones to accept all VLANs.
     shared.write_bytes(136, &[0xff; 512]);
     let ring = |queue: usize, index: usize, entries: usize, entry_bytes: usize| -> Result<_> {
         let (memory, at) = (

@@ -184,8 +184,8 @@ pub fn report() -> Box<Report> {
     report
 }
 
-/// Frees space in an unfinished report by dropping rows that `apply` would drop anyway. Runs the filters of the
-/// report's command only up to the first `limit`, because later ones must not see additional rows.
+/// Frees space in an unfinished report by dropping rows that `apply` would drop anyway. The command's filters run only
+/// up to the first `limit`, because the filters after it must not see additional rows.
 pub(crate) fn prefilter(report: &mut Report) {
     let command = Text::<LINE_MAX>::truncated(report.command());
     let mut scratch = Box::<TokenBuffer>::default();
@@ -227,7 +227,7 @@ fn prefilter_where(column: &str, relation: Relation, value: &str, report: &mut R
     }
 }
 
-/// Keeps the blocks that have the column, and in them the rows that satisfy the relation.
+/// Keeps only the blocks that have the column, and only those of their rows that satisfy the relation.
 fn keep_where(column: &str, relation: Relation, value: &str, report: &mut Report) {
     if !has_column(column, report) {
         return;

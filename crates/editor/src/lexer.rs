@@ -1,7 +1,7 @@
 //! Tokenises a command line into unquoted words, bars and semicolons.
 //!
-//! `'..'` is literal; `".."` is literal except for `\"` and `\\`; outside quotes a backslash escapes the next
-//! character. Whitespace, `|` and `;` separate only outside quotes.
+//! Text in `'..'` is literal. Text in `".."` is literal except for `\"` and `\\`. Outside quotes, a backslash escapes
+//! the next character, and whitespace, `|` and `;` act as separators.
 
 use crate::limits::LINE_TOKENS_MAX;
 use crate::parse::{ParseError, position};

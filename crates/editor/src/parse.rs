@@ -22,7 +22,7 @@ const WATCH_MILLIS_MAX: u64 = 86_400_000;
 pub struct ParsedCommand<'l> {
     /// Interval at which to repeat the command until the user stops it.
     pub watch: Option<Duration>,
-    /// Never empty; unquoted, without `watch SECONDS` and `--json`.
+    /// The unquoted words of the command, without `watch SECONDS` and `--json`. There is always at least one.
     pub words: &'l [&'l str],
     pub filters: &'l [Filter<'l>],
     /// Set by `--json`, `| json` or `| text`.
@@ -31,7 +31,7 @@ pub struct ParsedCommand<'l> {
     pub source: &'l str,
 }
 
-/// The commands of one line, in their order; none in an empty line or a comment (`# ...`).
+/// The commands of one line, in order. An empty line or a comment (`# ...`) has no commands.
 #[derive(Debug, Default)]
 pub struct ParsedLine<'a> {
     words: Vec<&'a str, LINE_TOKENS_MAX>,

@@ -12,14 +12,14 @@ use rayos_base::disk::SECTOR_BYTES;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Appended {
     pub search: ClusterSearch,
-    /// False if the search for free clusters must continue; nothing was changed in that case.
+    /// Whether the data was appended. If not, nothing was changed and the search for free clusters must continue.
     pub is_done: bool,
     pub clusters: u32,
     pub size: u32,
 }
 
-/// `last` is the cluster with the file's last byte, or 0 for an empty file. The data is written first, then the link to
-/// the new clusters, then the new size.
+/// Appends data to a file. `last` is the cluster with the file's last byte, or 0 for an empty file. The data is written
+/// first, then the link to the new clusters, and then the new size.
 pub(crate) fn append(
     sectors: &mut dyn Sectors,
     geometry: &FatGeometry,

@@ -27,7 +27,7 @@ impl ClusterChain {
         }
     }
 
-    /// Moves to the next cluster. At the end it stays in place and returns false.
+    /// Moves to the next cluster. At the end of the chain, the cursor stays in place and this returns false.
     pub(crate) fn advance(
         &mut self,
         sectors: &mut dyn Sectors,
@@ -132,7 +132,7 @@ impl FatReader {
 /// A cluster chain under construction.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct NewChain {
-    /// 0 while the chain is empty.
+    /// The first cluster, or 0 while the chain is empty.
     pub first: u32,
     pub(crate) last: u32,
     /// Bytes of the last cluster that are in use.
@@ -162,7 +162,7 @@ pub(crate) struct Extended {
     pub clusters: u32,
 }
 
-/// Appends `data` to a chain. It must be whole sectors, except at the end of the file.
+/// Appends `data` to a chain. The data must fill whole sectors, except at the end of the file.
 pub(crate) fn extend(
     sectors: &mut dyn Sectors,
     geometry: &FatGeometry,

@@ -231,7 +231,7 @@ pub struct FatLookup {
     needed: usize,
     exact: Option<ShortName>,
     candidates: [ShortName; CANDIDATES],
-    /// Bitmap of the candidates that are already in use.
+    /// A bitmap of the candidate short names that are already in use.
     taken: u32,
     /// The current run of consecutive free slots within one sector.
     run: Option<(SlotLocation, usize)>,
@@ -328,7 +328,7 @@ impl FatLookup {
         }
     }
 
-    /// Builds the result for a missing name. `next` is the sector after that of the vacancy.
+    /// Builds the result for a name that was not found. `next` is the sector after the one with the vacant slots.
     fn absent(
         &self,
         geometry: &FatGeometry,

@@ -14,8 +14,8 @@ const READ_ONLY: u8 = 0x01;
 const LABEL: u8 = 0x08;
 const DIRECTORY: u8 = 0x10;
 pub(crate) const ARCHIVE: u8 = 0x20;
-/// The `MOVING` mark flags an entry whose source may still exist. It consists of invalid values in the creation time's
-/// fraction and in the last access date.
+/// The `MOVING` mark flags a moved entry whose old entry may still exist. The mark consists of invalid values in the
+/// creation time's fraction and in the last access date.
 const CREATION_FRACTION_AT: usize = 13;
 const ACCESSED_AT: usize = 18;
 const MODIFIED_AT: usize = 24;

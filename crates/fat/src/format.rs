@@ -23,7 +23,7 @@ const DEFAULTS: [(u64, FatType, u64); 9] = [
 ];
 const INFO_SECTOR: u64 = 1;
 const BACKUP_SECTOR: u64 = 6;
-/// A smaller volume would barely hold the tables.
+/// The size of the smallest volume. A smaller one would barely hold the tables.
 const SECTORS_MIN: u64 = 128;
 
 const LABEL: [u8; 11] = *b"RAYOS      ";

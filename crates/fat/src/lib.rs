@@ -2,10 +2,10 @@
 //!
 //! [`files::Files`] mounts a volume and runs each [`files::FileRequest`] through the block layer.
 //!
-//! The rest of the crate implements the on-disk formats and does no I/O. It asks for sectors through [`Sectors`]; one
-//! that is not cached ends the call with [`FatAbort::CacheMiss`], and the caller reads it and calls again. So code that
-//! only reads keeps its position in a cursor, and code that changes something is a short transaction that may be
-//! repeated from its start: its changes count only when it succeeds.
+//! The rest of the crate implements the on-disk formats and does no I/O. It asks for sectors through [`Sectors`]. If a
+//! sector is not cached, the call ends with [`FatAbort::CacheMiss`], and the caller reads the sector and calls again.
+//! Code that only reads therefore keeps its position in a cursor. Code that makes changes is a short transaction that
+//! can be repeated from its start, and takes effect only when it succeeds.
 //!
 //! Limits: each call handles a bounded number of sectors and reports whether work remains.
 //! Invariants: on-disk data is validated before use; each change has a `CommitStage` that orders its write, so that a

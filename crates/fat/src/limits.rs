@@ -17,8 +17,8 @@ limits! {
     FILE_WRITES_MAX = 4;
 }
 
-// One write's data, plus four copies of the FAT sectors that one change examines.
+// A transaction must hold one write's data, plus four copies of the FAT sectors that one change examines.
 const _: () = assert!(FILE_WORK_BYTES / 512 + 4 * 18 <= FILE_CHANGED_SECTORS_MAX);
-// The cache must hold all those sectors at once, plus some for other operations.
+// The cache must hold all the FAT sectors of one change at once, plus some for other operations.
 const _: () = assert!(FILE_LINES_MAX * FILE_LINE_BYTES / 512 >= 4 * 18);
 const _: () = assert!(FILE_CHANGED_SECTORS_MAX < u8::MAX as usize);

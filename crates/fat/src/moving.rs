@@ -1,8 +1,8 @@
 //! Moves and renames entries.
 //!
 //! A move within one sector is a single write. Otherwise the new entry is written first and the old one is removed
-//! afterwards. A power cut in between leaves both; the new one carries a mark by which `ClusterReclaimer` finds and
-//! finishes the move.
+//! afterwards. A power cut in between leaves both entries. The new entry is therefore marked, so that
+//! `ClusterReclaimer` can find it and finish the move.
 
 use crate::directory::{FatEntry, FatLookupResult, SlotLocation};
 use crate::entry::{ATTRIBUTES_AT, SLOT_BYTES, set_moving};
@@ -16,8 +16,8 @@ use crate::{CommitStage, FatAbort, LongName, Sectors, put, u16_at, u32_at};
 const CONTENTS_AT: usize = 13;
 const PARENT_NAME: &[u8] = b"..         ";
 
-/// Points `name` in directory `parent` at the contents of `item`, and removes the old entry. If the new entry is in
-/// another sector, it stays marked until `end_move`.
+/// Points `name` in directory `parent` at the contents of `item`, and removes the old entry. If the two entries are in
+/// different sectors, the new one keeps its `MOVING` mark until `end_move`.
 pub(crate) fn rename(
     sectors: &mut dyn Sectors,
     geometry: &FatGeometry,

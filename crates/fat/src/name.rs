@@ -120,8 +120,8 @@ impl LongName {
     }
 }
 
-/// Names that Windows reserves for devices, with any extension; it cannot open such files. The numbered ones are
-/// followed by 1 to 9.
+/// The names that Windows reserves for devices. Windows cannot open a file with such a name, whatever its extension.
+/// The names of numbered devices end in a digit from 1 to 9.
 const DEVICES: [&str; 4] = ["CON", "PRN", "AUX", "NUL"];
 const NUMBERED_DEVICES: [&str; 2] = ["COM", "LPT"];
 
@@ -228,7 +228,7 @@ pub(crate) fn part(name: &LongName, number: usize, checksum: u8) -> LongEntry {
 
 pub(crate) type ShortName = [u8; 11];
 
-/// Short names that are tried for one long name: numbered, then numbered with a hash.
+/// The number of short names tried for a long name. The first are only numbered, and the rest also have a hash.
 pub(crate) const CANDIDATES: usize = 18;
 const NUMBERS: usize = 9;
 

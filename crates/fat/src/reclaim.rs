@@ -65,7 +65,7 @@ struct Sweep {
 /// An interrupted move: the new entry and the next repair step.
 struct Move {
     entry: Box<FatEntry>,
-    /// `None` while searching for the old entry.
+    /// The next repair step, or `None` while the old entry is still being searched for.
     repair: Option<MoveRepair>,
 }
 

@@ -7,8 +7,8 @@ use rayos_base::disk::SECTOR_BYTES;
 /// The upper four bits of a FAT32 entry are reserved.
 const FAT32_MASK: u32 = 0x0fff_ffff;
 
-/// Clusters that one transaction scans: 16 sectors of a FAT32 table, so that all the table sectors it needs fit in the
-/// cache together.
+/// The number of clusters that one transaction scans. They span 16 sectors of a FAT32 table, so all the table sectors
+/// that the transaction needs fit in the cache together.
 const SCAN_BUDGET: u32 = 2048;
 
 /// A decoded FAT entry.
@@ -18,7 +18,7 @@ pub(crate) enum FatLink {
     Next(u32),
     /// The chain ends here.
     End,
-    /// Defective, reserved, or not in the volume.
+    /// The cluster is defective, reserved or outside the volume.
     Unusable,
 }
 
@@ -136,7 +136,7 @@ pub(crate) fn set_link(
     Ok(())
 }
 
-/// Makes the other tables match this sector of the first; returns whether they differed.
+/// Copies this sector of the first table to the other tables. Returns whether any of them differed.
 pub(crate) fn sync_copies(
     sectors: &mut dyn Sectors,
     geometry: &FatGeometry,
@@ -239,8 +239,7 @@ impl ClusterSearch {
         }
     }
 
-    /// Skips the range in which `probe` found too few free clusters. A whole pass of such ranges means that the volume
-    /// is full.
+    /// Skips the range in which `probe` found too few free clusters. The volume is full once all of it is skipped.
     pub(crate) const fn past(self, probe: Self) -> Self {
         Self {
             next: probe.next,

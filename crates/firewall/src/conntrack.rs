@@ -202,7 +202,7 @@ impl FlowState {
             Self::HalfClosed => Duration::from_secs(4 * 60),
             // TCP has its own state, so connections survive the expiry of their flows.
             Self::Established => Duration::from_secs(10 * 60),
-            // RFC 4787, REQ-5: at least 2 minutes.
+            // RFC 4787, REQ-5 requires a timeout of at least 2 minutes.
             Self::Stream => Duration::from_secs(3 * 60),
         }
     }
@@ -263,7 +263,7 @@ impl FlowKey {
         }
     }
 
-    /// The flow of the packet quoted in an ICMP error, which went in the opposite direction.
+    /// Returns the key of the packet that an ICMP error quotes. That packet travelled opposite to the error.
     pub(crate) const fn of_quoted(facts: &PacketFacts, quoted: &QuotedPacket) -> Self {
         let direction = match facts.direction {
             Direction::In => Direction::Out,
@@ -344,7 +344,7 @@ impl Flow {
                     *is_reset = true;
                     return;
                 }
-                // TCP is still sending, so it rejected the reset (RFC 5961).
+                // Our TCP is still sending, which means that it rejected the reset (RFC 5961).
                 if facts.direction == Direction::Out && flags & SYN == 0 {
                     *is_reset = false;
                 }

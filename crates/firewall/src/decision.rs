@@ -22,7 +22,7 @@ pub enum VerdictReason {
     Outbound,
     /// A service listens on the port.
     OpenPort,
-    /// Neighbour discovery and the like.
+    /// The packet is link control traffic, such as neighbour discovery.
     Link,
     /// A message to a DHCP client.
     Dhcp,
@@ -57,7 +57,7 @@ impl VerdictReason {
         }
     }
 
-    /// In the order of `kind`.
+    /// The names of the reasons, indexed by `index`.
     pub const NAMES: [&'static str; Self::KINDS] = [
         "flow",
         "icmp error of a flow",

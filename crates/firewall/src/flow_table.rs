@@ -3,14 +3,14 @@
 //! Insertion always succeeds: a full table evicts the least recently used flow of the remote address with the most
 //! flows. TCP connections survive eviction.
 //!
-//! Limits: the capacity scales with the machine's memory, up to `FLOWS_MAX`; a tenant may have started
-//! `FLOWS_TENANT_MAX` at a time.
-//! Invariant: each state has a queue of its flows, ordered by last packet, so the head of each queue expires first.
+//! Limits: the capacity scales with the machine's memory, up to `FLOWS_MAX`. The table holds at most `FLOWS_TENANT_MAX`
+//! flows started by one tenant. Invariant: each state has a queue of its flows, ordered by last packet, so the head of
+//! each queue expires first.
 //!
 //! All operations except walking a bucket take constant time.
 //!
-//! A flow is charged to its initiator: a remote address or a local tenant. The remote address with the most flows is
-//! evicted from first. Outbound flows are protected, because remote hosts cannot create more of them.
+//! A flow is charged to its initiator, which is a remote address or a local tenant. Eviction starts with the remote
+//! address that has the most flows. Outbound flows are protected, because remote hosts cannot create more of them.
 //!
 //! Limits: one owner per flow. Every call takes constant time.
 //! Invariant: the rank of a remote address equals its number of flows, and each owner's flows are ordered by last
@@ -29,7 +29,7 @@ use rayos_socket::address::network_of;
 use rayos_socket::lists::{Links, List};
 use rayos_socket::packet::Direction;
 
-/// Machine memory per flow; gives twice as many flows as TCP has connections.
+/// The table has one flow per this many bytes of memory, which gives twice as many flows as TCP connections.
 const MEMORY_PER_FLOW: u64 = 32 << 10;
 /// Capacity on the smallest machines.
 const FLOWS_MIN: usize = 1_024;
@@ -130,7 +130,7 @@ impl FlowTable {
     /// Tracks a new flow, evicting another if necessary.
     pub(crate) fn insert(&mut self, now: Instant, flow: Flow) {
         if let Some(old) = self.find_any(&flow.key) {
-            // Expired, but not yet removed.
+            // The existing flow has expired, but has not been removed yet.
             self.counts.expired += 1;
             self.remove(old);
         }
@@ -162,7 +162,7 @@ impl FlowTable {
                 let shares = Tenant::all().map(|tenant| self.shares.of_tenant(tenant));
                 shares.max_by_key(|(_, count)| *count)?.0
             };
-            // If all flows are outbound, evict from the tenant with the most.
+            // If all flows are outbound, evict a flow of the tenant that has the most.
             if let Some(slot) = self.shares.heaviest().or_else(of_tenant) {
                 self.counts.pushed_out += 1;
                 self.remove(slot);
@@ -333,7 +333,7 @@ pub(crate) enum FlowOwner {
 }
 
 pub(crate) struct Shares {
-    /// First the tenants, then remote addresses.
+    /// The slots of all owners. The tenants come first, followed by the remote addresses.
     owners: Vec<Slot>,
     buckets: Buckets,
     seed: SeededHash,
@@ -408,7 +408,7 @@ impl Shares {
         self.owners[usize::from(heaviest)].flows.first()
     }
 
-    /// The least recently used flow that a tenant started, and its number of flows.
+    /// Returns the least recently used flow that a tenant started, and the tenant's number of flows.
     pub(crate) fn of_tenant(&self, tenant: Tenant) -> (Option<u16>, usize) {
         let flows = self.owners[tenant.index()].flows;
         (flows.first(), flows.count())
@@ -474,7 +474,7 @@ mod tests {
     #[test]
     fn removal_leaves_the_rest_of_a_bucket_intact() {
         let mut buckets = Buckets::new(8);
-        // All in the same bucket.
+        // Use a single hash, so that all entries land in the same bucket.
         let hash = SeededHash::new(3);
         for slot in 0..8 {
             buckets.insert(hash, slot);

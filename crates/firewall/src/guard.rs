@@ -20,7 +20,7 @@ const REPORTS_PER_S: u64 = 500;
 pub struct ThreatGuard {
     pub evidence: EvidenceQueue,
     reports: TokenBucket,
-    /// Restricted hosts, each with a rate limit for new connections; `None` blocks them all.
+    /// The restricted hosts, each with a rate limit for new connections. `None` means that the host may open none.
     pub hosts: Vec<(IpAddr, Option<TokenBucket>)>,
     /// In a lock-down, the only hosts that may open connections.
     pub allow_list: Option<Vec<IpAddr>>,

@@ -2,9 +2,9 @@
 //!
 //! [`Firewall::check`] returns the [`Verdict`] for a packet; [`parser`] reads a [`Rule`] from text.
 //!
-//! Packets of a tracked flow pass. Otherwise the first matching rule decides, or else the default policy: it allows all
-//! outbound traffic, and inbound traffic to open ports or essential to IP. An allowed packet starts a flow, so that
-//! replies pass.
+//! Packets of a tracked flow pass. For any other packet, the first matching rule decides. If no rule matches, the
+//! default policy allows all outbound traffic, and inbound traffic that goes to an open port or is essential to IP. An
+//! allowed packet starts a flow, so that replies pass.
 //!
 //! An inbound TCP handshake starts no flow; the first segment that we send on the established connection does. A SYN
 //! flood therefore uses no entries, and a connection survives the loss of its flow.
@@ -109,7 +109,7 @@ pub struct VerdictCounts {
     pub rejected: u64,
     /// Rejected packets that got no reply because of the rate limit.
     pub rejects_suppressed: u64,
-    /// In the order of `Reason::NAMES`.
+    /// The hits for each reason, in the order of `VerdictReason::NAMES`.
     pub by_reason: [Hits; VerdictReason::KINDS],
     pub rules_refused: u64,
 }
@@ -172,7 +172,7 @@ impl Firewall {
         })
     }
 
-    /// Changes when the rules do.
+    /// Returns a version number that changes whenever the rules change.
     pub const fn version(&self) -> u64 {
         self.rules.version
     }
@@ -303,13 +303,13 @@ impl Firewall {
         self.policy.open_ports()
     }
 
-    /// While a DHCP client runs on an interface, its messages pass.
+    /// Sets whether a DHCP client is running on the interface. While one is, its messages are allowed.
     pub fn set_dhcp_client(&mut self, interface: usize, is_running: bool) {
         self.policy.set_dhcp_client(interface, is_running);
     }
 
-    /// Allows everything on an interface that only this machine uses: the loopback. Only
-    /// rules that name the interface apply there.
+    /// Sets whether the interface is a loopback, which only this machine uses. All its traffic is allowed, subject only
+    /// to rules that name the interface.
     pub fn set_loopback(&mut self, interface: usize, is_loopback: bool) {
         self.policy.set_loopback(interface, is_loopback);
     }
@@ -359,7 +359,7 @@ impl Firewall {
         (checks - self.rules.paths().search.min(checks), checks)
     }
 
-    /// With fast paths off, every packet outside a flow needs a rule search.
+    /// Turns the fast paths on or off. With them off, every packet outside a flow needs a rule search.
     pub const fn set_fast_paths(&mut self, is_on: bool) {
         self.rules.has_fast_paths = is_on;
     }

@@ -1,8 +1,8 @@
 //! The parser for firewall rules.
 //!
-//! `deny tcp from 10.0.0.0/8 port 23 in tenant 2 at 3`: an action, then conditions in any order, each at most once.
-//! `port` always means the destination port, wherever it appears. The parser can list the valid next words at any
-//! point, for completion.
+//! A rule such as `deny tcp from 10.0.0.0/8 port 23 in tenant 2 at 3` consists of an action followed by conditions. The
+//! conditions may come in any order, each at most once. `port` always means the destination port. For completion, the
+//! parser can list the valid next words at any point.
 
 use crate::conntrack::SYN;
 use crate::limits::FIREWALL_RULES_MAX;
@@ -314,7 +314,7 @@ impl Parser {
         if let Some(missing) = missing {
             return Err(RuleParseError::Missing(missing));
         }
-        // `deny` alone would match everything; that takes an explicit `any`.
+        // Reject a bare `deny`, because a rule that matches everything must say `any` explicitly.
         if !self.seen.contains(&true) {
             return Err(RuleParseError::Missing(Missing::Clause));
         }

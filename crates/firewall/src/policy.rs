@@ -18,7 +18,7 @@ pub struct OpenPort {
 
 #[derive(Default)]
 pub(crate) struct DefaultPolicy {
-    /// Listener count per port; there may be one per address family, for example.
+    /// The number of listeners on each port. A port can have several, such as one per address family.
     open_ports: Map<OpenPort, u16, FIREWALL_OFFERS_MAX>,
     refused: u64,
     /// Bit set of the interfaces with a running DHCP client.
@@ -131,7 +131,7 @@ fn set_bit(set: &mut u64, interface: usize, is_set: bool) {
     }
 }
 
-/// Interfaces beyond the last bit are in no set.
+/// Returns the interface's bit in a set. An interface whose index is too large has no bit, and so is in no set.
 fn bit_of(interface: usize) -> u64 {
     u32::try_from(interface)
         .ok()
@@ -144,8 +144,8 @@ pub(crate) mod icmp {
     pub(crate) const ECHO_REQUEST: u8 = 8;
     pub(crate) const ECHO_REQUEST_V6: u8 = 128;
 
-    /// IPv6 does not work on a link without these (RFC 4890, section 4.4.1): neighbour and
-    /// router discovery, multicast listeners.
+    /// Whether the ICMP type is for neighbour discovery, router discovery or multicast listeners. IPv6 does not work on
+    /// a link without these (RFC 4890, section 4.4.1).
     pub(crate) const fn is_link_control(kind: u8) -> bool {
         matches!(kind, 130..=137 | 143)
     }

@@ -41,7 +41,7 @@ pub struct EndpointMatch {
 /// A network prefix in CIDR form.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Prefix {
-    /// The bits after `length` are 0.
+    /// The network address. Its bits beyond `length` are zero.
     address: IpAddr,
     length: u8,
 }
@@ -202,7 +202,7 @@ impl fmt::Display for EndpointDisplay<'_> {
 }
 
 impl fmt::Display for Rule {
-    /// Uses the syntax of `firewall add`.
+    /// Formats the rule in the syntax of `firewall add`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.verdict.name())?;
         if let Some(direction) = self.direction {

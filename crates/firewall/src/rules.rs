@@ -21,7 +21,7 @@ use rayos_base::fixed::Full;
 use rayos_base::time::Instant;
 use rayos_socket::packet::Direction;
 
-/// Rules per `RuleIndex`. Its memory grows quadratically, so a long list is split into blocks.
+/// The number of rules per `RuleIndex`. An index grows quadratically, so a long list is split into blocks.
 pub(crate) const BLOCK_RULES: usize = 256;
 /// Interfaces are distinguished by the low bits of their index.
 const INTERFACES: usize = 16;
@@ -244,7 +244,7 @@ impl Rules {
     }
 }
 
-/// The host whose packets in that direction are all denied by the rule, if there is one.
+/// If the rule denies all packets of a single host in `direction`, returns that host.
 fn denied_host(rule: &Rule, direction: Direction) -> Option<IpAddr> {
     let prefix = rule.source.prefix.filter(|prefix| prefix.is_host())?;
     let match_all = Rule {
@@ -325,7 +325,7 @@ impl RuleIndex {
             .rebuild(rules.map(|rule| ports_of(rule.destination.ports)));
     }
 
-    /// Indexes of the rules that may match the packet, ascending; no other rule does.
+    /// Returns, in ascending order, the indexes of the rules that may match the packet. No other rule can match.
     pub(crate) fn candidates(&self, tuple: &Tuple) -> impl Iterator<Item = usize> + use<> {
         let mut set = match tuple.direction {
             Direction::In => self.directions[Direction::In as usize],

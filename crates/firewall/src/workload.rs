@@ -1,8 +1,8 @@
 //! A benchmark workload: the packets of a busy node and a long rule list.
 //!
-//! Of every twelve packets, ten belong to 64 connections, which reopen after 12 packets each way; one is from a denied
-//! port scanner; and one is from a host seen only once. The first rule denies the scanner, and every other rule denies
-//! one port.
+//! Ten of every twelve packets belong to 64 connections, which reopen after 12 packets each way. One packet comes from
+//! a denied port scanner, and one from a host that is seen only once. The first rule denies the scanner, and each
+//! remaining rule denies one port.
 
 use crate::conntrack::{ACK, SYN};
 use crate::{Firewall, PortRange, Prefix, Rule, Verdict};
@@ -10,7 +10,7 @@ use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::tenant::Tenant;
 use rayos_socket::packet::{Direction, PacketFacts, protocol};
 
-/// Adding more rules would exceed a command's time budget.
+/// The number of rules in the benchmark. Adding more would exceed a command's time budget.
 pub const RULE_COUNT: usize = 256;
 const LOCAL: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 2, 15));
 const SERVER: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 7));

@@ -52,7 +52,7 @@ impl Devices {
         }
     }
 
-    /// Handles pending device events. Returns when to call it again.
+    /// Handles pending device events, and returns the time at which it should be called again.
     pub fn serve(&mut self) -> Option<u64> {
         if let Some(keyboard) = &mut self.keyboard {
             keyboard.ack_interrupt();

@@ -14,7 +14,7 @@ const BUFFER_BYTES: usize = 4096;
 
 /// Size limit of one chunk's extensions, and of all trailers. Both are ignored.
 const IGNORED_BYTES_MAX: usize = 1024;
-/// More digits would give an implausibly large size.
+/// The maximum number of digits in a chunk size. More digits would give an implausibly large size.
 const SIZE_DIGITS_MAX: usize = 12;
 
 /// The remaining part of a body.
@@ -22,7 +22,7 @@ const SIZE_DIGITS_MAX: usize = 12;
 pub enum BodyFraming {
     Length(u64),
     Chunks(ChunkedDecoder),
-    /// Everything until the connection ends.
+    /// The body continues until the connection ends.
     Stream,
 }
 
@@ -166,8 +166,8 @@ impl ChunkedDecoder {
         self.state == ChunkState::Done
     }
 
-    /// Parses up to the next data. Returns the number of framing bytes and of the data bytes after them; both are 0 if
-    /// more input is needed or the body has ended.
+    /// Parses up to the next chunk data. Returns the number of framing bytes and the number of data bytes that follow
+    /// them. Both are 0 if more input is needed or the body has ended.
     pub fn next(&mut self, input: &[u8]) -> Result<(usize, usize), BadChunk> {
         let mut framing_bytes = 0;
         while self.state != ChunkState::Data && self.state != ChunkState::Done {
@@ -186,7 +186,7 @@ impl ChunkedDecoder {
         if self.left == 0 {
             self.state = ChunkState::DataEnd;
         }
-        // Bounded by the input's length.
+        // The cast is lossless, because `data` is at most the input's length.
         Ok((framing_bytes, data as usize))
     }
 
@@ -226,7 +226,7 @@ impl ChunkedDecoder {
                 ChunkState::Size { digits: 0 }
             }
             (ChunkState::TrailerStart, b'\n') => ChunkState::Done,
-            // Servers disagree on escapes, and so on where a quoted string ends.
+            // Reject escapes, because servers that handle them differently would disagree on where the string ends.
             (ChunkState::Quoted, b'\n' | b'\\') => return Err(BadChunk),
             (ChunkState::Extension, b'"') => self.ignore(ChunkState::Quoted)?,
             (ChunkState::Quoted, b'"') => self.ignore(ChunkState::Extension)?,

@@ -1,7 +1,7 @@
 //! A parsed request, and the validation of its head.
 //!
-//! Ambiguous requests are rejected to prevent smuggling (RFC 9112, 11.2): two body lengths, white space after a header
-//! name, two hosts.
+//! To prevent request smuggling (RFC 9112, 11.2), a request is rejected if it has two body lengths, two hosts, or white
+//! space after a header name.
 //!
 //! Percent-decodes a path (RFC 3986, 2.1).
 
@@ -320,7 +320,7 @@ fn framing(method: Method, head: &MessageHead<'_, '_>) -> Result<Framing, HttpEr
     }
 }
 
-/// RFC 9110, 5.6.2.
+/// Whether `word` is a token as defined in RFC 9110, 5.6.2.
 pub(crate) fn is_token(word: &[u8]) -> bool {
     let is_valid = |byte: &u8| byte.is_ascii_alphanumeric() || b"-!#$%&'*+.^_`|~".contains(byte);
     !word.is_empty() && word.iter().all(is_valid)
@@ -399,7 +399,7 @@ pub enum Framing {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RequestHead<'a> {
     pub method: Method,
-    /// Begins with a slash and is still percent-encoded; `*` for the server as a whole.
+    /// The path, still percent-encoded. It begins with a slash, or is `*` for the server as a whole.
     pub path: &'a str,
     pub query: Option<&'a str>,
     /// The host and port that the client addressed; required in HTTP/1.1.
@@ -418,7 +418,7 @@ pub struct RequestHead<'a> {
     pub framing: Framing,
     pub expects_continue: bool,
     pub keeps_alive: bool,
-    /// HTTP/1.0 has no chunked encoding.
+    /// Whether the request uses HTTP/1.1. An HTTP/1.0 client does not support chunked encoding.
     pub is_version_1_1: bool,
 }
 
@@ -429,7 +429,7 @@ pub struct HttpRequest<'a> {
     /// The local port.
     pub port: u16,
     pub head: &'a RequestHead<'a>,
-    /// With chunk framing removed.
+    /// The request body, with chunk framing removed.
     pub body: &'a [u8],
     /// Parent trace context for work on this request.
     pub cause: Option<TraceContext>,

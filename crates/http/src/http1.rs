@@ -76,7 +76,7 @@ impl MessageHead<'_, '_> {
         Ok(framing(self.headers, self.is_version_1_1)?.unwrap_or(BodyFraming::NONE))
     }
 
-    /// `is_head` says whether the request's method was HEAD.
+    /// Returns the framing of a response's body. `is_head` says whether the request's method was HEAD.
     pub fn response_body(&self, status: u16, is_head: bool) -> Result<BodyFraming, HttpError> {
         let announced = framing(self.headers, self.is_version_1_1)?;
         match is_head || matches!(status, 100..200 | 204 | 304) {

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use rayos_base::time::Instant;
 use rayos_socket::stream::StreamState;
 
-/// Enough for `HTTP/1.1 200`.
+/// The number of response bytes needed to read the status, as in `HTTP/1.1 200`.
 const STATUS_BYTES: usize = 12;
 /// The expected text must occur within this many bytes of the response.
 const RESPONSE_BYTES_MAX: usize = 4096;
@@ -15,7 +15,7 @@ const RESPONSE_BYTES_MAX: usize = 4096;
 pub trait ProbeIo {
     /// Returns the number of bytes written.
     fn write(&mut self, bytes: &[u8]) -> usize;
-    /// Passes received bytes to `take`, and consumes as many as it returns. Returns that count.
+    /// Passes received bytes to `take`, which returns how many to consume. Returns that count.
     fn read(&mut self, take: impl FnOnce(&[u8]) -> usize) -> usize;
 }
 
@@ -33,17 +33,17 @@ pub enum ProbeError {
     TextMissing,
 }
 
-/// One attempt of a probe. It has a result by its deadline.
+/// One attempt of a probe. It produces a result no later than its deadline.
 pub struct ProbeExchange {
     pub deadline: Instant,
-    /// `None` for a TCP probe.
+    /// The text that the response must contain, or `None` for a TCP probe.
     expected: Option<Box<str>>,
     unsent: Vec<u8>,
     response: Vec<u8>,
 }
 
 impl ProbeExchange {
-    /// Passes once the connection is established.
+    /// Creates a TCP probe, which passes once the connection is established.
     pub const fn tcp(deadline: Instant) -> Self {
         Self {
             deadline,
@@ -53,7 +53,7 @@ impl ProbeExchange {
         }
     }
 
-    /// Passes if the response has a 2xx or 3xx status and contains `expected`.
+    /// Creates an HTTP probe, which passes if the response has a 2xx or 3xx status and contains `expected`.
     pub fn http(deadline: Instant, request: String, expected: &str) -> Self {
         Self {
             expected: Some(expected.into()),
@@ -118,7 +118,8 @@ pub struct HealthThresholds {
     pub fall: u32,
 }
 
-/// The health of a server. The first result decides alone; later ones must reach a threshold.
+/// The health of a server. The first result sets it directly. After that, changing it takes a run of consecutive
+/// results that reaches a threshold.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ServerHealth {
     pub is_healthy: bool,

@@ -22,11 +22,11 @@ pub const NO_STORE_HEADERS: &str = "Cache-Control: no-store\r\nX-Content-Type-Op
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HttpResponse {
     pub status: StatusCode,
-    /// Empty when there is no body.
+    /// The content type, or empty if there is no body.
     pub content_type: &'static str,
     /// Extra header lines, each ending in CRLF.
     pub headers: &'static str,
-    /// Includes the quotes; empty for none.
+    /// The entity tag including its quotes, or empty if there is none.
     pub etag: &'static str,
     pub retry_after_secs: Option<u64>,
     pub body: StaticBody,
@@ -65,7 +65,7 @@ pub(crate) enum ResponseFraming {
     NoBody,
     Length(usize),
     Chunked,
-    /// By closing the connection, for clients without chunked encoding.
+    /// The body ends when the connection closes. This is for clients without chunked encoding.
     Close,
 }
 
@@ -86,7 +86,7 @@ pub(crate) struct ResponseHeader<'a> {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ConnectionLine {
-    /// HTTP/1.1 connections are persistent by default.
+    /// No `Connection` header is sent, because HTTP/1.1 connections are persistent by default.
     Omitted,
     KeepAlive,
     Close,
@@ -266,7 +266,7 @@ impl DateLine {
     }
 }
 
-/// `Sun, 06 Nov 1994 08:49:37 GMT`
+/// Displays a time in the HTTP format, such as `Sun, 06 Nov 1994 08:49:37 GMT`.
 pub struct HttpDate(pub WallTime);
 
 impl fmt::Display for HttpDate {
@@ -288,7 +288,7 @@ impl fmt::Display for HttpDate {
 pub struct AltSvc(u16);
 
 impl AltSvc {
-    /// `host` is the request's `Host` header.
+    /// Creates the advertisement from `host`, which is the request's `Host` header.
     pub fn of(host: &str) -> Self {
         let port = host
             .rsplit_once(':')

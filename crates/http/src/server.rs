@@ -1,9 +1,9 @@
 //! The HTTP server: assigns slots to connections and polls them.
 //!
-//! Limits: `HTTP_CONNECTIONS_MAX` slots. A connection holds one only from the first byte of a request to the last byte
-//! of its response. When all are taken, a new client evicts a connection of the client with the most slots, or a slow
-//! or incomplete one; otherwise it gets a 503. A busy server polls stalled clients only once per round, so that they do
-//! not slow the others down.
+//! Limits: `HTTP_CONNECTIONS_MAX` slots. A connection holds a slot only from the first byte of a request to the last
+//! byte of its response. When all slots are taken, a new client evicts a connection of the client with the most slots,
+//! or else a slow or incomplete connection. If nothing can be evicted, the new client gets a 503. A busy server polls
+//! stalled clients only once per round, so that they do not slow the others down.
 
 use crate::connection::{Connection, ConnectionContext, ConnectionPoll};
 use crate::head::{HttpRequest, Method};
@@ -24,14 +24,14 @@ use rayos_base::wall_clock::WallClock;
 use rayos_socket::fairness::{ClientKey, greediest};
 use rayos_socket::stream::{Protection, StreamId, Streams};
 
-/// Bounded so that existing connections are not starved.
+/// The maximum number of connections accepted per step, so that existing connections are not starved.
 const ACCEPTS_PER_STEP: usize = HTTP_CONNECTIONS_MAX;
 /// How often to check for slow readers while a request waits for a worker.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// A stalled client that resumes is noticed within this time.
+/// The interval between polls of stalled clients. One that resumes is noticed within this time.
 const ROUND_INTERVAL: Duration = Duration::from_millis(20);
-/// Steps this soon after the start of a round belong to it. Otherwise the second step of each tick would schedule
-/// another round.
+/// Steps within this time of a round's start count as part of that round. Otherwise the second step of each tick would
+/// schedule another round.
 const ROUND_DURATION: Duration = Duration::from_millis(1);
 
 pub struct HttpServer {
@@ -97,7 +97,7 @@ impl HttpServer {
         });
     }
 
-    /// Returns `now` if more work is ready.
+    /// Returns when to step the server next, which is `now` if more work is ready.
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         if self.slots.has_more {
             return Some(now);
@@ -144,7 +144,7 @@ impl Slots {
             }
             self.step_one(index, cx);
         }
-        // Rotate for fairness.
+        // Rotate the order of the connections, so that the same one is not always served first.
         let active = self.deferred..self.connections.len();
         self.connections[active.clone()].rotate_left(active.len().min(1));
         // In reverse, because finished connections are removed with `swap_remove`.
@@ -214,9 +214,9 @@ impl Slots {
         true
     }
 
-    /// Picks a connection to evict for a new client: the longest-stalled connection of the client with the most slots,
-    /// or else the longest-stalled one that is slow or incomplete. Connections with a job are exempt: unlike the new
-    /// client, they have passed the service's access check.
+    /// Picks a connection to evict for a new client. The first choice is the longest-stalled connection of the client
+    /// with the most slots. The second is the longest-stalled connection that is slow or incomplete. Connections with a
+    /// job are exempt because, unlike the new client, they have passed the service's access check.
     fn pick_victim(&self, now: Instant, incoming: ClientKey) -> Option<usize> {
         let clients = self.connections.iter().filter(|it| !it.has_job());
         let greedy = greediest(clients.map(|it| it.client()), incoming);

@@ -165,7 +165,7 @@ fn become_reporter() {
     match REPORTER.compare_exchange(NONE, own, AcqRel, Acquire) {
         Ok(_) => {}
         Err(reporter) if reporter == own => return,
-        // Another core is already reporting; its interrupt is on the way.
+        // Another core is already reporting, and its interrupt to stop this core is on the way.
         Err(_) => cpu::halt_forever(),
     }
     let others = || core_local::online().filter(move |(index, _)| *index != own);
@@ -401,7 +401,7 @@ pub fn inject_failure(action: DebugAction) {
         }
         DebugAction::Hang => hang(),
     }
-    // Otherwise the calls above could be tail calls, which leave this frame out.
+    // Prevent the calls above from becoming tail calls, which would omit this frame from the backtrace.
     core::hint::black_box(0u8);
 }
 

@@ -1,7 +1,8 @@
 //! The kernel's control loop, which runs ticks on a given machine.
 //!
-//! Sense, decide, act, observe, sleep. The loop only sequences and routes work: it has no policy, and knows no
-//! subsystem by name. `Machine` is implemented by drivers on bare metal, and by a seeded model in the simulator.
+//! Each tick senses, decides, acts and observes, and then the loop sleeps. The loop only sequences and routes work: it
+//! has no policy, and knows no subsystem by name. `Machine` is implemented by drivers on bare metal, and by a seeded
+//! model in the simulator.
 
 use crate::config::ShellMode;
 use crate::registry::REGISTRY;

@@ -37,8 +37,8 @@ const NEXT: &str = "next";
 /// The first byte of every record and message.
 const FORMAT: u8 = 1;
 
-/// A compare-and-swap; an empty value means an absent field. Without writes, it only brings the local catalog up to
-/// date.
+/// A compare-and-swap on the catalog. An empty value stands for an absent field. A swap that writes nothing only brings
+/// the local catalog up to date.
 #[derive(Clone, Default)]
 pub struct CatalogSwap {
     pub expected: Vec<(String, Vec<u8>)>,
@@ -302,7 +302,7 @@ impl CatalogClient {
         result.ok_or(ObjectStoreError::NoCatalog)?
     }
 
-    /// Runs a transaction. On `NoCatalog`, it may still have been committed.
+    /// Runs a transaction. The transaction may have been committed even if this returns `NoCatalog`.
     pub async fn edit(
         &self,
         editor: impl Fn(&mut CatalogEdit<'_>) -> ObjectStoreResult<()> + 'static,

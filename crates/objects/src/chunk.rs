@@ -38,7 +38,7 @@ pub struct ChunkSpan {
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct StampedBlocks {
     pub stamps: Vec<BlockStamp>,
-    /// Empty if only the stamps were requested. Sent after the encoded message.
+    /// The blocks' data, which is sent after the encoded message. Empty if only the stamps were requested.
     #[serde(skip)]
     pub data: Vec<u8>,
 }
@@ -103,7 +103,7 @@ impl ChunkSpan {
 }
 
 impl StampedBlocks {
-    /// Pads the data to whole blocks.
+    /// Pads `data` to whole blocks, and stamps each block.
     pub(crate) fn stamped(epoch: u64, serial: u64, mut data: Vec<u8>) -> Self {
         data.resize(data.len().next_multiple_of(BLOCK_BYTES), 0);
         let stamps = data.chunks(BLOCK_BYTES).map(|block| BlockStamp {

@@ -16,7 +16,7 @@ use rayos_base::time::Duration;
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 /// Writes stop waiting for a node that is silent this long. A false positive costs only a comparison of its shards.
 const DOWN_AFTER: Duration = Duration::from_secs(1);
-/// A node that is down this long has its replicas rebuilt elsewhere; a reboot takes less.
+/// How long a node may be down before its replicas are rebuilt elsewhere. This is longer than a reboot takes.
 const OUT_AFTER: Duration = Duration::from_secs(60);
 const SCRUB_INTERVAL: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Deleted data is retained at least this long, for reads and writes in flight.
@@ -107,7 +107,7 @@ impl PlacementPlanner<'_> {
         loop {
             let _ = self.register().await;
             let (epoch, is_leader) = (self.node.map().epoch, self.node.state().is_leader);
-            // Any node could plan; the leader does, because it reaches a majority.
+            // Any node could plan the moves. The leader does so because it can reach a majority.
             if is_leader
                 && (epoch != planned || !self.liveness_changes(OUT_AFTER).is_empty())
                 && self.plan(OUT_AFTER).await.is_ok()

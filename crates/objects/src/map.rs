@@ -1,8 +1,8 @@
 //! The map: which nodes hold a shard, and which node may write to a volume.
 //!
-//! Every change raises the epoch. Requests carry their epoch, and replicas reject any older than the highest they have
-//! seen.
-//! Invariant: a shard changes one member at a time, and meanwhile needs majorities of both the old and the new members.
+//! Every change raises the epoch. Each request carries an epoch, and a replica rejects the request if it has seen a
+//! higher one. Invariant: a shard changes one member at a time, and during the change it needs majorities of both the
+//! old and the new members.
 
 use crate::DISTSTORE_SHARDS;
 use crate::chunk::{CHUNK_BYTES, CHUNK_COUNT, mix};
@@ -28,7 +28,7 @@ pub struct PlacementMap {
     pub shards: Vec<ShardPlacement>,
 }
 
-/// The free range from which extents are allocated. Leftover data in it predates its epoch.
+/// The free range from which extents are allocated. Any leftover data in the arena predates the arena's epoch.
 #[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct ChunkArena {
     pub end: u64,
@@ -56,11 +56,11 @@ pub struct NodeRecord {
 
 #[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct ReplicatedVolume {
-    /// The epoch of its creation.
+    /// The volume's ID, which is the epoch in which it was created.
     pub id: u64,
     pub extent: ChunkExtent,
     pub writer: u8,
-    /// The epoch in which that node became its writer.
+    /// The epoch in which the attached node became the volume's writer.
     pub attached_epoch: u64,
     pub consistency: Consistency,
 }
@@ -72,7 +72,7 @@ pub enum Consistency {
     Eventual,
 }
 
-/// A node and its disk. With a new disk it is a different member, having lost the writes it acknowledged.
+/// A node and its disk. A node with a new disk is a different member, as it has lost its acknowledged writes.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
 pub struct ShardMember {
     pub node: u8,

@@ -103,16 +103,16 @@ pub struct ObjectStoreEngine {
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum ReplicaState {
     Healthy,
-    /// Being compared with the other replicas.
+    /// The replica is being compared with the other replicas.
     Syncing,
-    /// Has damaged chunks, or may have missed writes.
+    /// The replica has damaged chunks, or may have missed writes.
     Degraded,
     Failed,
-    /// Being filled to replace a lost or missing replica.
+    /// The replica is being filled to replace a lost or missing one.
     Recovering,
-    /// Being filled to replace a working replica on another node.
+    /// The replica is being filled to replace a working one on another node.
     Rebalancing,
-    /// Moved to another node; the data here is not freed yet.
+    /// The replica has moved to another node, but its old data has not been freed yet.
     Archived,
 }
 
@@ -332,7 +332,7 @@ fn map_of(catalog: &Catalog) -> Option<Rc<PlacementMap>> {
 }
 
 impl ObjectStoreEngine {
-    /// `boot` is random. `None` without a map that this version understands.
+    /// Creates the engine. `boot` must be random. Returns `None` if there is no map that this version understands.
     pub fn new(now: Instant, number: u8, boot: u64, catalog: &Catalog) -> Option<Self> {
         let own = ReplicaHeartbeat {
             boot,
@@ -363,7 +363,7 @@ impl ObjectStoreEngine {
         Some(Self { node, tasks })
     }
 
-    /// `version` changes with the catalog.
+    /// Advances the engine. `version` must change whenever the catalog does.
     pub fn step(&mut self, now: Instant, version: u64, catalog: Option<&Catalog>) {
         let catalog = catalog.filter(|it| self.update_map(it).is_some());
         self.node.tasks.set_now(now);

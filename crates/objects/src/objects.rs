@@ -1,6 +1,6 @@
 //! Objects: immutable data, written first and then published in the catalog.
 //!
-//! Invariant: an object appears whole, after majorities have all of its chunks.
+//! Invariant: an object becomes visible as a whole, once each of its chunks is on a majority of replicas.
 
 use crate::catalog::{self, Catalog, CatalogEdit, with_prefix};
 use crate::chunk::{BLOCK_BYTES, CHUNK_BYTES, ChunkSpan, StampedBlocks};
@@ -169,7 +169,8 @@ pub struct ListingPage<'a> {
 }
 
 impl ListingPage<'_> {
-    /// The first names below `folder` with their records, or `None` for a common prefix; and whether more follow.
+    /// Returns the first names below `folder`, and whether more follow. Each name comes with its record, or with `None`
+    /// if it is a common prefix.
     pub fn list<'a>(
         &self,
         catalog: &'a Catalog,

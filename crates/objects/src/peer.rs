@@ -20,7 +20,7 @@ const DATA_BYTES: usize = FRAGMENT_BYTES - HEADER_BYTES;
 const MESSAGE_BYTES_MAX: usize = CHUNK_BYTES + BLOCK_BYTES;
 /// Queue limits for single-fragment messages and for longer ones.
 const QUEUED_MAX: [usize; 2] = [256, 32];
-/// Incomplete messages. There are several only after losses.
+/// Maximum number of incomplete messages. There is more than one only if fragments were lost.
 const PARTIAL_MAX: usize = 8;
 
 const _: () = assert!(MESSAGE_BYTES_MAX <= 64 * DATA_BYTES);
@@ -85,7 +85,7 @@ pub type ChunkResponse = Result<ChunkContents, ChunkError>;
 #[derive(Default, Serialize, Deserialize)]
 pub struct ChunkContents {
     pub blocks: StampedBlocks,
-    /// `None` for a damaged chunk.
+    /// The digest of each chunk, or `None` for a damaged chunk.
     pub digests: Vec<Option<u64>>,
 }
 
@@ -135,13 +135,13 @@ pub struct ReplicaPeer {
     pub last_seen: Instant,
     /// When the peer last had a writable disk.
     pub writable_at: Instant,
-    /// After a write to the peer times out, writes do not wait for it until then.
+    /// Writes do not wait for the peer until this time. It is set when a write to the peer times out.
     pub slow_until: Instant,
     pub heartbeat: ReplicaHeartbeat,
     /// Shards in which the peer missed this node's writes and has not been notified.
     pub missed: ShardSet,
     pub calls: Vec<(u64, Sender<ChunkResponse>)>,
-    /// Short messages overtake long ones.
+    /// Separate queues for short and long messages, so that short ones can overtake.
     queues: [VecDeque<Fragments>; 2],
     partial: VecDeque<Fragments>,
 }

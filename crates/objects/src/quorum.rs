@@ -19,7 +19,7 @@ use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::task::{LocalSemaphore, SemaphorePermit};
 use rayos_base::time::{Duration, Instant};
 
-/// Later responses are ignored. Calls to a node that falls silent end sooner.
+/// How long a round waits for responses. A call ends sooner if the node that it was sent to falls silent.
 pub(crate) const ROUND_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
@@ -39,7 +39,7 @@ pub(crate) struct QuorumRound {
 pub(crate) enum ReadSource {
     Majority,
     Any,
-    /// Any replica with blocks of this epoch; object data is immutable.
+    /// Any one replica with blocks of this epoch is enough, because object data is immutable.
     Epoch(u64),
 }
 
@@ -115,7 +115,7 @@ impl QuorumRound {
         true
     }
 
-    /// Waits for all replicas, and marks the shard if the comparison omits one.
+    /// Waits for all replicas. If the comparison omits a replica, marks the shard as partly compared.
     pub(crate) async fn collect_comparison(&mut self) {
         self.collect(&|_| false).await;
         let shard = self.shard();
@@ -223,7 +223,7 @@ impl QuorumRound {
 }
 
 impl ObjectNode {
-    /// The call is cancelled if the member is down or goes down.
+    /// Sends a request to a member. The call is cancelled if the member is down or goes down.
     pub fn call(
         &self,
         member: ShardMember,

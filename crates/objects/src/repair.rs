@@ -1,11 +1,11 @@
 //! Brings this node's replicas up to date: new, stale and damaged ones.
 //!
-//! A new member compares every chunk with enough old members to intersect every majority. That also makes them reject
-//! writers that are unaware of the move; all others write to the new member directly. An old member that may have
-//! missed writes skips the objects that all replicas have acknowledged.
+//! A new member compares every chunk with enough old members to intersect every majority. The comparison also makes
+//! those members reject writers that are unaware of the move. All other writers write to the new member directly. An
+//! old member that may have missed writes skips the objects that all replicas have acknowledged.
 //!
-//! Replicas only pull. An unacknowledged write may exist on a single replica, so a comparison that omitted one is
-//! repeated once all are up.
+//! Replicas only pull data. An unacknowledged write may exist on a single replica, so a comparison that omitted a
+//! replica is repeated once all replicas are up.
 
 use crate::catalog::{SpaceMap, object_at};
 use crate::chunk::{ChunkSpan, stripes};

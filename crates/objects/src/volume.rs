@@ -14,13 +14,13 @@ use alloc::vec::Vec;
 use core::ops::Range;
 use rayos_base::oneshot::{Sender, channel};
 
-/// Repairs visit every chunk of a volume, written or not.
+/// Maximum size of a volume. It is limited because repairs visit every chunk, even unwritten ones.
 const BYTES_MAX: u64 = 64 << 30;
 
 /// Writes that were acknowledged before they reached a majority.
 #[derive(Default)]
 pub struct EarlyWrites {
-    /// Volume ID and serial of those still in flight.
+    /// The volume ID and serial number of each write that is still in flight.
     pub unreplicated: Vec<(u64, u64)>,
     failed_volumes: BTreeSet<u64>,
 }
@@ -58,7 +58,7 @@ impl VolumeClient<'_> {
         edit.await
     }
 
-    /// Only the volume's writer may delete it, as only that node knows whether a VM uses it.
+    /// Deletes a volume. Only its writer may do so, because no other node knows whether a VM is using the volume.
     pub async fn delete(&self, name: String) -> ObjectStoreResult<()> {
         let number = self.node.number;
         self.node.catalog.refresh().await?;
@@ -137,7 +137,7 @@ impl VolumeClient<'_> {
         Ok(volume)
     }
 
-    /// The caller has checked that the blocks are within the volume.
+    /// Reads blocks from a volume. The caller must have checked that they lie within the volume.
     pub async fn read(&self, id: u64, blocks: Range<u64>) -> ObjectStoreResult<Vec<u8>> {
         let ReplicatedVolume {
             extent,

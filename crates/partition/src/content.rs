@@ -25,14 +25,14 @@ pub enum DiskState {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DiskContents {
-    /// Zeroes where partition tables and signatures would be; the rest was not read.
+    /// The sectors that would hold partition tables and signatures are zero. The rest of the disk was not read.
     Blank,
     /// Like `Blank`, but with data where the first partition usually starts.
     Unpartitioned {
         /// Completes the sentence "the disk holds ...".
         what: &'static str,
     },
-    /// Another system's, or unknown data.
+    /// The disk holds another system's data, or data of an unknown kind.
     Foreign {
         /// Completes the sentence "the disk holds ...".
         what: &'static str,
@@ -256,7 +256,7 @@ const SIGNATURES: [Signature; 22] = [
     signature(1024, b"H+", "an HFS+ file system"),
     signature(1080, b"\x53\xef", "an ext2, ext3 or ext4 file system"),
     signature(4086, b"SWAPSPACE2", "Linux swap space"),
-    // The first name in the list of pairs that a ZFS label begins with.
+    // A ZFS label begins with a list of name-value pairs, and this is the first name.
     signature(0x4018, b"version", "a ZFS pool member"),
     signature(0x8001, b"CD001", "an ISO 9660 file system"),
     signature(0x8001, b"NSR0", "a UDF file system"),

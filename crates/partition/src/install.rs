@@ -35,7 +35,7 @@ pub struct BootImage {
 impl BootImage {
     pub(crate) const WHAT: &str = "a RayOS boot image";
 
-    /// `front` is the first sectors of a disk.
+    /// Looks for a boot image in `front`, which holds the first sectors of a disk.
     pub fn find(disk: usize, facts: &DiskInfo, front: &[u8]) -> Option<Self> {
         let sector = |number: u64| front.get(number as usize * SECTOR_BYTES..);
         let record: [u8; SECTOR_BYTES] = *front.first_chunk()?;
@@ -147,7 +147,7 @@ impl BootImage {
     }
 }
 
-/// The image to install. The loader does not report the boot disk, so there must be exactly one.
+/// Finds the image to install. There must be exactly one image, as the loader does not report the boot disk.
 pub(crate) fn only_source(shared: &Shared, target: usize) -> Result<Box<BootImage>, &'static str> {
     let images = shared.images.borrow();
     let mut found = images.iter().flatten().filter(|it| {

@@ -41,7 +41,7 @@ use rayos_block::{IoDone, IoError, IoMemory, IoOwner, IoRequest, SubmitIo};
 pub(crate) struct Shared {
     pub disks: [Cell<DiskState>; DISKS_MAX],
     pub images: RefCell<[Option<Box<BootImage>>; DISKS_MAX]>,
-    /// `None` while in use by a disk.
+    /// The I/O buffer, or `None` while a disk is using it.
     pub buffer: RefCell<Option<Buffer>>,
     pub prng: RefCell<Prng>,
     /// The job's disk as of this poll; `None` if it is gone.
@@ -226,7 +226,7 @@ pub enum FormatRequest {
 }
 
 impl FormatRequest {
-    /// Writing a large file allocation table to a slow disk takes a while.
+    /// Timeout of a request. It is long because writing a large file allocation table to a slow disk takes time.
     pub const TIMEOUT: Duration = Duration::from_secs(300);
 }
 
@@ -241,7 +241,7 @@ pub enum LayoutError {
     Io(IoError),
     /// Reading the boot image failed.
     Source(IoError),
-    /// The copy of the boot image reads back wrong.
+    /// The copy of the boot image differed from the original when it was read back.
     CopyDiffers,
     /// The caller went away before the first write.
     Cancelled,
@@ -289,7 +289,7 @@ impl LayoutJob {
         }
     }
 
-    /// Formats the disk if `code` matches its contents; without one, only reports the plan.
+    /// Formats the disk if `code` matches the disk's contents. If `code` is `None`, only reports the plan.
     pub(crate) async fn format(mut self, code: Option<u32>, reply: Sender<FormatOutcome>) {
         let result = self.try_format(code, &reply).await;
         let facts = self.facts;

@@ -136,7 +136,7 @@ impl DiskLayout {
 
     /// The region of a log within the log partition.
     pub(crate) fn log_area(&self, area: &LogArea) -> DiskRegion {
-        // Whole pages of 4 KiB.
+        // Round the boundaries down to whole pages of 4 KiB.
         let at = |part| self.log.sectors / 8 / 8 * 8 * part / (LogArea::PART_COUNT / 8) / 8 * 8;
         let first = at(area.first);
         DiskRegion {

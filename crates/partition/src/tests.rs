@@ -320,7 +320,7 @@ impl Fixture {
         fixture
     }
 
-    /// `between` runs after each request.
+    /// Runs an installation, calling `between` after each disk request.
     fn install(&mut self, code: Option<u32>, between: fn(&mut Rig)) -> Result<usize, String> {
         let (reply, response) = channel();
         self.layouts

@@ -27,7 +27,7 @@ impl Bft {
         }
         let leader = self.leader();
         if from == request.author && leader != self.me {
-            // Forward it, or the author could make this node time out on a leader that never saw the request.
+            // Forward the request. Otherwise its author could make this node time out on a leader that never saw it.
             let message = BftMessage::Request(request.clone());
             self.outbox.send_now(Recipients::One(leader), &message);
         }

@@ -5,7 +5,7 @@ use crate::{EpochNumber, Sequence};
 use alloc::vec::Vec;
 use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 
-/// Messages without an envelope had version 1, and introductions have 2.
+/// The envelope's version. Version 1 was used by messages without an envelope, and 2 is used by introductions.
 const VERSION: u8 = 3;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -20,7 +20,7 @@ pub enum BftEnvelope<'a> {
 
 impl<'a> BftEnvelope<'a> {
     pub fn to_bytes(&self) -> Vec<u8> {
-        // Enough for a vote.
+        // This capacity is enough for a vote.
         let mut bytes = Vec::with_capacity(144);
         let mut out = WireWriter::new(&mut bytes, VERSION);
         match *self {

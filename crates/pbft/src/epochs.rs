@@ -89,8 +89,8 @@ impl Bft {
         })
     }
 
-    /// Rewrites handover records older than `oldest` at the end of the WAL. Returns `true` once all are durable and
-    /// none is older.
+    /// Rewrites handover records older than `oldest` at the end of the WAL. Returns `true` once all handover records
+    /// are durable and none is older than `oldest`.
     pub(crate) fn relocate_handovers(&mut self, oldest: Lsn, durable: Durable) -> bool {
         let old = self.handover_records.extract_if(.., |_, it| *it < oldest);
         for (epoch, _) in old.collect::<Vec<_>>() {
@@ -105,7 +105,7 @@ impl Bft {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LedgerEpoch {
     pub members: LedgerMembers,
-    /// Part of every signed statement, so that no signature is valid in another epoch or ledger.
+    /// A digest included in every signed statement, so that no signature is valid in another epoch or ledger.
     pub domain: Digest,
     /// The initial checkpoint; unsigned, since each node derives it.
     pub first: Arc<LedgerCheckpoint>,
@@ -179,7 +179,7 @@ impl EpochChain {
         &self.epochs[self.handovers.len()]
     }
 
-    /// Falls back to the current epoch if `number` has not begun.
+    /// Returns epoch `number`, or the current epoch if that one has not begun.
     pub fn epoch(&self, number: EpochNumber) -> &LedgerEpoch {
         self.epochs
             .get(usize::from(number))
@@ -219,7 +219,7 @@ impl EpochChain {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LedgerMemberChange {
-    /// A new node, or a new key for one that has lost its disk.
+    /// Admits a new node, or a new key for a node that has lost its disk.
     Admit(LedgerMember),
     Remove(u8),
 }
@@ -274,10 +274,10 @@ impl fmt::Display for LedgerMemberChange {
     }
 }
 
-/// A human-readable entry that consents to a change. It supersedes its author's earlier ones.
+/// A human-readable ledger entry that consents to a change. It supersedes its author's earlier consents.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Consent {
-    /// Keeps a late consent from counting in the next epoch.
+    /// The epoch that the consent applies to, so that a late consent does not count in the next epoch.
     pub epoch: EpochNumber,
     pub change: Option<LedgerMemberChange>,
 }

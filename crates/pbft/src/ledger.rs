@@ -14,10 +14,11 @@ use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 use rayos_base::digest::{Digest, sha256};
 use rayos_wal::Lsn;
 
-/// Flag in the member count. Without it, a state is encoded as before epochs existed, so old signatures stay valid.
+/// A flag in the encoded member count. A state without the flag is encoded as it was before epochs existed, so that old
+/// signatures stay valid.
 const HAS_EPOCH: u8 = 0x80;
 
-/// A batch with the states before and after it, the latter signed by a quorum.
+/// A batch with the ledger states before and after it. The state after it is signed by a quorum.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DecidedBatch {
     pub before: LedgerState,
@@ -35,7 +36,7 @@ impl DecidedBatch {
 
 pub(crate) struct Ledger {
     newest: Arc<LedgerCheckpoint>,
-    /// In sequence order, with holes where this member skipped to a checkpoint.
+    /// The retained batches in sequence order. There are gaps where this member skipped to a checkpoint.
     batches: VecDeque<Retained>,
     bytes: usize,
     pub bytes_max: usize,
@@ -126,10 +127,10 @@ impl Ledger {
     }
 }
 
-/// All that a member needs to continue; the entries' texts are not part of it.
+/// The state that a member needs to continue the ledger. It does not include the entries' texts.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LedgerState {
-    /// The last batch.
+    /// The sequence number of the last batch.
     pub sequence: Sequence,
     /// Total number of entries.
     pub entries: u64,
@@ -157,7 +158,7 @@ impl LedgerState {
         }
     }
 
-    /// The number of that member's last entry.
+    /// The request number of the last entry by `author`.
     pub fn last_number(&self, author: Signer) -> u64 {
         self.numbers.get(author.index()).copied().unwrap_or(0)
     }
@@ -170,7 +171,7 @@ impl LedgerState {
         }
     }
 
-    /// Returns whether the request became an entry.
+    /// Executes a request, and returns whether it became a ledger entry.
     pub fn apply_request(&mut self, request: &LedgerRequest) -> bool {
         if self.agreed_change.is_some() || !request.advance_number(&mut self.numbers) {
             return false;

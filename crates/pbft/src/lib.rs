@@ -122,7 +122,7 @@ pub type EpochNumber = u8;
 pub struct QuorumSizes {
     pub members: usize,
     pub faulty: usize,
-    /// Any two quorums share an honest member, and the honest members alone form one.
+    /// The quorum size. Any two quorums share an honest member, and the honest members alone can form a quorum.
     pub quorum: usize,
 }
 

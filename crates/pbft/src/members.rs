@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 use rayos_base::digest::{Digest, Hasher, Hex};
 
-/// Long enough that finding another membership with the same name is infeasible.
+/// Length of a ledger's name. It is long enough that finding another membership with that name is infeasible.
 pub const NAME_BYTES: usize = 16;
 
 pub type PublicKey = [u8; 32];

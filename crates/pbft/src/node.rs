@@ -1,8 +1,8 @@
 //! Authenticates messages and routes them by epoch.
 //!
 //! The transport's authentication is not enough, because every node's owner knows the cluster key. Each message
-//! therefore has a MAC under a pairwise key. Nodes in different epochs share no such key; the lagging one is sent
-//! self-certifying messages.
+//! therefore has a MAC under a pairwise key. Nodes in different epochs share no such key, so the node that lags behind
+//! is sent self-certifying messages.
 
 use crate::byzantine::{ByzantineConfig, ByzantineInjector};
 use crate::envelope::BftEnvelope;
@@ -19,7 +19,7 @@ use rayos_base::codec::DecodeError;
 use rayos_base::time::{Duration, Instant};
 use rayos_wal::Durable;
 
-/// Members send their status every second.
+/// How long a member counts as alive after its last message. Members send their status every second.
 const LIVENESS_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub struct BftNode {
@@ -29,13 +29,13 @@ pub struct BftNode {
     last_seen: BTreeMap<u8, Instant>,
     /// Budgets of nodes in other epochs, by node ID.
     budgets: BTreeMap<u8, PeerBudget>,
-    /// The node that supplied a past epoch's history, and is asked for the next.
+    /// The node that supplied a past epoch's history. It is also asked for the history of the next epoch.
     history_source: Option<u8>,
     ready: VecDeque<(u8, Vec<u8>)>,
 }
 
 impl BftNode {
-    /// `recovery` must have replayed every record of the WAL.
+    /// Creates the node from `recovery`, which must have replayed every record of the WAL.
     pub fn new(
         recovery: BftRecovery,
         start: BftStartup,

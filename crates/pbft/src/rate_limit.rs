@@ -11,7 +11,7 @@ pub(crate) enum PeerCost {
     Read,
     /// A view change, which is expensive to verify even if valid.
     ViewChange,
-    /// Signatures in a message; refunded if they are valid.
+    /// The number of signatures in a message. The cost is refunded if they are valid.
     Signatures(usize),
 }
 

@@ -21,7 +21,7 @@ const VERSION: u8 = 1;
 pub enum BftRecord {
     /// A local request, which is resent until it is in the ledger.
     Request(LedgerRequest),
-    /// This member has left all earlier views; with a `ViewStart`, it has entered this one.
+    /// This member has left all earlier views. If there is a `ViewStart`, it has also entered this view.
     View(ViewNumber, Option<ViewStart>),
     /// This member votes for the batch in this view.
     Accepted(ViewNumber, SequencedBatch),

@@ -41,7 +41,7 @@ pub struct Bft {
     pub(crate) phase: ViewPhase,
     /// Initial assignments of the last view entered.
     pub(crate) view_start: ViewStart,
-    /// Proof of that view for other members; not persisted.
+    /// The proof of the last view entered, for sending to other members. It is not persisted.
     pub(crate) installed_view: Option<InstalledView>,
     pub(crate) pending_view: Option<PendingView>,
     /// The latest view change from each member.
@@ -356,7 +356,7 @@ impl Bft {
         self.ledger.next()
     }
 
-    /// Charges a member's budget; on `false`, its message is to be ignored.
+    /// Charges a member's budget. If this returns `false`, the member's message must be ignored.
     pub(crate) fn try_charge(&mut self, from: Signer, charge: PeerCost) -> bool {
         let budget = self.budgets.get_mut(from.index());
         let is_allowed = budget.is_some_and(|budget| budget.try_charge(self.now, charge));

@@ -14,13 +14,13 @@ use rayos_wal::Lsn;
 const FRAME_BYTES: usize = 1 + 8 + 4 + 64;
 
 pub(crate) struct RequestPool {
-    /// Indexed by author, then by request number.
+    /// The waiting requests, indexed by author and then by request number.
     waiting: Vec<BTreeMap<u64, Waiting>>,
 }
 
 struct Waiting {
     request: LedgerRequest,
-    /// Since when the current leader could have proposed the request.
+    /// The earliest time at which the current leader could have proposed the request.
     since: Instant,
     /// When a local request is next broadcast.
     broadcast_at: Instant,
@@ -94,7 +94,7 @@ impl RequestPool {
         all.for_each(|waiting| waiting.since = now);
     }
 
-    /// Since when the oldest executable request has been waiting.
+    /// The time at which the oldest executable request began to wait.
     pub(crate) fn waiting_since(&self, numbers: &[u64]) -> Option<Instant> {
         let next = self.waiting.iter().zip(numbers);
         let next = next.filter_map(|(own, last)| own.get(&(last + 1)));

@@ -67,7 +67,7 @@ impl Statement {
 
 /// The public keys of an epoch's members.
 pub trait StatementVerifier {
-    /// Also returns `false` if `signer` is not a member.
+    /// Returns `true` if `signer` is a member and its signature on `statement` is valid.
     fn is_valid(&self, signer: Signer, statement: &Statement, signature: &Signature) -> bool;
 }
 
@@ -115,7 +115,7 @@ impl SignedStatement {
         out.u64(*sequence).bytes(digest).bytes(&self.signature);
     }
 
-    /// Accepts only votes; other statements are never sent on their own.
+    /// Parses a signed vote. Other statements are rejected, because they are never sent on their own.
     pub fn parse(reader: &mut WireReader<'_>) -> Result<Self, DecodeError> {
         Ok(Self {
             signer: Signer(reader.u8()?),

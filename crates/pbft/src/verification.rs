@@ -1,8 +1,8 @@
 //! Batched signature verification on other cores.
 //!
-//! A message is handled twice. The first pass finds out whether it holds anything new, and which signatures that
-//! depends on. Once these are verified, the second pass applies it. Stale and duplicate messages thus cost no
-//! verification.
+//! A message is handled twice. The first pass finds out whether the message holds anything new, and which signatures
+//! must be checked for it. Once they are verified, the second pass applies the message. Stale and duplicate messages
+//! therefore need no verification.
 
 use crate::message::BftMessage;
 use crate::rate_limit::PeerCost;
@@ -15,7 +15,7 @@ use core::cell::RefCell;
 use core::mem;
 use rayos_base::time::Instant;
 
-/// Further signatures go into another job, for another core.
+/// Maximum signatures per job. Further signatures go into another job, which can run on another core.
 const SIGNATURES_PER_JOB: usize = 16;
 
 #[derive(Default)]
@@ -156,7 +156,8 @@ impl Bft {
         }
     }
 
-    /// The next job; run it with `keys` and pass the result to `on_verified`. Dropping it amounts to message loss.
+    /// Returns the next job. Run it with `keys` and pass the result to `on_verified`. Dropping the job has the same
+    /// effect as losing its messages.
     pub fn next_verification(&mut self) -> Option<VerifyJob> {
         let mut job = VerifyJob {
             epoch: self.state.epoch,

@@ -26,7 +26,7 @@ const DOUBLINGS_MAX: u32 = 4;
 pub(crate) enum ViewPhase {
     Normal,
     Changing {
-        /// Since when a quorum has requested this view or a later one.
+        /// The time at which a quorum had first requested this view or a later one.
         quorum_since: Option<Instant>,
     },
 }
@@ -180,7 +180,7 @@ impl Bft {
         }
     }
 
-    /// Joins a view change requested by more than `faulty` members, as one of them is honest.
+    /// Joins a view change once more than `faulty` members request it, since at least one of them must be honest.
     fn maybe_join(&mut self) {
         let wanted = self.view_changes.iter().flatten().map(|it| it.view);
         let later = || wanted.clone().filter(|view| *view > self.view);

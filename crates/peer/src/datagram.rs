@@ -13,7 +13,7 @@ use rayos_base::fixed::Vec;
 use sha2::Sha256;
 
 pub const VERSION: u8 = 2;
-/// Fits every path unfragmented: 1280 bytes (RFC 8200 5) less the IPv6 and UDP headers.
+/// The largest datagram that fits every path unfragmented: 1280 bytes (RFC 8200 5) less the IPv6 and UDP headers.
 pub(crate) const DATAGRAM_BYTES_MAX: usize = 1280 - 40 - 8;
 /// Header length of a sealed datagram.
 pub(crate) const SEALED_HEADER_BYTES: usize = HEADER_BYTES + 4 + 8;
@@ -28,7 +28,7 @@ pub(crate) const CONTROL_BYTES_MAX: usize =
 /// Destination for all nodes, or for a node whose ID is unknown.
 pub(crate) const ANY_NODE: u8 = 0;
 
-/// A freshness token: a datagram that echoes it was created after it.
+/// A freshness token. A datagram that echoes a cookie must be newer than that cookie.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Cookie {
     /// Random ID of the node's boot.
@@ -40,7 +40,7 @@ pub struct Cookie {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Cookies {
     pub sender: Cookie,
-    /// From the datagram that this one answers.
+    /// The cookie from the datagram that this one answers.
     pub echo: Cookie,
 }
 
@@ -77,7 +77,7 @@ pub enum DatagramBody<'a> {
     Admit(&'a [u8]),
 }
 
-/// Why a node rejects another. Between nodes it is unauthenticated, so it is only logged.
+/// Why a node rejects another. Rejections between nodes are unauthenticated, so they are only logged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PeerRejection {
     KeyMismatch,
@@ -105,7 +105,7 @@ impl PeerRejection {
 }
 
 impl<'a> ClusterDatagram<'a> {
-    /// Skips the MAC; see `is_authentic`.
+    /// Parses a datagram without checking its MAC. Use `is_authentic` to check the MAC.
     pub fn parse(bytes: &'a [u8]) -> Result<Self, ClusterDatagramError> {
         let Some(([a, b, version, kind, from, to], rest)) = bytes.split_first_chunk() else {
             return Err(ClusterDatagramError::Malformed);
@@ -236,7 +236,7 @@ fn cookies(bytes: &[u8]) -> Option<(Cookies, &[u8])> {
     Some((Cookies { sender, echo }, rest))
 }
 
-/// Ignores trailing bytes, which a later version may add.
+/// Parses a rejection. Trailing bytes are ignored, because a later version may add some.
 fn reject(rest: &[u8]) -> Option<DatagramBody<'_>> {
     let reason = PeerRejection::ALL.get(usize::from(*rest.first()?))?;
     Some(DatagramBody::Reject(*reason))

@@ -14,8 +14,8 @@ use rayos_socket::packet::Endpoint;
 pub type DatagramSink<'a> = dyn FnMut(Endpoint, &[u8]) -> bool + 'a;
 
 impl ClusterTransport {
-    /// Sends a message to a node. It arrives once, or not at all if the node does not answer
-    /// within a second; after a loss, later ones may overtake it.
+    /// Sends a message to a node. The message arrives at most once, and is lost if the node does not answer within a
+    /// second. After a loss, later messages may overtake it.
     pub fn send(
         &mut self,
         node: u8,
@@ -136,7 +136,7 @@ impl ClusterTransport {
         }
     }
 
-    /// Returns whether the fragment may be acknowledged.
+    /// Handles a received fragment, and returns whether it may be acknowledged.
     fn on_fragment(&mut self, now: Instant, index: usize, fragment: &MessageFragment<'_>) -> bool {
         let peer = &mut self.peers[index];
         peer.must_ack = true;
@@ -155,7 +155,7 @@ impl ClusterTransport {
         }
     }
 
-    /// Passes outgoing datagrams to `sink`, round-robin across peers, until it is full.
+    /// Passes outgoing datagrams to `sink`, round-robin across peers, until `sink` is full.
     pub fn transmit(&mut self, now: Instant, sink: &mut DatagramSink<'_>) {
         self.now = now;
         let is_done = self.transmit_control(sink) && self.transmit_to_all(now, sink);

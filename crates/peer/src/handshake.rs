@@ -120,7 +120,7 @@ impl ClusterTransport {
         self.maybe_send_hello(index);
     }
 
-    /// Returns the node's index, inserting it if new. In a full table, it replaces a peer that never joined.
+    /// Returns a node's index, adding the node if it is new. If the table is full, replaces a peer that never joined.
     fn find_or_insert_peer(
         &mut self,
         now: Instant,
@@ -142,8 +142,8 @@ impl ClusterTransport {
         Some(self.peers.len() - 1)
     }
 
-    /// Starts a handshake with the next peer that needs one. Only one per call, since it is expensive and there may be
-    /// many peers.
+    /// Starts a handshake with the next peer that needs one. Each call starts only one, because handshakes are
+    /// expensive and there may be many peers.
     pub(crate) fn maybe_initiate(&mut self, now: Instant) {
         let own = self.config.node;
         let needs_one = |peer: &TransportPeer| {

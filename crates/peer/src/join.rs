@@ -22,7 +22,7 @@ use rayos_socket::packet::Endpoint;
 const JOIN_LIFETIME: Duration = Duration::from_secs(30);
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// The other side may have to wait for a leader.
+/// Timeout of a join attempt. It allows for the admitting node having to wait for a leader.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 pub type JoinId = u64;
@@ -116,7 +116,8 @@ impl ClusterTransport {
         Some((join.id, join.token))
     }
 
-    /// `was_valid` is `None` if validation was inconclusive; the machine may then retry.
+    /// Handles the result of validating a token. If `was_valid` is `None`, validation was inconclusive and the machine
+    /// may retry.
     pub fn on_token_checked(&mut self, now: Instant, join: JoinId, was_valid: Option<bool>) {
         let Some(index) = self.joins.iter().position(|it| it.id == join) else {
             return;
@@ -153,7 +154,7 @@ impl ClusterTransport {
 
 pub type TokenId = [u8; 4];
 
-/// Written as the ID (`4f1c22a0.`) followed by the secret, which does not reveal the cluster key.
+/// A join token, written as its ID (`4f1c22a0.`) and then a secret that does not reveal the cluster key.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct JoinToken {
     pub id: TokenId,
@@ -215,7 +216,7 @@ pub enum JoinOutcome {
 }
 
 impl Joiner {
-    /// `node` is the requested node ID; `secret` must be random.
+    /// Starts a join attempt that requests the node ID `node`. `secret` must be random.
     pub fn new(now: Instant, node: u8, token: &JoinToken, secret: Key) -> Self {
         let prologue = prologue(node, ANY_NODE);
         let (initiator, initiation) = noise::Initiator::new(&token.key(), &prologue, secret, &[]);

@@ -110,7 +110,7 @@ const MEMORY_PER_LONG_MESSAGE: u64 = 16 << 20;
 /// The subsystem that receives a message; the discriminant is the number on the wire.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ClusterChannel {
-    /// Returned to the sender, to measure the round trip.
+    /// Messages on this channel are returned to the sender, to measure the round-trip time.
     Echo,
     Raft,
     Store,
@@ -146,7 +146,7 @@ pub struct TransportConfig {
     pub key: Key,
     /// Nodes that broadcasts do not reach.
     pub peers: Vec<IpAddr, CLUSTER_ADDRESSES_MAX>,
-    /// Must be random and secret.
+    /// The random seed, which must be kept secret.
     pub seed: [u8; 32],
     /// The machine's memory, which determines the number of long message buffers.
     pub memory_bytes: u64,
@@ -237,7 +237,7 @@ counters! {
 }
 
 impl ClusterTransport {
-    /// Allocates all memory up front.
+    /// Creates the transport, allocating all of its memory up front.
     pub fn new(mut config: TransportConfig) -> Self {
         let mut rng = Csprng::new(core::mem::take(&mut config.seed));
         let boot_id = u64::from_le_bytes(rng.bytes());
@@ -280,8 +280,8 @@ impl ClusterTransport {
         self.rng.reseed(seed);
     }
 
-    /// Handles an untrusted datagram. Returns whether that was expensive, in which case the next one should wait for
-    /// the next tick.
+    /// Handles an untrusted datagram. Returns `true` if handling it was expensive, in which case the next datagram
+    /// should wait for the next tick.
     pub fn receive(&mut self, now: Instant, from: Endpoint, datagram: &[u8]) -> bool {
         self.was_expensive = false;
         self.now = now;
@@ -400,7 +400,7 @@ impl ClusterTransport {
             body,
         }
         .sign(&key);
-        // Overflow is treated as loss, and a retry follows.
+        // If the queue is full, the datagram counts as lost and a retry follows.
         let _ = self.control_queue.push((to, datagram));
     }
 

@@ -12,7 +12,7 @@ use x25519_dalek::{X25519_BASEPOINT_BYTES, x25519};
 
 const PROTOCOL: &[u8] = b"Noise_NNpsk0_25519_ChaChaPoly_SHA256";
 const PUBLIC_BYTES: usize = 32;
-/// Large enough for a cluster key.
+/// Maximum size of a handshake payload. It is large enough for a cluster key.
 pub(crate) const PAYLOAD_BYTES_MAX: usize = 32;
 pub(crate) const MESSAGE_BYTES_MAX: usize = PUBLIC_BYTES + PAYLOAD_BYTES_MAX + TAG_BYTES;
 
@@ -36,7 +36,7 @@ pub(crate) struct Initiator {
 }
 
 impl Initiator {
-    /// `prologue` must be the same on both sides; `secret` must be random.
+    /// Starts a handshake. `prologue` must be the same on both sides, and `secret` must be random.
     pub(crate) fn new(
         psk: &Key,
         prologue: &[u8],
@@ -48,7 +48,7 @@ impl Initiator {
         (Self { state, secret }, message)
     }
 
-    /// Returns `None` for an unrelated or modified response; the right one may still follow.
+    /// Completes the handshake. Returns `None` for an unrelated or modified response; a valid one may still follow.
     pub(crate) fn finish(&self, response: &[u8]) -> Option<(NoiseKeys, Payload)> {
         let mut state = self.state.clone();
         let (_, payload) = state.read(response, Some(&self.secret))?;
@@ -68,7 +68,7 @@ pub(crate) struct NoiseResponse {
     pub message: NoiseMessage,
 }
 
-/// Returns `None` if the sender has another cluster key or the message was modified.
+/// Responds to a handshake. Returns `None` if the sender has another cluster key or the message was modified.
 pub(crate) fn respond(
     psk: &Key,
     prologue: &[u8],
@@ -124,7 +124,7 @@ impl SymmetricState {
         [self.chaining_key, self.key, _] = derive(&self.chaining_key, secret);
     }
 
-    /// The tokens `e` and, with the other side's public key, `ee`; then the payload.
+    /// Writes a handshake message: the token `e`, then `ee` if the peer's public key is known, then the payload.
     fn write(&mut self, secret: &Key, theirs: Option<&Key>, payload: &[u8]) -> NoiseMessage {
         let public = x25519(*secret, X25519_BASEPOINT_BYTES);
         self.mix_hash(&public);

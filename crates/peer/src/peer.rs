@@ -20,7 +20,7 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 /// Rejections logged per interval; bounded because anyone can cause them.
 const REJECTIONS_MAX: usize = 16;
 
-/// Timeouts for silent peers. They grow with the cluster, or idle nodes would never sleep.
+/// Timeouts for silent peers. They grow with the cluster's size, because idle nodes would otherwise never sleep.
 #[derive(Clone, Copy)]
 pub(crate) struct PeerKeepalive {
     /// Silence after which a peer is pinged.
@@ -50,9 +50,9 @@ pub(crate) struct TransportPeer {
     pub initiated: Option<InitiatedHandshake>,
     /// A handshake that the peer has initiated, whose session it has not used yet.
     pub accepted: Option<AcceptedHandshake>,
-    /// The previous boot; if it reappears, two machines share the node ID.
+    /// The ID of the peer's previous boot. If that ID reappears, two machines share the node ID.
     pub previous_boot_id: Option<u64>,
-    /// The source and the cookie of its last offer.
+    /// The source address and the cookie of the peer's last offer.
     pub offer: Option<(Endpoint, Cookie)>,
     /// Datagrams that echo an earlier epoch of this node are stale.
     pub epoch_min: u64,
@@ -122,7 +122,7 @@ impl TransportPeer {
         }
     }
 
-    /// Whether the peer is reachable through a session with that boot.
+    /// Whether the peer is reachable through a session with the boot that `boot_id` identifies.
     pub(crate) fn is_joined_as(&self, boot_id: u64) -> bool {
         let session = self.session.as_ref();
         self.has_joined && session.is_some_and(|session| session.boot_id == boot_id)
@@ -192,7 +192,7 @@ pub struct ClusterPeerStatus {
     pub node: u8,
     pub address: Endpoint,
     pub state: PeerState,
-    /// `None` until measured.
+    /// The round-trip time, or `None` if it has not been measured yet.
     pub round_trip: Option<Duration>,
     pub counters: PeerCounters,
     /// Datagrams that were sent more than once.

@@ -12,14 +12,14 @@ use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet_buffer::{PacketBuffer, PacketPools};
 
-/// Longer than the sender's message lifetime.
+/// How long an incomplete message is kept. This is longer than the message's lifetime at the sender.
 const REASSEMBLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) struct MessageReassembler {
     memory: PacketPools,
-    /// Only long messages stay here, so one slot is always free for a short one.
+    /// Incomplete messages. Only long ones stay in the table, so one slot is always free for a short message.
     partial: Table<Incomplete, { CLUSTER_LONG_MESSAGES_MAX + 1 }>,
-    /// One per channel; boxed, since together they would not fit on the stack.
+    /// One inbox per channel. They are boxed because together they would not fit on the stack.
     inboxes: [Box<Queue<Received, CLUSTER_INBOX_MAX>>; ClusterChannel::ALL.len()],
     /// The message lent out by the last `take`.
     taken: Option<PacketBuffer>,
@@ -74,7 +74,7 @@ impl MessageReassembler {
         outcome
     }
 
-    /// Returns `None` if there is no space.
+    /// Stores a fragment. Returns `None` if there is no space for it.
     fn store(
         &mut self,
         now: Instant,

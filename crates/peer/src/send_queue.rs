@@ -15,7 +15,7 @@ use rayos_socket::rtt::RttEstimator;
 // The receiver's duplicate detection must cover all queued messages.
 const _: () = assert!(CLUSTER_PEER_MESSAGES_MAX as u64 <= WINDOW_SPAN);
 
-/// After this long, the sender has newer information anyway.
+/// How long a queued message lives before it expires. By then, the sender has newer information anyway.
 const MESSAGE_LIFETIME: Duration = Duration::from_secs(1);
 /// Retransmission timeout until a round trip has been measured.
 const INITIAL_RTO: Duration = Duration::from_millis(100);
@@ -29,7 +29,7 @@ const WINDOW_MIN: usize = 4;
 pub(crate) struct PeerSendQueue {
     queue: Queue<Outgoing, CLUSTER_PEER_MESSAGES_MAX>,
     next_message: u64,
-    /// Sorted by datagram number.
+    /// The datagrams in flight, sorted by number.
     in_flight: Vec<SentDatagram, CLUSTER_FLIGHT_MAX>,
     /// Maximum number of datagrams in flight; shrinks on loss.
     congestion_window: usize,
@@ -50,7 +50,7 @@ struct Outgoing {
     number: u64,
     channel: ClusterChannel,
     expires_at: Instant,
-    /// `None` once acknowledged or expired; the entry is removed when it reaches the front.
+    /// The message, or `None` once it is acknowledged or expired. Such an entry is removed when it reaches the front.
     message: Option<PacketBuffer>,
     /// Bitmaps of fragments.
     unsent: u64,
@@ -60,7 +60,7 @@ struct Outgoing {
 struct SentDatagram {
     number: u64,
     at: Instant,
-    /// `None` for a ping.
+    /// The fragment that the datagram carried, or `None` for a ping.
     fragment: Option<FragmentId>,
 }
 

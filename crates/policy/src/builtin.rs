@@ -52,7 +52,7 @@ pub(crate) const fn default_context(subject: Subject) -> ContextId {
     }
 }
 
-/// In the order of `CONTEXT_NAMES`.
+/// The built-in contexts, in the order of `CONTEXT_NAMES`.
 pub(crate) fn contexts() -> impl Iterator<Item = SecurityContext> {
     let of = |name, level, id, capabilities, is_trusted| SecurityContext {
         name: Name::truncated(name),
@@ -101,7 +101,7 @@ pub(crate) fn implicit_context(id: ContextId) -> Option<SecurityContext> {
     id.index().checked_sub(POLICY_CONTEXTS_MAX).map(tenant)
 }
 
-/// Labels the load program so that any subject that a rule allows may execute it.
+/// Labels the load program so that any subject may execute it, provided that a rule allows it.
 pub(crate) fn labels() -> impl Iterator<Item = (ObjectName, Label)> {
     let label = Label {
         level: SensitivityLevel::Internal,

@@ -30,7 +30,7 @@ impl ContextId {
     }
 }
 
-/// 64 capabilities; the low ones have names, the others are reserved and only stored.
+/// A set of 64 capability bits. The low bits have names; the others are reserved, and are only stored.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct CapabilityBits(pub u64);
 
@@ -86,13 +86,13 @@ pub struct SecurityContext {
     pub name: Name,
     pub level: SensitivityLevel,
     pub owner: Owner,
-    /// The upper bound; what a subject really holds depends on its grants.
+    /// The capabilities that a subject in this context may hold. Which ones it does hold depends on its grants.
     pub capabilities: CapabilityBits,
-    /// May write down, and access isolated objects. Only built-in contexts can be trusted.
+    /// Whether the context may write down and access isolated objects. Only built-in contexts can be trusted.
     pub is_trusted: bool,
 }
 
-/// Lower-case letters, digits, `-`, `_` and `.`, starting with a letter.
+/// Whether `name` starts with a letter and contains only lower-case letters, digits, `-`, `_` and `.`.
 pub fn is_context_name(name: &str) -> bool {
     let is_valid = |byte: u8| {
         byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'-' | b'_' | b'.')
@@ -168,7 +168,7 @@ impl Policy {
         self.entered[subject.index()].unwrap_or(builtin::default_context(subject))
     }
 
-    /// Whether the first rule that matches the access denies it.
+    /// Whether the first rule that matches the access is a deny rule.
     pub fn has_denial(&self, subject: Subject, verb: Verb, object: &Object<'_>) -> bool {
         let first = self.first_rule(self.context_of(subject), verb, object);
         first.is_some_and(|index| !self.rules[index].rule.effect.allows())
@@ -181,7 +181,7 @@ impl Policy {
         decision.is_allowed().then_some(to)
     }
 
-    /// Applies the transition for executing the object, if there is one; it lasts until `leave`.
+    /// Applies the transition for executing the object, if there is one; it lasts until `reset_context`.
     pub fn execute(&mut self, subject: Subject, object: &Object<'_>) -> Option<ContextId> {
         let to = self.transition(self.context_of(subject), object)?;
         self.entered[subject.index()] = Some(to);
@@ -189,7 +189,7 @@ impl Policy {
         Some(to)
     }
 
-    /// Returns the subject to its own context; true if it was in another one.
+    /// Returns the subject to its own context. The result is `true` if the subject was in another context.
     pub fn reset_context(&mut self, subject: Subject) -> bool {
         let had_entered = self.entered[subject.index()].take().is_some();
         self.epoch += u64::from(had_entered);
@@ -241,7 +241,7 @@ pub struct Transition {
 
 #[derive(Default)]
 pub(crate) struct Transitions {
-    /// At most one for each context and object.
+    /// The transitions. There is at most one for each pair of context and object.
     pub entries: Table<Transition, POLICY_TRANSITIONS_MAX>,
 }
 

@@ -30,11 +30,11 @@ pub enum DecisionReason {
     WriteDown,
     /// The object is isolated and has another owner.
     Isolated,
-    /// Decided by the rule at this index; no later stage denied.
+    /// The rule at this index decided, and no later stage denied the access.
     Rule(usize),
     /// No rule matches.
     Default,
-    /// The object's mode denies it.
+    /// The object's mode denies the access.
     Mode(Party),
     /// The context may not hold the required capability.
     Capability(Capability),
@@ -106,7 +106,7 @@ pub struct Explanation {
     pub decision: Decision,
 }
 
-/// Mandatory: no read up, no write down, and isolated objects only for their owner.
+/// The mandatory level check. It forbids reading up, writing down and accessing another owner's isolated object.
 pub(crate) fn check_levels(
     context: &SecurityContext,
     verb: Verb,
@@ -132,7 +132,7 @@ pub(crate) fn check_levels(
     }
 }
 
-/// Discretionary: the object's mode, and the capabilities that the context may hold.
+/// The discretionary check. It tests the object's mode and the capabilities that the context may hold.
 pub(crate) fn check_discretionary(
     context: &SecurityContext,
     verb: Verb,

@@ -99,9 +99,9 @@ pub struct RuleEntry {
 /// Totals since boot.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct PolicyCounts {
-    /// In the order of `Effect::ALL`.
+    /// Decisions by effect, in the order of `Effect::ALL`.
     pub by_effect: [u64; Effect::ALL.len()],
-    /// In the order of `Stage::ALL`.
+    /// Denials by stage, in the order of `PolicyStage::ALL`.
     pub denied_by_stage: [u64; PolicyStage::ALL.len()],
     /// Changes refused because a table was full, in the order of `Table::ALL`.
     pub refused_full: [u64; PolicyTable::ALL.len()],
@@ -196,7 +196,7 @@ impl Policy {
         );
     }
 
-    /// Decides without side effects; `count` records the decision.
+    /// Decides without side effects; `record_decision` records the decision.
     pub fn check(&self, subject: Subject, verb: Verb, object: &Object<'_>) -> Decision {
         self.check_in(self.context_of(subject), verb, object)
     }
@@ -274,7 +274,7 @@ impl Policy {
         })
     }
 
-    /// Counts a decision; must be called before the next change.
+    /// Counts a decision. Must be called before the policy next changes.
     pub fn record_decision(&mut self, decision: &Decision) {
         self.counts.by_effect[decision.effect as usize] += 1;
         if !decision.is_allowed() {

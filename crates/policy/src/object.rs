@@ -78,7 +78,7 @@ pub struct ObjectName {
 }
 
 impl ObjectName {
-    /// `None` if the name is empty, too long, or has invalid characters.
+    /// Creates an object name. Returns `None` if `name` is empty, is too long or has invalid characters.
     pub(crate) fn new(class: ObjectClass, name: &str) -> Option<Self> {
         let is_valid_length = !name.is_empty() && name.len() <= POLICY_NAME_MAX;
         (is_valid_length && name.bytes().all(is_name_byte)).then(|| Self {
@@ -345,7 +345,7 @@ impl Labels {
         self.get(object).unwrap_or(Label::of_class(object.class))
     }
 
-    /// Returns the previous label.
+    /// Sets an object's label, and returns its previous label.
     pub(crate) fn set(&mut self, object: &ObjectName, label: Label) -> Result<Option<Label>, Full> {
         match self.find(&object.as_object()) {
             Ok(index) => Ok(Some(core::mem::replace(&mut self.entries[index].1, label))),

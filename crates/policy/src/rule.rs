@@ -24,7 +24,7 @@ impl Effect {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NamePattern {
     pub name: Name,
-    /// Written with a trailing star.
+    /// Whether the pattern is a prefix, which is written with a trailing star.
     pub is_prefix: bool,
 }
 
@@ -46,7 +46,7 @@ impl fmt::Display for NamePattern {
 /// The subjects that a rule matches.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum SubjectPattern {
-    /// Contexts with that name; a star matches all.
+    /// Matches contexts by name. A star matches every context.
     Context(NamePattern),
     /// Contexts at that level or above.
     LevelAtLeast(SensitivityLevel),
@@ -106,7 +106,7 @@ pub struct Rule {
     pub object: ObjectPattern,
 }
 
-/// As typed in the shell.
+/// Formats the rule as it is typed in the shell.
 impl fmt::Display for Rule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {

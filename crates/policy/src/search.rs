@@ -14,7 +14,7 @@ use crate::rule::{ObjectPattern, Rule};
 use alloc::vec::Vec;
 
 const WORDS: usize = POLICY_RULES_MAX / 64;
-/// Twice the maximum number of names, so that a miss is found quickly.
+/// Slots in the hash table. There are twice as many as there can be names, so that failed lookups end quickly.
 const SLOTS: usize = 2 * POLICY_RULES_MAX;
 const _: () = assert!(POLICY_RULES_MAX.is_multiple_of(64) && SLOTS.is_power_of_two());
 const _: () = assert!(POLICY_NAME_MAX < u64::BITS as usize);
@@ -31,7 +31,7 @@ pub(crate) struct RuleIndex {
     lengths: u64,
 }
 
-/// The rules with an object name of this hash; a free slot has none.
+/// A hash table slot, holding the rules whose object name has this hash. A free slot has no rules.
 #[derive(Clone, Copy)]
 struct Slot {
     hash: Hash,
@@ -103,7 +103,7 @@ impl RuleIndex {
         slot.rules[index / 64] |= 1 << (index % 64);
     }
 
-    /// The indexes of the candidates in order; the caller compares each.
+    /// Returns the indexes of the candidate rules in order. The caller must check whether each one matches.
     pub(crate) fn candidates(
         &self,
         context: ContextId,
@@ -150,7 +150,7 @@ impl RuleIndex {
         rules
     }
 
-    /// The slot of a hash, or the free one where it belongs.
+    /// Returns the slot that holds `hash`, or the free slot where it would be inserted.
     fn slot_of(&self, hash: Hash) -> usize {
         let mut slot = hash.spread() % SLOTS;
         // There is always a free slot: there are more slots than names.
@@ -161,7 +161,7 @@ impl RuleIndex {
     }
 }
 
-/// Cannot occur in a name; it distinguishes prefixes from names.
+/// Distinguishes prefixes from names, since a star cannot occur in a name.
 const STAR: u8 = b'*';
 
 /// FNV-1a with 64 bits.

@@ -46,14 +46,14 @@ impl Breaker {
         }
     }
 
-    /// Returns whether this closed the breaker.
+    /// Records a success. Returns `true` if it closed the breaker.
     pub(crate) fn on_success(&mut self) -> bool {
         let was_closed = self.until.is_none();
         *self = Self::default();
         !was_closed
     }
 
-    /// Returns whether this opened the breaker.
+    /// Records a failure. Returns `true` if it opened the breaker.
     pub(crate) fn on_failure(&mut self, now: Instant) -> bool {
         self.failures = self.failures.saturating_add(1);
         let was_closed = self.until.is_none();

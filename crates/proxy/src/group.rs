@@ -405,8 +405,8 @@ pub(crate) fn weighted_random(
     })
 }
 
-/// Picks the least busy back end, breaking ties by smooth weighted round-robin: each gains its share as credit, and the
-/// chosen one pays the total.
+/// Picks the least busy back end. Ties are broken by smooth weighted round-robin: each back end gains its share as
+/// credit, and the chosen one loses the sum of the shares.
 fn round_robin(
     backends: &mut [Backend],
     share: &dyn Fn(&Backend) -> u64,

@@ -14,7 +14,7 @@ const LINGER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Default)]
 pub struct Pipe {
-    /// The client's EOF has been forwarded to the server; `is_down_finished` is the reverse.
+    /// Whether the client's EOF has been forwarded to the server. `is_down_finished` covers the other direction.
     is_up_finished: bool,
     is_down_finished: bool,
     broken_at: Option<Instant>,

@@ -22,13 +22,13 @@ pub enum HealthCheck {
 }
 
 pub struct HealthProbe {
-    /// `None` if there is no route to the back end.
+    /// The check's connection, or `None` if there is no route to the back end.
     stream: Option<StreamId>,
     exchange: ProbeExchange,
 }
 
 impl HealthProbe {
-    /// Returns `None` if this node has no free connection, which says nothing about the back end.
+    /// Starts a check. Returns `None` if this node has no free connection, which is not the back end's fault.
     pub(crate) fn begin(
         now: Instant,
         to: Endpoint,
@@ -60,7 +60,7 @@ impl HealthProbe {
         self.exchange.deadline
     }
 
-    /// Returns `None` while the check is running.
+    /// Advances the check and returns its result, or `None` while it is still running.
     pub(crate) fn step(
         &mut self,
         now: Instant,

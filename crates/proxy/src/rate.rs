@@ -42,7 +42,7 @@ impl EventRate {
         self.counts[(second % BUCKETS as u64) as usize] += 1;
     }
 
-    /// Returns `None` until the second of the first event has ended.
+    /// Returns the average rate, or `None` until the second in which the first event occurred has ended.
     pub fn per_s(&self, now: Instant) -> Option<u64> {
         let second = second_of(now);
         let span = (second - self.first?).min(SECONDS);

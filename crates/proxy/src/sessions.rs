@@ -1,6 +1,6 @@
 //! Client sessions, each polled only on an event or a timer.
 //!
-//! Limits: TCP's connections. Idle clients cost nothing but their memory.
+//! Limits: the number of sessions is bounded only by TCP's connection limit. Idle clients cost only memory.
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -25,7 +25,7 @@ pub enum SessionPoll {
 }
 
 pub struct ProxySessions<S> {
-    /// Keyed by the client's connection.
+    /// All sessions, keyed by the client's connection.
     all: BTreeMap<StreamId, Slot<S>>,
     /// Maps each back end connection to its client's connection.
     clients: BTreeMap<StreamId, StreamId>,

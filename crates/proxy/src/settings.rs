@@ -79,8 +79,8 @@ impl ProxySettings {
         Ok(())
     }
 
-    /// Defaults for UDP: no check, as the server may not listen on TCP, and a short timeout, as only idleness ends a
-    /// flow.
+    /// The defaults for UDP. There is no health check, because the server may not listen on TCP. The timeout is short,
+    /// because a flow ends only by being idle.
     pub fn of_udp() -> Self {
         Self {
             policy: BalancePolicy {

@@ -42,8 +42,8 @@ impl Raft {
         self.campaign(now, CampaignKind::Transfer);
     }
 
-    /// Whether this node may campaign. A removed voter may until its removal is committed, since it might hold the only
-    /// copy of that entry.
+    /// Whether this node may campaign. A removed voter may campaign until its removal is committed, since it might hold
+    /// the only copy of that entry.
     fn may_campaign(&self) -> bool {
         let (index, members) = self.log.members();
         let was_voter = || {
@@ -210,7 +210,7 @@ impl Raft {
         self.election_deadline = now + self.timing.random_timeout(&mut self.prng);
     }
 
-    /// Accepts `leader`, unless `term` is stale or has another leader. Returns whether it did.
+    /// Accepts `leader`, unless `term` is stale or has another leader. Returns whether `leader` was accepted.
     pub(crate) fn follow(&mut self, now: Instant, leader: Member, term: Term) -> bool {
         if term < self.term() {
             self.reply(leader, RaftMessageBody::Rejected);

@@ -41,8 +41,8 @@ impl Follower {
     }
 }
 
-/// A partly received snapshot. It resumes after a lost message, but restarts with a new leader, whose snapshot may have
-/// different bytes.
+/// A partly received snapshot. The transfer resumes after a lost message. It restarts if the leader changes, because
+/// the new leader's snapshot may have different bytes.
 pub(crate) struct IncomingSnapshot {
     term: Term,
     started_at: Instant,
@@ -73,7 +73,7 @@ impl Raft {
         }
     }
 
-    /// Fails if the leader contradicts committed entries.
+    /// Appends the leader's entries. Fails if they contradict committed entries.
     fn append_entries(&mut self, append: AppendEntries) -> Result<Option<AppendReject>, ()> {
         let previous = append.previous;
         let terms = append.entries.iter().map(|entry| entry.term);
@@ -137,8 +137,8 @@ impl Raft {
         }
     }
 
-    /// The next response, once the current term is durable. Otherwise, after a crash, an earlier leader could overwrite
-    /// entries acknowledged to this one.
+    /// Returns the next response, once the current term is durable. Without that wait, an earlier leader could, after a
+    /// crash, overwrite entries that were acknowledged to the current leader.
     pub(crate) fn next_response(&mut self) -> Option<(Member, RaftMessageBody)> {
         let Role::Follower(follower) = &mut self.role else {
             return None;

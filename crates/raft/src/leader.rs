@@ -61,7 +61,7 @@ impl Leader {
         self.stamp.saturating_sub(timeout)
     }
 
-    /// Whether the peer has had time to respond and has not.
+    /// Whether the peer has failed to respond although it has had time to.
     pub(crate) fn is_unresponsive(&self, peer: &PeerProgress, pace: RaftTiming) -> bool {
         let since = self.active_since(pace);
         self.elected_at.as_nanos() < since && !peer.is_active(since)
@@ -272,8 +272,8 @@ impl Raft {
         }
     }
 
-    /// Appends `data` to the log. It is committed when `next_committed` yields the returned position, and lost when it
-    /// yields another term at that index.
+    /// Appends `data` to the log and returns its position. The entry is committed when `next_committed` yields that
+    /// position, and lost when `next_committed` yields another term at the same index.
     pub fn propose(&mut self, data: Arc<[u8]>) -> Result<LogPosition, RaftError> {
         self.leader()?;
         if data.len() > RAFT_ENTRY_BYTES_MAX {

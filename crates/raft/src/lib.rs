@@ -119,7 +119,7 @@ pub struct NodeId(pub u8);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Member {
     pub node: NodeId,
-    /// Random, and lost with the disk.
+    /// A random number stored on the disk. It is lost if the disk is lost.
     pub identity: u64,
 }
 

@@ -64,7 +64,7 @@ pub enum MembershipError {
 }
 
 impl Membership {
-    /// Returns `None` if there are no voters or too many.
+    /// Creates a membership of these voters. Returns `None` if there are none or too many.
     pub(crate) fn of_voters(voters: &[Member]) -> Option<Self> {
         let mut configs = Vec::new();
         for member in voters.iter().copied() {
@@ -256,8 +256,8 @@ impl Raft {
         Ok(())
     }
 
-    /// Starts a membership change, which the leader completes automatically. The first entry needs majorities of both
-    /// the old and the new voters, the second only of the new.
+    /// Starts a membership change, which the leader completes automatically. The change takes two entries. The first
+    /// needs majorities of both the old and the new voters, and the second needs only a majority of the new voters.
     pub fn change_membership(
         &mut self,
         changes: &[MembershipChange],
@@ -313,8 +313,8 @@ impl Raft {
         );
     }
 
-    /// Sends a pre-vote to a random voter when a learner has lost contact with the leader. It claims an empty log,
-    /// which gets no votes and so delays no election.
+    /// Sends a pre-vote to a random voter when a learner has lost contact with the leader. The request claims an empty
+    /// log, so it gets no votes and delays no election.
     pub(crate) fn probe_removal(&mut self, now: Instant) {
         self.election_deadline = now + self.timing.random_timeout(&mut self.prng);
         let (_, members) = self.log.members();

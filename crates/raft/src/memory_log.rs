@@ -87,8 +87,8 @@ impl RaftLog {
         Some(LogPosition { term, index })
     }
 
-    /// The last index at or before `limit` whose term is not later, i.e. where a log containing `limit` may match this
-    /// one. Below the base if no entry can match.
+    /// Returns the last index at which a log containing `limit` may match this one: the last entry whose index and term
+    /// do not exceed those of `limit`. The result is below the base if no entry can match.
     pub(crate) fn last_possible_match(&self, limit: LogPosition) -> Index {
         let Some(inside) = limit.index.checked_sub(self.base.index) else {
             return limit.index;
@@ -119,7 +119,7 @@ impl RaftLog {
         self.end_at(self.last().index) - self.base_end
     }
 
-    /// Frees space for `entry` by dropping entries up to `compactable`; returns whether it fits.
+    /// Frees space for `entry` by dropping entries up to `compactable`. Returns whether `entry` now fits.
     pub(crate) fn reserve(
         &mut self,
         entry: &RaftEntry,
@@ -254,7 +254,7 @@ pub enum EntryPayload {
     /// The first entry of a leader: once it is committed, so is everything before it.
     Noop,
     Data(Arc<[u8]>),
-    /// Takes effect as soon as it is appended, committed or not.
+    /// A new membership. It takes effect as soon as it is appended, even before it is committed.
     Members(Arc<Membership>),
 }
 
@@ -275,7 +275,7 @@ impl RaftEntry {
         }
     }
 
-    /// Encodes all but the entry's data, which it returns.
+    /// Encodes everything except the entry's data, and returns that data.
     pub(crate) fn emit_header(&self, out: &mut WireWriter<'_>) -> &[u8] {
         out.u64(self.term);
         match &self.payload {

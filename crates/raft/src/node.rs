@@ -24,7 +24,7 @@ use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
 use rayos_wal::Durable;
 
-/// Detecting a dead leader must not take longer than clients wait for a new one.
+/// Maximum election timeout. Detecting a dead leader must not take longer than clients wait for a new one.
 const TIMEOUT_MAX: Duration = Duration::from_secs(3);
 /// Round trips per timeout: an election takes several, and a candidate waits at least one.
 const ROUND_TRIPS: u64 = 6;
@@ -45,7 +45,7 @@ pub struct Raft {
     pub(crate) role: Role,
     /// When a follower or candidate starts the next election.
     pub(crate) election_deadline: Instant,
-    /// Until then, votes that would replace the leader are rejected.
+    /// Until this time, the node rejects vote requests that would replace the leader.
     pub(crate) lease_until: Instant,
     /// This node has learnt of its removal. It does not campaign until a leader contacts it.
     pub(crate) is_removed: bool,
@@ -112,8 +112,8 @@ impl RaftTiming {
         Duration::from_nanos(timeout + prng.below(timeout))
     }
 
-    /// Delay before a pre-vote is retried; short, as it takes one round trip and no write. A node that grants a
-    /// pre-vote defers its own campaign by as much.
+    /// Delay before a pre-vote is retried. It is short, because a pre-vote takes one round trip and no disk write. A
+    /// node that grants a pre-vote defers its own campaign by the same delay.
     pub(crate) fn retry_delay(&self, prng: &mut Prng) -> Duration {
         let min = self.timeout.as_nanos() / ROUND_TRIPS;
         Duration::from_nanos(min + prng.below(min))
@@ -126,7 +126,7 @@ impl RaftTiming {
 }
 
 impl Raft {
-    /// `recovery` must have replayed every record of the WAL.
+    /// Creates a node from `recovery`, which must have replayed every record of the WAL.
     pub fn new(
         recovery: RaftRecovery,
         start: RaftStartup,
@@ -365,7 +365,8 @@ impl Raft {
         records
     }
 
-    /// The caller must keep `uncommitted_bytes` below a quarter of the smallest limit of any member.
+    /// Sets the log's memory limit. The caller must keep `uncommitted_bytes` below a quarter of the smallest limit of
+    /// any member.
     pub const fn set_log_bytes_max(&mut self, bytes: usize) {
         self.settings.log_bytes_max = bytes;
     }
@@ -408,11 +409,11 @@ impl Raft {
 
 #[derive(Clone, Copy, Debug)]
 pub struct RaftConfig {
-    /// A follower campaigns after one to two times this long without leader contact; longer on slow networks
-    /// (`RaftTiming`). It is the same on all nodes.
+    /// A follower campaigns once it has not heard from the leader for one to two times this duration. `RaftTiming`
+    /// extends the wait on slow networks. The setting is the same on all nodes.
     pub election_timeout: Duration,
-    /// Serves reads without a heartbeat round. They are up to date only if no voter's clock jumps or runs more than 10%
-    /// faster than the leader's.
+    /// Whether reads are served without a heartbeat round. Such reads are up to date only if no voter's clock jumps or
+    /// runs more than 10% faster than the leader's.
     pub has_lease_reads: bool,
     /// Memory limit of the log; a snapshot is due at half of it.
     pub log_bytes_max: usize,
@@ -448,7 +449,7 @@ impl RaftConfig {
         (self.log_bytes_max / 2).saturating_sub(HEADERS_BYTES_MAX)
     }
 
-    /// Duration of the read lease; shorter than any voter's timeout, whatever it has measured.
+    /// Duration of the read lease. It is shorter than any voter's timeout, whatever round trips that voter measures.
     pub(crate) fn lease(&self) -> Duration {
         Duration::from_nanos(self.election_timeout.as_nanos() / 10 * 9)
     }

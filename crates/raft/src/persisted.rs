@@ -3,13 +3,13 @@
 use crate::Index;
 use rayos_wal::{Durable, Lsn};
 
-/// A durable value. Votes, acknowledgements and the leader's own copy count only as this type, which requires a
-/// `Durable` token or a report from a peer that had one.
+/// A value that is known to be durable. Votes, acknowledgements and the leader's own copy count only when wrapped in
+/// this type. Creating one requires a `Durable` token, or a report from a peer that had such a token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Persisted<T>(T);
 
 impl<T: Copy> Persisted<T> {
-    /// Returns `None` while a power cut could still lose `record`.
+    /// Marks `value` as durable. Returns `None` while a power cut could still lose `record`.
     pub fn prove(value: T, record: Lsn, durable: Durable) -> Option<Self> {
         durable.covers(record).then_some(Self(value))
     }

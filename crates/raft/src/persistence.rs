@@ -36,7 +36,7 @@ pub(crate) struct SnapshotSave {
     /// it.
     pub replaces_log: bool,
     started_at: Instant,
-    /// The first record, and the last so far.
+    /// The LSNs of the snapshot's first record and of the latest record written so far.
     records: Option<(Lsn, Lsn)>,
     pub chunks_written: u32,
     is_written: bool,
@@ -95,8 +95,8 @@ impl SnapshotSave {
 }
 
 impl Raft {
-    /// Passes pending records to `append` until it returns `None`. Messages that depend on them are held back until
-    /// `step` gets a token that covers them.
+    /// Passes pending records to `append` until it returns `None`. A message that depends on a record is held back
+    /// until `step` gets a token that covers the record.
     pub fn persist(&mut self, append: &mut AppendRecord<'_>) {
         let mut scratch = core::mem::take(&mut self.scratch);
         let mut write = |record: &RaftRecord| append(&record.emit_vectored(&mut scratch));
@@ -255,7 +255,7 @@ impl RaftRecord {
         *bytes = self.emit_vectored(bytes).concat();
     }
 
-    /// The encoded record in parts. Data is borrowed; only the fields around it are written, to `scratch`.
+    /// Returns the encoded record in parts. The data is borrowed, and the fields around it are written to `scratch`.
     pub(crate) fn emit_vectored<'a>(&'a self, scratch: &'a mut Vec<u8>) -> Vec<&'a [u8]> {
         let mut out = WireWriter::new(scratch, VERSION);
         let mut data_at = Vec::new();
@@ -394,12 +394,12 @@ impl RaftRecovery {
         }
     }
 
-    /// No record before this one is needed.
+    /// The LSN of the oldest record that is still needed.
     pub fn needed_from(&self) -> Lsn {
         self.needed_from.unwrap_or(Lsn(0))
     }
 
-    /// The disk's identity, unless the disk is empty.
+    /// The disk's identity, or `None` if the disk is empty.
     pub(crate) fn identity(&self) -> Option<u64> {
         Some(self.vote?.0)
     }

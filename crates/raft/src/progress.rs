@@ -31,11 +31,11 @@ pub(crate) struct PeerProgress {
 
 /// How a peer is sent entries. Unanswered messages to an active peer are resent with the next heartbeat.
 pub(crate) enum ProgressState {
-    /// One message at a time, until the point where the logs match is found.
+    /// Sends one message at a time, until the point where the logs match is found.
     Probe { is_waiting: bool },
-    /// Pipelined, without waiting for responses.
+    /// Sends entries in a pipeline, without waiting for responses.
     Replicate,
-    /// The entries that the peer needs have been compacted.
+    /// Sends a snapshot, because the entries that the peer needs have been compacted.
     Snapshot(SnapshotTransfer),
 }
 
@@ -77,7 +77,7 @@ impl PeerProgress {
         self.in_flight.len()
     }
 
-    /// Allows for the round trip, since a distant peer's acknowledgements are always old.
+    /// Whether the peer is active. Allows for the round trip, as a distant peer's acknowledgements are always old.
     pub(crate) fn is_active(&self, since: u64) -> bool {
         self.acked_stamp + self.round_trip_nanos() >= since
     }

@@ -1,8 +1,8 @@
 //! Linearisable reads without a log entry (ReadIndex).
 //!
-//! A read waits until a majority has acknowledged a heartbeat sent after its arrival, which proves that there was no
-//! later leader, and until the commit index of that time is applied (Raft, 6.4). Reads that arrive meanwhile share the
-//! next round.
+//! A read first waits until a majority has acknowledged a heartbeat sent after the read arrived, which proves that
+//! there was no later leader. It then waits until the commit index of that time is applied (Raft, 6.4). Reads that
+//! arrive meanwhile share the next round.
 
 use crate::node::{Raft, Role};
 use crate::{Index, RaftError, Term};

@@ -10,7 +10,7 @@ use rayos_base::time::Instant;
 /// The state at a log position, as opaque bytes in transfer-sized chunks.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RaftSnapshot {
-    /// The last entry that it contains.
+    /// The last entry that the snapshot contains.
     pub at: LogPosition,
     pub members: Arc<Membership>,
     pub chunks: Vec<Arc<[u8]>>,

@@ -41,7 +41,7 @@ pub enum RaftRole {
 pub struct RaftSnapshotStatus {
     pub at: LogPosition,
     pub bytes: usize,
-    /// Completion time and duration; `None` if an earlier boot wrote it.
+    /// When the snapshot was completed and how long it took, or `None` if an earlier boot wrote it.
     pub finished: Option<(Instant, Duration)>,
 }
 
@@ -65,7 +65,7 @@ pub struct RaftPeerStatus {
 pub enum ReplicationState {
     Probe,
     Replicate,
-    /// Chunks received and total.
+    /// The peer is receiving a snapshot. Holds the number of chunks received and the total number.
     Snapshot(u32, u32),
 }
 

@@ -17,9 +17,9 @@ const FRACTION_BITS: u32 = 64;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SchedulabilityTest {
-    /// Time per second used by the deadline band of a group (`None`: of the core).
+    /// The time per second that the deadline band of a group uses. `None` stands for the whole core.
     Utilization(Option<usize>),
-    /// Processor demand of that band: the time needed by all jobs due within a window.
+    /// The processor demand of a deadline band, which is the time needed by all jobs due within a window.
     Demand(Option<usize>),
     /// The worst response time of a task.
     Response(usize),
@@ -33,7 +33,7 @@ pub struct SchedulabilityCheck {
     /// The terms of a utilization, the windows that were tried, or the iterations of a response time.
     pub steps: Vec<Nanos>,
     pub blocking: Nanos,
-    /// `None` if the test did not converge.
+    /// The time needed, or `None` if the test did not converge.
     pub needed: Option<Nanos>,
     pub available: Nanos,
     /// Whether anything other than soft tasks depends on this check.

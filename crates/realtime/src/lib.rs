@@ -73,7 +73,7 @@ pub trait RealTimeCores: Sync {
     fn delete(&self, id: TaskId);
     /// Sets the tenant whose jobs the task runs.
     fn assign(&self, id: TaskId, tenant: Option<Tenant>);
-    /// `None` if a job has panicked, which ends the task's thread.
+    /// Returns a task's statistics, or `None` if one of its jobs has panicked and so ended its thread.
     fn statistics(&self, id: TaskId) -> Option<RealTimeStatistics>;
     fn take_miss(&self, core: usize) -> Option<DeadlineMiss>;
     /// Sets whether ordinary threads are excluded from a core, which must not be core 0.

@@ -1,7 +1,7 @@
 //! Per-core schedule: which task runs, which is charged, and for how long.
 //!
-//! A task that waits for a lock or a reply keeps its rank. When it is chosen, the holder or the service runs instead.
-//! This is priority inheritance, for deadlines as well as for fixed priorities.
+//! A task that waits for a lock or a reply keeps its rank. When that task is chosen, the lock holder or the service
+//! runs in its place. This is priority inheritance, for deadlines as well as for fixed priorities.
 //!
 //! Limits: `CORE_TASKS_MAX` tasks; a decision takes time in proportion to their number, and allocates nothing.
 //! Invariant: a resource has at most one holder, and goes only to the most urgent task of the core.
@@ -20,7 +20,7 @@ const _: () = assert!(CORE_TASKS_MAX < u64::BITS as usize);
 /// The current user of the core.
 #[derive(Clone, Copy, Default)]
 enum Running {
-    /// The control loop, or idle.
+    /// The core runs the control loop, or is idle.
     #[default]
     Unmetered,
     Workers,
@@ -43,7 +43,7 @@ pub struct Schedule {
     /// Virtual time (`pass`) of the most recently scheduled task or workers in the share band.
     share_clock: u64,
     workers_pass: u64,
-    /// New tasks start no earlier, because a removed task may have used its budget in advance.
+    /// The earliest start time for new tasks. A removed task may have used its budget in advance.
     free_at: Nanos,
     /// No task can run before this time, so switches between ordinary threads skip the task scan.
     idle_until: Nanos,
@@ -241,7 +241,7 @@ impl Schedule {
             .find(|it| it.spec.resource == Some(resource) && it.claim >= Claim::Held)
     }
 
-    /// The task that this one works for: itself, or for a service the sender of its message.
+    /// The task on whose behalf this task runs. That is the task itself or, for a service, the message's sender.
     fn client(&self, index: usize) -> Option<&Task> {
         match self.task(index)? {
             task if task.spec.work != RealTimeWork::Service => Some(task),
@@ -260,13 +260,13 @@ impl Schedule {
         task.maybe_begin(now).then_some(task.spec)
     }
 
-    /// The processor time of the job so far; `None` if it was dropped.
+    /// The processor time that the job has used so far, or `None` if the job was dropped.
     pub fn cpu_time(&self, index: usize, now: Nanos) -> Option<Nanos> {
         let job = self.client(index)?.job.filter(|job| job.is_begun)?;
         Some(job.used + now.saturating_sub(self.charged_until))
     }
 
-    /// Ends the job. The task runs again when it has the next one.
+    /// Ends the current job. The task runs again when it has its next job.
     pub fn finish(&mut self, index: usize, now: Nanos) {
         self.charge(now);
         self.running = Running::Unmetered;
@@ -296,7 +296,7 @@ impl Schedule {
         Some(sender.message)
     }
 
-    /// Unlocks, or answers the message.
+    /// Releases the task's lock or, for a service, answers the current message.
     pub fn release(&mut self, index: usize) {
         let client = self.client(index).map(|it| it.index);
         if let Some(client) = client.and_then(|it| self.task_mut(it)) {

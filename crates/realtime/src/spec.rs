@@ -4,10 +4,10 @@
 pub type Nanos = u64;
 
 pub const NEVER: Nanos = Nanos::MAX;
-/// Shorter budgets would be consumed by interrupts and switches.
+/// The smallest budget. A shorter one would be used up by interrupts and context switches.
 pub(crate) const BUDGET_MIN: Nanos = 20_000;
 pub const PERIOD_MIN: Nanos = 100_000;
-/// The product of two such times fits 64 bits.
+/// The longest period. The product of two such durations fits in 64 bits.
 pub const PERIOD_MAX: Nanos = 1_000_000_000;
 pub const PRIORITY_MAX: u8 = 99;
 /// The default weight, and that of all ordinary workers of a core together.
@@ -92,7 +92,7 @@ named_enum! {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RealTimeWork {
-    /// A job in each period.
+    /// The task runs one job in each period.
     Periodic,
     /// The jobs of a tenant, such as slices of containers and virtual processors.
     Tenant,
@@ -118,13 +118,13 @@ pub struct RealTimeSpec {
     /// Processor time per period, including timer interrupts and switches.
     pub budget: Nanos,
     pub period: Nanos,
-    /// From the start of the period.
+    /// The deadline, measured from the start of the period.
     pub deadline: Nanos,
     /// How long a periodic job computes.
     pub run: Nanos,
     pub priority: u8,
     pub weight: u64,
-    /// The index of its group.
+    /// The index of the task's group.
     pub group: Option<usize>,
     /// A task uses at most one resource, which rules out deadlocks.
     pub resource: Option<Resource>,

@@ -10,30 +10,30 @@ use rayos_base::fixed::{Queue, Vec};
 use rayos_base::histogram::Histogram;
 use rayos_base::time::Duration;
 
-/// Laxity is compared in these steps, or equal tasks would switch all the time.
+/// Laxity is compared in steps of this size. Otherwise, tasks with equal laxity would switch constantly.
 const LAXITY_STEP: Nanos = 500_000;
 /// Maximum pending refills of a sporadic server. Further refills are merged into the last one, delaying it.
 const REFILLS_MAX: usize = 8;
 
 /// Deadline misses not yet collected; further ones are only counted.
 pub(crate) type Misses = Queue<DeadlineMiss, { MISSES_PER_TASK * CORE_TASKS_MAX }>;
-/// Prevents a task that constantly misses deadlines from crowding out other tasks' reports.
+/// Maximum queued misses per task, so that one task's constant misses cannot crowd out those of others.
 const MISSES_PER_TASK: usize = 2;
 /// Pseudo task index for time in which no task ran.
 pub(crate) const NO_TASK: usize = CORE_TASKS_MAX;
 
 #[derive(Clone, Debug, Default)]
 pub struct RealTimeStatistics {
-    /// Finished jobs; for a tenant's task, wake-ups.
+    /// The number of finished jobs or, for a tenant's task, the number of wake-ups.
     pub jobs: u64,
-    /// Includes periods that were skipped because of a late job.
+    /// The number of missed deadlines, including periods that were skipped because of a late job.
     pub misses: u64,
     /// How often the budget ran out.
     pub throttled: u64,
     pub ran: Nanos,
-    /// From the release of a job to its end.
+    /// The longest time from the release of a job to its end.
     pub response_max: Option<Nanos>,
-    /// From the release of a job to its start.
+    /// The time from the release of each job to its start.
     pub latency: Histogram,
 }
 
@@ -63,13 +63,13 @@ pub(crate) enum Claim {
     None,
     Wanted,
     Held,
-    /// The service has taken its message.
+    /// The service has received the task's message.
     Received,
 }
 
 pub struct Task {
     pub spec: RealTimeSpec,
-    /// The slot of its thread; a group has none.
+    /// The slot of the task's thread, or `None` for a group.
     pub slot: Option<usize>,
     pub statistics: RealTimeStatistics,
     pub(crate) index: usize,
@@ -82,13 +82,13 @@ pub struct Task {
     pub(crate) woke_at: Option<Nanos>,
     pub(crate) claim: Claim,
     pub(crate) message: u64,
-    /// As of the last decision.
+    /// The task's rank as of the last scheduling decision.
     pub(crate) rank: Rank,
     /// Virtual time for proportional-share scheduling: run time divided by weight.
     pub(crate) pass: u64,
     /// How long each task ran while this one waited.
     delays: [Nanos; NO_TASK + 1],
-    /// The entries of `delays` that are valid; clearing them all would delay each release.
+    /// A bitmap of the valid entries of `delays`. Clearing the whole array instead would delay each release.
     delayers: u64,
 }
 
@@ -121,7 +121,7 @@ impl Task {
         }
     }
 
-    /// Handles what is due and sets the rank. Returns the time of its next event.
+    /// Handles the events that are due and updates the rank. Returns the time of the task's next event.
     #[inline]
     pub(crate) fn update(&mut self, now: Nanos, share_clock: u64, misses: &mut Misses) -> Nanos {
         if self.due() <= now {
@@ -287,13 +287,13 @@ pub(crate) struct Budget {
     debt: Nanos,
     /// Time spent since the last refill was queued.
     spent: Nanos,
-    /// Times and amounts, the earliest first.
+    /// The time and amount of each pending refill, earliest first.
     refills: Vec<(Nanos, Nanos), REFILLS_MAX>,
     is_active: bool,
 }
 
 impl Budget {
-    /// Empty until `start`.
+    /// Creates a budget that stays empty until `start`.
     pub(crate) fn new(spec: &RealTimeSpec, start: Nanos) -> Self {
         let mut budget = Self {
             deadline: start,
@@ -348,7 +348,8 @@ impl Budget {
         }
     }
 
-    /// Abeni and Buttazzo (1998), with hard reservations: an empty server waits for its deadline.
+    /// Runs a constant-bandwidth server (Abeni and Buttazzo, 1998). Reservations are hard, so a server that has used up
+    /// its budget waits for its deadline.
     fn serve_bandwidth(&mut self, spec: &RealTimeSpec, woke: Option<Nanos>, now: Nanos) -> Nanos {
         let is_too_dense =
             |at: &Nanos| self.left * spec.period >= self.deadline.saturating_sub(*at) * spec.budget;
@@ -368,7 +369,8 @@ impl Budget {
         self.deadline
     }
 
-    /// Stanovich and others (2010): refills merge only at a wake-up, so none comes back early as it can in POSIX.
+    /// Runs a sporadic server (Stanovich and others, 2010). Refills merge only at a wake-up, so budget is never
+    /// replenished early, as it can be in POSIX.
     fn serve_sporadic(&mut self, spec: &RealTimeSpec, woke: Option<Nanos>, now: Nanos) -> Nanos {
         if let Some(at) = woke {
             self.deadline = at + spec.period;

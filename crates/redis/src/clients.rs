@@ -74,7 +74,7 @@ pub struct RedisClients {
     ready: Vec<ClientId>,
     /// Subscribers that have missed a message.
     overflowed: BTreeSet<ClientId>,
-    /// The work that each pattern may take for the current entry; set by its first message.
+    /// The work that matching each pattern may take during the current entry. The entry's first message sets it.
     pattern_work_max: Option<usize>,
     /// Units of work that the store has done on this node.
     pub work: usize,
@@ -178,8 +178,8 @@ impl RedisClients {
 
     /// Queues a message. Returns the number of receivers on this node.
     ///
-    /// Subscriptions differ between nodes, so they must not fail the command. Instead, all patterns get an equal share
-    /// of work for each entry, and the subscribers of a pattern that exceeds it are disconnected.
+    /// Subscriptions differ between nodes, so they must not make the command fail. Instead, all patterns get an equal
+    /// share of work for each entry. If a pattern exceeds its share, its subscribers are disconnected.
     pub(crate) fn publish(&mut self, channel: &[u8], payload: &[u8]) -> usize {
         let share = STORE_WORK_BASE / self.patterns.0.len().max(1);
         let work_max = *self.pattern_work_max.get_or_insert(share);

@@ -15,7 +15,7 @@
 //! The dispatcher charges every command for its arguments, its reply and the data that it adds. A handler that does
 //! more than that calls `Budget::charge` before it changes anything.
 //!
-//! These numbers decide what an entry does. Changing one needs a new entry version.
+//! These constants affect the result of applying an entry, so changing one requires a new entry version.
 
 use crate::arguments::{Arguments, PREFIX_BYTES, push_arg};
 use crate::error::RedisError;
@@ -66,7 +66,7 @@ pub(crate) const BYTE_WORK: usize = 8;
 pub(crate) const VISIT_WORK: usize = 8;
 /// Work to look up or insert members in a tree, per byte of their quota size.
 pub(crate) const TREE_WORK: usize = 4;
-/// Any argument may be a key or a member to look up.
+/// Work charged for each argument, since any argument may be a key or a member that has to be looked up.
 const ARGUMENT_WORK: usize = 256;
 
 /// Whether `entry` is a system entry, or a part of one.
@@ -171,7 +171,7 @@ pub struct StoreEntry<'a> {
 }
 
 impl<'a> StoreEntry<'a> {
-    /// The watched keys and those of the commands.
+    /// The watched keys and the keys that the commands use.
     pub(crate) fn keys(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
         self.watched
             .step_by(2)
@@ -264,7 +264,8 @@ impl EntryBuilder {
         Self::with(protocol, TRANSACTION, database, watched)
     }
 
-    /// The request is framed as a command without a name, so it has no keys that a shard could lock or move.
+    /// Builds a system entry. The request is framed as a command without a name, so it has no keys that a shard could
+    /// lock or move.
     pub fn system(request: &SystemRequest) -> Self {
         let mut builder = Self::with(RespVersion::Resp2, SYSTEM, 0, &[]);
         // Writing to a vector does not fail.
@@ -519,7 +520,7 @@ impl Budget {
         }
     }
 
-    /// Allows four passes over all data, so that linear commands work on large values.
+    /// Creates an entry's budget. It allows four passes over all data, so that linear commands work on large values.
     pub(crate) fn for_entry(version: u8, data_bytes: u64) -> Self {
         Self::new(match version {
             BOUNDED_VERSION.. => {
@@ -551,7 +552,7 @@ impl Budget {
         self.check(work).map(|()| self.record(work))
     }
 
-    /// Charges for work that is already done, which can fail only later commands.
+    /// Charges for work that is already done. If this exhausts the budget, only later commands fail.
     pub(crate) fn record(&self, work: usize) {
         self.spent
             .set(self.limit.min(self.spent().saturating_add(work)));
@@ -568,7 +569,7 @@ pub(crate) fn request_work(args: Arguments<'_>) -> usize {
     ARGUMENT_WORK * args.len() + BYTE_WORK * args.size()
 }
 
-/// Estimates the bytes that the arguments take once they are stored. Short ones take far more than their length.
+/// Estimates the memory that the arguments use once stored. A short argument uses far more than its length.
 pub(crate) fn stored_bytes(args: Arguments<'_>) -> u64 {
     /// Half of the per-key overhead, since a key and its value are two arguments. Collection elements have less
     /// overhead.

@@ -28,7 +28,7 @@ pub enum RedisError {
     /// The reply would be longer than `STORE_REPLY_BYTES_MAX`.
     #[error("ERR the reply is too long; ask for less at once, for example with SCAN")]
     LongReply,
-    /// There is no memory for the reply, because clients have not fetched theirs.
+    /// There is no memory for the reply, because clients have not read their earlier replies.
     #[error("OOM clients hold the memory for replies; try again, or ask for less at once")]
     NoReplyMemory,
     #[error("ERR string exceeds maximum allowed size (proto-max-bulk-len)")]

@@ -21,7 +21,8 @@ pub const fn check(pattern: &[u8]) -> Result<(), RedisError> {
 /// Work for each byte of the pattern that is compared.
 const STEP_WORK: usize = 4;
 
-/// Whether `text` matches `pattern`. Takes up to the product of their lengths in steps, each charged to `budget`.
+/// Whether `text` matches `pattern`. Each step is charged to `budget`, and the number of steps is at most the product
+/// of the two lengths.
 pub fn is_match(mut pattern: &[u8], mut text: &[u8], budget: &Budget) -> Result<bool, RedisError> {
     // Backtracking point: the pattern after the last star, and the text last tried against it.
     let mut retry = None;

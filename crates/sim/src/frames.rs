@@ -12,7 +12,7 @@ const SIZES: [usize; 2] = [10 * 1024, 68 * 1024];
 
 static FREE: [Mutex<Vec<&'static mut [u8]>>; 2] = [const { Mutex::new(Vec::new()) }; 2];
 
-/// A frame of `bytes`; `None` for more than any device takes.
+/// Takes a frame of `bytes` from the pool. Returns `None` if that is more than any device accepts.
 pub fn take(bytes: usize) -> Option<Frame> {
     let class = SIZES.iter().position(|size| FRAME_START + bytes <= *size)?;
     let mut free = FREE[class].lock().unwrap_or_else(PoisonError::into_inner);

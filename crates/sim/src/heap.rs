@@ -62,7 +62,7 @@ impl Heap {
         self.0.peak_bytes.swap(self.used_bytes(), Relaxed)
     }
 
-    /// Returns `None` if there is no limit.
+    /// The number of bytes left below the limit, or `None` if there is no limit.
     pub fn free_bytes(self) -> Option<usize> {
         let limit = self.0.limit_bytes.load(Relaxed);
         (limit != UNLIMITED).then(|| limit.saturating_sub(self.used_bytes()))
@@ -73,7 +73,8 @@ impl Heap {
         self.0.limit_bytes.store(self.used_bytes() + bytes, Relaxed);
     }
 
-    /// Makes the heap look full to one in `one_in` of the kernel's fallible allocations and admission checks; 0 is never.
+    /// Makes the heap look full to one in `one_in` of the kernel's fallible allocations and admission checks. A value
+    /// of 0 disables this.
     pub fn inject_failures(self, one_in: u64) {
         self.0.failure_one_in.store(one_in, Relaxed);
     }
@@ -106,7 +107,7 @@ impl Heap {
     }
 }
 
-/// Runs `body` without charging any heap. Simulated devices use it for what would be on-device memory in real hardware.
+/// Runs `body` without charging any heap. Simulated devices use this for memory that real hardware has on board.
 pub(crate) fn uncharged<R>(body: impl FnOnce() -> R) -> R {
     with_current(None, body)
 }

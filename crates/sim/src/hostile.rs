@@ -32,7 +32,7 @@ const ALL: &[(&str, &str, &str)] = &[
     ("signature", "(call_indirect (param i32) (i32.const 0) (i32.const 0))", "type mismatch"),
     ("table", "(loop (br_if 0 (i32.gt_s (table.grow (ref.null func) (i32.const 9000)) (i32.const 0)))) (call $exit (table.size))", "exit code 99002"),
     ("recursion", "(call $main)", "call stack exhausted"),
-    // The kernel's functions run on what the program has left of its stack.
+    // Kernel functions run on the part of the program's stack that is still free.
     ("deep-calls", "(drop (call $random (i32.const 0) (i32.const 0))) (call $main)", "call stack exhausted"),
     ("bad-list", "(call $exit (call $write (i32.const 1) (i32.const -4) (i32.const -1) (i32.const 0)))", "exit code 21"),
     ("bad-length", "(call $exit (call $random (i32.const 8) (i32.const -1)))", "exit code 21"),
@@ -55,7 +55,7 @@ pub fn all() -> impl Iterator<Item = HostileProgram> {
     })
 }
 
-/// A program whose entry has this body.
+/// Builds a program whose entry function has this body.
 pub fn module(body: &str) -> Vec<u8> {
     wat::parse_str(FRAME.replace("BODY", body)).unwrap_or_else(|error| panic!("{error}"))
 }
@@ -75,7 +75,7 @@ pub fn mutants() -> impl Iterator<Item = Vec<u8>> {
     })
 }
 
-/// Mostly small changes: they pass validation far more often than random bytes do.
+/// Mutates a program. Most changes are small, as those pass validation far more often than random bytes do.
 fn mutate(bytes: &mut Vec<u8>, prng: &mut Prng) {
     for _ in 0..=prng.below(4) / 3 {
         let mut offset = || 8 + prng.below(bytes.len() as u64 - 8) as usize;

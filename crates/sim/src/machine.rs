@@ -58,7 +58,7 @@ pub struct Settings {
     pub segments: Vec<Segment>,
     /// A simulated TPM; `None` for a machine without one.
     pub tpm: Option<TpmSettings>,
-    /// At most `DISKS_MAX`.
+    /// The machine's disks, at most `DISKS_MAX`.
     pub disks: Vec<DiskSettings>,
 }
 
@@ -74,7 +74,7 @@ impl Settings {
         }
     }
 
-    /// The nodes that found a cluster together; `settings` apply to each.
+    /// The settings of nodes that bootstrap a cluster together. `settings` applies to each node.
     pub fn founders(lan: &Segment, nodes: usize, settings: &str) -> Vec<Self> {
         let key = "scenario-key-0123456789abcdef0123";
         let settings = format!("cluster-key={key} founders={nodes} {settings}");
@@ -102,7 +102,7 @@ impl Default for Settings {
 }
 
 pub struct SimMachine {
-    /// Changes take effect at the next boot.
+    /// The machine's settings. Changes take effect at the next boot.
     pub settings: Settings,
     now: Instant,
     /// A copy of `now` for jobs on other cores.
@@ -211,13 +211,13 @@ impl SimMachine {
     }
 }
 
-/// Seeded separately, so that adding a TPM does not change the machine's random numbers.
+/// Creates the TPM. It has its own seed, so that adding one does not change the machine's random numbers.
 fn tpm(settings: &Settings) -> Option<SimTpm> {
     let own = settings.tpm.clone()?;
     Some(SimTpm::new(own, !settings.seed))
 }
 
-/// Disk faults are seeded separately too.
+/// Creates the disks. Like the TPM, their faults are seeded separately.
 fn disks(settings: &Settings) -> Vec<SimDisk> {
     let disks = settings.disks.iter().enumerate();
     let seed = |index| settings.seed.rotate_left(8) ^ (index as u64 + 1);

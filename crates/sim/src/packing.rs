@@ -45,7 +45,8 @@ pub fn compare() -> Report {
     pack(&WORKLOADS.map(|(name, sizes)| (name, runs(sizes))))
 }
 
-/// Each line has CPU and memory as fractions of a node, such as `0.125,0.03`. Each 512 lines are one cluster.
+/// Replays a trace. Each line gives CPU and memory as fractions of a node, such as `0.125,0.03`. Every 512 lines make
+/// up one cluster.
 pub fn replay(text: &str) -> Result<Report, String> {
     let share = |word: &str, whole: u64| {
         let share = word

@@ -4,7 +4,7 @@ macro_rules! programs {
     ($($name:literal)+) => { &[$( ($name, include_str!(concat!("../programs/", $name, ".wat"))) ),+] };
 }
 
-/// Their names and texts.
+/// The name and source text of each program.
 pub const ALL: &[(&str, &str)] = programs!["bulk" "cgi" "check" "count" "deep" "dial" "hello" "hoard" "pulse" "random" "secret" "sleep" "spin" "trap" "visits" "web"];
 
 pub fn compile(name: &str) -> Result<Vec<u8>, String> {

@@ -41,7 +41,7 @@ impl TextScreen {
         }
     }
 
-    /// All rows, each without blanks at its end, and without empty rows at the end.
+    /// The text of the screen, without trailing blanks on each row and without trailing empty rows.
     pub fn text(&self) -> String {
         let rows = self.rows.iter().map(|row| row.iter().collect::<String>());
         let text: Vec<String> = rows.map(|row| row.trim_end().to_string()).collect();
@@ -114,9 +114,9 @@ impl TextScreen {
                 self.go_to_row(0);
                 self.column = 0;
             }
-            // The size query, which is not answered, and bracketed paste mode.
+            // Ignore the size query and bracketed paste mode.
             "7" | "[999;999H" | "[6n" | "8" | "[?2004h" | "[?2004l" => {}
-            // Reverse colours, and plain ones.
+            // Ignore switches between reverse and normal colours.
             "[7m" | "[m" => {}
             _ if self.move_cursor(sequence).is_some() => {}
             _ => {
@@ -128,7 +128,7 @@ impl TextScreen {
         }
     }
 
-    /// `[COLUMN G` and `[ROW;COLUMN H`, from 1.
+    /// Handles the sequences `[COLUMN G` and `[ROW;COLUMN H`. Rows and columns count from 1.
     fn move_cursor(&mut self, sequence: &str) -> Option<()> {
         let (numbers, last) = sequence.strip_prefix('[')?.split_at(sequence.len() - 2);
         let position: (usize, usize) = match (last, numbers.split_once(';')) {

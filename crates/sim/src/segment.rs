@@ -141,7 +141,7 @@ impl Segment {
         self.lock().cuts.clear();
     }
 
-    /// Takes a port's device away, or puts it back.
+    /// Plugs in or unplugs a port's device.
     pub fn set_plugged(&self, index: usize, is_plugged: bool) {
         let mut wire = self.lock();
         wire.ports[index].is_plugged = is_plugged;

@@ -123,7 +123,7 @@ impl World {
         self.nodes[node].paused_until = self.now + span;
     }
 
-    /// Cuts a node's power: its memory is lost, and any unflushed write may be.
+    /// Cuts a node's power. Its memory is lost, and any unflushed write may also be lost.
     pub fn crash(&mut self, node: usize) {
         self.nodes[node].is_off = true;
         let machine = self.machine(node);

@@ -216,7 +216,7 @@ impl Testbed {
         )
     }
 
-    /// Takes or returns memory until the kernel has `bytes` to spare. It never takes what the kernel has reserved.
+    /// Takes or returns memory until the kernel has `bytes` to spare. Never takes memory that the kernel reserved.
     fn leave_spare(&mut self, bytes: usize) {
         self.heap.inject_failures(0);
         let free = self.heap.free_bytes().unwrap() + self.taken_bytes;
@@ -310,7 +310,7 @@ impl Testbed {
 struct Client<'a> {
     socket: SocketHandle,
     unsent: &'a [u8],
-    /// `None` if the client does not read.
+    /// The bytes received so far, or `None` if the client does not read.
     received: Option<Vec<u8>>,
 }
 

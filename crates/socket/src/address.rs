@@ -4,7 +4,7 @@ use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use serde::{Deserialize, Serialize};
 use smoltcp::wire::EthernetAddress;
 
-/// All hosts on a link.
+/// The multicast group of all hosts on a link.
 pub const ALL_SYSTEMS: Ipv4Addr = Ipv4Addr::new(224, 0, 0, 1);
 pub const MDNS_GROUP: Ipv4Addr = Ipv4Addr::new(224, 0, 0, 251);
 pub const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
@@ -18,7 +18,7 @@ pub struct Prefix {
 }
 
 impl Prefix {
-    /// Clamps `length` to the maximum of the address family.
+    /// Creates a prefix, clamping `length` to the maximum of the address family.
     #[inline]
     pub const fn new(address: IpAddr, length: u8) -> Self {
         let longest = match address {
@@ -76,7 +76,7 @@ impl core::fmt::Display for Prefix {
     }
 }
 
-/// Rejects multicast, unspecified, loopback and reserved addresses.
+/// Whether a packet may come from `address`. Multicast, unspecified, loopback and reserved addresses are invalid.
 pub fn is_valid_source(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(address) => {

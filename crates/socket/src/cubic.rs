@@ -8,7 +8,8 @@ use rayos_base::time::{Duration, Instant};
 
 /// Initial window in segments (RFC 6928).
 const INITIAL_SEGMENTS: usize = 10;
-/// Longer than any epoch that ends in a loss; keeps the cube well within 128 bits.
+/// Cap on the time since an epoch began. It is longer than any epoch that ends in a loss, and keeps the cube well
+/// within 128 bits.
 const EPOCH_MS_MAX: u64 = 1 << 22;
 
 /// A period of growth along one cubic curve.
@@ -26,7 +27,7 @@ pub struct Cubic {
     window: usize,
     threshold: Option<usize>,
     window_max: usize,
-    /// The window at the last loss; above it the Reno estimate grows faster.
+    /// The congestion window at the last loss. Above this size, the Reno estimate grows faster.
     window_prior: usize,
     epoch: Option<Epoch>,
     /// Growth of less than a byte that is carried over, multiplied by the window.
@@ -83,7 +84,7 @@ impl Cubic {
         }
     }
 
-    /// Grows the window for `bytes` acknowledged while the sender was limited by it.
+    /// Grows the window for `bytes` that were acknowledged while the window was limiting the sender.
     pub fn on_acknowledged(
         &mut self,
         now: Instant,
@@ -144,7 +145,7 @@ impl Cubic {
     fn avoid_congestion(&mut self, now: Instant, bytes: usize, mss: usize, round_trip: Duration) {
         let mut epoch = self.epoch.unwrap_or_else(|| self.begin_epoch(now, mss));
         let (window, bytes_wide) = (self.window as u64, bytes as u64);
-        // 3 * (1 - beta) / (1 + beta) = 0.529 segments per round trip; 1 from `window_prior` on.
+        // Grow by 3 * (1 - beta) / (1 + beta) = 0.529 segments per round trip, or by 1 from `window_prior` on.
         let alpha = match epoch.reno_millibytes / 1000 < self.window_prior as u64 {
             true => 529,
             false => 1000,
@@ -237,7 +238,7 @@ mod tests {
         cubic.set_window(100 * SEGMENT);
         cubic.on_loss(SEGMENT);
         cubic.set_window(70 * SEGMENT);
-        // Long enough that Reno is slower.
+        // With a round trip this long, Reno grows more slowly than the cubic curve.
         let round_trip = Duration::from_millis(200);
         // K = cbrt(100 * 0.3 / 0.4) = 4.217 s
         for round in 0..21 {
@@ -245,7 +246,7 @@ mod tests {
             assert!(cubic.window() <= 101 * SEGMENT);
         }
         assert!(cubic.window() >= 99 * SEGMENT, "{}", cubic.window());
-        // 4 s beyond K: 0.4 * 64 segments more.
+        // At 4 s beyond K, the window has grown by another 0.4 * 64 segments.
         for round in 21..41 {
             run_round(&mut cubic, at(200 * round), round_trip);
         }

@@ -10,7 +10,7 @@ pub trait DatagramSockets {
     /// Opens a socket on a random port; `None` if all sockets are in use.
     fn open(&mut self) -> Option<SocketId>;
 
-    /// Returns whether the datagram was accepted; a later attempt may succeed.
+    /// Sends a datagram, and returns whether the socket accepted it. If not, a later attempt may succeed.
     fn send(&mut self, socket: SocketId, to: Endpoint, payload: &[u8]) -> bool;
 
     /// Whether address resolution for the next hop is under way. Only the latest datagram is queued

@@ -9,7 +9,7 @@ pub struct ClientKey(u64);
 impl ClientKey {
     pub fn of(address: IpAddr) -> Self {
         match address.to_canonical() {
-            // A multicast prefix, so it cannot collide with an IPv6 host.
+            // IPv4 keys use a multicast prefix, so they cannot collide with the key of an IPv6 host.
             IpAddr::V4(address) => Self(0xffff_ffff << 32 | u64::from(address.to_bits())),
             IpAddr::V6(address) => Self((address.to_bits() >> 64) as u64),
         }

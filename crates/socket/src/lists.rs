@@ -40,7 +40,7 @@ struct Link {
 pub struct Links(Vec<Link>);
 
 impl Links {
-    /// Memory is touched when a member first needs it.
+    /// Creates a table of links for `members` members. Its memory is not touched until a member needs it.
     pub fn new(members: usize) -> Self {
         Self(Vec::with_capacity(members))
     }
@@ -64,7 +64,7 @@ impl Links {
         list.count += 1;
     }
 
-    /// `member` must be in `list`.
+    /// Removes `member`, which must be in `list`.
     #[inline]
     pub fn remove(&mut self, list: &mut List, member: u16) {
         let Link { previous, next } = self.0[usize::from(member)];

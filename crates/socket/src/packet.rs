@@ -47,12 +47,12 @@ pub struct PacketFacts {
     pub destination: IpAddr,
     /// The IP protocol number: 6 is TCP, 17 UDP, 1 and 58 are ICMP.
     pub protocol: u8,
-    /// TCP or UDP ports. For ICMP echo, both hold the identifier; otherwise 0.
+    /// The TCP or UDP ports. For ICMP echo, both fields hold the identifier. For other packets, both are 0.
     pub source_port: u16,
     pub destination_port: u16,
-    /// The flags of a TCP segment as in its header; 0 for others.
+    /// The flags from a TCP segment's header, or 0 for other packets.
     pub tcp_flags: u8,
-    /// The type of an ICMP message; 0 for others.
+    /// The type of an ICMP message, or 0 for other packets.
     pub icmp_type: u8,
     /// The packet quoted in an ICMP error.
     pub quoted: Option<QuotedPacket>,
@@ -66,7 +66,7 @@ pub struct QuotedPacket {
     pub source: IpAddr,
     pub destination: IpAddr,
     pub protocol: u8,
-    /// As in `PacketFacts`.
+    /// The ports, with the same meaning as in `PacketFacts`.
     pub source_port: u16,
     pub destination_port: u16,
 }

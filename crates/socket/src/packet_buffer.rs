@@ -142,7 +142,7 @@ pub struct PacketPools {
 }
 
 impl PacketPools {
-    /// The smallest frame that is large enough.
+    /// Takes the smallest buffer that can hold a frame of `length` bytes.
     pub fn take(&mut self, length: usize) -> Option<PacketBuffer> {
         match length <= self.short.frame_bytes {
             true => self.short.take(length),

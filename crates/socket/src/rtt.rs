@@ -4,7 +4,7 @@ use rayos_base::time::{Duration, Instant};
 
 /// The RTO before the first sample (section 2.1).
 const INITIAL_RTO: Duration = Duration::from_secs(1);
-/// A shorter RTO would mistake delayed ACKs for losses.
+/// The minimum RTO. With a shorter one, delayed ACKs would be mistaken for losses.
 const RTO_MIN: Duration = Duration::from_millis(200);
 pub const RTO_MAX: Duration = Duration::from_secs(120);
 /// The minimum RTT is taken over the last two windows of this length.
@@ -101,7 +101,7 @@ mod tests {
         let mut round_trip = RttEstimator::default();
         assert_eq!(round_trip.rto(), Duration::from_secs(1));
         round_trip.add_sample(Instant::ZERO, Duration::from_millis(800));
-        // 800 + 4 * 400. Later samples weigh 1/4 in the variation and 1/8 in the mean.
+        // The RTO is 800 + 4 * 400 ms. Later samples weigh 1/4 in the variation and 1/8 in the mean.
         assert_eq!(round_trip.rto(), Duration::from_millis(2_400));
         round_trip.add_sample(Instant::ZERO, Duration::from_millis(400));
         assert_eq!(round_trip.smoothed(), Some(Duration::from_millis(750)));

@@ -25,7 +25,7 @@ pub enum Algorithm {
 
 #[derive(Default)]
 pub enum Cipher {
-    /// Until the first key exchange has ended.
+    /// No encryption. This is used until the first key exchange has ended.
     #[default]
     None,
     /// The keys for the payload and for the length.

@@ -28,7 +28,7 @@ pub const CIPHERS: [(&str, Algorithm); 2] = [
     ("chacha20-poly1305@openssh.com", Algorithm::ChaCha),
     ("aes256-gcm@openssh.com", Algorithm::Aes),
 ];
-/// Never used, as both ciphers are AEADs, but some clients require a common MAC.
+/// The advertised MAC. It is never used, as both ciphers are AEADs, but some clients require a common MAC.
 const MAC: &str = "hmac-sha2-256-etm@openssh.com";
 
 /// The server's KEXINIT.
@@ -50,7 +50,7 @@ pub fn kexinit(cookie: &[u8]) -> Writer {
 #[derive(Clone, Copy)]
 pub struct Negotiated {
     method: Method,
-    /// Client to server, then server to client.
+    /// The cipher for each direction: client to server, then server to client.
     ciphers: [Algorithm; 2],
     pub is_strict: bool,
     pub supports_ext_info: bool,
@@ -102,14 +102,14 @@ pub struct KexInput {
     pub transcript: Sha256,
     pub share: Vec<u8>,
     pub session_id: Option<Hash>,
-    /// For X25519, and for ML-KEM.
+    /// Random bytes for X25519 and for ML-KEM.
     pub random: [[u8; 32]; 2],
 }
 
 pub struct KexOutput {
     pub reply: Writer,
     pub session_id: Hash,
-    /// Client to server, then server to client.
+    /// The cipher for each direction: client to server, then server to client.
     pub ciphers: [Cipher; 2],
 }
 

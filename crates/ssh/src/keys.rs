@@ -18,9 +18,9 @@ const ECDSA: &str = "ecdsa-sha2-nistp256";
 const RSA: &str = "ssh-rsa";
 /// Accepted signature algorithms. `ssh-rsa` is excluded because it uses SHA-1.
 pub const SIGNATURES: [&str; 4] = [ED25519, ECDSA, "rsa-sha2-512", "rsa-sha2-256"];
-/// Shorter keys are weak, and longer ones would keep a core busy.
+/// Accepted RSA key sizes. Shorter keys are weak, and longer ones would keep a core busy.
 const RSA_BITS: RangeInclusive<usize> = 2048..=4096;
-/// Large enough for an 8192-bit RSA key, so that such a key is rejected for the right reason.
+/// Maximum size of an encoded key. An 8192-bit RSA key fits, so that it is rejected for the right reason.
 const KEY_BYTES_MAX: usize = 1100;
 const NOT_A_KEY: &str = "not a public key or a SHA256: fingerprint";
 
@@ -102,7 +102,7 @@ pub enum UserKey<'a> {
 }
 
 impl<'a> UserKey<'a> {
-    /// `None` for a key of another kind or size.
+    /// Parses a public key. Returns `None` if its type or size is not supported.
     pub fn parse(blob: &'a [u8]) -> Result<Option<Self>, SshError> {
         let mut reader = Reader::over(blob);
         let key = match reader.text()? {
@@ -134,7 +134,7 @@ impl<'a> UserKey<'a> {
         }
     }
 
-    /// `signature` excludes the algorithm name.
+    /// Verifies a signature on `message`. `signature` must not include the algorithm name.
     pub fn verify(&self, algorithm: &str, message: &[u8], signature: &[u8]) -> Option<()> {
         match *self {
             Self::Ed25519(key) => {

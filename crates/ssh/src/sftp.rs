@@ -6,7 +6,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// Excludes the four-byte length; clients write 32 KiB at a time.
+/// Maximum size of a request, excluding its four-byte length. Clients write 32 KiB at a time.
 pub const REQUEST_BYTES_MAX: usize = 65 * 1024;
 
 const HAS_SIZE: u32 = 1;
@@ -40,7 +40,7 @@ pub enum Request<'a> {
     MakeDirectory(&'a str),
     RealPath(&'a str),
     Rename(&'a str, &'a str),
-    /// Links, and extensions.
+    /// An unsupported request, such as a link operation or an extension.
     Unsupported,
 }
 
@@ -125,7 +125,7 @@ pub enum Status {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Attributes {
-    /// `None` for a directory.
+    /// The size of a file, or `None` for a directory.
     pub size_bytes: Option<u64>,
     pub modified_unix_secs: Option<u32>,
 }

@@ -75,7 +75,7 @@ pub struct Location<'a> {
     pub function: &'a str,
     /// Bytes from the function's first instruction.
     pub offset: u64,
-    /// Unknown for code that came without line information (assembly).
+    /// The source line, or `None` for code without line information, such as assembly.
     pub source: Option<Source<'a>>,
 }
 
@@ -84,7 +84,7 @@ pub struct Location<'a> {
 pub struct Source<'a> {
     /// Path from the workspace's root, or from the crate's name for a dependency.
     pub file: &'a str,
-    /// Counted from 1.
+    /// The line number, counted from 1.
     pub line: u32,
 }
 

@@ -1,12 +1,12 @@
 //! The pools that back TCP buffers: chunks and small buffers.
 //!
-//! A peer group that holds as many chunks as are free cannot grow its rings. One address can therefore use half of the
-//! memory, two a third each, and some is always left for the next. Only an empty ring gets a chunk beyond that limit,
-//! so that its connection does not stall.
+//! A peer group cannot grow its rings once it holds as many chunks as are free. One address can therefore use half of
+//! the memory, and two addresses a third each, so some memory is always left for the next. Only an empty ring gets a
+//! chunk beyond that limit, so that its connection does not stall.
 //!
-//! Short requests and responses use small buffers. There is one per connection, so they need no chunks even if all
-//! clients send at once.
-//! Invariant: a chunk is free, belongs to exactly one ring, or is pinned for a NIC.
+//! Short requests and responses use small buffers. There is one small buffer per connection, so short messages need no
+//! chunks even if all clients send at once. Invariant: a chunk is free, belongs to exactly one ring, or is pinned for a
+//! NIC.
 
 use crate::eviction::GROUPS;
 use crate::header::Range;
@@ -23,7 +23,7 @@ use rayos_base::metric::Usage;
 
 /// One small buffer per this much buffer memory, which is one per connection.
 const POOL_BYTES_PER_BUFFER: usize = crate::BUFFER_BYTES_PER_CONNECTION;
-/// Lower indexes refer to full chunks.
+/// The index of the first small buffer. Lower indexes refer to full chunks.
 const FIRST: usize = TCP_CHUNKS_MAX;
 
 const _: () = assert!(FIRST + TCP_CONNECTIONS_MAX < Chunk::MAX as usize);
@@ -42,7 +42,7 @@ struct ChunkState {
 }
 
 pub(crate) struct ChunkPool {
-    /// Grows by one chunk when the free list is empty, so memory is only touched on demand.
+    /// The chunks' memory. It grows by one chunk when the free list is empty, so it is only touched on demand.
     bytes: Vec<u8>,
     free: Vec<Chunk>,
     /// State of every chunk allocated so far.
@@ -149,7 +149,7 @@ impl ChunkPool {
         }
     }
 
-    /// Pins the chunk at `address` while a NIC reads it. Its ring may have just released it.
+    /// Pins the chunk at `address` while a NIC reads it. The chunk may have just been released by its ring.
     pub(crate) fn pin(&mut self, address: usize) {
         let index = self.index_of(address);
         if let ChunkState {
@@ -169,7 +169,7 @@ impl ChunkPool {
         self.free_if_unused(index);
     }
 
-    /// Addresses are stable because all memory is reserved up front.
+    /// Returns the index of the chunk at `address`. Addresses are stable because all memory is reserved up front.
     fn index_of(&self, address: usize) -> usize {
         (address - self.bytes.as_ptr().addr()) / TCP_CHUNK_BYTES
     }
@@ -238,7 +238,7 @@ impl ChunkPool {
 }
 
 pub(crate) struct SmallBuffers {
-    /// Grows when the free list is empty, so memory is only touched on demand.
+    /// The buffers' memory. It grows when the free list is empty, so it is only touched on demand.
     bytes: Vec<u8>,
     free: Vec<Chunk>,
     count: usize,
@@ -280,7 +280,7 @@ impl SmallBuffers {
         }))
     }
 
-    /// Returns false for a full chunk.
+    /// Frees a small buffer. Returns `false` if `chunk` refers to a full chunk instead.
     pub(crate) fn release(&mut self, chunk: Chunk) -> bool {
         let is_small = Self::is_small(chunk);
         if is_small {
@@ -294,7 +294,7 @@ impl SmallBuffers {
         (chunk as usize - FIRST) * TCP_SLIP_BYTES
     }
 
-    /// `None` for a full chunk.
+    /// Returns the contents of a small buffer, or `None` if `chunk` refers to a full chunk.
     pub(crate) fn get(&self, chunk: Chunk) -> Option<&[u8]> {
         if !Self::is_small(chunk) {
             return None;

@@ -17,7 +17,7 @@ use rayos_socket::stream::SocketOwner;
 /// The MSS assumed if the peer sends no MSS option (RFC 9293, section 3.7.1).
 pub(crate) const DEFAULT_MSS_V4: usize = 536;
 pub(crate) const DEFAULT_MSS_V6: usize = 1220;
-/// A reduced path MTU expires, as it may have grown again (RFC 1191, section 6.3).
+/// How long a reduced path MTU applies. It expires because the MTU may have grown again (RFC 1191, section 6.3).
 const PATH_MTU_LIFETIME: Duration = Duration::from_secs(600);
 /// Minimum interval between ACKs for unacceptable segments (RFC 5961, section 7).
 const CHALLENGE_INTERVAL: Duration = Duration::from_millis(500);
@@ -38,7 +38,7 @@ pub(crate) enum State {
         is_due: bool,
         retry_at: Instant,
     },
-    /// Simultaneous open.
+    /// Both sides have sent a SYN (simultaneous open).
     SynReceived {
         is_due: bool,
         retry_at: Instant,
@@ -114,13 +114,13 @@ pub(crate) struct Connection {
     pub is_in_flow_table: bool,
     /// The owner has released its id.
     pub is_released: bool,
-    /// The listener that holds the connection until `accept`, and whether it is in the accept queue.
+    /// The listener that holds the connection until `accept`, and whether the connection is in the accept queue.
     pub listener: Option<u16>,
     pub is_queued: bool,
     /// Hash bucket of the peer's address, for fair sharing.
     pub group: u16,
     pub kind: ConnectionKind,
-    /// Time of the last progress in either direction, and its value at the last LRU update.
+    /// When the connection last made progress in either direction, and that time as of the last LRU update.
     pub progress_at: Instant,
     pub ranked_at: Instant,
     /// When the connection was opened or last transferred a full `BUSY_BYTES`, and the bytes transferred since.
@@ -350,7 +350,7 @@ impl Connection {
         }
     }
 
-    /// Schedules an ACK unless rate-limited (RFC 5961, section 7). Returns whether it did.
+    /// Schedules an ACK unless rate-limited (RFC 5961, section 7). Returns whether an ACK was scheduled.
     pub(crate) fn ack_rate_limited(&mut self, now: Instant) -> bool {
         let is_due = self
             .last_challenge

@@ -18,14 +18,15 @@ use rayos_socket::address::network_of;
 use rayos_socket::fairness::is_greedy;
 use rayos_socket::lists::{Links, List};
 
-/// A connection that transfers less than `BUSY_BYTES` in this time can be evicted for any peer.
+/// A connection that transfers less than `BUSY_BYTES` in this time can be evicted to make room for any peer.
 const QUIET: Duration = Duration::from_secs(1);
-/// If a single byte counted as activity, slow uploads could lock out all other clients behind the same NAT or proxy.
+/// The number of bytes that a connection must transfer to count as active. If a single byte were enough, slow uploads
+/// could lock out all other clients behind the same NAT or proxy.
 const BUSY_BYTES: usize = 8 * 1024;
-/// Orphans without progress for this long are aborted; allows five retransmissions.
+/// An orphan that makes no progress for this long is aborted. This leaves time for five retransmissions.
 const ORPHAN_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// More than the usual number of peers, yet few enough to scan for the largest group.
+/// The number of groups. It exceeds the usual number of peers, but is small enough to scan for the largest group.
 pub(crate) const GROUPS: usize = 1024;
 
 impl Connection {
@@ -40,7 +41,7 @@ impl Connection {
 }
 
 impl Tcp {
-    /// Frees a slot for a connection of `group`, evicting if needed. Returns false if it cannot.
+    /// Ensures that a slot is free for a connection of `group`, evicting if needed. Returns `false` on failure.
     pub(crate) fn ensure_slot(&mut self, now: Instant, group: u16) -> bool {
         if self.table.is_full() {
             match self.eviction_candidate(now, group) {
@@ -162,7 +163,7 @@ impl Tcp {
         Some(listener)
     }
 
-    /// Adds a connection to the accept queue; for a deferred listener, only once it has data.
+    /// Adds a connection to the accept queue. A deferred listener queues it only once it has received data.
     pub(crate) fn maybe_enqueue(&mut self, index: u16) {
         let Some(connection) = self.table.get_mut(index) else {
             return;
@@ -227,7 +228,7 @@ impl Tcp {
         (self.syns_answered, self.counters.connections_accepted)
     }
 
-    /// Returns the client with the most connections and its connection count, if its group has at least `min`.
+    /// Returns the client with the most connections and their number, if the client's group has at least `min`.
     pub fn top_client(&self, min: usize) -> Option<(IpAddr, usize)> {
         let largest = (self.inbound.count() >= min).then(|| self.inbound.eviction_candidate())?;
         let (member, _) = largest.filter(|(_, size)| *size >= min)?;

@@ -229,7 +229,7 @@ impl Tcp {
             initial_sequence: syn_ack,
             clock_offset: self.clock_offset(&flow),
             window: WINDOW,
-            // Replaced by the route's MTU on the first transmission.
+            // This estimate is replaced by the route's MTU on the first transmission.
             mtu: usize::from(mss) + ip_and_tcp_bytes(flow.remote.address),
             sent: now,
             was_retransmitted: true,

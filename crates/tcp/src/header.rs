@@ -4,14 +4,14 @@ use crate::sequence::Sequence;
 use serde::{Deserialize, Serialize};
 
 pub(crate) const HEADER_BYTES: usize = 20;
-/// The data offset field allows at most 15 32-bit words.
+/// Maximum size of a header. The data offset field allows at most 15 32-bit words.
 pub(crate) const HEADER_BYTES_MAX: usize = 60;
 /// Size of the timestamps option, including padding.
 pub(crate) const TIMESTAMPS_BYTES: usize = 12;
-/// Number of blocks that fit alongside timestamps.
+/// The number of SACK blocks that fit in a header alongside timestamps.
 pub(crate) const SACK_BLOCKS_SENT_MAX: usize = 3;
 const SACK_BLOCKS_READ_MAX: usize = 4;
-/// Larger shifts are clamped to this (RFC 7323, section 2.3).
+/// The largest window scale shift. Larger shifts are clamped to it (RFC 7323, section 2.3).
 pub(crate) const WINDOW_SHIFT_MAX: u8 = 14;
 
 pub(crate) mod flags {
@@ -81,7 +81,7 @@ impl Header {
         payload + self.has(flags::SYN) as usize + self.has(flags::FIN) as usize
     }
 
-    /// `bytes` is the whole header and nothing else.
+    /// Parses a header. `bytes` must hold the whole header and nothing else.
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, Malformed> {
         let Some((fixed, options)) = bytes.split_first_chunk::<HEADER_BYTES>() else {
             return Err(Malformed);
@@ -199,7 +199,7 @@ impl Header {
     }
 }
 
-/// Cannot overflow: a SYN needs 20 + 4 + 12 + 4 bytes, any other header 20 + 12 + 28.
+/// Writes a header. It cannot overflow: a SYN needs 20 + 4 + 12 + 4 bytes, and any other header 20 + 12 + 28.
 struct Writer<'a> {
     buffer: &'a mut [u8; HEADER_BYTES_MAX],
     length: usize,

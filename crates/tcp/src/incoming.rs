@@ -97,8 +97,8 @@ impl Connection {
         true
     }
 
-    /// Acknowledges an unacceptable segment: always if it has data or a FIN, as its sender is waiting; otherwise
-    /// rate-limited, to avoid ACK loops.
+    /// Acknowledges an unacceptable segment. A segment with data or a FIN always gets an ACK, because its sender is
+    /// waiting. ACKs for other segments are rate-limited, to avoid ACK loops.
     fn ack_unacceptable(&mut self, now: Instant, header: &Header, payload: &[u8]) {
         if payload.is_empty() && !header.has(flags::FIN) {
             self.ack_rate_limited(now);
@@ -115,7 +115,7 @@ impl Connection {
         }
     }
 
-    /// Only a reset with exactly the expected sequence number closes the connection.
+    /// Handles a reset, which closes the connection only if it has exactly the expected sequence number.
     fn on_reset(&mut self, context: &mut TcpContext<'_>, header: &Header) {
         if header.sequence != self.receiver.next {
             self.challenge_ack(context);

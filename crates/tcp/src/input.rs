@@ -154,8 +154,8 @@ impl Tcp {
             return;
         }
         if header.has(flags::SYN) {
-            // A retransmitted or new SYN. A peer that does not recognise our SYN-ACK resets it, and its next SYN is
-            // then accepted.
+            // This is a retransmitted or new SYN. A peer that does not recognise our SYN-ACK answers with a reset,
+            // after which its next SYN is accepted.
             half_open.is_due = true;
             half_open.was_retransmitted = true;
             self.syn_ack_queue.push(index);

@@ -126,8 +126,8 @@ pub struct Tcp {
 }
 
 impl Tcp {
-    /// `secret` must be random and never leave the machine. `buffer_bytes` limits the total buffer memory of all
-    /// connections.
+    /// Creates the TCP stack. `secret` must be random and never leave the machine. `buffer_bytes` limits the total
+    /// buffer memory of all connections.
     pub fn new(secret: [u8; 16], buffer_bytes: usize) -> Self {
         let pool = ChunkPool::new(buffer_bytes);
         let connections =

@@ -20,7 +20,7 @@ pub struct Listener {
     pub port: u16,
     pub backlog: usize,
     accept_queue: List,
-    /// Set for a deferred listener: how long a connection may stay without data.
+    /// How long a connection may stay without data. It is set only for a deferred listener.
     pub idle_timeout: Option<Duration>,
     /// Number of connections closed by `idle_timeout`.
     pub idle_closed: u64,

@@ -11,7 +11,7 @@ use crate::sender::{Phase, TailProbe};
 use crate::sequence::Sequence;
 use crate::socket::TcpCloseReason;
 
-/// Sends by one connection before it yields to the next.
+/// The number of sends that one connection may make before it yields to the next.
 const SENDS_PER_ROUND: usize = 4;
 
 /// The result of `Connection::transmit`.
@@ -403,8 +403,8 @@ impl Connection {
             let mut header = *header;
             let mut payload: &[&[u8]] = &[];
             if is_probe {
-                // A segment with an old sequence number gets an ACK (RFC 9293, section 3.8.6.1). Include a byte,
-                // because ACKs for empty ones are rate-limited (RFC 5961, section 7).
+                // The peer acknowledges any segment with an old sequence number (RFC 9293, section 3.8.6.1). Include
+                // one byte, because ACKs for empty segments are rate-limited (RFC 5961, section 7).
                 header.sequence = self.sender.unacked - 1;
                 payload = &[&[0]];
             }
@@ -425,7 +425,7 @@ impl Connection {
         TransmitStatus::Done
     }
 
-    /// Sends a control segment. A rejection is counted and otherwise treated as a loss.
+    /// Sends a control segment. If the sink rejects it, the rejection is counted and the segment is treated as lost.
     fn send(
         &mut self,
         context: &mut TcpContext<'_>,

@@ -161,8 +161,8 @@ impl Tcp {
         }
     }
 
-    /// Serves connections round-robin until all are done or the sink is full. One that waits for neighbour resolution
-    /// does not block the others.
+    /// Serves connections round-robin until all are done or the sink is full. A connection that is waiting for
+    /// neighbour resolution does not block the others.
     fn transmit_connections(&mut self, now: Instant, sink: &mut dyn SegmentSink) {
         let mut busy_streak = 0;
         while busy_streak < BUSY_STREAK_MAX.min(self.send_queue.len()) {
@@ -278,7 +278,7 @@ impl IndexQueue {
         }
     }
 
-    /// Does nothing if the index is already queued.
+    /// Appends `index` to the queue, unless it is already queued.
     pub(crate) fn push(&mut self, index: u16) {
         if !core::mem::replace(&mut self.is_queued[usize::from(index)], true) {
             self.queue.push_back(index);

@@ -19,7 +19,7 @@ pub(crate) struct Rack {
     has_seen_reordering: bool,
     window_multiple: u32,
     persistence: u32,
-    /// Further D-SACKs do not widen the window until this is acknowledged.
+    /// Further D-SACKs do not widen the reordering window until this sequence number is acknowledged.
     widened_until: Option<Sequence>,
 }
 

@@ -21,7 +21,8 @@ use rayos_base::time::{Duration, Instant};
 const INITIAL_CAPACITY: usize = 128 * 1024;
 /// Maximum delay of an ACK (RFC 9293, section 3.8.6.3).
 const ACK_DELAY: Duration = Duration::from_millis(40);
-/// Number of undelayed ACKs at the start, while the peer's window is small, and after a delayed-ACK timeout.
+/// The number of ACKs that are sent without delay at the start of a connection, when the peer's window is still small,
+/// and again after a delayed-ACK timeout.
 const QUICK_ACKS: u8 = 16;
 /// A recorded timestamp is invalid after this time (RFC 7323, section 5.5).
 const TIMESTAMP_LIFETIME: Duration = Duration::from_secs(24 * 86_400);
@@ -48,7 +49,7 @@ pub(crate) struct Receiver {
     pub edge: Sequence,
     pub window_shift: u8,
     capacity: usize,
-    /// The capacity is reconsidered when `next` reaches this.
+    /// The buffer's capacity is reconsidered when `next` reaches this sequence number.
     measure_end: Sequence,
     /// The sequence number of the FIN, once received.
     pub end: Option<Sequence>,
@@ -63,7 +64,7 @@ pub(crate) struct Receiver {
 }
 
 impl Receiver {
-    /// `next` is the first byte of the stream, after the peer's SYN.
+    /// Creates a receiver. `next` is the sequence number of the first byte after the peer's SYN.
     pub(crate) fn new(next: Sequence, ring: Ring, window_shift: u8, edge: Sequence) -> Self {
         Self {
             ring,
@@ -250,8 +251,8 @@ impl Receiver {
         }
     }
 
-    /// Acknowledges every second full segment, coalesced segments and quick-ACK segments at once; anything else within
-    /// `ACK_DELAY`.
+    /// Schedules an ACK. It is immediate for every second full segment, for coalesced segments and in quick-ACK mode.
+    /// Otherwise it is sent within `ACK_DELAY`.
     fn schedule_ack(&mut self, now: Instant, bytes: usize, mss: usize) {
         self.unacked += bytes;
         let is_due = self.unacked >= 2 * mss || bytes > mss;
@@ -301,14 +302,15 @@ impl Receiver {
         (u16::MAX as usize) << self.window_shift
     }
 
-    /// The right edge that the free buffer space would allow.
+    /// The right edge of the receive window that the free buffer space would allow.
     fn target_edge(&self, pool: &ChunkPool) -> Sequence {
         let free = self.effective_capacity(pool).saturating_sub(self.readable);
         self.next + free.min(self.window_max())
     }
 
-    /// Whether the window has opened enough, and the peer has little enough left, for an immediate window update. Both
-    /// thresholds are relative to the largest window that can be advertised; otherwise the peer could wait for ever.
+    /// Whether to send a window update at once. That is the case if the receive window has opened far enough and the
+    /// peer has little of it left. Both thresholds are relative to the largest window that can be advertised, since the
+    /// peer could otherwise wait for ever.
     pub(crate) fn needs_window_update(&self, pool: &ChunkPool, mss: usize) -> bool {
         let capacity = self.effective_capacity(pool).min(self.window_max());
         let capacity = capacity.max(TCP_CHUNK_BYTES);
@@ -321,8 +323,8 @@ impl Receiver {
             || (left == 0 && opened >= mss.min(TCP_CHUNK_BYTES / 2))
     }
 
-    /// The right edge for the next header. It moves in steps of about a segment to avoid silly windows (RFC 9293,
-    /// section 3.8.6.2.2).
+    /// The right edge of the receive window to advertise in the next header. The edge moves in steps of about one
+    /// segment, to avoid silly window syndrome (RFC 9293, section 3.8.6.2.2).
     fn edge_to_advertise(&self, pool: &ChunkPool, mss: usize) -> Sequence {
         let wanted = self.target_edge(pool);
         if wanted.saturating_since(self.edge) >= mss.min(TCP_CHUNK_BYTES / 2) && !self.is_ended {
@@ -332,7 +334,7 @@ impl Receiver {
         }
     }
 
-    /// The window for the next header.
+    /// The receive window to advertise in the next header.
     pub(crate) fn window(&self, pool: &ChunkPool, mss: usize) -> u16 {
         let window = self.edge_to_advertise(pool, mss).since(self.next) >> self.window_shift;
         window.min(usize::from(u16::MAX)) as u16
@@ -387,7 +389,7 @@ pub(crate) struct ReassemblyQueue {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Insertion {
     New,
-    /// Holds the first overlapping part.
+    /// The range overlapped data already received. Holds the first overlapping part.
     Duplicate(Range),
 }
 

@@ -1,7 +1,8 @@
 //! A sparse ring buffer built from pooled chunks.
 //!
-//! Offsets count from the front, the oldest byte still needed. An empty ring holds no chunks; one with a few bytes uses
-//! a small buffer in place of the start of a chunk; a large one borrows a table for its chunk indexes.
+//! Offsets count from the front, which is the oldest byte still needed. An empty ring holds no chunks. A ring with only
+//! a few bytes uses a small buffer in place of the start of a chunk. A large ring borrows a table for its chunk
+//! indexes.
 
 use crate::chunks::{Chunk, ChunkPool, SmallBuffers};
 use crate::limits::{
@@ -20,7 +21,7 @@ const ABSENT: Chunk = Chunk::MAX;
 
 pub(crate) struct Ring {
     inline: [Chunk; INLINE],
-    /// Replaces `inline` when not empty.
+    /// A borrowed table of chunk indexes. If it is not empty, it is used instead of `inline`.
     spilled: Vec<Chunk>,
     /// The slot of the front, and its offset within that chunk.
     first: usize,
@@ -42,7 +43,8 @@ impl Ring {
         }
     }
 
-    /// Has no effect while the ring holds memory, which must return to the group that it came from.
+    /// Sets the peer group to charge. Has no effect while the ring holds memory, which must return to the group that it
+    /// came from.
     pub(crate) const fn set_group(&mut self, group: u16) {
         if self.owned == 0 {
             self.group = group;
@@ -70,7 +72,7 @@ impl Ring {
         (self.owned * TCP_CHUNK_BYTES).saturating_sub(self.start)
     }
 
-    /// The size that the ring could grow to now; at least one chunk, which the pool reserves.
+    /// The size that the ring could grow to now. This is at least one chunk, which the pool keeps in reserve.
     pub(crate) fn max_capacity(&self, pool: &ChunkPool) -> usize {
         let max = match self.spilled.is_empty() && pool.rings.is_empty() {
             true => (INLINE - 1) * TCP_CHUNK_BYTES,

@@ -1,7 +1,7 @@
 //! Saves connections as plain data and restores them.
 //!
-//! This is invisible to the peer, provided that no segment reaches TCP in between. Out-of-order data is left for the
-//! peer to retransmit, and the congestion window is reset.
+//! The peer notices nothing, provided that no segment reaches TCP between saving and restoring. Out-of-order data is
+//! left for the peer to retransmit, and the congestion window is reset.
 
 use crate::Tcp;
 use crate::chunks::ChunkPool;
@@ -22,7 +22,7 @@ use rayos_socket::packet::Endpoint;
 use rayos_socket::rtt::RTO_MAX;
 use serde::{Deserialize, Serialize};
 
-/// Larger than the MTU of any interface.
+/// Upper bound on a saved MTU. It is larger than the MTU of any interface.
 const MTU_MAX: usize = 1 << 20;
 
 /// The states in which a connection can be saved.
@@ -43,7 +43,7 @@ pub struct SavedConnection {
     is_outbound: bool,
     is_released: bool,
     has_sack: bool,
-    /// Our clock, and the peer's.
+    /// Our timestamp clock and the peer's, if timestamps are in use.
     timestamps: Option<(u32, u32)>,
     peer_mss: usize,
     mtu: usize,
@@ -65,7 +65,7 @@ struct Direction {
     is_ended: bool,
 }
 
-/// The connections of a port that are not yet accepted or already released.
+/// The connections of a port that either have not been accepted yet or have already been released.
 #[derive(Default, Serialize, Deserialize)]
 pub struct SavedPort {
     connections: Vec<SavedConnection>,
@@ -92,7 +92,7 @@ const fn clock_offset(now: Instant, clock: u32) -> u32 {
 }
 
 impl Tcp {
-    /// Saves and removes a connection without notifying the peer. Returns `None`, leaving it alone, if it is not open.
+    /// Saves and removes a connection without notifying the peer. If it is not open, does nothing and returns `None`.
     pub fn save(&mut self, now: Instant, id: ConnectionId) -> Option<SavedConnection> {
         self.save_at(now, self.table.index_of(id)?)
     }
@@ -174,7 +174,7 @@ impl Tcp {
         Some(id)
     }
 
-    /// Gives the connections to the listener of their port.
+    /// Restores the saved connections and gives them to the listener of their port.
     pub fn restore_port(&mut self, now: Instant, saved: &SavedPort) {
         for connection in &saved.connections {
             self.restore_unowned(now, connection);
@@ -222,8 +222,8 @@ impl Tcp {
         Some(())
     }
 
-    /// Returns the hash of a flow unless it is in use. Drops any TIME-WAIT entry, as the address may have been on this
-    /// machine before.
+    /// Returns a flow's hash, or `None` if the flow is in use. Drops any TIME-WAIT entry for the flow, as the address
+    /// may have been on this machine before.
     fn vacate(&mut self, flow: &Flow) -> Option<u32> {
         let hash = self.flows.hash(flow);
         if let Some(FlowSlot::TimeWait(index)) = self.lookup(hash, flow) {

@@ -26,7 +26,7 @@ pub(crate) struct SentRange {
     pub sent: Instant,
     pub state: RangeState,
     pub was_retransmitted: bool,
-    /// Merged from parts sent at different times; `sent` is the latest.
+    /// Whether the range was merged from parts sent at different times. If so, `sent` is the latest of those times.
     pub is_mixed: bool,
 }
 

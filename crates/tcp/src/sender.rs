@@ -101,7 +101,7 @@ pub(crate) struct Sender {
     pub tail_probe: Option<TailProbe>,
     /// Consecutive duplicate ACKs from a peer without SACK.
     pub duplicate_acks: u32,
-    /// The retransmission timer counts from here.
+    /// The time from which the retransmission timer counts.
     pub rto_start: Instant,
     pub reorder_at: Option<Instant>,
     pub probe_at: Option<Instant>,
@@ -122,7 +122,7 @@ pub(crate) struct Sender {
 }
 
 impl Sender {
-    /// `unacked` is the first byte of the stream, after the SYN.
+    /// Creates a sender. `unacked` is the sequence number of the first byte after the SYN.
     pub(crate) fn new(unacked: Sequence, ring: Ring, mss: usize) -> Self {
         Self {
             unacked,
@@ -236,7 +236,8 @@ impl Sender {
             if !is_blocked {
                 self.persist_at = None;
             } else if self.persist_at.is_none() {
-                // No backoff for a small but open window: it is used after the first timeout.
+                // Do not back off if the window is small but open, because such a window is used after the first
+                // timeout.
                 let backoffs = match self.usable_window() {
                     0 => self.window_probes.min(16),
                     _ => 0,
@@ -289,8 +290,8 @@ impl Sender {
         assert!(self.queued <= RING_BYTES_MAX + TCP_CHUNK_BYTES);
     }
 
-    /// `header` must not acknowledge unsent data. `is_duplicate_ack` means that it carries neither data nor a window
-    /// update.
+    /// Processes an ACK. `header` must not acknowledge unsent data. `is_duplicate_ack` means that the segment carries
+    /// neither data nor a window update.
     pub(crate) fn on_acknowledgement(
         &mut self,
         context: &mut TcpContext<'_>,

@@ -29,7 +29,7 @@ impl Sequence {
         self.0.wrapping_sub(earlier.0) as usize
     }
 
-    /// Distance from `earlier`, or 0 if that is after `self`.
+    /// The distance from `earlier`, or 0 if `earlier` is after `self`.
     pub(crate) const fn saturating_since(self, earlier: Self) -> usize {
         if self.is_after(earlier) {
             self.since(earlier)

@@ -18,8 +18,8 @@ use rayos_socket::stream::{ConnectError, SocketOwner, StreamId, StreamState, Str
 const EPHEMERAL_PORTS: u64 = 28_232;
 
 impl Tcp {
-    /// Listens on a port, at one address or at all of the tenant's. Up to `backlog` connections may wait to be
-    /// accepted.
+    /// Listens on a port, at one address or at all of the tenant's addresses. Up to `backlog` connections may wait to
+    /// be accepted.
     pub(crate) fn listen(
         &mut self,
         tenant: Tenant,
@@ -71,7 +71,7 @@ impl Tcp {
         self.detach_from_listener(index);
         let connection = self.table.get_mut(index)?;
         connection.idle_timeout = None;
-        // Accepting implies `Opened`.
+        // Clear the `Opened` event, since accepting the connection implies it.
         connection.events &= !(1 << TcpEvent::Opened as u8);
         if connection.events != 0 {
             self.notify_owner(index);
@@ -150,7 +150,7 @@ impl Tcp {
         Err(TcpError::PortsFull)
     }
 
-    /// RFC 6528: a 4 us clock plus a keyed hash of the flow.
+    /// Chooses the initial sequence number: a 4 us clock plus a keyed hash of the flow (RFC 6528).
     pub(crate) fn initial_sequence(&self, now: Instant, flow: &Flow) -> Sequence {
         let clock = (now.as_nanos() / 4_000) as u32;
         let hash = self.secret.number(Purpose::InitialSequence, flow) as u32;
@@ -213,8 +213,8 @@ impl Tcp {
         }
     }
 
-    /// Queues as many bytes as fit and returns the count, which is 0 without memory. The main loop runs again as soon
-    /// as memory is freed.
+    /// Queues as many bytes as fit and returns the count. Returns 0 if no memory is free, in which case the main loop
+    /// runs again as soon as memory is freed.
     pub fn write(&mut self, id: ConnectionId, bytes: &[u8]) -> usize {
         let Some((index, connection)) = self.table.of_mut(id) else {
             return 0;
@@ -299,7 +299,7 @@ impl Tcp {
         }
     }
 
-    /// `None` if the id is invalid or stale.
+    /// Returns a connection's status, or `None` if the id is invalid or stale.
     pub fn status(&self, id: ConnectionId) -> Option<TcpStatus> {
         self.table.of(id).map(Connection::status)
     }
@@ -417,7 +417,7 @@ pub struct TcpStatus {
 pub enum TcpEvent {
     /// `connect` has succeeded.
     Opened,
-    /// There is something new to read, or the end of the stream.
+    /// New data can be read, or the stream has ended.
     Readable,
     /// A quarter of the send buffer is free again.
     Writable,
@@ -467,14 +467,14 @@ pub enum TcpError {
 #[derive(Clone, Default)]
 pub struct ServicePorts {
     listeners: Map<u16, ListenerId, TCP_LISTENERS_MAX>,
-    /// `None` listens on all addresses of the node.
+    /// The address to listen on, or `None` for all addresses of the node.
     address: Option<IpAddr>,
     /// Receives the events of connections accepted or opened through these ports.
     pub owner: SocketOwner,
 }
 
 impl ServicePorts {
-    /// For a server that polls `next_event`.
+    /// Creates ports whose events go to `owner`, for a server that polls `next_event`.
     pub fn owned_by(owner: SocketOwner) -> Self {
         Self {
             owner,

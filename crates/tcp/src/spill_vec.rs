@@ -39,7 +39,7 @@ impl<T> VecPool<T> {
 
 pub(crate) struct SpillVec<T, const FEW: usize> {
     inline: FixedVec<T, FEW>,
-    /// Has no capacity while the items are inline.
+    /// The vector borrowed from the pool. It has no capacity while the items are inline.
     spilled: Vec<T>,
 }
 

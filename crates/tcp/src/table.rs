@@ -18,7 +18,7 @@ struct Slot {
 }
 
 pub(crate) struct ConnectionTable {
-    /// Grows when the free list is empty, so memory is only touched on demand.
+    /// The connection slots. The vector grows when the free list is empty, so memory is only touched on demand.
     slots: Vec<Slot>,
     free: Vec<u16>,
     capacity: usize,
@@ -167,7 +167,7 @@ struct Entry {
     slot: FlowSlot,
 }
 
-/// Open addressing, at most three quarters full, so that a search ends after a few steps.
+/// A hash table with open addressing. It is at most three quarters full, so a search ends after a few steps.
 pub(crate) struct FlowTable {
     entries: Box<[Option<Entry>]>,
     key: u64,
@@ -175,7 +175,7 @@ pub(crate) struct FlowTable {
 }
 
 impl FlowTable {
-    /// `key` must be random, so that an attacker cannot choose colliding endpoints.
+    /// Creates the table. `key` must be random, so that an attacker cannot choose colliding endpoints.
     pub(crate) fn new(flows_max: usize, key: u64) -> Self {
         let size = (flows_max + flows_max / 3 + 1).next_power_of_two();
         Self {

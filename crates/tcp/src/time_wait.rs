@@ -1,6 +1,7 @@
 //! The TIME-WAIT table, which handles late segments of closed connections.
 //!
-//! RFC 9293, section 3.6.1; RFC 7323; RFC 1337. Invariant: the oldest entry is first; a full table drops it early.
+//! See RFC 9293, section 3.6.1, RFC 7323 and RFC 1337. Invariant: the oldest entry comes first, and is dropped early if
+//! the table is full.
 
 use crate::header::{Header, Timestamps, flags};
 use crate::limits::TCP_TIME_WAIT_MAX;
@@ -12,7 +13,7 @@ use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::lists::{Links, List};
 
-/// Twice the maximum segment lifetime, taken as 30 s.
+/// The duration of TIME-WAIT. It is twice the maximum segment lifetime, which is taken to be 30 s.
 const WAIT: Duration = Duration::from_secs(60);
 
 /// The state needed to reply for a closed connection.
@@ -96,7 +97,7 @@ impl TimeWaitTable {
         Some(self.get(self.by_expiry.first()?)?.until)
     }
 
-    /// Returns `None` if the table is full.
+    /// Adds an entry and returns its index, or `None` if the table is full.
     pub(crate) fn insert(&mut self, now: Instant, entry: TimeWait) -> Option<u16> {
         let index = self.free.pop()?;
         self.slots[usize::from(index)] = Some(TimeWait {

@@ -19,7 +19,7 @@ use sha2::{Digest, Sha256};
 
 const DAY_SECS: u64 = 86_400;
 const LIFETIME_SECS: u64 = 7 * DAY_SECS;
-/// From 2020 to 2100.
+/// The root certificate's validity period, from 2020 to 2100, in Unix seconds.
 const ROOT_VALIDITY: Range<u64> = 1_577_836_800..4_102_444_800;
 /// Key-stretching rounds, which slow down guessing the secret; anyone with a certificate can test guesses.
 const STRETCH_ROUNDS: usize = 1 << 15;
@@ -76,7 +76,7 @@ impl Authority {
             state.into()
         });
         let digest = Sha256::digest(key.public_key().ok_or(TlsError::Internal)?);
-        // Clients find a root by its name, so two clusters must not share one.
+        // Clients find a root certificate by its name, so two clusters must not use the same name.
         let number = u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]]);
         let mut own = Self {
             key,
@@ -193,7 +193,7 @@ fn name(common: &str) -> Vec<u8> {
     value(SEQUENCE, &[&value(SET, &[&pair])])
 }
 
-/// Years before 2050 must have two digits (RFC 5280, 4.1.2.5).
+/// Encodes a time in DER. Years before 2050 must have two digits (RFC 5280, 4.1.2.5).
 fn time(unix_secs: u64) -> Result<Vec<u8>, TlsError> {
     let since = Duration::from_secs(unix_secs);
     let encoded = match UtcTime::from_unix_duration(since) {

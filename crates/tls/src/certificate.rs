@@ -82,7 +82,7 @@ fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
         .ok_or(TlsError::NoCertificate)
 }
 
-/// `notAfter` of a certificate of version 3 (RFC 5280, 4.1).
+/// Reads the expiry time (`notAfter`) of a version 3 certificate (RFC 5280, 4.1).
 fn expiry(certificate: &[u8]) -> der::Result<u64> {
     let mut value = AnyRef::from_der(certificate)?;
     // Descend through `tbsCertificate` and `validity` to `notAfter`.

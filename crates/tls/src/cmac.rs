@@ -3,7 +3,7 @@
 use aes_gcm::aes::Aes128;
 use aes_gcm::aes::cipher::{BlockCipherEncrypt, KeyInit};
 
-/// There must be at least one block.
+/// Computes the CMAC of `blocks`, which must not be empty.
 pub fn cmac(key: &[u8; 16], blocks: &[[u8; 16]]) -> [u8; 16] {
     let cipher = Aes128::new(key.into());
     let encrypt = |number: u128| {

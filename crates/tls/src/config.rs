@@ -1,6 +1,6 @@
 //! A node's certificates and trusted roots, for each of its roles.
 //!
-//! A connection needs its `Config` only for the handshake, so replacing it breaks no connection.
+//! A connection needs its `Config` only for the handshake, so replacing the `Config` breaks no connection.
 
 pub use rayos_socket::stream::Alpn;
 
@@ -51,8 +51,8 @@ pub fn is_server_name(name: &str) -> bool {
 }
 
 impl Config {
-    /// Issues a certificate for the node's `names`. Clients that request no known name get `fallback`, or else this
-    /// certificate.
+    /// Creates a configuration, and issues a certificate for the node's `names`. A client that requests no known name
+    /// gets `fallback` if there is one, and the node's certificate otherwise.
     pub fn new(
         provider: &Provider,
         authority: &Authority,
@@ -158,7 +158,7 @@ pub struct Resolver {
 }
 
 impl Resolver {
-    /// `name` is in lower case.
+    /// Chooses the certificate for `name`, which must be in lower case.
     pub fn choose(&self, name: Option<&str>, schemes: &[SignatureScheme]) -> Arc<CertifiedKey> {
         let named = name.and_then(|name| self.find(name, schemes).or_else(|| self.issue(name)));
         named.unwrap_or_else(|| self.fallback.clone())
@@ -180,7 +180,7 @@ impl Resolver {
         found.map(|it| it.chain.clone())
     }
 
-    /// Clients refuse `*.mesh`, a wildcard for a top-level domain, so each service gets its own certificate.
+    /// Issues a certificate for one service. Clients would refuse `*.mesh`, a wildcard for a top-level domain.
     fn issue(&self, name: &str) -> Option<Arc<CertifiedKey>> {
         name.strip_suffix(".mesh").filter(|it| !it.contains('.'))?;
         let name = String::from(name);

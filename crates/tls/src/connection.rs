@@ -51,7 +51,7 @@ impl From<UnbufferedServerConnection> for Connection {
 }
 
 impl Connection {
-    /// During the handshake, `receive` may take milliseconds.
+    /// Whether the handshake is in progress. While it is, `receive` may take milliseconds.
     pub fn is_handshaking(&self) -> bool {
         self.state().is_handshaking()
     }
@@ -96,7 +96,7 @@ impl Connection {
         }
     }
 
-    /// Returns whether there is more to do.
+    /// Advances the connection by one step, and returns whether there is more to do.
     fn step(&mut self, buffers: &mut Buffers, output: Output<'_>) -> Result<bool, TlsError> {
         let mut incoming = core::mem::take(&mut buffers.incoming);
         let (used, result) = match &mut self.0 {

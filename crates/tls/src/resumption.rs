@@ -16,7 +16,8 @@ const LIFETIME_SECS: u32 = 6 * 3600;
 const NONCE_BYTES: usize = 24;
 const TAG_BYTES: usize = 16;
 
-/// A ticket is the encrypted session, so the server stores nothing. The key lasts as long as its `Config`.
+/// The key that encrypts session tickets. It lasts as long as its `Config`. A ticket holds the whole encrypted session,
+/// so the server stores nothing.
 pub struct TicketKey(XChaCha20Poly1305, Random);
 
 impl TicketKey {

@@ -16,7 +16,7 @@ use rayos_base::tpm::TpmFault;
 pub(crate) mod register {
     pub(crate) const LOCALITY_STATE: usize = 0x00;
     pub(crate) const LOCALITY_CONTROL: usize = 0x08;
-    /// Version and revision; vendor and device in the second word.
+    /// The interface's version and revision. The register's second word holds the vendor and device IDs.
     pub(crate) const INTERFACE: usize = 0x30;
     pub(crate) const VENDOR_AND_DEVICE: usize = 0x34;
     pub(crate) const REQUEST: usize = 0x40;
@@ -35,7 +35,7 @@ pub(crate) mod locality {
     pub(crate) const REQUEST_ACCESS: u32 = 1 << 0;
     pub(crate) const RELINQUISH: u32 = 1 << 1;
     pub(crate) const IS_ASSIGNED: u32 = 1 << 1;
-    /// The active locality in three bits; 0 is ours.
+    /// The three bits that hold the active locality. This driver uses locality 0.
     pub(crate) const ACTIVE: u32 = 7 << 2;
     pub(crate) const IS_VALID: u32 = 1 << 7;
 }
@@ -96,7 +96,7 @@ pub(crate) struct Crb<R> {
 }
 
 impl<R: Registers> Crb<R> {
-    /// `None` if there is no CRB at the registers.
+    /// Opens the CRB at `registers`, or returns `None` if there is none.
     pub(crate) fn open(registers: R) -> Option<TransportPort<Self>> {
         let interface = registers.read_u32(register::INTERFACE);
         let ids = registers.read_u32(register::VENDOR_AND_DEVICE);

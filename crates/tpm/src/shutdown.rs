@@ -8,9 +8,9 @@ use crate::codec::simple::Shutdown;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::tpm::{TpmFault, TpmPort};
 
-/// Much longer than needed, and much shorter than the watchdog's limit.
+/// How long to wait for the TPM to shut down: far longer than it needs, but far below the watchdog's limit.
 pub(crate) const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(1000);
-/// Large enough for the shutdown command and its response; longer responses are not needed.
+/// Buffer size for the shutdown command and its response. Longer responses are not needed.
 const BYTES_MAX: usize = 64;
 
 /// Sends a shutdown (TPM 2.0 Library, part 3, 9.4); returns whether it succeeded.

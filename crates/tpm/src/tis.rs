@@ -24,7 +24,7 @@ pub(crate) mod register {
 
 pub(crate) mod access {
     pub(crate) const REQUEST_USE: u8 = 1 << 1;
-    /// Read: the locality is active. Written: releases it.
+    /// Reads as set while the locality is active. Writing this bit releases the locality.
     pub(crate) const ACTIVE: u8 = 1 << 5;
     pub(crate) const IS_VALID: u8 = 1 << 7;
 }
@@ -34,10 +34,10 @@ pub(crate) mod status {
     pub(crate) const EXPECT: u8 = 1 << 3;
     pub(crate) const DATA_AVAILABLE: u8 = 1 << 4;
     pub(crate) const GO: u8 = 1 << 5;
-    /// Read: ready for a command. Written: get ready, and abort a pending command.
+    /// Reads as set when the TPM is ready for a command. Writing it aborts any pending command and readies the TPM.
     pub(crate) const COMMAND_READY: u8 = 1 << 6;
     pub(crate) const IS_VALID: u8 = 1 << 7;
-    /// In the register's last byte.
+    /// The cancel bit, which is in the status register's last byte.
     pub(crate) const CANCEL: u8 = 1;
 }
 
@@ -73,7 +73,7 @@ pub(crate) struct Tis<R> {
 }
 
 impl<R: Registers> Tis<R> {
-    /// `None` if nothing responds at the registers.
+    /// Opens the TPM at `registers`, or returns `None` if nothing responds there.
     pub(crate) fn open(registers: R) -> Option<TransportPort<Self>> {
         let device_and_vendor = registers.read_u32(register::DEVICE_AND_VENDOR);
         let revision = registers.read_u8(register::REVISION);
@@ -92,7 +92,7 @@ impl<R: Registers> Tis<R> {
         if word != u32::MAX {
             return Ok((word as u8, (word >> 8) as usize & 0xffff));
         }
-        // Also reads as all ones if the locality was lost.
+        // The status register also reads as all ones if the locality was lost.
         match self.registers.read_u8(register::ACCESS) {
             u8::MAX => Err(TpmFault::Gone),
             _ => Err(TpmFault::Aborted),

@@ -19,17 +19,17 @@ pub(crate) const STEPS_PER_POLL: usize = 4;
 #[cfg(test)]
 pub(crate) const ACCESSES_PER_POLL_MAX: usize = STEPS_PER_POLL * (CHUNK_BYTES + 4) + 4;
 
-/// For granting a locality, and accepting the next bytes.
+/// Timeout for the TPM to grant a locality or to accept the next bytes.
 pub(crate) const TIMEOUT_A: Duration = Duration::from_millis(750);
-/// For getting ready for a command, and cancelling one.
+/// Timeout for the TPM to get ready for a command or to cancel one.
 pub(crate) const TIMEOUT_B: Duration = Duration::from_millis(2000);
-/// For a register to become valid.
+/// Timeout for a register to become valid.
 pub(crate) const TIMEOUT_C: Duration = Duration::from_millis(200);
-/// For responding at all after power-on.
+/// Timeout for the TPM's first response after power-on.
 pub(crate) const TIMEOUT_D: Duration = Duration::from_millis(30);
 
-/// The profile's 20 ms, 750 ms and 2 s assume dedicated hardware; an emulated TPM on a busy
-/// host needs longer.
+/// Time limits of commands. They exceed the profile's 20 ms, 750 ms and 2 s, because an emulated TPM on a busy host is
+/// slower than dedicated hardware.
 const SHORT: Duration = Duration::from_millis(2000);
 const MEDIUM: Duration = Duration::from_millis(5000);
 const LONG: Duration = Duration::from_millis(60_000);
@@ -54,7 +54,7 @@ pub(crate) trait Transport {
 /// Runs commands over a transport.
 pub(crate) struct TransportPort<T: Transport> {
     transport: T,
-    /// `None` while idle.
+    /// The phase of the current exchange, or `None` while the port is idle.
     phase: Option<T::Phase>,
 }
 
@@ -180,7 +180,7 @@ impl Exchange {
         Ok(Flow::Wait)
     }
 
-    /// Where the next read of the response ends: first the header, then as much as that declares.
+    /// Returns where the next read of the response ends. The header is read first, then the length that it declares.
     pub(crate) fn chunk_end(&self, at: usize, bytes_max: usize) -> Result<usize, TpmFault> {
         let wanted = match at < HEADER_BYTES {
             true => HEADER_BYTES,

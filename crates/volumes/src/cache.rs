@@ -114,7 +114,7 @@ impl MapCache {
         self.dirty = 0;
     }
 
-    /// The frame of a page.
+    /// Finds the frame that holds a page.
     pub(crate) fn find(
         &mut self,
         pointer: BlockPointer,
@@ -248,7 +248,7 @@ impl MapCache {
         buffer.map_or(&[], |buffer| &buffer.bytes()[..BLOCK_BYTES])
     }
 
-    /// The page must be dirty.
+    /// Returns the bytes of a page for modification. The page must be dirty.
     pub(crate) fn bytes_mut(&mut self, index: usize) -> &mut [u8] {
         let frame = &mut self.frames[index];
         invariant!(

@@ -208,7 +208,7 @@ impl BlockPool {
 }
 
 impl VolumeChange {
-    /// Detach and restore wait for running operations on their volume.
+    /// Whether the change can be applied now. A detach or a restore waits for running operations on its volume.
     fn can_apply(&self, pool: &BlockPool, objects: &Objects) -> bool {
         match self {
             VolumeChange::Detach { volume } => {

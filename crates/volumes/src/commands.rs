@@ -20,7 +20,7 @@ use rayos_base::report::{Report, hex_dump_from};
 use rayos_base::time::{Duration, Instant};
 use rayos_block::IoPriority;
 
-/// Long enough even for a full pool that must first reap deleted trees.
+/// Timeout of a volume command. It is long enough even for a full pool that must first reap deleted trees.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a command waits for a scrub, which then continues in the background.
 const SCRUB_TIMEOUT: Duration = Duration::from_secs(50);
@@ -88,7 +88,7 @@ pub(crate) struct VolumeCommands {
     slots: Vec<Slot>,
     high_water: usize,
     refused: u64,
-    /// The slot that holds the directory.
+    /// The slot of the command that has exclusive use of the object directory.
     directory_owner: Option<usize>,
     /// Commands since boot.
     count: u64,
@@ -124,7 +124,7 @@ enum SlotState {
     Reading,
     Writing,
     ObjectOperation,
-    /// Holds the deadline for the reply.
+    /// The command is waiting for a scrub. Holds the deadline for the reply.
     Scrubbing(Instant),
 }
 
@@ -164,7 +164,7 @@ impl VolumeCommands {
         self.slots.iter().any(|slot| slot.buffer.is_none())
     }
 
-    /// Called once per slot, when the first pool is mounted.
+    /// Adds the buffer of one command slot. Called once per slot, when the first pool is mounted.
     pub(crate) fn add_buffer(&mut self, buffer: Buffer) {
         let mut slots = self.slots.iter_mut();
         if let Some(slot) = slots.find(|slot| slot.buffer.is_none()) {
@@ -276,7 +276,7 @@ impl Volumes {
         slot.state = SlotState::Starting;
         self.commands.high_water = self.commands.high_water.max(self.commands.used());
         self.begin_command(index);
-        // Otherwise the request would wait for the next unrelated wake-up.
+        // Request another step, or the command would wait for the next unrelated wake-up.
         self.has_more_work = true;
         Ok(())
     }

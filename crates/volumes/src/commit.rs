@@ -24,9 +24,9 @@ const DAMAGED_ROWS_MAX: usize = 8;
 pub(crate) struct OpenTransaction {
     pub generation: u64,
     pub released: DeferredFrees,
-    /// When its first change was made.
+    /// When the transaction's first change was made.
     pub since: Option<Instant>,
-    /// Whether a caller is waiting for it to become durable.
+    /// Whether a caller is waiting for the transaction to become durable.
     pub is_commit_requested: bool,
     /// Whether the pool row has changed.
     pub is_pool_changed: bool,

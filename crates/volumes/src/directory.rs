@@ -1,7 +1,8 @@
 //! The directory of a keyed volume.
 //!
-//! A key is stored in the bucket selected by its hash, or in one of the next few. Each entry owns two value areas, used
-//! alternately: a new value is written to the spare one, and the entry then switches to it atomically.
+//! A key is stored in the bucket selected by its hash, or in one of the next few. Each entry owns two value areas and
+//! uses them alternately. A new value is written to the spare area, and the entry then switches to that area
+//! atomically.
 
 use crate::error::VolumeError;
 use crate::limits::VOLUME_KEY_MAX;
@@ -17,7 +18,7 @@ pub(crate) const BUCKETS: u64 = 960;
 /// Buckets probed for a key.
 pub(crate) const BUCKETS_PER_KEY: usize = 4;
 const ENTRY_BYTES: usize = 128;
-/// The first slot of a block holds the magic.
+/// The number of entries in a bucket. The first slot of its block holds the magic number instead of an entry.
 pub(crate) const ENTRIES_PER_BUCKET: usize = BLOCK_BYTES / ENTRY_BYTES - 1;
 /// The first block of values.
 pub(crate) const VALUES_AT: u64 = 1 << 16;
@@ -32,7 +33,7 @@ const _: () = assert!(KEYED_BLOCKS <= 252 * 252 * 252 * 252);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum KeyState {
-    /// Its first value is being written.
+    /// The key's first value is still being written.
     Unfinished,
     Complete,
 }

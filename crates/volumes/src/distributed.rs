@@ -24,7 +24,7 @@ pub struct DistributedVolume {
     pub is_attached: bool,
 }
 
-/// Creates a volume of size `bytes`, or deletes it if that is `None`.
+/// Creates a volume of size `bytes`, or deletes the volume if `bytes` is `None`.
 pub struct DistributedChange {
     pub name: VolumeName,
     pub bytes: Option<u64>,
@@ -34,7 +34,7 @@ pub struct DistributedChange {
 /// Queues between the volumes and the cluster, which is a higher layer.
 #[derive(Default)]
 pub struct DistributedVolumes {
-    /// `None` while the cluster has no distributed storage.
+    /// The distributed volumes, or `None` while the cluster has no distributed storage.
     pub volumes: Option<Vec<DistributedVolume>>,
     pub requests: Vec<VolumeRequest>,
     pub changes: Vec<DistributedChange>,

@@ -131,7 +131,7 @@ pub enum PoolFailure {
     Memory,
     #[error("{0}")]
     Row(RowError),
-    /// The disk holds another pool, or another member of it.
+    /// The disk holds a different pool, or a different member of this pool.
     #[error("the disk holds a different pool than its log")]
     WrongPool,
     /// No member disk is available.

@@ -41,7 +41,7 @@ pub trait Journal {
 
 /// A checkpoint is due when more than 1/n of the log is in use.
 const CHECKPOINT_DIVISOR: u64 = 2;
-/// Exceeds the number of records in a full table.
+/// Minimum number of records before a checkpoint is due. It exceeds the number of records in a full table.
 const RECORDS_MIN: u64 = 64;
 
 impl Journal for Log {

@@ -306,7 +306,7 @@ impl Volumes {
         is_due
     }
 
-    /// Fails all waiting requests and drops the pool, after its disk was removed or reformatted.
+    /// Fails all waiting requests and drops the pool. Used after the pool's disk was removed or reformatted.
     pub fn force_unmount(&mut self) {
         if self.is_mounted() {
             self.pool.is_unmounting = true;

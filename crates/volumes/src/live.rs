@@ -17,7 +17,7 @@ pub(crate) struct LiveVolume {
     pub levels: u8,
     pub kind: VolumeKind,
     pub blocks: u64,
-    /// Includes the changes of the open transaction.
+    /// The volume's map tree, including the changes of the open transaction.
     pub tree: MapTree,
     /// Whether `tree` differs from the one in the table.
     pub is_dirty: bool,
@@ -160,7 +160,7 @@ pub(crate) enum VolumeEvent {
     Counted,
     Attach,
     Detach,
-    /// The last request of its tenant has ended.
+    /// The last request from the volume's tenant has ended.
     Drained,
     Snapshot,
     SnapshotDone,
@@ -228,7 +228,7 @@ mod tests {
         E::Delete,
     ];
 
-    /// `(from, event, has_tenant, to)`. All other transitions are rejected.
+    /// The allowed transitions, as `(from, event, has_tenant, to)`. All others are rejected.
     const ALLOWED: &[(VolumeState, VolumeEvent, bool, VolumeState)] = &[
         (S::Created, E::Durable, false, S::Initializing),
         (S::Created, E::Durable, true, S::Initializing),

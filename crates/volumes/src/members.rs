@@ -23,9 +23,9 @@ const FIELDS_BYTES: usize = 22;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MemberState {
     Healthy,
-    /// Receives writes, but is read only for comparison.
+    /// The member receives writes, but is only read to compare its contents.
     Resyncing,
-    /// Missed a write, or failed.
+    /// The member has missed a write or has failed.
     Stale,
     /// The index is unused, or its disk is missing.
     Absent,
@@ -131,7 +131,7 @@ pub(crate) struct MemberHeader {
 }
 
 impl MemberHeader {
-    /// Returns `None` if the header is missing or damaged.
+    /// Parses a member's header. Returns `None` if it is missing or damaged.
     pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
         let mut reader = WireReader::over(bytes.strip_prefix(MAGIC)?);
         let header = Self {
@@ -172,8 +172,8 @@ impl Volumes {
         self.pool.table.pool()
     }
 
-    /// Assigns a disk a member index: its previous one, that of a missing member, or a new one. The resync starts once
-    /// no other walk is running.
+    /// Gives a disk a member index. This is the disk's previous index, the index of a missing member, or a new index.
+    /// The resync starts once no other walk is running.
     pub fn add_member(&mut self, location: MemberLocation) -> Result<usize, VolumeError> {
         self.pool.check_ready()?;
         let pool = self.pool.table.pool().ok_or(VolumeError::NotMounted)?;

@@ -389,7 +389,7 @@ impl BlockPool {
     }
 }
 
-/// Counts a reference to a root, and descends into it on the first one.
+/// Counts a reference to a root. If it is the first reference, descends into the tree.
 fn enter_root(
     walk: &mut TreeWalk,
     table: &VolumeTable,

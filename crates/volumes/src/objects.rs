@@ -114,8 +114,8 @@ impl Objects {
 }
 
 impl Volumes {
-    /// Starts an operation, whose result goes to `completed`. Fails with `Busy` while another one runs. On error,
-    /// the buffer is returned.
+    /// Starts an operation, whose result goes to `completed`. Fails with `Busy` while another operation is running. On
+    /// error, the buffer is returned.
     pub(crate) fn start_object(
         &mut self,
         volume: VolumeId,
@@ -366,7 +366,7 @@ impl KeyTask {
     async fn remove(&mut self) -> Result<(), VolumeError> {
         let (slot, _) = self.find().await?.entry.ok_or(VolumeError::NoObject)?;
         self.write_entry(slot, None).await?;
-        // Both areas: either may hold the parts of an abandoned put.
+        // Discard both value areas, since either may hold the parts of an abandoned put.
         let at = slot.value_at(false);
         self.io.discard(at, 2 * VALUE_BLOCKS).await?;
         self.io.request(Flush, 0, 0, &mut None).await

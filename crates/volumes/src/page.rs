@@ -10,7 +10,7 @@ use rayos_base::disk::SECTOR_BYTES;
 
 const HEADER_BYTES: usize = 64;
 pub(crate) const ENTRIES: usize = (BLOCK_BYTES - HEADER_BYTES) / POINTER_BYTES;
-/// Four levels address 252^4 blocks: 15 TiB.
+/// Maximum height of a map tree. Four levels address 252^4 blocks, or 15 TiB.
 pub(crate) const LEVELS_MAX: u8 = 4;
 const MAGIC: u32 = u32::from_le_bytes(*b"RMAP");
 pub const BLOCK_SECTORS: u64 = (BLOCK_BYTES / SECTOR_BYTES) as u64;
@@ -59,7 +59,7 @@ impl PagePosition {
         self.first + index as u64 * self.span()
     }
 
-    /// The page that an entry points to; only above level 0.
+    /// The position of the page that an entry points to. This page must be above level 0.
     pub(crate) const fn child(&self, index: usize) -> Self {
         Self {
             level: self.level.saturating_sub(1),
@@ -143,12 +143,12 @@ pub struct BlockPointer {
     pub block: u32,
     /// CRC-32C of the block.
     pub crc: u32,
-    /// The transaction that wrote it.
+    /// The transaction that wrote the block.
     pub birth: u64,
 }
 
 impl BlockPointer {
-    /// A hole, which reads as zeroes. Block 0 is the pool's header.
+    /// The pointer for a hole, which reads as zeroes. It uses block 0, which is the pool's header.
     pub(crate) const NONE: Self = Self {
         block: 0,
         crc: 0,

@@ -1,4 +1,4 @@
-//! Reference counts of blocks; a block with none is free.
+//! Reference counts of blocks. A block with no references is free.
 //!
 //! Counts are not stored on disk but rebuilt at every mount. A count that reaches `SATURATED` stays there, and its
 //! block cannot be freed until the next mount.

@@ -57,7 +57,7 @@ pub struct VolumeRequest {
     pub operation: VolumeOperation,
     /// Start of the request within the volume, in units of `BLOCK_BYTES`.
     pub block: u64,
-    /// 0 for a flush; at most `VOLUME_REQUEST_BLOCKS_MAX` for a read or write.
+    /// The length in blocks. It is 0 for a flush, and at most `VOLUME_REQUEST_BLOCKS_MAX` for a read or write.
     pub blocks: u64,
     /// Source or destination buffer; may be larger than needed.
     pub data: Option<Buffer>,
@@ -82,7 +82,7 @@ pub(crate) enum RequestStage {
     Writing,
     /// Inserting the new blocks into the map.
     Mapping,
-    /// Holds the next volume block to discard.
+    /// Discarding the range. Holds the next volume block to discard.
     Discarding(u64),
     /// Waiting for this generation to become durable.
     Committing(u64),

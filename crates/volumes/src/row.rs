@@ -141,7 +141,7 @@ pub(crate) fn levels_of(kind: VolumeKind, blocks: u64) -> Option<u8> {
     Some(if kind.has_keys() { LEVELS_MAX } else { levels })
 }
 
-/// Letters, digits, `-`, `_`, `.`; it begins with a letter.
+/// Whether `text` begins with a letter and contains only letters, digits, `-`, `_` and `.`.
 pub fn is_name(text: &str) -> bool {
     let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     text.len() <= VOLUME_NAME_MAX

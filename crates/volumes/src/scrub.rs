@@ -67,11 +67,11 @@ pub(crate) struct ScrubRun {
     walk: TreeWalk,
     map_pages: u64,
     exclusive_blocks: u64,
-    /// No block of this tree was lost, or skipped as shared with an earlier tree.
+    /// Whether no block of this tree has been lost, and none has been skipped as shared with an earlier tree.
     is_root_intact: bool,
     is_pin_requested: bool,
     pub jobs: [Option<ScrubJob>; JOBS],
-    /// Taken from [`Scrub`] for the duration of the walk.
+    /// The number of blocks exclusive to each root. The walk borrows this table from [`Scrub`] while it runs.
     exclusive_by_root: Box<[Option<u64>]>,
 }
 
@@ -231,7 +231,7 @@ pub(crate) struct ScrubJob {
 pub(crate) enum ScrubJobStage {
     /// Verifying this member's copy.
     Checking(usize),
-    /// Reading from another member, because this one's copy is bad.
+    /// Reading from another member, because the given member's copy is bad.
     Repairing(usize),
     /// Reading a block in order to write it to this member.
     Reading(usize),

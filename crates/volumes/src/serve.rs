@@ -218,7 +218,7 @@ impl VolumeRequests {
         has_progressed
     }
 
-    /// Fails one request without I/O in flight. Returns whether there was one.
+    /// Fails one request that has no I/O in flight. Returns whether there was such a request.
     pub(crate) fn fail_next(&mut self, pool: &mut BlockPool, error: VolumeError) -> bool {
         let mut running = self.order.iter().flat_map(|slot| &self.slots[*slot]);
         let Some(idle) = running.find(|it| it.in_flight == 0) else {
@@ -555,7 +555,7 @@ impl RunningRequest {
             };
             let data = self.request.data.as_ref();
             self.pointers[segment] = BlockPointer {
-                // `has_blocks` has checked that there are enough.
+                // `has_blocks` has checked that there are enough free blocks.
                 block: block.unwrap_or(0),
                 crc: data.map_or(0, |data| crc32c(block_of(data, segment))),
                 birth: 0,
@@ -658,7 +658,7 @@ impl RunningRequest {
         }
     }
 
-    /// Read repair: rewrites a block on the first member that failed to supply it, if the map still points to it.
+    /// Read repair: rewrites a block on the first member that failed to supply it, if the map still uses the block.
     fn maybe_repair(&mut self, pool: &mut BlockPool, segment: usize, completed: CompletedTransfer) {
         let first = completed
             .failed_members()

@@ -21,7 +21,7 @@ pub struct VolumeTable {
     next: Option<Box<Self>>,
 }
 
-/// Identifies a tree root. Every used block is reachable from one.
+/// Identifies the root of a tree. Every used block is reachable from some root.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum TreeRoot {
     Volume(usize),
@@ -99,7 +99,7 @@ impl VolumeTable {
         self.snapshots.iter().position(Option::is_none)
     }
 
-    /// Returns `None` if the snapshot was deleted.
+    /// Returns a snapshot's name, or `None` if the snapshot was deleted.
     pub(crate) fn name_of_snapshot(&self, id: u32) -> Option<&VolumeName> {
         let mut snapshots = self.snapshots();
         snapshots
@@ -107,7 +107,7 @@ impl VolumeTable {
             .map(|(_, row)| &row.name)
     }
 
-    /// Returns `None` if the volume was deleted.
+    /// Returns a volume's name, or `None` if the volume was deleted.
     pub(crate) fn name_of_volume(&self, id: u32) -> Option<&VolumeName> {
         let mut volumes = self.volumes();
         volumes
@@ -115,7 +115,7 @@ impl VolumeTable {
             .map(|(_, row)| &row.name)
     }
 
-    /// The tree below a root and its levels.
+    /// Returns the tree below a root, and the tree's number of levels.
     pub(crate) fn tree(&self, root: TreeRoot) -> Option<(MapTree, u8)> {
         let (tree, kind, blocks) = match root {
             TreeRoot::Volume(slot) => {
@@ -207,7 +207,7 @@ impl VolumeTable {
         require(generation >= before)
     }
 
-    /// Assigns a disk to a member index, and marks it as stale.
+    /// Assigns a disk to a member index, and marks the member as stale.
     pub(crate) fn add_member(&mut self, member: usize, disk: u64) {
         if let Some(pool) = &mut self.pool
             && let Some(entry) = pool.disks.get_mut(member)

@@ -156,7 +156,7 @@ impl PoolTransfers {
         self.start_at(spec, buffer, Some(member), !(1 << member));
     }
 
-    /// Reads from any but this member.
+    /// Like `start`, but reads from any member except the given one.
     pub(crate) fn start_excluding(
         &mut self,
         spec: TransferSpec,
@@ -234,7 +234,7 @@ impl PoolTransfers {
         self.completed.len() > before
     }
 
-    /// Returns whether to try again with another member.
+    /// Submits a transfer to a member's disk. Returns whether to try again with another member.
     fn submit(
         &mut self,
         slot: usize,

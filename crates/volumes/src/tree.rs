@@ -3,8 +3,8 @@
 //! A page of an earlier transaction is never modified: it is first copied to a new block, as are all its ancestors. The
 //! old blocks are released only once the transaction is durable.
 //!
-//! Invariant: a page holds one reference to each block it points to. An unshared page passes its references to its
-//! copy; a shared page keeps them, and the copy takes new ones.
+//! Invariant: a page holds one reference to each block that it points to. When an unshared page is copied, its
+//! references pass to the copy. A shared page keeps its references, and the copy takes new ones.
 //!
 //! Invariant: a page keeps its last reference until all its children are released, so it is not reused while it may
 //! still be read.
@@ -22,7 +22,7 @@ use rayos_base::fixed::Queue;
 use rayos_base::metric::Usage;
 use rayos_block::IoPriority;
 
-/// Pages that one change may need: two paths, as it may cross a leaf boundary.
+/// The most pages that one change may need. A change can cross a leaf boundary, so it may touch two paths.
 pub(crate) const PAGES_PER_CHANGE: usize = 8;
 /// Maximum blocks freed by one change: all data blocks of a leaf, plus the map pages above them.
 const FREED_PER_CHANGE: usize = ENTRIES + PAGES_PER_CHANGE;
@@ -40,7 +40,7 @@ pub(crate) enum TreeMiss {
     Bad(BlockPointer, PagePosition, BadPage),
     /// The transaction is full; it has to be committed first.
     Full,
-    /// There are no blocks for pages.
+    /// There are no free blocks for map pages.
     NoSpace,
 }
 
@@ -185,7 +185,7 @@ impl TreeWriter<'_> {
         Ok(())
     }
 
-    /// Unmaps blocks of one leaf, and returns the start of the next. Requires a successful `prepare`.
+    /// Unmaps blocks within one leaf, and returns the first block of the next leaf. Requires a successful `prepare`.
     pub(crate) fn discard(&mut self, first: u64, end: u64) -> Result<u64, TreeMiss> {
         let next = match self.hole_at(first)? {
             Some(next) => return Ok(next),
@@ -205,7 +205,7 @@ impl TreeWriter<'_> {
         Ok(next)
     }
 
-    /// End of the hole that contains `block`; `None` if a leaf covers it.
+    /// Returns the end of the hole that contains `block`, or `None` if a leaf covers `block`.
     fn hole_at(&mut self, block: u64) -> Result<Option<u64>, TreeMiss> {
         let (mut pointer, mut position) = (self.tree.root, PagePosition::root(self.levels));
         if pointer.is_none() {

@@ -57,7 +57,7 @@ pub struct VolumeView<'a> {
 pub struct SnapshotView<'a> {
     pub name: &'a VolumeName,
     pub kind: VolumeKind,
-    /// `None` if the volume was deleted.
+    /// The name of the snapshot's source volume, or `None` if that volume was deleted.
     pub volume: Option<&'a VolumeName>,
     pub parent: Option<&'a VolumeName>,
     pub size_bytes: u64,
@@ -67,7 +67,7 @@ pub struct SnapshotView<'a> {
 
 #[derive(Clone, Copy, Debug)]
 pub struct MemberView {
-    /// `None` if the disk is missing.
+    /// The member's disk, or `None` if the disk is missing.
     pub disk: Option<usize>,
     pub state: MemberState,
     pub errors: u64,
@@ -102,7 +102,7 @@ impl Volumes {
             size_bytes: bytes(u64::from(pool.counts.blocks())),
             used_bytes: bytes(u64::from(pool.counts.used())),
             free_bytes: bytes(u64::from(pool.counts.free())),
-            // Plus one block for the header.
+            // Add one block for the pool's header.
             metadata_bytes: map_pages.map(|pages| bytes(pages + 1)),
             is_reclaiming: !pool.reaper.is_idle(),
             lost_pages: pool.lost_pages,

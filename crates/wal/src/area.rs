@@ -17,10 +17,10 @@ const COPIES: u64 = 2;
 /// Minimum size of a copy, in full batches: the padding at the end of the ring, one retained batch, and one being
 /// written.
 const BATCHES_MIN: u64 = 3;
-/// Full batches between superblock updates. Recovery sequentially scans twice as many past the end of the log, which
-/// adds to the boot time.
+/// The number of full batches between superblock updates. Recovery scans twice this many batches past the end of the
+/// log, which adds to the boot time.
 const BATCHES_PER_SEAL: u64 = 64;
-/// Batch numbers, LSNs and positions from here on are invalid. No real log gets this far, and the bound keeps sums from
+/// Exclusive upper bound of batch numbers, LSNs and positions. No real log reaches it, and it keeps sums from
 /// overflowing.
 pub(crate) const NUMBER_MAX: u64 = 1 << 60;
 
@@ -31,7 +31,7 @@ pub struct LogSetup {
     pub region: DiskRegion,
     /// Size of the largest batch and of each buffer; a multiple of the sector size.
     pub batch_bytes: usize,
-    /// Random identity for a new log, created if the region never had one. If `None`, a log must exist.
+    /// A random identity with which to create a log if the region never had one. If `None`, a log must already exist.
     pub new_identity: Option<u64>,
 }
 
@@ -60,7 +60,7 @@ pub struct LogCursor {
 }
 
 impl LogSetup {
-    /// For records of up to `LOG_RECORD_BYTES_MAX`.
+    /// Sets up a log for records of up to `LOG_RECORD_BYTES_MAX`.
     pub const fn large(id: LogId, region: DiskRegion) -> Self {
         Self {
             id,
@@ -70,7 +70,7 @@ impl LogSetup {
         }
     }
 
-    /// For records of a few hundred bytes.
+    /// Sets up a log for records of a few hundred bytes.
     pub const fn small(id: LogId, region: DiskRegion) -> Self {
         Self {
             id,
@@ -117,7 +117,7 @@ impl LogGeometry {
         self.region.first + AREA_FIRST + copy * self.sectors + position % self.sectors
     }
 
-    /// Where the next copy of a batch at that sector goes; `None` after the last copy.
+    /// Given the sector of one copy of a batch, returns the sector of the next copy, or `None` after the last copy.
     pub(crate) fn sector_of_next_copy(&self, sector: u64) -> Option<u64> {
         let next = sector + self.sectors;
         (next < self.sector(self.copies, 0)).then_some(next)
@@ -141,7 +141,8 @@ impl LogGeometry {
         BATCHES_PER_SEAL * self.batch_sectors
     }
 
-    /// How far a batch may end past the durable position in both superblocks. Bounds the recovery scan.
+    /// How far a batch may extend past the durable position that both superblocks record. This bounds the recovery
+    /// scan.
     pub(crate) const fn scan_sectors(&self) -> u64 {
         2 * self.seal_sectors()
     }
@@ -182,8 +183,8 @@ impl LogCursor {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogArea {
     pub name: &'static str,
-    /// The index of the first part; the partition has 32. A part assigned in a release is never reassigned, because the
-    /// new log would find foreign records there.
+    /// The index of the area's first part, out of the partition's 32. Once a release has assigned a part, it is never
+    /// reassigned, because the new log would find foreign records there.
     pub first: u64,
     pub parts: u64,
     /// Whether records may have up to `LOG_RECORD_BYTES_MAX`, rather than a few hundred bytes.

@@ -12,7 +12,7 @@ use rayos_base::fixed::Queue;
 const MAGIC: &[u8; 8] = b"rayosbat";
 pub(crate) const HEADER_BYTES: usize = 76;
 const CHECKED_BYTES: usize = HEADER_BYTES - 4;
-/// Before each record: its length and its checksum.
+/// The size of the frame before each record, which holds the record's length and checksum.
 pub(crate) const FRAME_BYTES: usize = 8;
 
 pub(crate) struct LogBatch {
@@ -47,7 +47,7 @@ impl LogBatch {
         (self.bytes + FRAME_BYTES + record_bytes).div_ceil(SECTOR_BYTES) as u64
     }
 
-    /// The caller must have checked that the record fits.
+    /// Appends a record to the batch. The caller must have checked that it fits.
     pub(crate) fn push(&mut self, parts: &[&[u8]], record_bytes: usize) {
         let mut emitter = Emitter::new(&mut self.buffer.bytes_mut()[self.bytes..]);
         emitter.u32(record_bytes as u32).u32(0);
@@ -140,7 +140,7 @@ pub struct BatchHeader {
 }
 
 impl BatchHeader {
-    /// Returns `None` unless the header is complete and valid.
+    /// Parses a batch header. Returns `None` if it is incomplete or invalid.
     pub fn parse(bytes: &[u8]) -> Option<Self> {
         let mut reader = WireReader::over(bytes.strip_prefix(MAGIC)?);
         let header = Self {
@@ -246,7 +246,8 @@ pub struct BadRecord {
     pub at: usize,
 }
 
-/// Includes the log's identity, the epoch and the LSN, so that the same bytes are invalid elsewhere.
+/// Computes a record's checksum. It also covers the log's identity, the epoch and the LSN, so that the same bytes are
+/// invalid anywhere else.
 pub(crate) fn record_checksum(header: &BatchHeader, lsn: u64, bytes: &[u8]) -> u32 {
     let mut prefix = [0; 32];
     let mut emitter = Emitter::new(&mut prefix);
@@ -322,7 +323,7 @@ impl InFlightBatches {
         invariant!(some batch, "a written batch is in flight").next_copy = Some(next);
     }
 
-    /// Records a failed copy. Returns whether another one remains.
+    /// Records that writing one copy of a batch failed. Returns whether another copy remains.
     pub(crate) fn lose_copy(&mut self, number: u64) -> bool {
         let batch = self.find(number);
         batch.is_some_and(|batch| !core::mem::replace(&mut batch.has_lost_copy, true))

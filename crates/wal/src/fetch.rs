@@ -10,7 +10,7 @@ use rayos_base::time::Instant;
 use rayos_block::{IoError, SubmitIo};
 
 pub(crate) struct SectorFetch {
-    /// `None` while a request holds it.
+    /// The read buffer, or `None` while a disk request holds it.
     buffer: Option<Buffer>,
     run: SectorRun,
     state: State,

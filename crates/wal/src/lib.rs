@@ -82,7 +82,8 @@ pub struct Lsn(pub u64);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogId(pub u8);
 
-/// Proof of which records are durable; only a log can create one. Get a new one after `truncate`, which reuses LSNs.
+/// Proof of which records are durable, which only a log can create. Get a new proof after `truncate`, because
+/// truncation reuses LSNs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Durable {
     through: u64,

@@ -17,8 +17,8 @@ use rayos_base::fixed::Vec;
 use rayos_base::time::{Duration, Instant};
 use rayos_block::{IoDone, IoError, IoMemory, SubmitIo};
 
-/// Idle time after which the superblocks record the last batch as durable. Normally the header of a later batch does
-/// this.
+/// Idle time after which the superblocks record the last batch as durable. In a busy log, the header of a later batch
+/// records this instead.
 pub(crate) const SEAL_AFTER: Duration = Duration::from_millis(100);
 /// A checkpoint is written immediately if it frees at least 1/n of the area.
 const FREED_DIVISOR: u64 = 8;
@@ -61,7 +61,7 @@ pub struct Log {
     /// When a batch last became durable.
     pub(crate) progress_at: Instant,
     pub(crate) needs_seal: bool,
-    /// Saved when the log fails: its identity, and the number below which all batches were durable.
+    /// The log's identity, and the number below which all batches were durable. Both are saved when the log fails.
     pub(crate) known_durable: Option<(u64, u64)>,
     /// Whether an unreadable sector is an error rather than treated as empty.
     pub(crate) is_strict: bool,
@@ -146,7 +146,7 @@ impl Log {
         fits.min(LOG_RECORD_BYTES_MAX)
     }
 
-    /// Copies a record into the current batch. It may be lost until `durable` covers it.
+    /// Copies a record into the current batch. The record may be lost until `durable` covers it.
     pub fn append(&mut self, record: &[u8]) -> Result<Lsn, LogError> {
         self.append_vectored(&[record])
     }
@@ -275,8 +275,8 @@ impl Log {
         self.needs_seal = true;
     }
 
-    /// Advances the log. During recovery, `recovered` receives the records in order; they are final once the log is
-    /// open. If the log is damaged, it receives the lost records.
+    /// Advances the log. During recovery, `recovered` receives the records in order, and they are final once the log is
+    /// open. If the log is damaged, `recovered` receives the lost records.
     pub fn step(
         &mut self,
         now: Instant,
@@ -386,7 +386,7 @@ impl Log {
         }
     }
 
-    /// Returns whether a copy was sent.
+    /// Sends the queued second copy of a batch, if any. Returns whether a copy was sent.
     fn send_next_copy(&mut self, now: Instant, io: &mut dyn SubmitIo) -> bool {
         let Some((number, copy)) = self.in_flight.take_next_copy() else {
             return false;
@@ -567,7 +567,7 @@ impl Log {
         }
     }
 
-    /// A copy of a batch was written or has failed. One good copy is enough.
+    /// Handles the result of writing one copy of a batch. One good copy is enough.
     fn on_copy_written(
         &mut self,
         number: u64,
@@ -685,7 +685,7 @@ impl Log {
         self.maybe_release_buffer(filling.map(|batch| batch.buffer));
     }
 
-    /// Like `append`, but a full log evicts its oldest records, and is `Busy` until their space is free.
+    /// Like `append`, but evicts the oldest records if the log is full. Fails with `Busy` until their space is free.
     pub fn append_evicting(&mut self, record: &[u8]) -> Result<Lsn, LogError> {
         let appended = self.append(record);
         if appended != Err(LogError::Full) {
@@ -724,7 +724,7 @@ pub enum LogError {
     /// There is no loss to accept.
     #[error("the log is not damaged")]
     NotDamaged,
-    /// The record is not in the log any more, or not yet.
+    /// The record is no longer in the log, or has not been written yet.
     #[error("no such record in the log")]
     OutOfRange,
     /// Another read is in progress.

@@ -1,7 +1,7 @@
 //! Recovery: reads the superblocks and the chain of batches.
 //!
-//! Nothing is written until the whole log has been checked, and nothing at all to a damaged log. Batches that one copy
-//! lacks are repaired before the log opens.
+//! Nothing is written until the whole log has been checked, and a damaged log is not written to at all. Batches that
+//! one copy lacks are repaired before the log opens.
 
 use crate::area::{LogCursor, LogGeometry};
 use crate::batch::{BadRecord, BatchHeader};
@@ -38,7 +38,7 @@ pub(crate) enum Stage {
         is_submitted: bool,
     },
     Walking,
-    /// Scanning past the break.
+    /// Scanning past the break in the chain of batches.
     Scanning(ChainBreak),
     /// Making the two copies identical.
     Repairing(ChainBreak),
@@ -111,7 +111,7 @@ impl LogRecovery {
         }
     }
 
-    /// Whether unreadable sectors may be treated as empty; not during repair.
+    /// Whether unreadable sectors may be treated as empty. This is not allowed during repair.
     pub(crate) const fn may_salvage(&self) -> bool {
         !matches!(self.stage, Stage::Repairing(_))
     }
@@ -126,7 +126,8 @@ impl LogRecovery {
         };
     }
 
-    /// Whether a new log may be created: there is none, or one of other sizes that was never opened (epoch 1).
+    /// Whether a new log may be created. That is so if the region has no log, or has a log of a different geometry that
+    /// was never opened (epoch 1).
     fn is_free(&self, area: &LogGeometry) -> bool {
         match self.newest() {
             Some((_, superblock)) => superblock.epoch == 1 && !superblock.fits(area),
@@ -217,7 +218,8 @@ impl Log {
         Ok(())
     }
 
-    /// Handles a superblock read. An unreadable one counts as corrupt, unless the disk is gone or the log is strict.
+    /// Handles a superblock read. An unreadable superblock counts as corrupt, unless the disk is gone or the log is
+    /// strict.
     pub(crate) fn on_superblock(
         &mut self,
         slot: usize,
@@ -389,13 +391,13 @@ impl Log {
         self.superblock_writer.begin(self.superblock, false);
     }
 
-    /// Both superblocks have the new epoch.
+    /// Opens the log, once both superblocks have the new epoch.
     pub(crate) fn become_open(&mut self) {
         self.recovery = None;
         self.state = LogState::Open;
     }
 
-    /// Reads the valid records after the damage, so that users can see what they changed.
+    /// Reads the valid records after the damage, so that users can see what those records changed.
     pub(crate) fn begin_survey(&mut self, before: Option<ChainWalk>, from: Option<LogCursor>) {
         before.into_iter().for_each(|walk| self.release_walk(walk));
         self.survey = from.and_then(|from| self.walk_from(from, WalkLimit::Never));
@@ -431,7 +433,7 @@ impl Log {
         }
     }
 
-    /// Deletes the damaged batch and all later ones; new records continue there.
+    /// Deletes the damaged batch and all later ones. New records are appended in their place.
     pub fn accept_loss(&mut self) -> Result<(), LogError> {
         let stage = self.recovery.as_ref().map(|recovery| recovery.stage);
         let (LogState::Damaged(_), Some(Stage::Classified(broken))) = (&self.state, stage) else {
@@ -458,7 +460,7 @@ impl Log {
 pub(crate) struct ChainBreak {
     pub at: LogCursor,
     pub part: DamagedPart,
-    /// From the batch's header, if that is readable.
+    /// The number of records according to the batch's header, or `None` if the header is unreadable.
     pub records: Option<u32>,
     pub bytes: Option<u32>,
     /// Offset of the batch's first invalid byte, and the LSN of the first lost record.
@@ -493,7 +495,7 @@ pub(crate) struct BreakEvidence {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum BreakVerdict {
-    /// Nothing was ever written there.
+    /// The log ends here, and nothing was ever written at this position.
     End,
     /// The batch was in flight at a power cut, and never acknowledged.
     Dropped,
@@ -501,7 +503,7 @@ pub(crate) enum BreakVerdict {
     Damaged(DamagedPart),
 }
 
-/// The truth table of recovery.
+/// Classifies a break in the chain. This is the truth table of recovery.
 pub(crate) const fn classify(evidence: &BreakEvidence) -> BreakVerdict {
     match evidence {
         BreakEvidence {
@@ -570,7 +572,7 @@ impl ChainBreak {
         }
     }
 
-    /// `later_batches` were found after the break; their last LSN is `later_lsn`.
+    /// Describes the damage. `later_batches` batches were found after the break, and their last LSN is `later_lsn`.
     pub(crate) fn damage(
         &self,
         area: &LogGeometry,

@@ -89,7 +89,7 @@ impl LogRepairs {
 }
 
 impl Log {
-    /// The chain ends at `broken`: nothing is lost, or the loss was accepted.
+    /// Starts repairing the chain that ends at `broken`. Either nothing was lost, or the loss has been accepted.
     pub(crate) fn begin_repair(&mut self, recovery: &mut LogRecovery, broken: ChainBreak) {
         recovery.repairs.end(self.superblock.synced, &self.area);
         let batches = recovery.repairs.damaged;

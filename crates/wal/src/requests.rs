@@ -63,7 +63,7 @@ impl LogIo {
 
 /// A rejected request's error and buffer.
 pub(crate) struct RejectedLogIo {
-    /// `None` when it can be tried again.
+    /// The error, or `None` if the request can be tried again.
     pub error: Option<IoError>,
     pub data: Option<Buffer>,
 }

@@ -32,7 +32,7 @@ pub struct Superblock {
     /// The oldest retained batch and record.
     pub head: LogCursor,
     pub keep_from: u64,
-    /// Start of the epoch. Earlier batches are durable; from here on, those of other epochs are stale.
+    /// The start of the epoch. Batches before it are durable. From here on, batches of other epochs are stale.
     pub fork: LogCursor,
     /// Batches numbered below this were durable when the superblock was written.
     pub synced: u64,
@@ -146,7 +146,7 @@ struct Update {
     superblock: Superblock,
     at: usize,
     is_submitted: bool,
-    /// One superblock could not be written. The other one is enough.
+    /// Whether one of the two superblocks could not be written. The remaining one is enough.
     has_lost_one: bool,
 }
 
@@ -190,7 +190,7 @@ impl SuperblockWriter {
             .is_some_and(|update| !update.is_submitted)
     }
 
-    /// Starts an update. Unless `is_flushed`, the batches it refers to are flushed first.
+    /// Starts an update. Unless `is_flushed` is set, the batches that `superblock` refers to are flushed first.
     pub(crate) fn begin(&mut self, superblock: Superblock, is_flushed: bool) {
         self.update = Some(Update {
             superblock,
@@ -250,7 +250,7 @@ impl SuperblockWriter {
         Ok(())
     }
 
-    /// A request completed. Returns the error if the log cannot continue.
+    /// Handles a completed request. Returns the error if the log cannot continue.
     pub(crate) fn on_done(&mut self, failed: Option<IoError>) -> Option<IoError> {
         let update = self.update.as_mut()?;
         let is_write = matches!(STEPS.get(update.at), Some(Step::Write { .. }));
@@ -289,7 +289,7 @@ pub struct LogImage {
 }
 
 impl LogImage {
-    /// `identity` is random, to distinguish this log from the remains of others.
+    /// Creates the image of a new log. `identity` must be random, to tell this log from the remains of others.
     pub fn new(setup: &LogSetup, identity: u64) -> Result<Self, LogError> {
         let superblock = Superblock::fresh(identity, &setup.area()?);
         Ok(Self {

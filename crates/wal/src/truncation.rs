@@ -10,7 +10,7 @@ use rayos_base::time::Instant;
 use rayos_block::SubmitIo;
 
 pub(crate) enum Truncation {
-    /// Searching for the batch with the last record to keep.
+    /// Searching for the batch that holds the last record to keep.
     Walking(Box<ChainWalk>, u64),
     /// Writing the new epoch to both superblocks; holds the last LSN to keep.
     Writing(u64),
@@ -72,7 +72,8 @@ impl Log {
         }
     }
 
-    /// Waits for in-flight batches, so that every batch before the new epoch is durable.
+    /// Whether truncation can begin. It waits for in-flight batches, so that all batches before the new epoch are
+    /// durable.
     fn can_begin_truncation(&self) -> bool {
         let is_quiet = self.in_flight.is_empty() && self.superblock_writer.is_idle();
         self.truncate_after.is_some()
@@ -119,7 +120,7 @@ impl Log {
         }
     }
 
-    /// Acknowledged records are lost. A seal lets the next recovery detect and report that.
+    /// Fails the log because acknowledged records are lost. A seal lets the next recovery detect and report the loss.
     fn fail_damaged(&mut self) {
         if let Some(Truncation::Walking(walk, _)) = self.truncation.take() {
             self.release_walk(*walk);

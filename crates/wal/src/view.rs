@@ -75,7 +75,7 @@ pub struct LogView {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum WalEvent {
     Damaged(LogDamage),
-    /// Damaged in one copy, and repaired.
+    /// Batches were damaged in one copy and have been repaired.
     Repaired {
         batches: u64,
     },

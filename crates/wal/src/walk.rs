@@ -32,7 +32,7 @@ pub(crate) struct ChainWalk {
 pub(crate) struct ValidBatch {
     pub cursor: LogCursor,
     pub header: BatchHeader,
-    /// Where it was read.
+    /// The sectors from which the batch was read.
     pub run: SectorRun,
     /// The other copy is damaged.
     pub is_last_copy: bool,
@@ -208,7 +208,7 @@ impl ChainWalk {
         }
     }
 
-    /// All batches before the fork were durable when the epoch began, so the chain must lead to it.
+    /// Checks that the chain leads to the fork. It must, as all earlier batches were durable when the epoch began.
     fn pass_fork(
         &mut self,
         rules: &ChainRules,

@@ -15,7 +15,8 @@ use serde::{Deserialize, Serialize};
 /// Maximum concurrent clients; more than a single-threaded program can serve well.
 pub(crate) const CONNECTIONS_MAX: usize = 32;
 pub(crate) const WINDOW_BYTES: usize = 8_192;
-/// Clients cannot take the last slots, so that a busy program still gets its probes and reaches its backends.
+/// Total connection slots. Clients cannot take the last few, so that a busy program still receives its probes and can
+/// reach its backends.
 const SLOTS: usize = CONNECTIONS_MAX + 8;
 
 pub struct WasiConnections {
@@ -44,7 +45,7 @@ pub enum DialState {
     /// Rejected by the kernel without an attempt.
     Refused,
     Connecting,
-    /// Connected or failed; incoming connections begin here.
+    /// The connection attempt has succeeded or failed. Incoming connections start in this state.
     #[default]
     Done,
 }
@@ -55,7 +56,7 @@ pub struct WasiConnection {
     pub sent: Queue<u8, WINDOW_BYTES>,
     /// Opened by the program, on this node.
     pub is_outgoing: bool,
-    /// The client's address and the node's port, if it came over the network.
+    /// The client's address and the node's port, if the connection came over the network.
     pub endpoints: Option<(IpAddr, u16)>,
     /// The peer has finished sending.
     pub is_ended: bool,

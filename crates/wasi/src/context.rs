@@ -35,7 +35,7 @@ const OUTPUT_BYTES_MAX: usize = 1 << 20;
 pub struct WasiContext {
     /// Command-line arguments, starting with the program's name.
     pub arguments: Vec<String>,
-    /// Entries such as `A=1`.
+    /// Environment variables, in the form `A=1`.
     pub environment: Vec<String>,
     pub clock: Clock,
     pub wall: WallClock,
@@ -47,7 +47,7 @@ pub struct WasiContext {
     /// Calls that failed with `NotPermitted` and with `Fault` since the kernel last read these counters.
     pub forbidden_calls: u16,
     pub bad_buffers: u16,
-    /// Counted because the clock is a program's only timer for a side-channel attack.
+    /// How often the program has read the clock, which is its only timer for a side-channel attack.
     pub clock_reads: u64,
     random: Csprng,
     /// Bytes that the `random_get` in progress has filled.
@@ -295,7 +295,7 @@ impl SavedSlot {
 pub struct CgiExchange {
     /// The unread part of the request body; empty if the program is not a handler.
     pub input: VecDeque<u8>,
-    /// `None` once a write has failed, so that a partial response is never sent as complete.
+    /// The response so far. It becomes `None` if a write fails, so that a partial response is never sent as complete.
     pub output: Option<Vec<u8>>,
     /// Memory that the container has left for the output.
     pub output_budget_bytes: usize,

@@ -7,7 +7,7 @@ use crate::tree::InodeId;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-/// Four times the number of descriptors that small programs use on other systems.
+/// Maximum number of open descriptors. This is four times what small programs use on other systems.
 const DESCRIPTORS_MAX: usize = 256;
 
 #[derive(Clone, Copy, Serialize, Deserialize)]

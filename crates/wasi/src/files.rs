@@ -364,7 +364,7 @@ pub(crate) fn fd_readdir(
 }
 
 const PREOPEN_DIRECTORY: u8 = 0;
-/// Not a defined preopen type; libraries skip it and go on to the directories after it.
+/// The preopen type reported for a port. WASI does not define it, so libraries skip to the following directories.
 const PREOPEN_PORT: u8 = 1;
 
 pub(crate) fn fd_prestat_get(

@@ -13,7 +13,8 @@ pub(crate) struct IoVec {
 
 /// Size of an `iovec` in the guest's memory.
 const IOVEC_BYTES: u32 = 8;
-/// `IOV_MAX` of other systems. A call cannot be interrupted, so a longer list gives a short read or write.
+/// Maximum buffers per call, like `IOV_MAX` on other systems. A call cannot be interrupted, so a longer list results in
+/// a short read or write.
 const IOVECS_MAX: u32 = 1024;
 
 impl LinearMemory<'_> {

@@ -113,7 +113,7 @@ pub(crate) fn path_open(
     if has(CREATE) && has(DIRECTORY) {
         return Err(Errno::Invalid.into());
     }
-    // Otherwise an exclusive create would follow a dangling link, although the name exists.
+    // An exclusive create must not follow a dangling link, because the link's name already exists.
     let follow_links = follow_links && !(has(CREATE) && has(EXCLUSIVE));
     let path = (call.int(2), call.int(3));
     let lookup = lookup(wasi, guest, call.int(0), path, follow_links)?;

@@ -14,7 +14,7 @@ pub(crate) struct ResolvedPath {
     pub directory: InodeId,
     /// The name in `directory`; `.` if the path resolves to the starting directory or ends in `..`.
     pub name: Box<str>,
-    /// `None` if the last component does not exist.
+    /// The node that the path names, or `None` if its last component does not exist.
     pub node: Option<InodeId>,
     /// The path ends with a slash.
     pub is_directory_wanted: bool,
@@ -25,7 +25,7 @@ impl ResolvedPath {
         self.node.ok_or(Errno::NoEntry)
     }
 
-    /// The name for a new entry; fails if it exists.
+    /// Returns the name for a new entry. Fails if the entry already exists.
     pub(crate) fn new_name(&self) -> Result<&str, Errno> {
         match self.node {
             Some(_) => Err(Errno::Exists),
@@ -106,7 +106,7 @@ fn push<'a>(path: &'a str, parts: &mut Vec<&'a str>) -> Result<(), Errno> {
     if path.starts_with('/') {
         return Err(Errno::NotPermitted);
     }
-    // Otherwise links could expand a short path to millions of components.
+    // Without this limit, symbolic links could expand a short path to millions of components.
     if parts.len() + path.len() > PATH_BYTES_MAX {
         return Err(Errno::NameTooLong);
     }

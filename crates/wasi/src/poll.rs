@@ -9,7 +9,7 @@ use rayos_base::time::{Duration, Instant};
 
 const SUBSCRIPTION_BYTES: u32 = 48;
 const EVENT_BYTES: u32 = 32;
-/// Twice the maximum number of descriptors.
+/// Maximum subscriptions per call, which is twice the maximum number of descriptors.
 const SUBSCRIPTIONS_MAX: u32 = 512;
 
 const CLOCK: u8 = 0;
@@ -134,7 +134,7 @@ fn descriptor(wasi: &mut WasiContext, number: u32, is_read: bool) -> State {
         }
         DescriptorTarget::Output => wasi.output.space() as u64,
         DescriptorTarget::Input => wasi.exchange.input.len() as u64,
-        // These never wait.
+        // These descriptors are always ready.
         DescriptorTarget::Response
         | DescriptorTarget::File { .. }
         | DescriptorTarget::Directory { .. } => 0,

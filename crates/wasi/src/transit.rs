@@ -19,7 +19,7 @@ const STACK: &str = "rayos.stack";
 const NORMAL: u64 = 0;
 const UNWINDING: u64 = 1;
 const REWINDING: u64 = 2;
-/// Twice the stack of a compiled program.
+/// Maximum size of the saved locals, which is twice the stack size of a compiled program.
 const STACK_BYTES_MAX: usize = 256 << 10;
 /// Size of the header before the saved locals, which holds the end addresses of the locals and of the buffer.
 const HEAD_BYTES: usize = 8;
@@ -28,7 +28,8 @@ const WASM_PAGE_BYTES: usize = 64 << 10;
 /// This error ends the program.
 pub const FAILED: &str = "the program could not be saved or restored";
 
-/// Small, because a request makes small scattered writes, and those pages are sent during the downtime.
+/// The page size. It is small because a request makes small, scattered writes, and the pages that they touch are sent
+/// during the downtime.
 const PAGE_BYTES: usize = 1024;
 const BATCH_PAGES: usize = 64;
 /// Pages that are compared in one slice.
@@ -65,7 +66,7 @@ pub struct Transit {
 enum Stage {
     Running,
     Unwinding(WasiArguments, UnwindBuffer),
-    /// A new instance, whose entry was never called.
+    /// A new instance whose entry point has never been called.
     Blank,
     Stopped,
     Rewinding(WasiArguments, UnwindBuffer),
@@ -268,7 +269,7 @@ impl PageBatch {
 #[derive(Default)]
 pub struct DirtyPageScanner {
     key: Vec<[u64; 2]>,
-    /// Hash of each page as the destination has it; its memory starts zeroed.
+    /// The hash of each page as the destination has it. The destination's memory starts out zeroed.
     hashes: Vec<u128>,
     next: usize,
 }

@@ -70,7 +70,7 @@ pub enum InodeContent {
     Link(Box<str>),
 }
 
-/// In nanoseconds since 1970.
+/// A node's timestamps, in nanoseconds since 1970.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub struct InodeTimes {
     pub accessed: u64,
@@ -290,8 +290,8 @@ impl FileTree {
             .is_some_and(|writeback| writeback.saved < self.version)
     }
 
-    /// Polls a node's durability: `Ok` if it is saved or the tree has no disk; the error if the failure count has risen
-    /// above `failures`; otherwise requests write-back and returns `None`.
+    /// Polls whether a node is durable. Returns `Ok` if the node is saved or the tree has no disk. Returns the error if
+    /// the failure count has risen above `failures`. Otherwise, requests write-back and returns `None`.
     pub(crate) fn sync(&mut self, id: InodeId, failures: u64) -> Option<Result<(), Errno>> {
         let version = self.node(id).map_or(0, |node| node.version);
         match &mut self.writeback {

@@ -340,7 +340,7 @@ fn a_syslog_server_gets_the_log(syslog: &SyslogServer) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The shell writes text only, and a profile for pprof is a gzip file.
+/// Checks that pprof gets binary data. Its profiles are gzip files, whereas the shell writes only text.
 fn pprof_gets_bytes(server: &mut HttpServer) -> anyhow::Result<()> {
     server.guest.ask("profile start --rate 1000")?;
     server.guest.ask("selftest jobs 1")?;

@@ -130,7 +130,7 @@ fn a_stack_overflow_names_the_stack_and_the_function_that_used_it_up() {
     assert!(report.text().contains("repeated "), "{}", report.text());
 }
 
-/// Checks the report of `debug hang`. `sched::pause` has the case of a single core.
+/// Checks the report of `debug hang`. `sched::pause` tests the same on a single core.
 pub fn names_the_hang(report: &PanicReport) -> anyhow::Result<()> {
     let reason = report.reason()?;
     ensure!(reason.contains("the control loop hangs"), "{reason}");

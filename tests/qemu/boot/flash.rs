@@ -65,7 +65,7 @@ impl LoopDevice {
 
 impl Drop for LoopDevice {
     fn drop(&mut self) {
-        // It fails only when the device is gone already.
+        // Detaching fails only if the device no longer exists.
         let _ = tool("losetup", &["--detach", &self.device.to_string_lossy()]);
     }
 }

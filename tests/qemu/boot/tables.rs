@@ -50,7 +50,7 @@ fn reference_machine() -> &'static Machine {
     REFERENCE.get_or_init(|| Machine::ask(&Shape::new(Boot::Pvh)).unwrap())
 }
 
-/// Titles, keys, columns and units are the same, and so are the rows that do not depend on the machine.
+/// Checks that titles, keys, columns, units and machine-independent rows match those of `reference`.
 fn check_same_structure(machine: &Machine, reference: &Machine) -> anyhow::Result<()> {
     for (report, expected) in machine.reports.iter().zip(&reference.reports) {
         let (outline, expected) = (report.outline()?, expected.outline()?);

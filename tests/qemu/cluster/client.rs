@@ -57,7 +57,7 @@ pub fn leader(cluster: &mut Cluster) -> anyhow::Result<u8> {
     })
 }
 
-/// The ID of the latest trace of a `SET` on a node; an election has traces, too.
+/// The ID of a node's latest trace of a `SET`. Other traces, such as those of elections, are skipped.
 pub fn trace_of_set(cluster: &mut Cluster, node: u8) -> anyhow::Result<String> {
     let report = Report::parse(&run(cluster.session(node)?, "trace spans | json")?)?;
     let subcommands = report.column("requests", "about")?;

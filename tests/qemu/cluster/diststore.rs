@@ -62,7 +62,7 @@ impl Site {
         Report::ask(self.cluster.session(node)?, command)
     }
 
-    /// Repeats a command until its output contains `text`; returns the output after it.
+    /// Repeats a command until its output contains `text`, and returns the output that follows `text`.
     fn expect(&mut self, node: u8, command: &str, text: &str) -> Result<String> {
         let mut output = String::new();
         let found = poll::until(text, self.timeout(), || {
@@ -126,7 +126,7 @@ mod interop {
     use super::*;
 
     impl Site {
-        /// Switches a node off, flips a bit in the blocks of its pool that begin with the mark, and starts it again.
+        /// Powers a node off, flips a bit in each pool block that begins with `mark`, and starts the node again.
         fn flip(&mut self, node: u8, mark: &[u8]) -> Result<()> {
             // A slow node may have missed writes, so wait until the store is healthy.
             self.expect_state(node, "healthy")?;

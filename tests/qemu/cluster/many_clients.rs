@@ -28,7 +28,7 @@ const DONE: &str = "+OK\r\n";
 
 #[test]
 fn all_clients_that_send_at_once_are_answered() -> anyhow::Result<()> {
-    // In both forms there are more clients than TCP buffer chunks.
+    // Both the short and the long form of the test have more clients than there are TCP buffer chunks.
     let skipped = "400 of 10,000 clients; `cargo xtask test --long` lets all speak";
     let (clients, mebibytes) = form::pick((400, 64), (10_000, 1024), skipped);
     let lab = Lab::new()?;

@@ -12,7 +12,7 @@ use rayos_tests::{form, poll, xtask_binary};
 use xtask::cluster::{Cluster, Plan};
 use xtask::workspace::Scratch;
 
-/// Allows for replacing several Byzantine leaders on a busy host.
+/// Timeout for ledger operations. It allows for replacing several Byzantine leaders on a busy host.
 const WITHIN: Duration = Duration::from_secs(120);
 
 struct Rig {
@@ -77,7 +77,7 @@ impl Rig {
         })
     }
 
-    /// Asks all nodes in turn, because a node that is alone in requesting a view change reports no leader.
+    /// Finds the leader by asking each node in turn. A node that alone requests a view change reports no leader.
     fn leader(&mut self, nodes: &[u8]) -> anyhow::Result<u8> {
         let mut nodes = nodes.iter().cycle();
         poll::until("a leader", WITHIN, || {

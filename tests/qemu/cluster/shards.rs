@@ -37,7 +37,7 @@ impl Connection for Client {
 }
 
 struct Rig {
-    /// Unique to this cluster: another test's cluster may reuse a dead node's port.
+    /// A password unique to this cluster, because another test's cluster may reuse a dead node's port.
     password: String,
     ports: Vec<AtomicU16>,
     workload: Workload,

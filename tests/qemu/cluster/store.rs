@@ -21,7 +21,7 @@ const REDIS_PORT: u16 = 6379;
 
 /// The history recorded by all clients, and the nodes' ports.
 struct Rig {
-    /// Unique to this cluster: another cluster on this host may reuse a port.
+    /// A password unique to this cluster, because another cluster on this host may reuse a port.
     password: String,
     start: Instant,
     is_over: AtomicBool,
@@ -88,7 +88,7 @@ impl Rig {
         }
     }
 
-    /// Tries the nodes in turn; `None` once the test has ended.
+    /// Connects to the nodes in turn until one answers. Returns `None` once the test has ended.
     fn next_connection(&self, index: &mut u64) -> Option<Connection> {
         let connection = poll::until("a node that answers", TIMEOUT, || {
             *index += 1;

@@ -197,7 +197,7 @@ fn every_card_carries_streams_and_survives_a_reset_and_unplugging_under_load() {
         guest.expect_reachable(&lab, ADDRESS)?;
         let mut bytes = vec![0; 100_000];
         rayos_base::prng::Prng::new(1).fill(&mut bytes);
-        // Often enough for every ring to wrap.
+        // Repeat the transfer often enough for every ring to wrap around.
         (0..40).try_for_each(|_| host::echo(&lab, ADDRESS, &bytes))?;
         let card = address_of(&mut guest, "name", "eth0")?;
         guest.ask("device load start 1 network 1MB 60 10.77.0.1:9")?;
@@ -353,7 +353,7 @@ mod interop {
         drop(guest);
         let mut guest = boot_installed(pc)?;
         guest.wait_for_output("log info", "good is ready")?;
-        // The entry point, in the ELF header.
+        // Zero the entry point in the ELF header.
         kernel[24..32].fill(0);
         let output = offer(&mut guest, update::package(&kernel, "bad", &UPDATE_KEY)?)?;
         ensure!(output.contains("reboot to try it"), "{output}");

@@ -131,7 +131,7 @@ fn a_cable_that_is_pulled_is_noticed_and_so_is_its_return() {
     guest.check_health().unwrap();
 }
 
-/// The bus address of the device that has this value in that column.
+/// The bus address of the device that has `value` in `column`.
 pub fn address_of(guest: &mut Guest, column: &str, value: &str) -> anyhow::Result<String> {
     let report = guest.ask("device list")?;
     let address = report.cell("devices", column, value, "address")?;

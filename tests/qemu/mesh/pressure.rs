@@ -63,7 +63,7 @@ fn a_small_node_full_of_containers_survives_floods_on_all_ports() -> anyhow::Res
     for (port, start) in [(443, half_record), (MESH_PORT, half_headers)].repeat(150) {
         let mut stream =
             lab.within(|| Ok(TcpStream::connect_timeout(&(GUEST, port).into(), WITHIN)?))?;
-        // The node may have refused it already.
+        // The node may have refused the connection already.
         let _ = stream.write_all(&[start, &[0; 16_000]].concat());
         held.push(stream);
         ensure!(

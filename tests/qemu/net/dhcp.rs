@@ -13,9 +13,9 @@ use rayos_tests::poll;
 use xtask::qemu::devices::Device;
 use xtask::qemu::{Boot, Shape};
 
-/// Longer than the one-minute retransmission interval of a renewal.
+/// How long to wait for a lease. This exceeds the one-minute retransmission interval of a renewal.
 const LEASED_WITHIN: Duration = Duration::from_secs(120);
-/// One for the NIC itself and one per tenant.
+/// The number of DHCP clients: one for the NIC itself and one per tenant.
 const CLIENTS: usize = 8;
 const LOGGED_WITHIN: Duration = Duration::from_secs(60);
 /// The minimum lease time of dnsmasq; T1 and T2 are configurable.

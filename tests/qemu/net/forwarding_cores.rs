@@ -105,7 +105,7 @@ impl Site {
         (5000..5000 + FLOWS).try_for_each(|port| self.expect_flow(port))
     }
 
-    /// Four MiB over TCP to the second host, and a line to the node itself.
+    /// Checks TCP by sending 4 MiB to the second host and one line to the node itself.
     fn expect_streams(&self) -> Result<()> {
         let bytes: Vec<u8> = (0..1u32 << 20).flat_map(u32::to_le_bytes).collect();
         let connect = |to: &str| -> Result<_> {

@@ -13,7 +13,7 @@ fn a_namespace_isolates_interfaces_and_ports() {
     namespace.add_tap("tap7").unwrap();
     assert!(namespace.ip("link show").unwrap().contains("tap7"));
     assert!(!Path::new("/sys/class/net/tap7").exists());
-    // Not 127.0.0.1, where another test may be listening on the same port.
+    // Avoid 127.0.0.1, where another test may be listening on the same port.
     let listener = namespace
         .within(|| TcpListener::bind((Ipv4Addr::new(127, 0, 0, 77), 0)))
         .unwrap()

@@ -18,7 +18,7 @@ use xtask::qemu::devices::HARDWARE_ADDRESS;
 
 const ADDRESS: IpAddr = IpAddr::V4(GUEST);
 const CONFIGURED_WITHIN: Duration = Duration::from_secs(60);
-/// Closed connections and idle flows are retained for minutes by design.
+/// How long to wait for closed connections and idle flows to expire. They are retained for minutes by design.
 const EXPIRED_WITHIN: Duration = Duration::from_secs(300);
 
 fn transfer_bytes(long: u64) -> u64 {
@@ -80,7 +80,7 @@ fn jumbo_frames_pass_if_the_device_supports_them() {
     let lab = Lab::with_mtu(9000).unwrap();
     let device = lab.network_device().with_property("host_mtu=9000");
     let mut guest = Guest::boot_in(&lab, &lab.shape_with(device)).unwrap();
-    // Larger than a standard Ethernet frame, and the bridge never reassembles fragments.
+    // These sizes exceed a standard Ethernet frame, and the bridge never reassembles fragments.
     for size in 8900..8903 {
         host::ping(&lab, ADDRESS, size, REPLY_WITHIN).unwrap();
     }

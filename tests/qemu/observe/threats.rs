@@ -36,7 +36,7 @@ fn scan_and_guess(scan: impl FnOnce(&Lab)) {
     }
     scan(&lab);
     for round in 0..10 {
-        // The last answer may be cut off by the block.
+        // The last response may be cut off when the attacker is blocked.
         let _ = status(&lab, ATTACKER, &format!("password{round}"));
     }
     let events = poll::until("the block", WITHIN, || {

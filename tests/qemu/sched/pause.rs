@@ -12,7 +12,7 @@ use xtask::qemu::{Boot, Shape, TpmInterface};
 use xtask::session::Session;
 use xtask::workspace::Scratch;
 
-/// Longer than the timeouts of a short TPM command and of cluster peers.
+/// The length of the pause. It exceeds the timeouts of a short TPM command and of cluster peers.
 const PAUSE: Duration = Duration::from_secs(5);
 /// Time for the kernel to reach the point where it should be paused. A slower kernel only weakens the test.
 const HEAD_START: Duration = Duration::from_millis(200);

@@ -20,7 +20,7 @@ fn shape(cores: u32) -> Shape {
     Shape::new(Boot::Pvh).display(Display::Absent).cores(cores)
 }
 
-/// An instruction takes 4 ns.
+/// Boots a machine whose clock counts instructions, at 4 ns each.
 fn boot_counting() -> Result<Guest> {
     let mut guest = Guest::boot_plain(&shape(1).device(&["-icount", "shift=2,sleep=off"]))?;
     guest.ask("rt reserve 1")?;

@@ -73,7 +73,7 @@ fn line(command: &Command, action: &Action) -> String {
             ArgumentKind::Number { min, .. } => min.to_string(),
             ArgumentKind::Tenant { min } => format!("tenant-{min}"),
             ArgumentKind::Command => "help".to_string(),
-            // Serves as a name, device address or nonce; where it is invalid, the error message is checked instead.
+            // This value serves as a name, device address or nonce. Where it is invalid, the error message is checked.
             _ => "00".to_string(),
         });
     }

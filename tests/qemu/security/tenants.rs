@@ -74,7 +74,8 @@ fn quota(guest: &mut Guest, tenant: u64, name: &str) -> (Value, u64) {
     (cell("used").clone(), cell("denied").as_u64().unwrap())
 }
 
-/// Runs 200 operations of the modest load during the flood, most of which must be refused. Returns both loads.
+/// Runs 200 operations of the modest load during the flood, and returns both loads. Most of the flood's operations must
+/// be refused.
 fn beside_flood(guest: &mut Guest, modest: &str, flood: &str) -> [Load; 2] {
     guest.ask(flood).unwrap();
     wait_for(guest, FLOODING, |it| it.denied > 0);
@@ -169,7 +170,7 @@ fn a_tenant_that_sends_ten_times_its_quota_is_refused_and_the_next_one_is_not() 
 fn reading_at_ten_times_the_quota_is_refused_and_the_next_reader_is_not() {
     let scratch = Scratch::new().unwrap();
     let mut guest = machine_with_a_disk(&scratch).unwrap();
-    // 200 reads of 4 KiB a second.
+    // Allow each tenant 200 reads of 4 KiB per second.
     for tenant in [FLOODING, MODEST] {
         allow(&mut guest, tenant, "DISK_R");
         let limit = format!("device quota set {tenant} block-reads 200");

@@ -14,7 +14,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 const END_WITHIN: Duration = Duration::from_secs(60);
 /// Time for an emulated kernel to consume and echo a whole paste.
 const PASTE_WITHIN: Duration = Duration::from_secs(120);
-/// Several times the driver's buffer size.
+/// The size of a paste, which is several times the size of the driver's buffer.
 const PASTE_BYTES: usize = 4 * SERIAL_RECEIVE_BYTES;
 
 /// A terminal at the first prompt, and the number of bytes typed.
@@ -189,7 +189,7 @@ fn non_text_bytes_do_no_harm() {
     assert_eq!((received, dropped), (rig.typed_bytes, 0));
 }
 
-/// Lines to paste; together larger than any buffer on the path.
+/// The lines to paste. Together they are larger than any buffer on the path.
 fn lines() -> impl Iterator<Item = String> {
     (0..600).map(|number| format!("line {number} of a pasted text"))
 }

@@ -9,7 +9,7 @@ use xtask::qemu::devices::Device;
 use xtask::qemu::{Boot, Shape};
 use xtask::workspace::{self, Scratch};
 
-/// Never regenerate this image: when a format changes, add another one.
+/// The old disk image. Never regenerate it; add another image when a format changes.
 const IMAGE: &str = "tests/disks/2026-12.tar.gz";
 
 #[test]

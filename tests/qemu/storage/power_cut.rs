@@ -22,9 +22,10 @@ const MEBIBYTES: u64 = 32;
 const WITHIN: Duration = Duration::from_secs(60);
 /// Exclusive bound on the operations that each boot completes first, so that there is data to lose even on a slow host.
 const UNCUT_OPERATIONS_BELOW: u64 = 4;
-/// Maximum time from those operations to the cut.
+/// Maximum time from the end of a boot's uninterrupted operations to the power cut.
 const CUT_DELAY_MS_MAX: u64 = 150;
-/// `crates/sim/tests/storage/power_cut.rs` cuts at every write; these cuts add the real drivers.
+/// The number of power cuts. `crates/sim/tests/storage/power_cut.rs` already cuts at every write, so these cuts only
+/// add coverage of the real drivers.
 const CUTS: u64 = 12;
 const CUTS_LONG: u64 = 2000;
 
@@ -136,7 +137,7 @@ fn check_integrity(guest: &mut Guest) -> anyhow::Result<()> {
             == 0,
         "the map contradicts itself"
     );
-    // Unknown if the exchange partition was too damaged to be repaired.
+    // This number is missing if the exchange partition was too damaged to be repaired.
     guest.ask("df")?.number("", "reclaimed_bytes")?;
     let report = guest.ask("audit verify")?;
     let on_disk = report.fields("on disk")?;
@@ -196,7 +197,8 @@ mod interop {
 
     use super::*;
 
-    /// Long form only. A disk model selected with `RAYOS_DISK` gets the full number of cuts.
+    /// The number of cuts for the other disk models, which only the long form tests. A model selected with `RAYOS_DISK`
+    /// gets the full number of cuts.
     const CUTS_OTHER_DISKS: u64 = 10;
 
     fn run_cuts_with_fsck(seed: u64, cuts: u64, model: Option<Model>) -> anyhow::Result<()> {

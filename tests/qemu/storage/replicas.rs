@@ -13,7 +13,7 @@ use xtask::workspace::Scratch;
 
 const MEBIBYTES: u64 = 32;
 const WITHIN: Duration = Duration::from_secs(60);
-/// Byte offset of the pool on a disk of that size.
+/// The byte offset of the pool on this test's disks.
 const POOL_FIRST: usize = (1 + 4 + 4) << 20;
 
 fn boot(images: &[&Path]) -> anyhow::Result<Guest> {

@@ -65,7 +65,7 @@ const NOT_RUN: &[(&str, &str)] = &[
 /// Prefixes of commands that need boot images or programs beyond those of `cargo xtask test`.
 const INTEROP: [&str; 4] = ["cargo xtask attest", "cargo xtask image", "mtype ", "time "];
 const LANGUAGES: [&str; 6] = ["sh", "console", "scenario", "text", "rust", "diff"];
-/// `cargo xtask image` may have to build.
+/// Time limit for a documented command. It is long because `cargo xtask image` may have to build first.
 const COMMAND_WITHIN: Duration = Duration::from_secs(10 * 60);
 
 fn blocks(language: &str) -> Vec<Block> {
@@ -159,9 +159,9 @@ fn is_path(name: &str) -> bool {
     let looks_like_one = name.contains('/') || ENDINGS.iter().any(|ending| name.ends_with(ending));
     // Build outputs and absolute paths, such as devices, are not in the tree.
     let is_elsewhere = name.starts_with("target/") || name.starts_with('/');
-    // Networks and placeholders: `10.0.0.0/8`, `ADDRESS/LENGTH`.
+    // Skip networks and placeholders, such as `10.0.0.0/8` and `ADDRESS/LENGTH`.
     let is_network = name.contains('/') && !name.contains(|c: char| c.is_ascii_lowercase());
-    // `10/s`, `1MiB/s`.
+    // Skip rates, such as `10/s` and `1MiB/s`.
     let is_rate = name.ends_with("/s");
     looks_like_one && name.chars().all(is_plain) && !is_elsewhere && !is_network && !is_rate
 }
@@ -240,7 +240,7 @@ fn scenarios_of_the_book_pass() {
     assert_no_problems(problems);
 }
 
-/// The rows of the tables between this heading and the next, cells without their backticks.
+/// Returns the table rows between `heading` and the next heading, with backticks removed from the cells.
 fn rows(document: &Document, heading: &str) -> Vec<Vec<String>> {
     let lines = document
         .text

@@ -25,7 +25,7 @@ const COPIED: [&str; 7] = [
     "tests",
     "xtask",
 ];
-/// A cold build on a busy machine; a warm one takes seconds.
+/// Time limit for a build. It allows for a cold build on a busy machine; a warm build takes seconds.
 const BUILD_WITHIN: Duration = Duration::from_secs(15 * 60);
 
 const FORMAT_WITHIN: Duration = Duration::from_secs(60);
@@ -102,9 +102,9 @@ impl TreeCopy {
         command
             .current_dir(&self.root)
             .args(["--offline", "--locked", "--quiet"])
-            // Compiling takes longer than these few tests run.
+            // Do not optimise, because compiling takes longer than running these few tests.
             .args(["--config", "profile.dev.opt-level=0"])
-            // With the same profile, our crates would replace those of the real tree.
+            // Use a different profile, or the copy's crates would replace the real tree's build outputs.
             .args(["--config", "profile.dev.debug=1"])
             .args(["--config", "profile.dev.package.'*'.debug=false"])
             .args(arguments)
@@ -116,7 +116,7 @@ impl TreeCopy {
     }
 }
 
-/// The rules that only read sources; a clippy build would take longer than everything else.
+/// The lint rules that only read sources. A clippy build would take longer than the rest of the test.
 const RULES: [&str; 7] = [
     "layers",
     "unsafe",

@@ -10,7 +10,7 @@ use xtask::deadline::Deadline;
 use xtask::process::{self, CommandOutput};
 use xtask::workspace::Scratch;
 
-/// A boot and a few commands on a busy host.
+/// Time limit for one xtask call. It allows for a boot and a few commands on a busy host.
 const CALL_WITHIN: Duration = Duration::from_secs(120);
 
 fn exec(arguments: &[&str]) -> CommandOutput {

@@ -33,7 +33,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// Each module becomes an image with the name of its file. `engine` is `interpreter` or `native`.
+    /// Boots a node on which each module is an image named after its file. `engine` is `interpreter` or `native`.
     pub fn boot(engine: &'static str, modules: &[PathBuf]) -> anyhow::Result<Node> {
         if engine != "native" {
             return Node::boot_with(engine, "", modules);

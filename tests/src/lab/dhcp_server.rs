@@ -35,12 +35,12 @@ impl DhcpServer {
             "--log-dhcp",
             "--log-queries",
             "--user=root",
-            // It cannot change its groups in a user namespace.
+            // dnsmasq cannot change its groups in a user namespace.
             "--group=",
             "--pid-file=",
             "--no-resolv",
             "--no-hosts",
-            // Otherwise it pings each address for three seconds before it offers it.
+            // Otherwise dnsmasq pings each address for three seconds before offering it.
             "--no-ping",
             "--bind-interfaces",
             "--address=/example.test/192.0.2.7",
@@ -61,7 +61,7 @@ impl DhcpServer {
         Ok(DhcpServer { server, leases })
     }
 
-    /// udhcpd, which supports leases of a few seconds. `extra` adds configuration lines.
+    /// Starts udhcpd, which supports leases of a few seconds. `extra` adds configuration lines.
     pub fn udhcpd(lab: &Lab, lease_seconds: u32, extra: &str) -> anyhow::Result<DhcpServer> {
         let directory = lab.scratch().path();
         let leases = directory.join("udhcpd.leases");

@@ -100,7 +100,7 @@ impl Guest {
         self.qmp().plug(device, Platform::Q35, deadline)
     }
 
-    /// Takes five seconds: a slot's indicator blinks before it is powered off.
+    /// Unplugs a device. This takes five seconds, because the slot's indicator blinks before it is powered off.
     pub fn unplug(&mut self, name: &str) -> anyhow::Result<()> {
         self.qmp().unplug(name, Deadline::after(COMMAND_WITHIN))
     }

@@ -37,7 +37,7 @@ pub const PREFIX_LEN_V6: u8 = 64;
 /// The interface that servers listen on.
 pub const BRIDGE: &str = "bridge0";
 const TAP: &str = "tap0";
-/// Longer than the timeouts of the tools themselves.
+/// Time limit for running a host tool. It is longer than the tools' own timeouts.
 const TOOL_WITHIN: Duration = Duration::from_secs(300);
 
 #[derive(Debug)]
@@ -52,10 +52,10 @@ impl Lab {
         Lab::with_mtu(1500)
     }
 
-    /// `mtu` is the size of the largest packet on every interface.
+    /// Creates a lab in which every interface has this MTU.
     pub fn with_mtu(mtu: u16) -> anyhow::Result<Lab> {
         let namespace = Namespace::new()?;
-        // No spanning tree and no snooping: the bridge forwards from the first frame on.
+        // Disable the spanning tree and snooping, so that the bridge forwards from the first frame on.
         namespace.ip(&format!(
             "link add {BRIDGE} type bridge stp_state 0 forward_delay 0 mcast_snooping 0"
         ))?;
@@ -119,7 +119,7 @@ impl Lab {
             .with_context(|| format!("{program} {arguments:?}"))
     }
 
-    /// Like `tool`, but returns an error if the tool fails.
+    /// Like `try_run`, but returns an error if the tool fails.
     pub fn run(&self, program: &str, arguments: &[&str]) -> anyhow::Result<String> {
         process::checked_output(
             self.namespace.command(program)?.args(arguments),

@@ -123,7 +123,7 @@ impl Wire {
             .collect()
     }
 
-    /// Puts a frame onto the wire towards the machine, unimpaired. False when the machine does not take it.
+    /// Sends a frame to the machine without impairments. Returns `false` if the machine does not accept it.
     pub fn inject(&self, frame: &[u8]) -> bool {
         self.to_guest
             .send_to(frame, self.directory.join("qemu-guest"))

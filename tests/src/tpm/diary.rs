@@ -1,6 +1,6 @@
 //! Replays the PCR extensions in swtpm's log, which records every command and response.
 //!
-//! A quote covers one bank; the log covers all of them.
+//! A quote covers only one PCR bank, whereas the log covers all banks.
 
 use std::fs;
 use std::path::Path;

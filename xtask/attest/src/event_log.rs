@@ -10,7 +10,7 @@ use super::bank::Bank;
 
 /// Number of PCRs in a PC's TPM.
 pub const PCR_COUNT: usize = 24;
-/// More events than any machine logs; a log that claims more is broken or hostile.
+/// Maximum number of events. No machine logs this many, so a log that claims more is broken or hostile.
 const EVENTS_MAX: usize = 4096;
 /// Maximum number of algorithms in a log; more than the TCG defines.
 const ALGORITHMS_MAX: u32 = 16;
@@ -70,7 +70,7 @@ impl<'a> EventLog<'a> {
     /// The registers of a bank after all events, as a TPM would have them.
     pub fn replay(&self, bank: Bank) -> Vec<Vec<u8>> {
         let mut registers = vec![vec![0; bank.digest_bytes()]; PCR_COUNT];
-        // Only a debugger or a dynamic start of a measured environment resets these (section 4.6.2 of the TIS).
+        // Only a debugger or a dynamic launch of a measured environment resets these PCRs (section 4.6.2 of the TIS).
         for register in &mut registers[17..=22] {
             register.fill(0xff);
         }
@@ -126,7 +126,7 @@ fn header(reader: &mut WireReader<'_>) -> anyhow::Result<Vec<Algorithm>> {
         data.bytes(16)? == SPECIFICATION,
         "the log is not in the crypto-agile format"
     );
-    // Platform class, version, errata, the size of the firmware's integers.
+    // Skip the platform class, the version, the errata and the size of the firmware's integers.
     data.bytes(8)?;
     let count = data.u32()?;
     ensure!(

@@ -22,7 +22,7 @@ const UNFINISHED: &str = "measuring";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Evidence {
     pub nonce: Vec<u8>,
-    /// TPMS_ATTEST, TPMT_SIGNATURE, TPM2B_PUBLIC.
+    /// The quote, its signature and the key, encoded as TPMS_ATTEST, TPMT_SIGNATURE and TPM2B_PUBLIC.
     pub message: Vec<u8>,
     pub signature: Vec<u8>,
     pub public: Vec<u8>,

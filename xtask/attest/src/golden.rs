@@ -31,7 +31,7 @@ const TOKEN_ROUNDS: usize = 4096;
 pub struct Inputs {
     pub boot: Boot,
     pub kernel: PathBuf,
-    /// As the machine gets them: `key=value`, separated by blanks.
+    /// The settings as the machine receives them: `key=value` pairs separated by spaces.
     pub settings: String,
     pub initrd: Option<PathBuf>,
 }

@@ -136,7 +136,7 @@ fn quote_problem(evidence: &Evidence) -> Option<String> {
     }
 }
 
-/// Checks that event data matches its digests; otherwise it misrepresents the PCR.
+/// Checks that each event's data matches its digests. Data that does not match misrepresents the PCR.
 fn text_problem(log: &EventLog<'_>) -> Option<String> {
     let is_hashed = |event: &&Event<'_>| match event.own_text() {
         Some(text) => text != KERNEL_FILE,

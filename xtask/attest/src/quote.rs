@@ -51,10 +51,10 @@ impl<'a> Quote<'a> {
         ensure!(reader.u16()? == ATTEST_QUOTE, "the message is not a quote");
         tpm2b(&mut reader).context("the signer's name")?;
         let nonce = tpm2b(&mut reader).context("the nonce")?;
-        // The TPM's clock.
+        // Skip the TPM's clock.
         reader.u64()?;
         reader.bytes(8)?; // resetCount and restartCount
-        // Whether the clock never went backwards, and the firmware's version.
+        // Skip the flag that says whether the clock never went backwards, and the firmware version.
         reader.u8()?;
         reader.u64()?;
         let count = reader.u32()?;

@@ -16,7 +16,7 @@ use super::quantity::{RatioTarget, Unit};
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const BOOT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A quiet kernel with one console that trusts the processor's random numbers and its clock.
+/// Linux's command line. The kernel is quiet, has one console, and trusts the processor's random numbers and clock.
 const LINUX_COMMAND_LINE: &str = "console=ttyS0 quiet panic=-1 random.trust_cpu=on tsc=reliable";
 
 /// Boards, and the promised ratio on each.

@@ -18,7 +18,7 @@ const FAILURES_MAX: u32 = 3;
 
 /// One measurement.
 pub struct Sample {
-    /// In the unit of the comparison.
+    /// The measured value, in the unit of the comparison.
     pub value: f64,
     /// The exact command that was measured.
     pub command_line: String,

@@ -133,7 +133,7 @@ impl Consoles {
     }
 }
 
-/// Keeps one core of this host busy meanwhile.
+/// Runs `work` while keeping one core of this host busy.
 fn while_a_core_is_busy<T>(work: impl FnOnce() -> T) -> T {
     let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {

@@ -218,7 +218,7 @@ impl Host {
     }
 }
 
-/// A Linux with KVM and this host's QEMU; the guest's files are in `root` already.
+/// Builds a Linux system with KVM and this host's QEMU. The nested guest's files must already be in `root`.
 fn kvm(root: &Path) -> anyhow::Result<linux::Guest> {
     linux::Guest::with_initramfs(|version| {
         let monitor = process::find_program(qemu::PROGRAM).context("QEMU is not on PATH")?;

@@ -58,7 +58,7 @@ pub enum RatioTarget {
     AtMost(f64),
     /// For rates.
     AtLeast(f64),
-    /// The ratio is shown for information.
+    /// There is no target, and the ratio is shown only for information.
     Nothing,
 }
 

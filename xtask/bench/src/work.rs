@@ -26,11 +26,11 @@ use super::raft::writers::{self, Dialect};
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 /// 256 MiB for the load, plus 1 MiB at each end.
 const DISK_MIB: usize = 258;
-/// Determines the store's quota.
+/// The size of the store's disk, which determines the store's quota.
 const STORE_DISK_MIB: usize = 1024;
 const IDLE_FOR: Duration = Duration::from_secs(5);
 const NO_MORE: RatioTarget = RatioTarget::AtMost(1.03);
-/// An idle second takes so few instructions that a few extra timers change the ratio.
+/// A loose target for idling. An idle second takes so few instructions that a few extra timers change the ratio.
 const HARDLY_MORE: RatioTarget = RatioTarget::AtMost(2.0);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -128,7 +128,7 @@ const fn store_load(
     }
 }
 
-/// `against` is another executable, or settings for this one.
+/// Sets up the comparison. `against` is either another kernel executable or other settings for this kernel.
 pub fn bench(against: &str) -> anyhow::Result<Bench> {
     let kernel = kernel::ensure(Build::Release)?;
     let (other, settings) = match against.contains('=') {
@@ -235,7 +235,8 @@ impl TapGuest {
     }
 }
 
-/// After the prompt, the kernel still hashes its own code, which would count as work of the first load.
+/// Waits until the kernel has hashed its own code. That continues after the prompt, and would count towards the first
+/// load.
 fn wait_until_measured(guest: &mut Guest) -> anyhow::Result<()> {
     let deadline = Instant::now() + COMMAND_TIMEOUT;
     loop {

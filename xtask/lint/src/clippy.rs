@@ -21,7 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
 pub fn check(tree: &Tree) -> anyhow::Result<Vec<Finding>> {
     let bare_metal = bare_metal()?;
-    // Checking the kernel uses only one core.
+    // Run both checks in parallel, since checking the kernel uses only one core.
     let (on_host, on_bare_metal) = thread::scope(|scope| {
         let other = scope.spawn(|| run("clippy for bare metal", bare_metal));
         (run("clippy", host(&tree.root)), other.join())
@@ -34,7 +34,7 @@ pub fn check(tree: &Tree) -> anyhow::Result<Vec<Finding>> {
     Ok(findings)
 }
 
-/// Everything that runs on the host: the kernel's library as well, xtask, the simulator, all tests.
+/// The clippy command for all host code: the kernel's library, xtask, the simulator and the tests.
 fn host(root: &Path) -> Command {
     let mut cargo = workspace::cargo();
     cargo
@@ -43,7 +43,7 @@ fn host(root: &Path) -> Command {
     cargo
 }
 
-/// The kernel as it is built for the machine.
+/// The clippy command for the kernel's bare-metal build.
 fn bare_metal() -> anyhow::Result<Command> {
     let Search::Found(toolchain) = toolchain::search() else {
         bail!(UserError(format!(

@@ -7,7 +7,7 @@ use std::fmt;
 pub struct Finding {
     /// Path from the workspace's root.
     pub path: String,
-    /// Counted from 1.
+    /// The line number, counted from 1.
     pub line: usize,
     pub rule: &'static str,
     pub problem: String,

@@ -14,7 +14,7 @@ const DIRECTORIES: [(&str, &str); 5] = [
     ("/tmp", "/w/"),
 ];
 
-/// Substrings that indicate a package mirror, split for the same reason.
+/// Substrings that indicate a package mirror, each split in two so that this file does not trigger the rule.
 const MIRRORS: [(&str, &str); 5] = [
     ("artifac", "tory"),
     ("jfr", "og"),

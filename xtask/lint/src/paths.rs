@@ -57,7 +57,7 @@ pub fn used_paths(tokens: &[Token], file_module: &[String]) -> Vec<UsedPath> {
     used
 }
 
-/// The position of the bracket that closes the one at `open`; the last token when none does.
+/// The position of the bracket that closes the one at `open`, or of the last token if it is never closed.
 pub fn group_end(tokens: &[Token], open: usize) -> usize {
     let mut depth = 0usize;
     for (at, token) in tokens.iter().enumerate().skip(open) {

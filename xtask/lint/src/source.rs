@@ -17,10 +17,10 @@ pub struct Tree {
 
 /// A text file.
 pub struct Source {
-    /// Relative to the root, separated by `/`.
+    /// The file's path relative to the root, with `/` as the separator.
     pub path: String,
     pub text: String,
-    /// Empty for non-Rust files and for files that do not lex, which the compiler reports.
+    /// The file's tokens. Empty if the file is not Rust or does not lex; the compiler reports the latter.
     pub tokens: Vec<Token>,
 }
 
@@ -91,7 +91,7 @@ impl Source {
             .filter(|_| self.is_rust())
     }
 
-    /// Lines as an editor counts them: `line(1)` is the first.
+    /// Returns a line of the file. Lines are numbered from 1, as in an editor.
     pub fn line(&self, number: usize) -> &str {
         let index = number.saturating_sub(1);
         self.text.lines().nth(index).unwrap_or_default()

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use super::source::Source;
 use super::*;
 
-/// A tree with these files, which are nowhere on the disk.
+/// Builds an in-memory tree with these files.
 pub fn tree(files: &[(&str, &str)]) -> Tree {
     Tree {
         root: PathBuf::new(),

@@ -8,7 +8,7 @@ pub struct Token {
     pub kind: Kind,
     /// A word, one character of punctuation, an opening or closing bracket, or a literal as written.
     pub text: String,
-    /// Counted from 1.
+    /// The line number, counted from 1.
     pub line: usize,
     /// Whether the token is in test-only code.
     pub is_test: bool,
@@ -23,7 +23,7 @@ pub enum Kind {
     Close,
 }
 
-/// The tokens of a file; none when it is not Rust.
+/// Splits a file into tokens. Returns no tokens if the text is not Rust.
 pub fn read(text: &str, is_test: bool) -> Vec<Token> {
     let mut tokens = Vec::new();
     if let Ok(stream) = text.parse() {

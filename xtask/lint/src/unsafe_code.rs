@@ -6,8 +6,8 @@ use super::tokens::{Kind, Token, matches_at};
 
 pub const NAME: &str = "unsafe";
 
-/// The only paths that may contain unsafe code. The compiler crate needs it to assert to its library what the kernel
-/// checks.
+/// The only paths that may contain unsafe code. The compiler crate needs `unsafe` to promise its library the conditions
+/// that the kernel checks.
 const FOLDERS: [&str; 5] = [
     "crates/allocators/src/",
     "crates/compiler/src/",
@@ -129,7 +129,7 @@ fn is_in_trait_impl(tokens: &[Token], at: usize) -> bool {
         .all(|word| header.iter().any(|token| token.text == *word))
 }
 
-/// Whether the comment on the line, above it, or above the statement that the line belongs to gives the reason.
+/// Whether a comment gives the reason. It may be on the line, above the line or above the enclosing statement.
 fn has_reason(source: &Source, at: usize, reason: Reason) -> bool {
     let line = source.tokens[at].line;
     let statement = statement_line(&source.tokens, at);

@@ -135,7 +135,7 @@ impl Console {
     }
 }
 
-/// Returns `None` for a line meant for a node's shell.
+/// Parses a directive. Returns `None` if the line is meant for a node's shell.
 fn parse(line: &str) -> anyhow::Result<Option<Directive<'_>>> {
     if let Some(span) = line.strip_prefix('@') {
         return Ok(Some(Directive::Wait(parse_span(span.trim())?)));

@@ -23,7 +23,7 @@ const PORTS: [(u16, u16); 5] = [
     (8443, 8443),
     (9001, 9000),
 ];
-/// Longer than a single boot needs, because the nodes share the host's cores.
+/// Time limit for booting the nodes. They share the host's cores, so it is longer than a single boot needs.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(180);
 /// Size of the sparse disk image. The store's data may use 1/256 of it.
 const DISK_BYTES: u64 = 4 << 30;
@@ -65,7 +65,7 @@ impl Plan {
         }
     }
 
-    /// A cluster that all its nodes found together; `settings` apply to each.
+    /// Plans a cluster that all its nodes bootstrap together. `settings` applies to each node.
     pub fn of_founders(nodes: u8, settings: &str) -> Plan {
         let mut plan = Plan::new(nodes);
         plan.machine = plan
@@ -126,7 +126,7 @@ pub struct Node {
 /// A running cluster, stopped on drop. Nodes are numbered from 1.
 #[derive(Debug)]
 pub struct Cluster {
-    // Drop order: machines, switch, disks.
+    // The fields are dropped in order: first the machines, then the switch, then the disks.
     nodes: Vec<Node>,
     switch: Switch,
     has_usual_ports: bool,
@@ -307,7 +307,7 @@ pub fn format_disk(session: &mut Session) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// One line a node: `node 2: 127.0.0.1:8082 -> 80, 127.0.0.1:6380 -> 6379`.
+/// Prints one line per node, such as `node 2: 127.0.0.1:8082 -> 80, 127.0.0.1:6380 -> 6379`.
 impl fmt::Display for Cluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (number, node) in self.node_numbers().zip(&self.nodes) {

@@ -43,7 +43,7 @@ pub struct Counters {
     pub refused: u64,
 }
 
-/// Machines are counted from 0.
+/// The switch. The machines attached to it are numbered from 0.
 #[derive(Debug)]
 pub struct Switch {
     directory: PathBuf,

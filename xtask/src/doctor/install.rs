@@ -17,7 +17,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 const QEMU: &str = "qemu-system-x86";
 const QEMU_UTILITIES: &str = "qemu-utils";
 
-/// Puts a question to the user; an error means no.
+/// Asks the user a question. An error means that the answer was no.
 pub type Confirm = dyn Fn(&str) -> anyhow::Result<()>;
 
 /// Installation steps, in order.

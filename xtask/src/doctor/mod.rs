@@ -78,7 +78,7 @@ pub fn require(purposes: &[Purpose]) -> anyhow::Result<()> {
     bail!(UserError(explain(&missing, &System::inspect())))
 }
 
-/// Like `require`, but installs missing tools. Asks first on a terminal; without a terminal, installs only if no
+/// Like `require`, but installs missing tools. On a terminal, it asks first. Without a terminal, it installs only if no
 /// password is needed.
 pub fn ensure_installed(purposes: &[Purpose]) -> anyhow::Result<()> {
     let findings = needs::probe_all(purposes);

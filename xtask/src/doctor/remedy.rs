@@ -54,7 +54,7 @@ pub enum Privilege {
     Root,
     /// `sudo` works without asking.
     Sudo,
-    /// `sudo` is there and wants a password.
+    /// `sudo` is available, but asks for a password.
     SudoWithPassword,
     None,
 }

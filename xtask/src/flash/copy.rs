@@ -70,7 +70,7 @@ pub fn write(
     target.sync_all().with_context(failed)
 }
 
-/// Compares what the device holds with the image; an error at the first difference.
+/// Compares the device's contents with the image, and fails at the first difference.
 pub fn compare(
     image: &Path,
     device: &Path,
@@ -114,7 +114,7 @@ fn open_image(image: &Path) -> anyhow::Result<File> {
     File::open(image).with_context(|| format!("cannot open {}", image.display()))
 }
 
-/// Opens the device for this program alone: Linux refuses when anything has mounted or claimed it meanwhile.
+/// Opens the device exclusively. Linux refuses if the device has been mounted or claimed in the meantime.
 fn open_exclusively(device: &Path) -> anyhow::Result<File> {
     match OpenOptions::new()
         .write(true)

@@ -22,7 +22,7 @@ pub struct Device {
 pub enum Kind {
     Disk,
     Loop,
-    /// A part of another disk.
+    /// The device is a partition of a disk.
     Partition {
         disk: String,
     },
@@ -45,7 +45,7 @@ impl Device {
             .unwrap_or_default()
     }
 
-    /// Why this device must not be overwritten with an image of this size, or `None` when it may be.
+    /// The reason why this device must not be overwritten with an image of `needed_bytes`, or `None` if it may be.
     pub fn rejection(&self, needed_bytes: u64, loop_is_allowed: bool) -> Option<String> {
         let (name, size_bytes, sector_bytes) = (self.name(), self.size_bytes, self.sector_bytes);
         Some(match (&self.kind, self.uses.first()) {

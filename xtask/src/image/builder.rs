@@ -19,7 +19,7 @@ const BUILD_TIMEOUT: [Duration; 2] = [Duration::from_secs(15 * 60), Duration::fr
 
 const SOURCES: &[&str] = &["Cargo.toml", "Cargo.lock", "src/main.rs"];
 
-/// The program, and the tool that strips a kernel for it.
+/// The image builder program, and the tool that strips a kernel for it.
 #[derive(Debug)]
 pub struct Builder {
     pub program: PathBuf,
@@ -28,7 +28,7 @@ pub struct Builder {
     pub identity: u64,
 }
 
-/// The builder, up to date.
+/// Returns the builder, rebuilding it first if it is out of date.
 pub fn ensure() -> anyhow::Result<Builder> {
     let directory = workspace::cache().join("image-builder");
     fs::create_dir_all(&directory)

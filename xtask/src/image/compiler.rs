@@ -38,7 +38,7 @@ pub struct Compiler {
 enum Location {
     /// The sysroot of a rustup toolchain.
     Rustup(PathBuf),
-    /// Debian's compiler; LLVM's tools are here.
+    /// Debian's compiler. Holds the location of LLVM's tools.
     Debian(PathBuf),
 }
 

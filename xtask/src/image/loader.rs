@@ -5,8 +5,8 @@
 //! only the short name `RAYOS.CFG`. Both stages are therefore patched to use the real name, compare names by FAT's
 //! rules, and treat an empty file as absent.
 //!
-//! The UEFI stage also has the firmware measure the kernel's file before it is used, and hands the firmware's log over.
-//! On an installed disk, both load the kernel of an update if there is one.
+//! The UEFI stage also has the firmware measure the kernel file before it is used, and passes the firmware's log to the
+//! kernel. On an installed disk, both stages load the updated kernel if there is one.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -32,7 +32,7 @@ use crate::{process, workspace};
 /// Timeout for stripping a kernel or writing two images of a few megabytes.
 const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Becomes the label of the boot partition; a label has eleven letters and is filled up with blanks.
+/// The label of the boot partition, padded with spaces to eleven characters.
 const LABEL: &str = "RAYOS      ";
 
 /// Create disk images for BIOS and UEFI machines

@@ -112,7 +112,7 @@ pub fn load(st: &SystemTable<Boot>, image: Handle) -> Option<&'static mut [u8]> 
 }
 "#;
 
-/// The files with their text.
+/// The name and source text of each module.
 pub fn modules() -> [(&'static str, String); 2] {
     [
         ("bios/stage-2/src/slots.rs", BIOS),

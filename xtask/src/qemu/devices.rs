@@ -50,11 +50,11 @@ pub enum Role {
 /// A virtio device, or the emulated hardware replacing it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Device {
-    /// QEMU's `id`, by which it is unplugged: `net0`.
+    /// The device's `id` in QEMU, such as `net0`. It is used to unplug the device.
     pub name: String,
     pub role: Role,
     pub model: Option<Model>,
-    /// Further properties, feature bits among them: `mrg_rxbuf=off`.
+    /// Additional QEMU properties, including feature bits such as `mrg_rxbuf=off`.
     pub properties: Vec<String>,
 }
 

@@ -1,6 +1,6 @@
 //! Forwards host ports to a machine on QEMU's user network.
 //!
-//! Forwards are added while QEMU runs. It reports whether a port was free, so there is no race between checking and
+//! Forwards are added while QEMU runs. QEMU reports whether a port was free, so there is no race between checking and
 //! binding.
 
 use std::fmt;
@@ -36,7 +36,8 @@ impl fmt::Display for Forward {
     }
 }
 
-/// Opens the usual ports, or free ones where those are taken. None when the machine is not connected to QEMU's user network.
+/// Forwards the default ports, or free ones if those are taken. Forwards nothing if the machine is not on QEMU's user
+/// network.
 pub fn open(
     machine: &mut Machine,
     shape: &Shape,

@@ -23,7 +23,7 @@ use crate::process;
 use crate::workspace::Scratch;
 
 const QUIT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Short, because QEMU's output is already in the socket once it has exited.
+/// How long to read QEMU's remaining output after it exits. It is short, as that output is already in the socket.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The values that a kernel writes to `isa-debug-exit`; QEMU then exits with `value << 1 | 1`.
@@ -35,7 +35,7 @@ const DEBUG_EXIT_FAILURE: i32 = 0x11;
 pub enum Exit {
     Success,
     Failed,
-    /// Neither a power-off nor an exit requested by the kernel; includes QEMU's messages.
+    /// QEMU ended without a power-off or an exit request from the kernel. Holds QEMU's messages.
     Unknown(String),
 }
 
@@ -73,7 +73,7 @@ impl Machine {
             doctor::require(&[Purpose::Run])?;
             bail!(UserError(format!("{PROGRAM} is not on PATH")));
         };
-        // Dropped, and so stopped, if a later step fails.
+        // If a later step fails, the TPM is dropped, which stops it.
         let tpm = match &shape.tpm {
             Some(device) => Some((device, Swtpm::for_machine(device)?)),
             None => None,
@@ -152,7 +152,7 @@ impl Machine {
         self.serial.take()
     }
 
-    /// QEMU's process.
+    /// The process ID of QEMU.
     pub fn pid(&self) -> u32 {
         self.child.0.id()
     }
@@ -161,7 +161,7 @@ impl Machine {
         &mut self.qmp
     }
 
-    /// The directory with the machine's sockets; gone when the machine is.
+    /// The directory that holds the machine's sockets. It is removed when the machine is dropped.
     pub fn scratch(&self) -> &Path {
         self.scratch.path()
     }
@@ -171,7 +171,7 @@ impl Machine {
         self.tpm.as_mut()
     }
 
-    /// The command line as it can be pasted into a shell (its sockets are gone when the machine is).
+    /// QEMU's command line, ready to paste into a shell. The sockets it names are removed when the machine is dropped.
     pub fn command_line(&self) -> &str {
         &self.command_line
     }
@@ -181,7 +181,7 @@ impl Machine {
         self.started
     }
 
-    /// Waits until QEMU has ended by itself; `None` when it still runs at the deadline.
+    /// Waits for QEMU to exit by itself. Returns `None` if it is still running at the deadline.
     pub fn wait(&mut self, deadline: Deadline) -> io::Result<Option<Ending>> {
         if self.ending.is_none()
             && let Some(status) = process::wait(&mut self.child.0, deadline)?

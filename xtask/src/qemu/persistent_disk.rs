@@ -7,16 +7,16 @@ use std::sync::Arc;
 use anyhow::{Context, bail};
 use rustix::fs::{FlockOperation, flock};
 
-/// Enough for experiments; the file is sparse.
+/// The size of a new disk image, which is a sparse file. It is large enough for experiments.
 const IMAGE_BYTES: u64 = 64 << 20;
-/// More machines at once than anybody runs on one host.
+/// Maximum number of images. It exceeds the number of machines that anyone runs at once on one host.
 const IMAGES_MAX: u32 = 64;
 
 /// A disk image, reserved by a lock.
 #[derive(Clone, Debug)]
 pub struct PersistentDisk {
     pub image: PathBuf,
-    /// Held until the last clone is dropped. A separate file, because QEMU locks the image itself.
+    /// The lock, held until the last clone is dropped. It is on a separate file because QEMU locks the image itself.
     pub lock: Arc<File>,
 }
 

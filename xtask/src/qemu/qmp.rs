@@ -122,7 +122,7 @@ impl Qmp {
         Ok(())
     }
 
-    /// Pulls a network device's cable, or puts it back.
+    /// Sets a network device's link up or down, as if its cable were plugged in or pulled out.
     pub fn set_link(&mut self, name: &str, is_up: bool, deadline: Deadline) -> anyhow::Result<()> {
         let arguments = json!({ "name": name, "up": is_up });
         self.execute("set_link", arguments, deadline).map(|_| ())

@@ -82,7 +82,7 @@ pub struct Shape {
 }
 
 impl Shape {
-    /// The usual machine: two cores, 256 MiB, a screen when the boot path wants one.
+    /// The default machine, with two cores and 256 MiB. It has a screen if the boot path needs one.
     pub fn new(boot: Boot) -> Self {
         Shape {
             build: Build::Release,
@@ -358,7 +358,7 @@ impl Arguments {
     }
 }
 
-/// `options,KEY=PATH`, with the commas of the path doubled as QEMU wants them.
+/// Builds the argument `options,KEY=PATH`. Commas in the path are doubled, as QEMU requires.
 pub(super) fn with_file(options: &str, key: &str, path: &Path) -> OsString {
     format!(
         "{options},{key}={}",

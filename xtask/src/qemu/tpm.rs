@@ -26,9 +26,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// How the machine's processor reaches the TPM.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum TpmInterface {
-    /// Bytes through a FIFO (PC Client Platform TPM Profile, TIS).
+    /// Transfers bytes through a FIFO (PC Client Platform TPM Profile, TIS).
     Tis,
-    /// Whole commands through a buffer.
+    /// Transfers whole commands through a buffer.
     Crb,
 }
 

@@ -121,7 +121,7 @@ fn ask(session: &mut Session, line: &str) -> anyhow::Result<String> {
     Ok(answer.output)
 }
 
-/// Formats a disk that is blank; others are used as they are.
+/// Formats the disk if it is blank. Any other disk is used as it is.
 fn prepare_disk(session: &mut Session) -> anyhow::Result<()> {
     let command = "storage format disk0";
     let deadline = Deadline::after(TIMEOUT);

@@ -159,7 +159,7 @@ pub fn explain(machine: &Machine, shape: &Shape) {
     }
 }
 
-/// An error when this QEMU or this desktop cannot show a window.
+/// Fails if this QEMU or this desktop cannot show a window.
 fn check_window(shape: &Shape) -> anyhow::Result<()> {
     if shape.platform == Platform::Microvm {
         bail!(UserError(

@@ -35,7 +35,7 @@ const CTRL_A: u8 = 0x01;
 #[derive(Default)]
 struct Traffic {
     keys: Option<Keys>,
-    /// Typed and not yet taken by the serial line.
+    /// Typed bytes that the serial line has not accepted yet.
     to_kernel: Vec<u8>,
     /// The kernel's latest output, searched for the prompt.
     tail: Vec<u8>,
@@ -66,7 +66,8 @@ impl Traffic {
                 .map_or(Key::Send(*byte), |keys| keys.push(*byte))
             {
                 Key::Send(byte) => {
-                    // Ctrl-C is for the running command, which may never return to a prompt.
+                    // Send Ctrl-C at once, because it is meant for the running command, which may never return to a
+                    // prompt.
                     self.prompt.take_if(|_| byte == CTRL_C);
                     self.to_kernel.push(byte);
                     self.is_line_begun = byte != b'\n' && byte != b'\r';
@@ -344,7 +345,7 @@ pub enum Key {
     /// A byte for the kernel.
     Send(u8),
     Quit,
-    /// A byte that belongs to the escape and not to the kernel.
+    /// A byte that is part of the escape sequence, and is not sent to the kernel.
     Swallowed,
 }
 
@@ -378,7 +379,7 @@ pub struct RawMode<'a> {
 }
 
 impl<'a> RawMode<'a> {
-    /// `None` when the input is no terminal.
+    /// Switches the terminal to raw mode. Returns `None` if the input is not a terminal.
     pub fn enter(stdin: &'a Stdin) -> anyhow::Result<Option<Self>> {
         if !stdin.is_terminal() {
             return Ok(None);

@@ -28,7 +28,7 @@ pub fn setting(file: Option<&Path>) -> anyhow::Result<String> {
     Ok(format!("ssh-key={key}"))
 }
 
-/// An unformatted disk keeps no host key, so `ssh` must not remember it.
+/// Tells the user how to log in. `ssh` must not remember the host key, as an unformatted disk does not keep it.
 pub fn hint(host_port: u16) -> String {
     format!("log in with: ssh -p {host_port} -o NoHostAuthenticationForLocalhost=yes 127.0.0.1")
 }

@@ -10,7 +10,7 @@ use std::fmt;
 use std::path::Path;
 use std::time::Duration;
 
-/// Long enough for a busy machine under emulation; a healthy kernel needs a hundredth of it.
+/// Time limit for a direct boot. It allows for emulation on a busy host; a healthy kernel needs a hundredth of it.
 const DIRECT_BOOT_TIMEOUT: Duration = Duration::from_secs(60);
 const IMAGE_BOOT_TIMEOUT: Duration = Duration::from_secs(180);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -37,7 +37,7 @@ pub struct Session {
 }
 
 impl Session {
-    /// Boots a machine and waits until its shell takes a line.
+    /// Boots a machine and waits until its shell is ready for a command.
     pub fn boot(shape: &Shape) -> Result<Session, Failure> {
         let timeout = if shape.boot == Boot::Pvh {
             DIRECT_BOOT_TIMEOUT
@@ -79,7 +79,7 @@ impl Session {
         }
     }
 
-    /// Waits until the shell takes a line.
+    /// Waits until the shell is ready for a command.
     pub fn wait_until_ready(&mut self, timeout: Duration) -> Result<(), Failure> {
         self.expect_ready(Deadline::after(timeout), timeout)
     }

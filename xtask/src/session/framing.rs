@@ -104,7 +104,7 @@ impl Decoder {
         }
     }
 
-    /// Everything that came outside answers and reports.
+    /// All bytes received outside responses and panic reports.
     pub fn log(&self) -> String {
         text(&self.log)
     }

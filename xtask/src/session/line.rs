@@ -22,9 +22,9 @@ const WRITE_SLICE_MAX: Duration = Duration::from_millis(200);
 #[derive(Debug, PartialEq, Eq)]
 pub enum Received {
     Bytes(Vec<u8>),
-    /// Nothing until the deadline.
+    /// No bytes arrived before the deadline.
     Nothing,
-    /// The other end is gone.
+    /// The other end has closed the line.
     End,
 }
 

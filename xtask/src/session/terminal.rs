@@ -11,7 +11,7 @@ use crate::qemu::{Ending, Machine, Shape};
 /// The interactive shell's prompt.
 pub const PROMPT: &str = "rayos> ";
 
-/// Short, because it only drains output that has already arrived.
+/// Timeout for draining output. It is short, because only output that has already arrived is read.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(5);
 
 #[derive(Debug)]
@@ -22,7 +22,7 @@ pub struct Terminal {
 }
 
 impl Terminal {
-    /// Boots a machine with an interactive shell. Nothing is waited for yet.
+    /// Starts a machine with an interactive shell, without waiting for its prompt.
     pub fn boot(shape: &Shape, timeout: Duration) -> Result<Terminal, Failure> {
         SerialLine::boot(shape, timeout).map(Terminal::over)
     }
@@ -50,7 +50,7 @@ impl Terminal {
         Ok(())
     }
 
-    /// Waits for this text and returns everything that came before it since the last wait.
+    /// Waits for `text`, and returns the output between the previous wait and `text`.
     pub fn expect(&mut self, text: &str, timeout: Duration) -> Result<String, Failure> {
         let deadline = Deadline::after(timeout);
         let wanted = text.as_bytes();

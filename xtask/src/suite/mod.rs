@@ -103,7 +103,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
 
     let tests = if options.filters.is_empty() && !options.host_only {
         options.provide_tools()?;
-        // Each compilation of the kernel uses only one core for its first minute.
+        // Run the builds in parallel, because each compilation of the kernel uses only one core for its first minute.
         let (tests, built) = thread::scope(|scope| {
             let built = scope.spawn(|| kernel::ensure(options.build()));
             (selected(&nextest, options), built.join())
@@ -173,7 +173,7 @@ fn selected(nextest: &Nextest, options: &Options) -> anyhow::Result<Vec<Test>> {
     Ok(tests)
 }
 
-/// Builds what would take minutes inside a test and look like a hang. Returns the kernel.
+/// Prebuilds everything that would take minutes inside a test and so look like a hang. Returns the kernel's path.
 fn prepare_machines(options: &Options) -> anyhow::Result<PathBuf> {
     options.provide_tools()?;
     let kernel = kernel::ensure(options.build())?;
@@ -195,7 +195,7 @@ fn prepare_machines(options: &Options) -> anyhow::Result<PathBuf> {
     Ok(kernel)
 }
 
-/// Divides the total among the searches, which run one on each core.
+/// Divides the total time among the seed searches, given that each core runs one search at a time.
 fn search_time(tests: &[Test], total: Duration) -> Duration {
     let is_search = |test: &&Test| test.name.ends_with(SEARCH_SUFFIX);
     let rounds = tests.iter().filter(is_search).count().div_ceil(cores());

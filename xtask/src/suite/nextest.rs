@@ -84,7 +84,7 @@ impl<'a> Nextest<'a> {
             .envs(self.variables.iter().cloned());
         let (mut child, lines) = progress::spawn(&mut namespace::privileged(command))?;
         let mut task = Task::start("testing");
-        // nextest has a timeout for each test.
+        // No deadline is needed here, because nextest has a timeout for each test.
         loop {
             match lines.recv_timeout(progress::REFRESH_INTERVAL) {
                 Ok(line) => {
@@ -152,7 +152,7 @@ fn parse_list(json: &str) -> Option<Vec<Test>> {
 
 /// Parses `PASS [   0.038s] ( 3/20) package::binary module::test` into the test, whether it passed, and its time.
 ///
-/// nextest's JSON output would not do: it holds the results of a program back until its last test has ended.
+/// nextest's JSON output is unsuitable, because it holds back a program's results until its last test has ended.
 fn parse_result(line: &str) -> Option<(Test, bool, Duration)> {
     let (status, rest) = line.split_once(" [").filter(|_| !is_banner(line))?;
     let (seconds, rest) = rest.split_once("s] ")?;

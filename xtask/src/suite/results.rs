@@ -82,7 +82,7 @@ impl Results {
         )
     }
 
-    /// The slowest tests, the failures, the time, and the counts as the last line.
+    /// Formats the final report: the slowest tests, the failures, the elapsed time and, on the last line, the counts.
     pub fn report(mut self, elapsed: Duration) -> String {
         let mut text = String::from("\nslowest tests:\n");
         self.finished.sort_by(|one, other| other.cmp(one));

@@ -38,7 +38,7 @@ fn installed() -> Option<Compiler> {
     active.filter(|it| libraries(&it.sysroot).is_dir())
 }
 
-/// The compiler and the linker.
+/// Debian's compiler and the linker to use with it, if both are installed.
 fn debians() -> Option<(Compiler, PathBuf)> {
     let compiler = debian_compiler().ok().filter(Compiler::has_source)?;
     // LLVM's linker is the same program for all formats, and takes the format from its name.

@@ -7,7 +7,7 @@ use addr2line::{Context, gimli};
 use anyhow::{Context as _, ensure};
 use object::{Object, ObjectSection, ObjectSymbol, SymbolKind};
 
-/// Longer names come only from deeply nested generics, and nobody reads them in a backtrace.
+/// Maximum length of a function name. Longer names come only from deeply nested generics, and help no reader.
 const NAME_CHARACTERS_MAX: usize = 160;
 
 type Slice<'data> = gimli::EndianSlice<'data, gimli::RunTimeEndian>;
@@ -25,7 +25,7 @@ pub struct Function {
     pub address: u64,
     pub size_bytes: u64,
     pub name: String,
-    /// Sorted by address, starting at the function's; adjacent rows have different lines.
+    /// The rows, sorted by address and starting at the function's address. Adjacent rows have different lines.
     pub rows: Vec<Row>,
 }
 
@@ -211,7 +211,8 @@ struct Files {
     root: PathBuf,
     paths: Vec<String>,
     indices: HashMap<String, usize>,
-    /// Index into `paths`, by the address of the recorded path: hashing its text would dominate the run time.
+    /// Maps the address of a recorded path to its index in `paths`. Hashing the path's text would dominate the run
+    /// time.
     known: HashMap<*const str, (usize, Origin)>,
 }
 

@@ -1,8 +1,8 @@
 //! Capability checks: the full one, its denials, and the cache before it.
 //!
-//! One word per subject: the low 16 bits are the capabilities that it holds without
-//! constraints and that the security policy allows; the next 16 are those that it holds
-//! only under constraints. A check is one load, one mask and one compare.
+//! The cache has one word per subject. The low 16 bits are the capabilities that the subject holds without constraints
+//! and that the security policy allows. The next 16 bits are the capabilities that it holds only under constraints. A
+//! check is one load, one mask and one compare.
 //!
 //! The cache is never stale. There is one copy, which only `Grants` writes: every call that
 //! changes rights recomputes the words before it returns. Rights that expire are ended by
@@ -66,14 +66,13 @@ pub enum AccessBasis {
 /// The result of a successful check.
 #[derive(PartialEq, Eq, Debug)]
 pub struct CapabilityPermit {
-    /// `None` if the fast check allowed it.
+    /// Why the operation is allowed, or `None` if the fast check allowed it.
     pub basis: Option<AccessBasis>,
-    /// To be released when the operation ends, if a constraint limits concurrency.
+    /// The ticket to release when the operation ends. It is present only if a constraint limits concurrency.
     pub ticket: Option<ConcurrencyTicket>,
 }
 
-/// The concurrency slots that an operation occupies, one for each such constraint in the
-/// delegation chain.
+/// The slots that an operation occupies, one for each concurrency constraint in the delegation chain.
 #[must_use = "its places are taken until it is released"]
 #[derive(PartialEq, Eq, Debug)]
 pub struct ConcurrencyTicket {
@@ -83,13 +82,13 @@ pub struct ConcurrencyTicket {
 impl Grants {
     /// The fast check: whether the subject holds all of `needed` without constraints.
     ///
-    /// Always false for ADMIN. If false, `check` gives the definitive result.
+    /// This always returns false for ADMIN. After a false result, call `check` for the definitive answer.
     #[inline]
     pub fn allows(&self, subject: Subject, needed: CapabilitySet) -> bool {
         self.cache.allows(subject, needed)
     }
 
-    /// The fast check of one capability, after ending expired rights; counted if it passes.
+    /// Ends expired rights, then runs the fast check for one capability. A check that passes is counted.
     #[inline]
     pub fn check_fast(&mut self, now: Instant, subject: Subject, capability: Capability) -> bool {
         self.on_time(now);
@@ -239,14 +238,14 @@ impl Grants {
 pub enum CapabilityDenial {
     /// The subject does not hold the capability.
     NotHeld,
-    /// The security policy denies it, whatever the subject holds.
+    /// The security policy denies the capability, even if the subject holds it.
     Policy,
-    /// Held, but not for this port.
+    /// The subject holds the capability, but not for this port.
     Port,
-    /// Held, but too many operations are in flight.
+    /// The subject holds the capability, but has too many operations in flight.
     Concurrency,
-    /// Held, but the bandwidth is used up. `None`: the operation exceeds the burst size, so it
-    /// can never pass.
+    /// The subject holds the capability, but has used up its bandwidth. `ready_at` is `None` if the operation exceeds
+    /// the burst size and so can never pass.
     Bandwidth { ready_at: Option<Instant> },
 }
 

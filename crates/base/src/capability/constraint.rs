@@ -13,7 +13,7 @@ use crate::token_bucket::TokenBucket;
 use core::fmt;
 use core::num::{NonZeroU32, NonZeroU64};
 
-/// With segmentation offload a frame can be 64 KiB, and a burst must allow two such frames.
+/// The minimum burst size. It allows two frames of 64 KiB, a size that segmentation offload can produce.
 const BURST_BYTES_MIN: u64 = 128 * 1024;
 /// The number of constraint kinds. A right has at most one constraint of each kind.
 const KINDS: usize = 3;
@@ -59,7 +59,7 @@ pub struct Constraints {
     pub ports: Option<PortRange>,
     /// Bytes per second; an idle subject can burst up to one second's worth.
     pub bandwidth_bytes_per_s: Option<NonZeroU64>,
-    /// Operations in flight.
+    /// The maximum number of operations in flight.
     pub concurrency: Option<NonZeroU32>,
 }
 
@@ -201,7 +201,7 @@ impl ActiveConstraints {
         }
     }
 
-    /// Charges an operation that `check` allowed. Returns true if a slot must be released when it ends.
+    /// Charges an operation that `check` allowed. Returns true if the operation takes a slot that must be released.
     pub(crate) fn charge(&mut self, now: Instant, handle: Handle, demand: ResourceDemand) -> bool {
         match self.0.get_mut(handle) {
             Some(ActiveConstraint::Bandwidth(bucket)) => {

@@ -1,4 +1,4 @@
-//! The event log of capabilities: grants, delegations, ends and checks.
+//! The log of capability events, such as grants, revocations and checks.
 //!
 //! Limits: `CAPABILITY_EVENTS_MAX`; the oldest are dropped.
 //! Equal checks with the same result within a second are merged, so a flood of them cannot

@@ -76,7 +76,7 @@ impl Grants {
         grants
     }
 
-    /// Applies a change; returns the number of a new right.
+    /// Applies a change. If the change creates a right, returns the number of that right.
     ///
     /// The gate decides whether `by` may change rights at all. This only checks that a right is
     /// delegated or revoked by someone entitled to it.
@@ -205,7 +205,7 @@ impl Grants {
         self.next_due
     }
 
-    /// Incremented by every change.
+    /// Returns the version of the rights, which every change increments.
     pub const fn version(&self) -> u64 {
         self.version
     }
@@ -261,7 +261,7 @@ impl Grants {
         self.events.count(kind)
     }
 
-    /// Refused changes.
+    /// Returns the number of changes that were refused.
     pub const fn refused_count(&self) -> u64 {
         self.refused
     }
@@ -380,7 +380,7 @@ impl Grants {
         });
     }
 
-    /// After each change: updates the version, the cache and the next deadline.
+    /// Updates the version, the cache and the next deadline. This is called after each change.
     fn recompute(&mut self) {
         self.version += 1;
         self.next_due = self.rights.next_deadline();
@@ -567,9 +567,9 @@ pub struct Right {
     pub capabilities: CapabilitySet,
     pub expires_at: Instant,
     pub by: Subject,
-    /// The version of the change that created it.
+    /// The version of the change that created this right.
     pub version: u64,
-    /// The right it was delegated from; `None` for a grant.
+    /// The right that this one was delegated from, or `None` for a grant.
     pub source: Option<u64>,
     /// The number of delegations between this right and the grant.
     pub hops: usize,
@@ -603,7 +603,7 @@ fn position(rights: &[Right], number: u64) -> Option<usize> {
 }
 
 impl Rights {
-    /// Checks the capacity for a grant (`None`) or a delegation; a failure is counted.
+    /// Checks that another right fits, and counts a failure. `source` is `None` for a grant.
     pub(crate) fn check_capacity(&mut self, source: Option<u64>) -> Result<(), Full> {
         match source {
             None => self.grants.check_capacity(),

@@ -2,7 +2,7 @@
 
 use super::{Full, Vec};
 
-/// Looked up by binary search; iterated in the order of its keys.
+/// A map that finds entries by binary search and iterates over them in key order.
 #[derive(Clone, Debug)]
 pub struct Map<K, V, const N: usize> {
     entries: Vec<(K, V), N>,

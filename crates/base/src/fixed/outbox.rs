@@ -2,7 +2,7 @@
 
 use super::{Full, Queue};
 
-/// Filled by one `step`, emptied by the tick that called it.
+/// The output queue of a state machine. One `step` fills it, and the tick that called `step` empties it.
 #[derive(Clone, Debug, Default)]
 pub struct Outbox<T, const N: usize> {
     items: Queue<T, N>,

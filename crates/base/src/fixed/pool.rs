@@ -116,7 +116,7 @@ impl<T, const N: usize> Pool<T, N> {
         self.used
     }
 
-    /// `name` is the name of `N` in `limits!`.
+    /// Returns the pool's usage. `name` is the name of the capacity `N` in `limits!`.
     pub const fn usage(&self, name: &'static str) -> Usage {
         Usage::of(name, N)
             .used(self.used as u64)

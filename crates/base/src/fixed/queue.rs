@@ -71,7 +71,7 @@ impl<T, const N: usize> Queue<T, N> {
         self.items.clear();
     }
 
-    /// `name` is the name of `N` in `limits!`.
+    /// Returns the queue's usage. `name` is the name of the capacity `N` in `limits!`.
     pub fn occupancy(&self, name: &'static str) -> Usage {
         Usage::of(name, N)
             .used(self.len() as u64)

@@ -57,7 +57,7 @@ impl<T, const N: usize> Table<T, N> {
         self.len() >= N
     }
 
-    /// `name` is the name of `N` in `limits!`.
+    /// Returns the table's usage. `name` is the name of the capacity `N` in `limits!`.
     pub fn usage(&self, name: &'static str) -> Usage {
         self.occupancy(name).refused(self.refused)
     }

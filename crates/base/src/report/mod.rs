@@ -166,7 +166,8 @@ impl Report {
         }
     }
 
-    /// A table shown only in machine-readable output; it comes last. Users see the same data in another form.
+    /// Starts a table that comes last and appears only in machine-readable output. Users see the same data in another
+    /// form.
     pub fn data_table(
         &mut self,
         title: &'static str,
@@ -179,7 +180,7 @@ impl Report {
         }
     }
 
-    /// Continues the last block if it is this table, or else starts a new one. For incremental output.
+    /// Continues the last block if it is this table, or starts a new table. This allows incremental output.
     pub fn continue_table(
         &mut self,
         title: &'static str,
@@ -324,7 +325,7 @@ impl Report {
         };
         filter(self);
         self.compact();
-        // Each pass scans all rows, so it must free enough to delay the next one.
+        // Each pass scans all rows, so a pass must free enough space that the next one is not needed soon.
         self.cells.len() <= REPORT_CELLS_MAX / 8 * 7 && self.text.len() <= REPORT_TEXT_BYTES / 8 * 7
     }
 
@@ -504,7 +505,7 @@ impl Default for Report {
     }
 }
 
-/// Writes into a string up to `REPORT_TEXT_BYTES`, so that it never grows.
+/// A writer that stops at `REPORT_TEXT_BYTES`, so that the string never reallocates.
 struct Bounded<'a>(&'a mut String);
 
 impl fmt::Write for Bounded<'_> {
@@ -597,10 +598,10 @@ impl Lines<'_> {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum BlockKind {
-    /// Key and value; two columns.
+    /// A block with two columns: a key and a value.
     Fields,
     Table,
-    /// Lines; one column.
+    /// A block of text lines in a single column.
     Text,
     /// A table shown only in machine-readable output.
     Data,
@@ -674,7 +675,7 @@ impl<'a> BlockView<'a> {
         self.block.row_count
     }
 
-    /// The cell, `Unknown` outside the block.
+    /// Returns the value of a cell, or `Unknown` if the position is outside the block.
     pub fn value(&self, row: usize, column: usize) -> Value<'a> {
         if row >= self.block.row_count || column >= self.block.columns.len() {
             return Value::Unknown;
@@ -698,7 +699,7 @@ impl<'a> BlockView<'a> {
     }
 }
 
-/// Binary insertion: stable, and without the memory that `sort_by` would allocate.
+/// Sorts by binary insertion, which is stable and, unlike `sort_by`, does not allocate.
 fn sort_in_place(rows: &mut [u32], order: impl Fn(u32, u32) -> Ordering) {
     for end in 1..rows.len() {
         let row = rows[end];

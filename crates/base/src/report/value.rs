@@ -7,7 +7,7 @@ use core::fmt;
 /// A value that a command handler produces and a front end displays.
 #[derive(Clone, Copy)]
 pub enum Value<'a> {
-    /// Not measured in this boot; never shown as 0.
+    /// The value was not measured in this boot. It is never shown as 0.
     Unknown,
     Bool(bool),
     Count(u64),

@@ -20,7 +20,7 @@ pub struct TraceContext {
     pub is_sampled: bool,
 }
 
-/// `00-`, 32 digits, `-`, 16 digits, `-`, 2 digits.
+/// The length of the header's value, which consists of `00-`, 32 digits, `-`, 16 digits, `-` and 2 digits.
 const BYTES: usize = 55;
 
 impl TraceId {
@@ -134,7 +134,7 @@ mod tests {
     use crate::prng::Prng;
     use std::string::ToString;
 
-    /// From the specification.
+    /// The example header from the specification.
     const EXAMPLE: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 
     #[test]

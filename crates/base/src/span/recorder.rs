@@ -35,9 +35,9 @@ const SLOTS: usize = SPANS_MAX + SPANS_KEPT_MAX;
 pub(crate) const NO_SLOT: u32 = u32::MAX;
 
 const PERCENT: u8 = 10;
-/// At this rate and about ten spans per trace, a busy node retains roughly the last 30 seconds of traces.
+/// The sampling rate limit. At about ten spans per trace, a busy node retains roughly the last 30 seconds.
 const TRACES_PER_SECOND: u64 = 8;
-/// Large enough that a manual experiment is traced completely.
+/// The burst size of the rate limit. It is large enough for a manual experiment to be traced completely.
 const BURST: u64 = 64;
 
 /// Number of samples between updates of the slow threshold.
@@ -55,7 +55,7 @@ pub struct OpenSpan {
     start: Instant,
     /// The span's slot in the pool, or `NO_SLOT`.
     pub(super) slot: u32,
-    /// Whether this is the first span of its trace on this node, which is retained if it fails or is slow.
+    /// Whether this is the first span of its trace on this node. Such a span is retained if it fails or is slow.
     is_request: bool,
 }
 
@@ -497,7 +497,7 @@ impl SpanPool {
         Some(self.end_at(open.slot))
     }
 
-    /// Ends the first live span that matches; for spans whose handle was lost.
+    /// Ends the first live span that matches `predicate`. This is used for spans whose handle was lost.
     pub(crate) fn end_matching(&mut self, predicate: impl Fn(&Span) -> bool) -> Option<&mut Span> {
         let mut spans = self.spans.iter();
         let slot = spans.position(|(span, is_live)| *is_live && predicate(span))?;

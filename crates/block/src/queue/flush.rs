@@ -68,8 +68,8 @@ impl BlockQueue {
         }
     }
 
-    /// Records the result of a flush. Its requesters see a failure now; the other writers that it covered see one at
-    /// their next flush.
+    /// Records the result of a flush. If it failed, the writers that requested it see the error now. The other writers
+    /// that it covered see an error at their next flush.
     pub(crate) fn on_flushed(&mut self, result: Result<(), DiskError>) {
         self.is_flushing = false;
         let others = self.also_flushing.take();
@@ -79,8 +79,8 @@ impl BlockQueue {
     }
 }
 
-/// A set of writers. All logs share one owner, but each must see errors separately; the top byte of the tag number
-/// identifies the log.
+/// A set of writers. All logs share one owner, but each log must see its own errors. The top byte of the tag number
+/// therefore identifies the log.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(crate) struct WriterSet {
     /// One bit for each owner other than the logs.

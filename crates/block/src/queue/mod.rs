@@ -1,8 +1,8 @@
 //! The queue of one disk: picks, merges, sends and retries requests.
 //!
-//! The scheduler picks the next request, with two exceptions: a request that has waited for `WAIT_MAX` goes first, and
-//! a tenant that has used up its bandwidth is throttled before the scheduler sees its requests. Flushes bypass the
-//! scheduler: one is in flight, and all that arrive meanwhile are merged into the next.
+//! The scheduler picks the next request, with two exceptions. A request that has waited for `WAIT_MAX` goes first. A
+//! tenant that has used up its bandwidth is throttled before the scheduler sees its requests. Flushes bypass the
+//! scheduler. Only one flush is in flight at a time, and those that arrive meanwhile are merged into the next.
 //!
 //! Limits: `IO_REQUESTS_MAX` requests, `IO_MERGES_MAX` merged transfers in flight.
 //! Invariants: every accepted request is returned exactly once with its buffer, whatever the disk does. A flush fails
@@ -37,7 +37,7 @@ pub(crate) const WAIT_MAX: Duration = Duration::from_secs(5);
 const OVERDUE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Attempts before a disk error is reported to the caller.
 pub(crate) const TRIES_MAX: u8 = 3;
-/// The retry delay when a disk rejects a request with none in flight.
+/// The delay before retrying a request that the disk rejected while no other request was in flight.
 const RETRY_DELAY: Duration = Duration::from_millis(1);
 
 pub struct BlockQueue {
@@ -120,7 +120,7 @@ impl BlockQueue {
             let error = DiskError::OutOfRange { sector };
             return Err((IoError::Disk(error), request));
         }
-        // Check before charging the tenant.
+        // Check for space before charging the tenant's bandwidth.
         if self.space() == 0 {
             self.counts.refused += 1;
             return Err((IoError::Full, request));
@@ -394,8 +394,8 @@ impl BlockQueue {
         }
     }
 
-    /// Handles a rejected transfer; returns whether the disk may accept another. A disk that is being reset accepts
-    /// none until it is up again, and is removed if that fails.
+    /// Handles a rejected transfer and returns whether the disk may accept another. A disk accepts no transfers while
+    /// it is being reset, and is removed if the reset fails.
     fn on_rejected(&mut self, now: Instant, transfer: BlockTransfer, error: DiskError) -> bool {
         if matches!(error, DiskError::Busy | DiskError::Gone) {
             self.stalled = Some(transfer);
@@ -601,7 +601,7 @@ pub struct BlockQueueView<'a> {
     pub waiting: usize,
     /// `waiting` by priority class, in the order of `IoPriority::CLASSES`.
     pub waiting_by_class: [usize; IoPriority::CLASSES.len()],
-    /// Flushes that wait for the one in flight.
+    /// The number of flush requests that are waiting for the current flush to complete.
     pub waiting_to_flush: usize,
     /// Requests delayed by their tenant's bandwidth limit.
     pub throttled: usize,

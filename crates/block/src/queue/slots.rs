@@ -19,7 +19,7 @@ pub(crate) struct QueuedIo {
     pub stage: IoStage,
     /// Failed attempts.
     pub tries: u8,
-    /// Set after a failure, so that the next failure can be attributed to this request.
+    /// Prevents merging. It is set after a failure, so that the next failure can be attributed to this request.
     pub no_merge: bool,
     /// The next request in the same transfer.
     pub next: Option<SlotIndex>,
@@ -33,7 +33,7 @@ pub(crate) enum IoStage {
     AwaitingFlush,
     /// In the scheduler.
     Scheduled,
-    /// In flight or about to be; no longer in the scheduler.
+    /// The request has left the scheduler, and is in flight or about to be sent.
     Sent,
     Completed(Result<(), IoError>),
 }
@@ -93,7 +93,7 @@ impl IoSlots {
         self.queued[usize::from(slot.0)].as_mut()
     }
 
-    /// A request that is known to be queued: a slot is freed only after its request has completed.
+    /// Returns the request in a slot that must be occupied. A slot is freed only after its request has completed.
     pub(crate) fn occupied(&mut self, slot: SlotIndex) -> &mut QueuedIo {
         invariant!(some self.get_mut(slot), "the slot is in use")
     }

@@ -13,13 +13,14 @@ use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::sparse::SparseTable;
 use rayos_base::time::{Duration, Instant};
 
-/// Budgets in sectors: 256 KiB, growing to 8 MiB for sequential flows. Longer turns would save other flows no seeks.
+/// The minimum budget in sectors (256 KiB). The budget of a sequential flow grows to 8 MiB. Other flows would save no
+/// seeks with longer turns.
 const BUDGET_MIN: u64 = 512;
 const BUDGET_MAX: u64 = 16_384;
-/// A flow that has not used its budget by then is requeued and charged for what it used.
+/// The time limit of a turn. After it, the flow is requeued and charged for the part of its budget that it used.
 const BUDGET_TIMEOUT: Duration = Duration::from_millis(125);
-/// Maximum charge per request. Discarding a whole disk moves no data, and would otherwise stall its flow until all
-/// others had caught up.
+/// The maximum charge per request. Without it, discarding a whole disk, which moves no data, would stall the flow until
+/// all other flows had caught up.
 const CHARGE_MAX: u64 = (IO_MERGED_BYTES_MAX / SECTOR_BYTES) as u64;
 /// Virtual time of one sector at weight one.
 const UNIT: u64 = 1 << 12;
@@ -141,7 +142,7 @@ impl Bfq {
         eligible.min_by_key(|flow| entity(*flow).finish)
     }
 
-    /// Charges for sectors dispatched, in the flow's own turn or merged with a neighbour.
+    /// Charges a flow for sectors that were dispatched in its own turn or merged into a neighbouring request.
     fn charge(&mut self, flow: IoFlow, sectors: u64) {
         if let Some(turn) = self.turn.as_mut().filter(|turn| turn.flow == flow) {
             turn.served += sectors;

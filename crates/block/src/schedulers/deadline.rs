@@ -1,7 +1,8 @@
 //! Deadline and MQ-Deadline: sector order, unless a request has expired.
 //!
-//! A read expires 500 ms after its arrival and a write after 5 s, or at its own deadline if that is earlier. Batches of
-//! sixteen go in sector order; between batches, expired requests go first. Reads pass writes at most twice.
+//! A read expires 500 ms after its arrival and a write after 5 s, unless the request has an earlier deadline. Requests
+//! are dispatched in sector order, in batches of sixteen. Between batches, expired requests go first. Reads overtake
+//! waiting writes at most twice.
 //!
 //! Shared by Deadline and MQ-Deadline, and modelled on the Linux schedulers of those names: reads go first, writes are
 //! passed over at most `WRITES_STARVED` times, and a batch starts with an expired request if there is one.
@@ -26,11 +27,11 @@ pub(super) const BATCH_REQUESTS: u32 = 16;
 /// Maximum number of read batches dispatched while writes are waiting.
 pub(super) const WRITES_STARVED: u32 = 2;
 
-/// Linux uses 10 seconds (`prio_aging_expire`), but the queue's own bound of 5 seconds, which ignores classes, would
-/// then apply first.
+/// The wait after which a request overtakes higher classes. Linux uses 10 seconds (`prio_aging_expire`), but with that
+/// value the queue's own 5-second bound, which ignores classes, would apply first.
 const AGING: Duration = Duration::from_secs(2);
 const _: () = assert!(AGING.as_nanos() < WAIT_MAX.as_nanos());
-/// Up to this age a real-time request goes before aged ones, which are numerous under overload.
+/// A real-time request up to this age goes before aged requests, of which there are many under overload.
 const FRESH: Duration = Duration::from_millis(50);
 const CLASSES: usize = IoPriority::CLASSES.len();
 
@@ -145,7 +146,7 @@ impl Batches {
             .at_or_above(group, self.positions[direction as usize])
     }
 
-    /// The request that expired first, otherwise the next one after the previous batch.
+    /// Picks a batch's first request: the one that expired first or, if none has, the one after the previous batch.
     fn first_of_batch(
         &self,
         now: Instant,
@@ -174,7 +175,7 @@ impl Batches {
     }
 }
 
-/// A request's group and expiry time. Its own deadline applies if that is earlier.
+/// Returns a request's group and expiry time. The request's own deadline is used if it precedes the default.
 fn keys(waiting: &WaitingIo) -> (u16, Instant) {
     let direction = Direction::of(waiting.operation);
     let after = match direction {
@@ -192,7 +193,7 @@ fn keys(waiting: &WaitingIo) -> (u16, Instant) {
 pub struct MqDeadline {
     table: WaitingTable,
     classes: [Batches; CLASSES],
-    /// One group per class.
+    /// The waiting requests in order of arrival, with one group per priority class.
     by_arrival: SortedSlots,
 }
 

@@ -1,8 +1,8 @@
 //! Kyber: adapts the queue depths of reads and writes to their latency.
 //!
-//! Reads, writes and other requests have tokens, one per transfer in flight. Latencies are evaluated ten times a
-//! second, as in the Linux scheduler of that name: when the disk itself is slow for reads or writes, the kinds that are
-//! well within their target get fewer tokens; a kind that misses its target gets more.
+//! Each kind of request (read, write or other) has its own tokens, and each transfer in flight takes one. Latencies are
+//! evaluated ten times a second, as in Linux's Kyber. When the disk itself is slow for reads or writes, the kinds that
+//! are well within their target get fewer tokens. A kind that misses its target gets more.
 //!
 //! Linux waits for 500 samples or a second before it evaluates a kind. Here 100 are enough, or fewer if the target is
 //! already certain to be missed, so that depths converge within `ADAPTATION_TIME`.
@@ -28,7 +28,7 @@ const WINDOW: Duration = Duration::from_millis(100);
 /// Samples needed to compute the p99; after a second, fewer are enough.
 const SAMPLES: u32 = 100;
 const SAMPLES_FOR: Duration = Duration::from_secs(1);
-/// Ten windows: how long achievable targets may be missed after the disk or the load changes.
+/// How long achievable targets may be missed after the disk or the load changes. This is ten evaluation windows.
 pub const ADAPTATION_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
@@ -48,7 +48,7 @@ pub struct Kyber {
 #[derive(Default)]
 struct Kind {
     tokens: usize,
-    /// Latency from arrival to completion, and the disk's part of it.
+    /// The latency from arrival to completion. `disk` holds the part of that time spent in the disk.
     total: Latencies,
     disk: Latencies,
     /// The last p99 bucket, used for a window with too few samples.
@@ -135,7 +135,8 @@ impl Kyber {
             let Some(p99) = p99 else {
                 continue;
             };
-            // Scale the tokens by latency / target. Round up when growing, or a kind with one token would stay there.
+            // Scale the tokens by latency / target. Round up when growing, or a kind with one token would never get
+            // more.
             let scaled = kind.tokens.saturating_mul(p99 + 1);
             let tokens = match p99 >= GOOD_BUCKETS {
                 true => scaled.div_ceil(GOOD_BUCKETS),
@@ -156,7 +157,7 @@ impl IoScheduler for Kyber {
 
     fn next(&mut self, now: Instant, disk: DispatchState) -> Option<WaitingIo> {
         if self.depth != disk.depth {
-            // The token counts do not apply to a different depth.
+            // Token counts that were tuned for the old queue depth do not apply to the new one.
             self.depth = disk.depth;
             self.kinds
                 .iter_mut()

@@ -66,7 +66,7 @@ pub struct DispatchState {
 pub enum IoKind {
     Read,
     Write,
-    /// Changes the disk without moving data: discards, zeroes.
+    /// A request that changes the disk without moving data, such as discard or write-zeroes.
     Other,
 }
 
@@ -98,8 +98,8 @@ pub trait IoScheduler {
     /// Adds a request. Cannot fail: a scheduler has as many slots as the queue.
     fn add(&mut self, now: Instant, waiting: WaitingIo);
 
-    /// Removes and returns the next request to dispatch. Also returns `None` while idling for a better one, until
-    /// `next_deadline`.
+    /// Removes and returns the next request to dispatch. A scheduler that is waiting for a better request may return
+    /// `None` until `next_deadline`.
     fn next(&mut self, now: Instant, disk: DispatchState) -> Option<WaitingIo>;
 
     /// Removes a request that is merged with a picked one.
@@ -172,7 +172,7 @@ impl IoPolicy {
         }
     }
 
-    /// Creates an empty scheduler. Not inlined, because it is built on the stack first.
+    /// Creates an empty scheduler. This function is not inlined, because the scheduler is first built on the stack.
     #[inline(never)]
     pub fn scheduler(self) -> Box<dyn IoScheduler> {
         match self {

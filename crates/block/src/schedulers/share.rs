@@ -17,7 +17,7 @@ use rayos_base::sparse::SparseTable;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 
-/// Urgent, real time, best effort, idle.
+/// The number of priority classes: urgent, real time, best effort and idle.
 pub(super) const CLASSES: usize = 4;
 /// The number of distinct flows.
 pub(super) const FLOWS: usize = IoPriority::COUNT * TENANTS_MAX;
@@ -228,7 +228,7 @@ impl AccessPattern {
         let until = match (self.in_flight, self.done_at) {
             (0, Some(done_at)) => done_at + IDLE_MAX,
             (0, None) => return None,
-            // The next request follows the pending completion.
+            // The flow will submit its next request once the pending one completes.
             _ => turn_end,
         };
         (now < until.min(turn_end)).then_some(until.min(turn_end))

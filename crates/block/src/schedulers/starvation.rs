@@ -11,7 +11,7 @@ pub(super) const PICKS: u32 = 8;
 
 #[derive(Default)]
 pub(super) struct StarvationGuard {
-    /// One group per class.
+    /// The waiting requests in order of arrival, with one group per priority class.
     by_arrival: SortedSlots,
     picks: u32,
 }

@@ -1,10 +1,10 @@
 //! SCAN, C-SCAN, LOOK and C-LOOK: the elevator algorithms.
 //!
-//! There is no request that only seeks, so the distance from the last request to the edge costs nothing here. The
-//! difference is when a sweep ends. LOOK reverses at the last known request, so one that arrives ahead later waits for
-//! the next sweep; SCAN is still heading for the edge and serves it.
+//! No request merely seeks, so travelling from the last request to the edge of the disk costs nothing here. SCAN and
+//! LOOK differ in when a sweep ends. LOOK reverses at the last known request, so a request that later arrives farther
+//! ahead waits for the next sweep. SCAN is still heading for the edge, and serves that request.
 //!
-//! A request waits at most for two sweeps: each pick is strictly ahead of the one before.
+//! A request waits for at most two sweeps, because each pick is strictly ahead of the previous one.
 
 use super::sorted::SortedSlots;
 use super::table::WaitingTable;

@@ -21,7 +21,7 @@ pub trait Ps2Ports {
 /// Bits of the status.
 const OUTPUT_FULL: u8 = 1 << 0;
 const INPUT_FULL: u8 = 1 << 1;
-/// The value read without a controller.
+/// The value that a read returns if there is no controller.
 const NO_CONTROLLER: u8 = 0xff;
 
 /// Commands to the controller.
@@ -58,10 +58,10 @@ const SENDS_MAX: u32 = 3;
 /// The controller buffers one byte; a device that still has data after this many reads is
 /// broken.
 const FLUSH_READS_MAX: u32 = 64;
-/// Unexpected bytes to skip while waiting: keys that were pressed meanwhile.
+/// The most unexpected bytes to skip while waiting for an answer. They come from keys pressed in the meantime.
 const STRAY_BYTES_MAX: u32 = 16;
 
-/// Status reads per answer; resetting a keyboard takes half a second.
+/// The maximum number of status reads while waiting for an answer. A keyboard reset takes half a second.
 const ANSWER_READS: u32 = 50_000;
 const RESET_READS: u32 = 700_000;
 
@@ -117,7 +117,7 @@ impl fmt::Display for Ps2Error {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Ps2Info {
     pub scancodes: ScancodeSet,
-    /// False if no keyboard responded; one that is plugged in later still works.
+    /// Whether a keyboard responded. If none did, a keyboard that is plugged in later still works.
     pub has_keyboard: bool,
 }
 

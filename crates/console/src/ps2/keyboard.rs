@@ -1,8 +1,8 @@
 //! Translates scan codes to the bytes that a serial terminal sends.
 //!
-//! `pc-keyboard` decodes scan codes to keys. What they type is decided here, because its
-//! layouts have no dead keys, and no keypad without Num Lock. Invalid input does no lasting
-//! harm; at worst a modifier seems to be held.
+//! `pc-keyboard` decodes scan codes to keys. This module maps the keys to characters, because that crate's layouts
+//! support neither dead keys nor the keypad with Num Lock off. Invalid input does no lasting harm; at worst a modifier
+//! seems to be held.
 //!
 //! Key codes equal scan codes up to F12; later keys are looked up in a table.
 
@@ -22,7 +22,7 @@ const OVERRUN: [u8; 2] = [0x00, 0xff];
 const ESCAPE: char = '\x1b';
 const DELETE: char = '\x7f';
 
-/// Set 1 with a translating controller, set 2 otherwise.
+/// A scan code set. A translating controller delivers set 1, and any other delivers set 2.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ScancodeSet {
     One,
@@ -110,7 +110,7 @@ impl Keyboard {
         self.lights.take_command()
     }
 
-    /// The LEDs, if they have changed, for keyboards that set them in one request.
+    /// Returns the LED state if it has changed. This is for keyboards whose LEDs are set in a single request.
     pub(crate) fn take_lights(&mut self) -> Option<KeyboardLeds> {
         self.lights.take_all()
     }
@@ -271,7 +271,7 @@ impl Keyboard {
         }
         match self.dead.take() {
             None => push(&mut text, character),
-            // These cancel the accent.
+            // Escape and Delete cancel the pending accent.
             Some(_) if character == ESCAPE || character == DELETE => return None,
             Some(_) if character.is_control() => push(&mut text, character),
             Some(accent) if character == ' ' || character == accent => push(&mut text, accent),
@@ -371,7 +371,7 @@ pub(crate) fn escape_form(key: KeyCode) -> Option<EscapeForm> {
     })
 }
 
-/// The keypad with Num Lock off.
+/// Returns the movement key that a keypad key acts as when Num Lock is off.
 pub(crate) fn keypad_movement(key: KeyCode) -> Option<KeyCode> {
     Some(match key {
         KeyCode::Numpad0 => KeyCode::Insert,
@@ -388,7 +388,7 @@ pub(crate) fn keypad_movement(key: KeyCode) -> Option<KeyCode> {
     })
 }
 
-/// The keypad with Num Lock on.
+/// Returns the character that a keypad key types when Num Lock is on.
 pub(crate) fn keypad_character(key: KeyCode, decimal: char) -> Option<char> {
     Some(match key {
         KeyCode::Numpad0 => '0',

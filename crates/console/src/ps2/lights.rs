@@ -6,7 +6,7 @@ const SET_LIGHTS: u8 = 0xed;
 const NUM_LOCK: u8 = 1 << 1;
 const CAPS_LOCK: u8 = 1 << 2;
 
-/// Attempts before the LEDs are left as they are.
+/// The number of attempts to set the LEDs before giving up.
 const ATTEMPTS_MAX: u8 = 3;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -41,8 +41,8 @@ impl Lights {
         if self.wanted != caps | num {
             self.wanted = caps | num;
             self.attempts = 0;
-            // A lost acknowledgement must not block the LEDs for ever: a keyboard that waits for a value also accepts a
-            // new command.
+            // Start again, so that a lost acknowledgement cannot block the LEDs for ever. A keyboard that is waiting
+            // for a value also accepts a new command.
             self.state = State::Idle;
         }
     }

@@ -1,6 +1,6 @@
 //! Draws box-drawing and block characters, which must fit the cell exactly.
 //!
-//! They must join their neighbours without a gap, which the glyphs of a font do not.
+//! These characters must join their neighbours without a gap, and the glyphs of a font do not.
 
 /// A glyph bitmap: one coverage byte per pixel.
 pub(crate) struct Canvas<'a> {

@@ -49,7 +49,7 @@ impl<M: AsMut<[u8]>> ScreenConsole<M> {
         self.text.take_keyboard_command()
     }
 
-    /// Paints at most `cells_max` changed cells; returns an upper bound of those that are left.
+    /// Paints at most `cells_max` changed cells. Returns an upper bound on the number of cells still to paint.
     pub fn draw(&mut self, cells_max: usize) -> usize {
         self.painter.paint(&mut self.text.terminal, cells_max)
     }
@@ -137,8 +137,7 @@ impl TextConsole {
         match self.keyboard.feed(byte) {
             Some(Key::Bytes(bytes)) => {
                 self.terminal.grid_mut().view_to_bottom();
-                // Either the whole sequence of a key is queued or nothing: a part of it would
-                // be another key.
+                // Queue a key's whole sequence or none of it, because a partial sequence would be read as another key.
                 if bytes.len() <= self.input.space() {
                     self.input.push_partial(&bytes);
                     self.received_bytes += bytes.len() as u64;

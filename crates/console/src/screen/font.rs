@@ -9,7 +9,7 @@ use noto_sans_mono_bitmap::{FontWeight, RasterHeight, get_raster, get_raster_wid
 /// The number of pixels of the largest glyph.
 pub(crate) const GLYPH_PIXELS_MAX: usize = 24 * 16;
 
-/// Missing characters, and the ones to overlay instead.
+/// The characters that the font lacks, each with the characters that are overlaid to draw it.
 const COMPOSED: [(char, &str); 11] = [
     ('€', "C="),
     ('≠', "=/"),

@@ -215,7 +215,7 @@ fn sixteen_bits(colour: Rgb, red: u8, green: u8, blue: u8) -> Pixel {
     value.to_le_bytes()
 }
 
-/// Shifts a value to its position; ignored outside of the pixel.
+/// Shifts a value to its bit position. The value is ignored if the position is outside the pixel.
 fn at(value: u8, position: u8) -> u32 {
     u32::from(value)
         .checked_shl(u32::from(position))
@@ -233,8 +233,8 @@ pub struct Rectangle {
 
 /// The bounding boxes of the changes in the panel and in the text.
 ///
-/// There are two because they change independently: a ticking clock in the panel would
-/// otherwise enlarge the box of every typed character to the whole screen.
+/// The panel and the text have separate boxes because they change independently. With one box, the clock in the panel
+/// would enlarge the area of every typed character to the whole screen.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct DirtyRectangles {
     panel: Option<Rectangle>,

@@ -1,8 +1,8 @@
 //! The cells of the screen and its scroll-back.
 //!
-//! Both share one ring of lines, so scrolling moves an index and no cells.
-//! Invariants: the view starts at most `history` lines above the screen; rows of the view
-//! that may have changed are marked until they are painted.
+//! The screen and the scroll-back share one ring of lines, so scrolling changes an index and moves no cells.
+//! Invariants: the view starts at most `history` lines above the screen; rows of the view that may have changed are
+//! marked until they are painted.
 
 use super::painter::{BACKGROUND, Colour, FOREGROUND};
 use crate::limits::SCREEN_SCROLL_BACK_LINES;
@@ -61,7 +61,7 @@ impl Grid {
     /// scroll-back.
     fn line(&self, down: isize) -> Range<usize> {
         let lines = self.lines();
-        // At most one wrap-around; a modulo would cost a division per character.
+        // The index wraps at most once, so avoid a modulo, which would cost a division per character.
         let line = match self.top.checked_add_signed(down) {
             Some(line) if line < lines => line,
             Some(line) => line - lines,
@@ -184,7 +184,8 @@ impl Style {
     };
 }
 
-/// Bits 0-20 the character, 21-24 foreground, 25-28 background, 29 bold, 30 underlined, 31 under the cursor.
+/// A packed cell. Bits 0-20 hold the character, 21-24 the foreground and 25-28 the background. Bit 29 means bold, bit
+/// 30 underlined, and bit 31 under the cursor.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Cell(u32);
 
@@ -196,7 +197,7 @@ const UNDERLINED: u32 = 1 << 30;
 const CURSOR: u32 = 1 << 31;
 
 impl Cell {
-    /// Differs from every real cell, so it is always painted.
+    /// A placeholder that differs from every real cell, so that its position is always repainted.
     pub(crate) const UNPAINTED: Self = Self(u32::MAX);
 
     pub(crate) fn new(character: char, style: Style) -> Self {
@@ -270,8 +271,8 @@ impl Cell {
 /// Creates a grid of the new size with the text and scroll-back of `old`; also returns the
 /// new position of the cursor.
 ///
-/// Lines that are too long are wrapped. Lines that were wrapped before stay so, because the
-/// wrapping is not recorded.
+/// Lines that are too long are wrapped. Lines that were wrapped earlier are not rejoined, because wrapping is not
+/// recorded.
 pub(crate) fn reflow(
     old: &Grid,
     cursor: (usize, usize),

@@ -1,7 +1,7 @@
 //! Paints changed cells into the frame buffer, a limited number at a time.
 //!
-//! It remembers what is shown, so scrolling repaints only cells that differ, spread over
-//! several ticks. A band above the text can be reserved for a panel.
+//! The painter remembers what is shown, so scrolling repaints only the cells that differ, over several ticks. A band
+//! above the text can be reserved for a panel.
 
 use super::font::{Font, GLYPH_PIXELS_MAX, SCALE_MAX};
 use super::framebuffer::{DirtyRectangles, Framebuffer, PIXEL_BYTES_MAX, Pixel, Rectangle};
@@ -10,7 +10,7 @@ use super::terminal::Terminal;
 use crate::limits::{SCREEN_COLUMNS_MAX, SCREEN_ROWS_MAX};
 use alloc::{vec, vec::Vec};
 
-/// Shades between background and foreground; more cannot be distinguished.
+/// The number of shades between background and foreground. The eye could not distinguish more.
 const SHADES: usize = 32;
 const GLYPH_WIDTH_MAX: usize = 16;
 
@@ -24,7 +24,7 @@ pub struct Painter<M> {
     /// The height of the panel's band.
     band: usize,
     shown: Vec<Cell>,
-    /// Where the last call stopped, so that every row gets its turn.
+    /// The row at which painting last stopped. It resumes there, so that every row gets its turn.
     next_row: usize,
     shades: Shades,
     cells_painted: u64,
@@ -134,7 +134,7 @@ impl<M: AsMut<[u8]>> Painter<M> {
         framebuffer.fill(right, top, width, bottom - top, background);
     }
 
-    /// Paints at most `cells_max` cells; returns an upper bound of those that are left.
+    /// Paints at most `cells_max` cells. Returns an upper bound on the number of cells still to paint.
     pub fn paint(&mut self, terminal: &mut Terminal, cells_max: usize) -> usize {
         let cursor = terminal.visible_cursor();
         let mut budget = cells_max;
@@ -220,7 +220,7 @@ impl<M: AsMut<[u8]>> Painter<M> {
         let mut run = [0; GLYPH_WIDTH_MAX * SCALE_MAX * PIXEL_BYTES_MAX];
         let mut line_y = y;
         for line in coverage.chunks_exact(self.font.glyph_width()) {
-            // The pixel size is a constant in each arm, so a pixel is one move.
+            // The pixel size is a constant in each arm, so copying a pixel compiles to a single move.
             match bytes_per_pixel {
                 1 => self.shades.expand::<1>(line, scale, &mut run),
                 2 => self.shades.expand::<2>(line, scale, &mut run),

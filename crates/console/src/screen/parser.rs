@@ -40,7 +40,7 @@ impl Sequence {
         count: 0,
     };
 
-    /// At least one parameter; the default is 0.
+    /// Returns the parameters. There is always at least one, and an omitted parameter is 0.
     pub(crate) fn numbers(&self) -> &[u16] {
         &self.numbers[..self.count.max(1)]
     }

@@ -316,7 +316,7 @@ impl Page {
     }
 }
 
-/// One of the first 16 of the 256 colours; others are parsed and ignored.
+/// Parses a 256-colour code. Returns the colour only if it is among the first 16.
 fn extended_colour(numbers: &mut impl Iterator<Item = u16>) -> Option<u8> {
     match numbers.next()? {
         5 => numbers

@@ -9,7 +9,7 @@ const ENABLED: u32 = 1;
 pub(crate) fn parse(table: &Table, acpi: &mut Acpi) {
     acpi.local_apic = u64::from(table.u32_at(36).unwrap_or(0));
     for (offset, entry) in table.entries(ENTRIES) {
-        // `None` for a truncated entry, which is skipped.
+        // Ignore the result, because a truncated entry is simply skipped.
         let _ = parse_entry(table, offset, entry, acpi);
     }
 }

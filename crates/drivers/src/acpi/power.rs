@@ -31,7 +31,7 @@ pub enum PowerOff {
         b: Option<u16>,
         value_b: u16,
     },
-    /// Hardware-reduced: one byte to the sleep control register.
+    /// On hardware-reduced ACPI, write one byte to the sleep control register.
     Sleep { register: Register, value: u8 },
 }
 
@@ -39,7 +39,7 @@ pub enum PowerOff {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PowerButton {
     pub irq: u8,
-    /// The PM1 control register, whose bit 0 (SCI_EN) says whether events raise that interrupt.
+    /// The PM1 control register. Its bit 0 (SCI_EN) says whether events raise the system control interrupt.
     pub control: u16,
     /// The SMI command port, and the value that makes the firmware set SCI_EN.
     pub acpi_enable: Option<(u16, u8)>,
@@ -134,7 +134,7 @@ fn sleep_types(table: &Table, read: Reader<'_, '_>) -> Option<(u8, u8)> {
     parse_package(aml.get(name + 4..)?)
 }
 
-/// PackageOp, its length, the number of elements, then integers (20.2.5).
+/// Parses a package, which consists of PackageOp, a length, the number of elements and the integers (20.2.5).
 fn parse_package(bytes: &[u8]) -> Option<(u8, u8)> {
     const PACKAGE: u8 = 0x12;
     let (&operator, rest) = bytes.split_first()?;

@@ -9,7 +9,7 @@ const ENABLED: u32 = 1;
 pub(crate) fn parse(table: &Table) -> NumaTopology {
     let mut topology = NumaTopology::default();
     for (offset, entry) in table.entries(ENTRIES) {
-        // `None` for an entry that is disabled, unknown or over the limit.
+        // Ignore the result, because an entry that is disabled, unknown or over the limit is simply skipped.
         let _ = parse_entry(table, offset, entry, &mut topology);
     }
     topology

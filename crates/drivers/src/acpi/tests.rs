@@ -146,7 +146,7 @@ fn only_known_tpm_start_methods_are_accepted() {
         let table = read(&tpm_body(other, None)).unwrap();
         assert_eq!(table.interface, Err(UnsupportedStartMethod(other)));
     }
-    // Truncated tables: without a start method there is no TPM, without a log area no log.
+    // A table that ends before the start method gives no TPM. One that ends before the log area gives no log.
     let whole = tpm_body(7, Some((1, 1)));
     for length in 0..whole.len() {
         let table = read(&whole[..length]);

@@ -3,10 +3,10 @@
 use super::tables::Table;
 use rayos_base::tpm::{LogArea, TpmInterface, TpmTable, UnsupportedStartMethod};
 
-/// After the platform class and two reserved bytes.
+/// The offset of the control area's address, which follows the platform class and two reserved bytes.
 const CONTROL_AT: usize = 40;
 const START_METHOD_AT: usize = 48;
-/// After twelve bytes of parameters of the start method.
+/// The offset of the log's size, which follows the twelve parameter bytes of the start method.
 const LOG_BYTES_AT: usize = 64;
 const LOG_ADDRESS_AT: usize = 68;
 

@@ -18,7 +18,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_platform::memory;
 
 pub(crate) const MTU: usize = 1500;
-/// Maximum bytes that a card may write to a buffer. Buffers are whole pages, so this fits.
+/// The most bytes that a card may write to a receive buffer. Buffers are whole pages, so they are large enough.
 pub(crate) const RECEIVE_BYTES: usize = 2048;
 pub(crate) const RECEIVE_ENTRIES: usize = 2 * NETWORK_RECEIVE_FRAMES_MAX;
 pub(crate) const SEND_ENTRIES: usize = 1024;
@@ -144,7 +144,7 @@ impl Card {
             sends_large: rings.has_offloads(),
             receive: NETWORK_RECEIVE_FRAMES_MAX,
             send_small: NETWORK_SEND_FRAMES_MAX,
-            // More would not fit into the ring.
+            // More large send buffers would not fit into the ring.
             send_large: NETWORK_SEND_SEGMENTS_MAX / 2,
         };
         let plan = plan.fit(memory::free_bytes().saturating_add(self.frames.bytes()));
@@ -378,7 +378,7 @@ fn find_tcp(frame: &[u8]) -> Option<TcpOffload> {
     })
 }
 
-/// RFC 1071; never 0, which means "no checksum" in UDP.
+/// Computes the Internet checksum (RFC 1071). The result is never 0, which means "no checksum" in UDP.
 fn checksum(bytes: &[u8]) -> u16 {
     let (words, rest) = bytes.as_chunks();
     let mut last = [0; 4];

@@ -1,8 +1,8 @@
 //! Disk requests shared between the block queue and a controller driver.
 //!
-//! Requests are validated here and split into commands within the device's limits, issued in sequence. Invariant: a
-//! request and its buffers stay in their slot until the driver has completed its last command, or the device's DMA is
-//! disabled.
+//! This module validates each request and splits it into commands that fit the device's limits. The commands are issued
+//! one after another. Invariant: a request and its buffers stay in their slot until its last command has completed or
+//! the device's DMA is disabled.
 
 use super::{PAGE_BYTES, Result, invalid};
 use crate::virtio::transport::ProtocolError;
@@ -34,10 +34,10 @@ pub struct Geometry {
     pub is_removable: bool,
     pub has_write_cache: bool,
     pub can_discard: bool,
-    /// If false, zeroes are written as ordinary data.
+    /// Whether the device has a command to write zeroes. If not, zeroes are written as ordinary data.
     pub can_write_zeroes: bool,
     pub slots: usize,
-    /// A multiple of the page size.
+    /// The maximum number of bytes that one command transfers. It is a multiple of the page size.
     pub command_bytes_max: usize,
     /// Whether every segment of a command but the last must end on a page boundary.
     pub needs_whole_pages: bool,
@@ -56,7 +56,7 @@ pub(crate) type ScatterList = Vec<(u64, u32)>;
 
 pub struct DiskRequests {
     pub geometry: Geometry,
-    /// Empty until the device table has named the disk.
+    /// The disk's name. It is empty until the device table assigns one.
     pub name: Cell<&'static str>,
     driver_due: Rc<Cell<Instant>>,
     zeroes: SharedMemory,
@@ -332,7 +332,7 @@ impl Disk for SharedDisk {
         Ok(())
     }
 
-    /// The driver runs at the end of the tick.
+    /// Does nothing, because the driver runs at the end of the tick anyway.
     fn kick(&mut self) {}
 
     fn completed(&mut self) -> Option<DiskCompletion> {

@@ -1,8 +1,8 @@
 //! Shared support for hardware drivers: waiting, DMA memory, disks and NICs.
 //!
-//! Hardware takes milliseconds or seconds for each of many steps, so such a driver is an `async`
-//! function. The device table polls it after an interrupt, at its deadline, and when a disk has
-//! new requests. If it returns an error, the table resets the device and calls it again.
+//! A hardware driver is an `async` function, because each of its many steps can take milliseconds or seconds. The
+//! device table polls the driver after an interrupt, at the driver's deadline, and when a disk has new requests. If the
+//! driver returns an error, the table resets the device and restarts the driver.
 //!
 //! Invariant: the `Host` owns all DMA memory, so a driver may return at any point. The memory is freed after the
 //! device's DMA has been disabled.
@@ -43,7 +43,7 @@ pub const PAGE_BYTES: usize = 4096;
 pub struct ControllerKind {
     pub name: &'static str,
     pub matches: fn(&PciFunction) -> bool,
-    /// The BARs with its registers; none for a virtio device, whose capabilities name them.
+    /// The BARs that hold the device's registers. This is empty for virtio, where capabilities name the BARs.
     pub bars: &'static [u8],
     /// Whether the device sends all its interrupts to the first entry of its MSI-X table.
     pub uses_msix: bool,
@@ -56,7 +56,7 @@ pub struct ControllerKind {
 /// A driver's resources and shared state. Outlives resets of the device.
 #[derive(Default)]
 pub struct Host {
-    /// In the order of `ControllerKind::bars`.
+    /// The mapped registers of each BAR, in the order of `ControllerKind::bars`.
     pub bars: Vec<SharedRegisters>,
     pub virtio: Option<PciTransport>,
     /// The driver's clock: the time since boot minus `paused`.
@@ -74,7 +74,7 @@ pub struct Host {
     /// Whether a disk or NIC was added or removed.
     pub has_changes: Cell<bool>,
     pub memory: RefCell<Vec<SharedMemory>>,
-    /// Ordered by their paths.
+    /// The devices attached to the controller, ordered by path.
     pub units: RefCell<Vec<Rc<Unit>>>,
     /// Protocol errors of attached devices, which do not reset the controller.
     pub unit_errors: Cell<u64>,
@@ -122,7 +122,7 @@ impl Host {
         allocations.retain(|it| it.device_address() != memory.device_address());
     }
 
-    /// Enables bus mastering. Until it is reset, a device may hold addresses of freed memory.
+    /// Enables bus mastering. Reset the device first, because it may still hold addresses of freed memory.
     pub(crate) async fn enable_dma(&self) {
         self.wants_dma.set(true);
         self.wake();

@@ -30,10 +30,10 @@ pub(crate) struct Controller {
     entry: usize,
     kind: &'static ControllerKind,
     pub host: Rc<Host>,
-    /// `None` once the controller is ready for power-off.
+    /// The running driver, or `None` once the controller is ready for power-off.
     task: Option<Task<'static>>,
     interrupt: Interrupt,
-    /// The index of its network port.
+    /// The index of the controller's network port.
     port: Option<usize>,
 }
 

@@ -25,8 +25,9 @@ use rayos_base::time::Instant;
 /// A driver lives as long as the kernel: its device may be reset, unplugged and replaced by
 /// another of the same kind.
 ///
-/// The device table calls `attach`; then `poll` at every tick and `prepare_sleep` at its end; `stop` when the device is
-/// to be reset or is gone; `reclaim` once the device can no longer do DMA; and `attach` again for the next device.
+/// The device table first calls `attach`. In every tick it then calls `poll`, and `prepare_sleep` at the end. When the
+/// device is removed or must be reset, the table calls `stop`, followed by `reclaim` once DMA is no longer possible. It
+/// calls `attach` again for the next device.
 pub trait Driver: Send {
     /// The driver's name in `device list`, such as `virtio-net`.
     fn name(&self) -> &'static str;

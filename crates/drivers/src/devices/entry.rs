@@ -22,7 +22,7 @@ pub(crate) enum DeviceState {
     /// No driver is available or needed.
     Idle,
     Driven,
-    /// Waiting for the end of its reset.
+    /// The device has not yet completed its reset.
     Resetting {
         until: Instant,
     },
@@ -71,10 +71,10 @@ pub(crate) struct Entry {
     /// Whether the device would be useful if it had a driver.
     pub needs_driver: bool,
     pub since: Instant,
-    /// The index of its driver.
+    /// The index of the device's driver.
     pub driver: Option<usize>,
     pub link: Option<DeviceLink>,
-    /// Empty until the device is started.
+    /// The device's BARs. They are empty until the device is started.
     pub bars: Bars,
     pub resets: u64,
     pub errors: u64,
@@ -109,7 +109,7 @@ impl Entry {
         self.reason = Reason::format(reason);
     }
 
-    /// Reads and sizes its BARs. The device must not be in use.
+    /// Reads and sizes the device's BARs. The device must not be in use.
     pub(crate) fn size_bars(&mut self, config: &dyn ConfigSpace) {
         self.bars = bars::read_and_size(config, &self.function);
     }
@@ -120,7 +120,7 @@ impl Entry {
         needed.all(|index| self.bars.iter().any(|bar| bar.index == index))
     }
 
-    /// Maps its registers and sets up its interrupts.
+    /// Maps the device's registers and sets up its interrupts.
     pub(crate) fn link(
         &mut self,
         config: &dyn ConfigSpace,
@@ -265,9 +265,9 @@ pub struct DeviceView {
     pub class: [u8; 3],
     /// A description, such as `virtio disk`.
     pub description: &'static str,
-    /// Empty without a driver.
+    /// The name of the driver, or empty if there is none.
     pub driver: &'static str,
-    /// Such as `eth0` or `disk0`; empty if it has no name.
+    /// The device's name, such as `eth0` or `disk0`, or empty if it has none.
     pub label: &'static str,
     /// `driven`, `idle`, `starting`, `failed` or `gone`.
     pub state: &'static str,
@@ -286,7 +286,7 @@ pub struct DeviceView {
     /// The field of the last protocol error; empty if there was none.
     pub last_error: &'static str,
     pub queues: Vec<QueueView, DEVICE_QUEUES_SHOWN_MAX>,
-    /// From an NVMe controller's health log: how much of its life is used, or 100 after a critical warning.
+    /// The percentage of an NVMe drive's life that its health log reports as used, or 100 after a critical warning.
     pub wear_percent: Option<u8>,
 }
 
@@ -300,13 +300,13 @@ impl DeviceView {
 #[derive(Clone, Debug, Default)]
 pub struct UnitView {
     pub controller: String,
-    /// Such as `2`, or `2.1` behind a hub.
+    /// The port that the device is attached to, such as `2`, or `2.1` behind a hub.
     pub port: String,
     /// Vendor and product of a USB device.
     pub id: Option<(u16, u16)>,
     pub description: &'static str,
     pub model: String,
-    /// Such as `disk0`; empty if it has no name.
+    /// The device's name, such as `disk0`, or empty if it has none.
     pub label: &'static str,
     pub state: &'static str,
     pub errors: u64,

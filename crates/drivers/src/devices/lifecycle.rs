@@ -23,12 +23,12 @@ use rayos_base::fixed;
 use rayos_base::log::Level;
 use rayos_base::time::{Duration, Instant};
 
-/// All devices seen so far reset in less than a millisecond.
+/// How long to wait for a device to reset. All devices seen so far take less than a millisecond.
 const RESET_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) struct SlotEntry {
     pub slot: HotPlugSlot,
-    /// `None` if the port has no interrupt; it is then polled once a second.
+    /// The port's interrupt. A port without one is polled once a second.
     pub message: Option<MsiMessage>,
 }
 
@@ -128,7 +128,8 @@ impl Devices {
         }
     }
 
-    /// Picks the entry for a function: its previous one, a new one, or that of the device removed longest ago.
+    /// Picks a table entry for a function. It prefers the function's previous entry, then a new entry, and then the
+    /// entry of the device that was removed longest ago.
     fn allocate_entry(&mut self, function: PciFunction, now: Instant) -> Option<usize> {
         let entry = Entry::new(function, now);
         if let Some(index) = self.find(function.address) {
@@ -566,7 +567,7 @@ impl Devices {
         }
     }
 
-    /// Removes every device downstream of a slot; `is_present` if they still respond.
+    /// Removes all devices downstream of a slot. `is_present` says whether they still respond.
     fn remove_downstream(&mut self, index: usize, reason: &str, is_present: bool, now: Instant) {
         let buses = self.slots[index].slot.buses;
         for entry in 0..self.entries.len() {

@@ -65,7 +65,7 @@ pub struct DevicesSetup {
     /// How configuration space is accessed, for reports.
     pub access: &'static str,
     pub platform: Box<dyn Platform>,
-    /// Address windows for functions on the first bus without addresses from the firmware.
+    /// The address windows for functions on the first bus to which the firmware assigned no addresses.
     pub windows: BridgeWindows,
     pub kinds: &'static [VirtioKind],
     pub mapped: Vec<MmioLocation>,
@@ -119,7 +119,7 @@ impl ResetError {
 }
 
 impl Devices {
-    /// Does not access any device yet; `poll` finds and starts them one by one.
+    /// Creates the table without accessing any device. `poll` later finds and starts the devices one by one.
     pub fn new(setup: DevicesSetup, now: Instant) -> Self {
         Self {
             setup,
@@ -155,7 +155,7 @@ impl Devices {
                         false => self.unlisted += 1,
                     },
                 );
-                // Functions are taken from the end.
+                // Reverse the list, because functions are popped from its end.
                 found.reverse();
                 self.start = ScanState::Adding(found);
             }
@@ -288,7 +288,7 @@ impl Devices {
         Some(slot.driver.as_mut())
     }
 
-    /// Network port `index`; it stays when its card is removed.
+    /// Returns network port `index`. A port continues to exist after its card is removed.
     pub fn port(&mut self, index: usize) -> Option<&mut dyn NetworkPort> {
         if self.cards.get(index)?.is_some() {
             return Some(self.cards[index].as_deref_mut()?);

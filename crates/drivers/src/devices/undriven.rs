@@ -46,6 +46,6 @@ fn has_sata_device(
         let status = registers.read_u32(FIRST_PORT + port * PORT_BYTES + PORT_STATUS);
         matches!(status & 0xf, 1 | 3)
     };
-    // All ones: memory decoding is disabled.
+    // The register reads as all ones if memory decoding is disabled.
     ports == u32::MAX || (0..PORTS).any(|port| ports & 1 << port != 0 && has_device(port))
 }

@@ -56,8 +56,8 @@ pub fn windows_of(config: &dyn ConfigSpace, bridge: &PciFunction) -> BridgeWindo
 
 /// Assigns an address in a window to every BAR without one, largest first.
 ///
-/// `is_taken` says whether a range overlaps another function's BAR, and where that one
-/// ends. Returns false and changes nothing if something does not fit.
+/// `is_taken` says whether a range overlaps another function's BAR, and where that BAR ends. If any BAR does not fit,
+/// this returns false and changes nothing.
 pub fn assign(
     config: &dyn ConfigSpace,
     function: &PciFunction,
@@ -107,8 +107,8 @@ const fn is_within(bar: &Bar, window: &BridgeWindow) -> bool {
     bar.start >= window.start && bar.end() <= window.end && bar.start != 0
 }
 
-/// The lowest free address: in a window of the same kind, or else in the non-prefetchable
-/// one, which suits every BAR.
+/// Returns the lowest free address in a window of the BAR's kind. Falls back to the non-prefetchable window, which
+/// suits every BAR.
 fn find_free_address(
     bar: &Bar,
     windows: &BridgeWindows,

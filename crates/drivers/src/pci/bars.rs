@@ -15,9 +15,9 @@ const PREFETCHABLE: u32 = 8;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Bar {
     pub index: u8,
-    /// 0 if it has no address.
+    /// The BAR's address, or 0 if it has none.
     pub start: u64,
-    /// If it was not sized: the largest possible size.
+    /// The BAR's size, or its largest possible size if it has not been sized.
     pub bytes: u64,
     pub is_64: bool,
     pub is_prefetchable: bool,
@@ -125,7 +125,7 @@ fn read_one(config: &dyn ConfigSpace, function: &PciFunction, index: u8, count: 
     };
     Some(Bar {
         index,
-        // Aligned to its size, so that no address in it overflows.
+        // Align the BAR to its size, so that no address within it overflows.
         start: (u64::from(high) << 32 | u64::from(low)) & mask,
         bytes,
         is_64,
@@ -133,7 +133,7 @@ fn read_one(config: &dyn ConfigSpace, function: &PciFunction, index: u8, count: 
     })
 }
 
-/// The writable bits; the register is restored.
+/// Returns the writable bits of a BAR, and restores the register afterwards.
 fn probe(config: &dyn ConfigSpace, function: &PciFunction, index: u8) -> u32 {
     let address = function.address;
     let before = config.read_u32(address, offset(index));

@@ -72,7 +72,7 @@ impl Ecam {
                 let first = usize::from(self.first_bus) * BUS_BYTES;
                 address.index() * FUNCTION_BYTES - first + usize::from(offset)
             }
-            // Out of range: reads as ones.
+            // Use an offset outside the mapping, which reads as all ones.
             false => usize::MAX - 7,
         }
     }

@@ -47,7 +47,7 @@ pub struct PciFunction {
     pub interface: u8,
     pub header: Header,
     pub is_multi_function: bool,
-    /// For transitional virtio devices, their type.
+    /// The subsystem ID, which gives the type of a transitional virtio device.
     pub subsystem: u16,
 }
 
@@ -137,7 +137,7 @@ impl PciFunction {
 pub struct Capability {
     pub kind: u8,
     pub offset: u8,
-    /// The upper half of its first word, after ID and next pointer.
+    /// The upper half of the capability's first word, which follows the ID and the next pointer.
     pub head: u16,
     /// The words after the first, for the capabilities that are used here.
     pub words: [u32; 4],

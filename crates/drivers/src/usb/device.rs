@@ -108,7 +108,7 @@ impl<'a> UsbDevice<'a> {
     pub(crate) async fn release(self) {
         let xhci = self.port.xhci;
         for index in (1..32).filter(|index| self.abandoned.get() & 1 << index != 0) {
-            // Fails if an error has already stopped the endpoint.
+            // Ignore the result, because the command fails if an error has already stopped the endpoint.
             let _ = self
                 .command("stop status", 0, STOP_ENDPOINT | index << 16)
                 .await;
@@ -249,7 +249,8 @@ impl<'a> UsbDevice<'a> {
             self.write_endpoint_context(&pipe, it.kind, it.packet_bytes);
             self.memory.write_u8(at + 5, it.burst);
             if it.kind == Endpoint::INTERRUPT_IN {
-                // The interval is 125 us times a power of two; low- and full-speed devices give milliseconds (6.2.3.6).
+                // xHCI expects an interval of 125 us times a power of two, but low- and full-speed devices report
+                // theirs in milliseconds (6.2.3.6).
                 let exponent = match self.speed < Speed::HIGH {
                     true => it.interval.max(1).ilog2() as u8 + 3,
                     false => it.interval.clamp(1, 16) - 1,

@@ -1,8 +1,8 @@
 //! USB on an xHCI controller: hubs, keyboards and disks.
 //!
-//! Each port is a task that starts its device, runs that device's driver, and cleans up when the
-//! driver returns. A hub's driver runs the tasks of its ports. No task is cancelled: once a device
-//! or a hub above it is gone, its transfers fail, and it unwinds.
+//! Each port is a task that starts its device, runs that device's driver, and cleans up when the driver returns. A
+//! hub's driver runs the tasks of its ports. Tasks are never cancelled. Instead, when a device or a hub above it is
+//! removed, the device's transfers fail and its task returns.
 
 pub mod descriptors;
 mod device;

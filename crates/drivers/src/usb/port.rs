@@ -111,7 +111,7 @@ impl<'a> UsbPort<'a> {
         result
     }
 
-    /// Disables a hub port, so that its device does not respond to an address that is reused.
+    /// Disables a hub port, so that the attached device does not respond once its address is given to another.
     async fn disable(&self) {
         if let Some(hub) = self.hub {
             // If the hub fails, all its ports are disabled.

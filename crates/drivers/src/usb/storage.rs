@@ -17,7 +17,7 @@ const COMMAND_BYTES: usize = 31;
 const STATUS_SIGNATURE: u32 = u32::from_le_bytes(*b"USBS");
 const STATUS_BYTES: usize = 13;
 const DATA_AT: usize = BUFFER_AT + 1024;
-/// Some sticks fail above 240 sectors.
+/// The maximum transfer size of a command. Some USB sticks fail with more than 240 sectors.
 const COMMAND_BYTES_MAX: usize = 120 << 10;
 /// Polling interval of an empty card reader.
 const MEDIUM_POLL: Duration = Duration::from_secs(2);

@@ -97,7 +97,7 @@ pub(crate) struct Xhci<'a> {
     pub address_lock: Cell<bool>,
     /// A fatal error: no memory may be reclaimed until the controller is reset.
     failure: Cell<Option<Error>>,
-    /// Begins with the addresses of the slots' contexts.
+    /// The controller's shared page, which begins with the addresses of the slots' contexts.
     pub page: SharedMemory,
     ports: u8,
     operational: usize,
@@ -111,7 +111,7 @@ pub(crate) struct Xhci<'a> {
 }
 
 impl Ring {
-    /// The last entry links to the first.
+    /// The number of usable entries in a ring. The last entry is reserved for the link back to the first.
     const USABLE: usize = RING_BYTES / TRB_BYTES - 1;
 
     pub(crate) fn new(memory: &SharedMemory, start: usize) -> Self {
@@ -362,7 +362,8 @@ impl<'a> Xhci<'a> {
                         });
                     }
                     None if kind == COMMAND_EVENT => return invalid("completed command", pointer),
-                    // An event of an unplugged device, or a second event for a short transfer.
+                    // Ignore the event. It either belongs to an unplugged device or is the second event of a short
+                    // transfer.
                     None => {}
                 }
             }

@@ -51,7 +51,7 @@ const HEADER_BYTES: usize = 16;
 const SEGMENT_AT: usize = 16;
 const SEGMENT_BYTES: usize = 16;
 const STATUS_AT: usize = 32;
-/// Header, data, status.
+/// The number of descriptors in a request: one each for the header, the data and the status.
 const REQUEST_DESCRIPTORS: usize = 3;
 const _: () = assert!(BLOCK_REQUESTS_MAX * REQUEST_DESCRIPTORS <= VIRTIO_QUEUE_ENTRIES_MAX);
 
@@ -80,13 +80,13 @@ const SECTORS_MAX: u64 = i64::MAX as u64 / SECTOR_BYTES as u64;
 pub struct BlockDriver {
     name: &'static str,
     session: Option<Session>,
-    /// Indexed by queue token.
+    /// The request slots, indexed by queue token.
     slots: Box<[Slot; BLOCK_REQUESTS_MAX]>,
-    /// Number of occupied slots. The lowest free slot is used, so they are mostly at the front.
+    /// The number of occupied slots. They are mostly at the front, because the lowest free slot is always used.
     in_flight: usize,
     done: fixed::Queue<DiskCompletion, BLOCK_REQUESTS_MAX>,
     view: DiskView,
-    /// The number of attaches, including those after a reset.
+    /// How often a device has been attached, including after a reset.
     starts: u32,
     /// Whether there was no device when memory was last reclaimed.
     was_absent: bool,
@@ -103,7 +103,7 @@ struct Session {
     queue: Virtqueue,
     memory: SharedMemory,
     config: Config,
-    /// The registers must not be accessed any more.
+    /// Whether the session has stopped, after which the registers must not be accessed.
     is_stopped: bool,
 }
 
@@ -505,7 +505,7 @@ impl Config {
         }
         let segments = field(transport, SEGMENTS_MAX, "segments", SEGMENTS_MAX_AT)?;
         config.segments_max = (segments as usize).clamp(1, IO_PIECES_MAX);
-        // A request may consist of a single segment.
+        // Limit a transfer to the segment size, because a request may consist of a single segment.
         let sectors = config.segment_bytes_max / SECTOR_BYTES as u64;
         config.transfer_sectors_max = config.transfer_sectors_max.min(sectors);
         let discard = field(transport, DISCARD, "discard length", DISCARD_SECTORS_AT)?;

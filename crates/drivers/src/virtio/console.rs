@@ -32,7 +32,7 @@ const BUFFER_BYTES: usize = 512;
 /// Transmit buffers come after the receive buffers.
 const TRANSMIT_AT: usize = VIRTIO_CONSOLE_BUFFERS * BUFFER_BYTES;
 const MEMORY_BYTES: usize = 2 * TRANSMIT_AT;
-/// Plausible widths; others are ignored.
+/// The range of plausible terminal widths. A reported width outside it is ignored.
 const COLUMNS: core::ops::RangeInclusive<u16> = 20..=1000;
 const _: () = assert!(VIRTIO_CONSOLE_RECEIVE_BYTES >= BUFFER_BYTES);
 const _: () = assert!(VIRTIO_CONSOLE_BUFFERS.is_power_of_two());
@@ -81,7 +81,7 @@ impl ConsoleDriver {
         }
     }
 
-    /// Receives input while a whole buffer fits.
+    /// Receives input for as long as `input` has space for a whole buffer.
     fn receive(&mut self) -> Result<(), ProtocolError> {
         let Some(session) = &mut self.session else {
             return Ok(());

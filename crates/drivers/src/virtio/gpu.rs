@@ -34,7 +34,7 @@ const QUEUE_ENTRIES: u16 = 2 * GPU_COMMANDS_MAX as u16;
 const NAME: &str = "display";
 /// The shortest interval between updates.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(16);
-/// The default until the size of the display is known.
+/// The number of columns assumed until the size of the display is known.
 const COLUMNS: usize = 80;
 const ROWS: usize = 25;
 /// Fallback sizes, when a display is too large for the memory or too small for text.

@@ -56,7 +56,8 @@ impl MmioTransport {
 }
 
 impl InterruptTransport for MmioTransport {
-    /// Loops until both causes are clear: a pending one would keep the line high and suppress the next edge.
+    /// Reads and acknowledges interrupt causes until none is left. A pending cause would keep the line high and
+    /// suppress the next edge.
     fn take_interrupt_cause(&self) -> u8 {
         let mut causes = 0;
         for _ in 0..3 {

@@ -15,7 +15,7 @@ const INTERRUPT: u8 = 3;
 const DEVICE: u8 = 4;
 
 const COMMON_BYTES: u64 = 0x38;
-/// The part of a region that is mapped; real devices need less.
+/// The maximum number of bytes that are mapped of a region. Real devices need less.
 const REGION_BYTES_MAX: u64 = 1 << 20;
 
 const FEATURES_SELECT: usize = 0x00;
@@ -118,7 +118,7 @@ impl PciTransport {
 fn read_regions(capabilities: &Capabilities) -> [Option<RegionCapability>; 4] {
     let mut regions = [None; 4];
     for capability in capabilities.iter().filter(|found| found.kind == VENDOR) {
-        // Length and type; then BAR, offset, length, and the notify multiplier.
+        // The head holds the length and type. The next words hold the BAR, offset, length and notify multiplier.
         let (length, kind) = (capability.head as u8, (capability.head >> 8) as u8);
         let [bar, offset, bytes, step] = capability.words;
         let min_bytes = if kind == NOTIFY { 20 } else { 16 };

@@ -152,7 +152,7 @@ impl Virtqueue {
         Ok(queue)
     }
 
-    /// For devices that wrongly report read bytes as written.
+    /// Stops checking used lengths. Some devices wrongly report the bytes that they read as written.
     pub(crate) fn tolerate_lengths(&mut self) {
         self.checks_lengths = false;
     }
@@ -358,8 +358,8 @@ impl Virtqueue {
         Ok(ahead > 0)
     }
 
-    /// Enables the interrupt for the next completion; true if one has arrived meanwhile, which
-    /// must be popped first.
+    /// Enables the interrupt for the next completion. Returns true if a completion has arrived in the meantime, in
+    /// which case the caller must pop it first.
     pub(crate) fn enable_interrupt(&mut self) -> Result<bool, ProtocolError> {
         self.wants_interrupts = true;
         match self.has_event_index {

@@ -1,7 +1,7 @@
 //! Virtio SCSI controllers (virtio 1.2, 5.6); each logical unit is a disk.
 //!
-//! Units are scanned when the controller starts. When one reports a change, the controller is reset, so that the unit
-//! is identified again.
+//! Units are scanned when the controller starts. When a unit reports a change, the controller is reset, so that the
+//! unit is identified again.
 
 use super::pci::PciTransport;
 use super::queue::{DmaRegion, Virtqueue};
@@ -33,10 +33,10 @@ pub(crate) const KIND: ControllerKind = ControllerKind {
 };
 
 const REQUEST_QUEUE: u16 = 2;
-/// Hypervisors number their targets from 0, and probing all 256 would delay the boot.
+/// The number of targets to probe. Hypervisors number theirs from 0, and probing all 256 would delay the boot.
 const TARGETS: u8 = 16;
 const SLOTS: usize = 32;
-/// A request, its response, and the data of the driver's own commands.
+/// The size of a slot, which holds a request, its response, and the data of the driver's own commands.
 const SLOT_BYTES: usize = 256;
 const REQUEST_BYTES: u32 = 51;
 const RESPONSE_AT: usize = 64;

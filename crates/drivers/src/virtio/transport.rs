@@ -33,7 +33,7 @@ pub trait Transport: Send {
     fn kind(&self) -> u16;
     fn offered_features(&mut self) -> u64;
     fn accept_features(&mut self, features: u64);
-    /// `STATUS_GONE` if the device is gone.
+    /// Reads the device status, which is `STATUS_GONE` if the device has been removed.
     fn status(&mut self) -> u8;
     fn set_status(&mut self, status: u8);
     /// The number of queues.
@@ -44,7 +44,7 @@ pub trait Transport: Send {
     fn start_queue(&mut self, queue: u16, layout: &QueueLayout) -> Result<(), StartError>;
     /// Notifies the device about a queue, which must have been set up.
     fn notify(&mut self, queue: u16);
-    /// Another handle, which can notify the queues that are set up by now.
+    /// Returns another handle to the device. It can notify the queues that have been set up so far.
     fn duplicate(&self) -> Box<dyn Transport>;
     /// The size of the device-specific configuration.
     fn config_bytes(&self) -> usize;
@@ -118,10 +118,10 @@ pub(crate) fn read_config<T>(
     })
 }
 
-/// The device is reset after any of these.
+/// A protocol violation by a device. Every violation causes the device to be reset.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ProtocolError {
-    /// The used index went back, or beyond the available requests.
+    /// The used index moved backwards, or advanced past the number of available requests.
     #[error("queue {queue}: used index went from {last} to {index} with {in_flight} in flight")]
     UsedIndex {
         queue: u16,
@@ -142,7 +142,7 @@ pub enum ProtocolError {
         bytes: u32,
         offered: u32,
     },
-    /// A field of its configuration or of a response has an invalid value.
+    /// A field of the device's configuration or of a response has an invalid value.
     #[error("{name} is {value}")]
     Field { name: &'static str, value: u64 },
     /// An operation of the device timed out.
@@ -164,8 +164,8 @@ impl ProtocolError {
 
 /// Negotiates the features of a device that has just been reset.
 ///
-/// Returns the features that both sides support, out of `wanted` and all of `required`. The
-/// caller sets up the queues next, then calls `finish`.
+/// Returns the agreed features: all of `required`, and those of `wanted` that the device supports. The caller then sets
+/// up the queues and calls `finish`.
 pub(crate) fn negotiate(
     transport: &mut dyn Transport,
     wanted: u64,

@@ -10,7 +10,7 @@ use rayos_base::time::{Duration, Instant};
 /// Idle time after which a sequence ends; a lone ESC is then the Escape key.
 pub(crate) const ESCAPE_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// Sequences longer than this are not keys; they are still swallowed whole.
+/// The maximum length of a key's sequence. A longer sequence is consumed in full but produces no key.
 const SEQUENCE_BYTES_MAX: usize = 32;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -65,7 +65,7 @@ enum State {
     Escape { is_alt: bool },
     /// ESC `[` or ESC `O` and what follows up to a final byte (ECMA-48, 5.4).
     Sequence(Sequence),
-    /// ESC `[[`: one more letter, a function key of the Linux console.
+    /// ESC `[[` was read. One more letter completes a function key of the Linux console.
     LinuxFunction,
     /// A control string (OSC, DCS, ...) up to BEL or ESC `\`.
     ControlString { length: usize, is_ending: bool },
@@ -93,13 +93,13 @@ enum Disposition {
 pub struct KeyDecoder {
     state: State,
     deadline: Option<Instant>,
-    /// The LF of a CR LF is not a second Enter, however late it arrives.
+    /// Whether the last byte was a CR. An LF that follows is then not a second Enter, however late it arrives.
     was_carriage_return: bool,
     view: KeysView,
 }
 
 impl KeyDecoder {
-    /// Returns two keys only if `byte` interrupts a UTF-8 sequence and is itself a key.
+    /// Decodes a byte. This returns two keys only if `byte` interrupts a UTF-8 sequence and is itself a key.
     pub fn step(&mut self, now: Instant, byte: u8) -> Vec<Key, 2> {
         let mut keys = Vec::new();
         loop {
@@ -332,7 +332,7 @@ impl Sequence {
         }
     }
 
-    /// The key that ends with `last`, as xterm, rxvt, the Linux console and PuTTY send them.
+    /// Returns the key for the sequence that ends with `last`, as sent by xterm, rxvt, the Linux console or PuTTY.
     fn key(&self, last: u8) -> Option<Key> {
         if self.is_unsupported || self.numbers_seen > 2 {
             return None;

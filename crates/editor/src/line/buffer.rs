@@ -8,7 +8,7 @@ use rayos_base::fixed::{Full, Text};
 use rayos_base::limits::LINE_MAX;
 use rayos_base::width::char_cells;
 
-/// Longer clusters cannot be transposed.
+/// The size of the longest cluster that can be transposed.
 const SWAPPED_BYTES_MAX: usize = 64;
 
 #[derive(Debug, Default)]
@@ -80,7 +80,7 @@ impl LineBuffer {
         self.is_cutting = false;
     }
 
-    /// Also returns `Full` for a zero-width character at the start of the line.
+    /// Inserts text at the cursor. Fails if it does not fit or would start the line with a zero-width character.
     pub(crate) fn insert(&mut self, text: &str) -> Result<(), Full> {
         let joins = text.chars().next().is_some_and(|c| char_cells(c) == 0);
         if joins && self.cursor == 0 {
@@ -149,7 +149,7 @@ impl LineBuffer {
         Ok(())
     }
 
-    /// Transposes the clusters around the cursor, or the last two. Returns whether it did.
+    /// Transposes the clusters around the cursor, or the last two at the line's end. Returns true on success.
     pub(crate) fn swap(&mut self) -> bool {
         self.is_cutting = false;
         let second_start = match self.cursor == self.text.len() {

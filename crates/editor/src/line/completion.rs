@@ -12,7 +12,7 @@ use rayos_base::fixed::{Text, Vec};
 use rayos_base::limits::LINE_MAX;
 use rayos_base::width::{char_cells, text_cells};
 
-/// Wider candidates are listed one per row.
+/// The maximum width of a candidate listed in columns. Wider candidates are listed one per row.
 const LISTED_CELLS_MAX: usize = 30;
 const LIST_GAP: usize = 2;
 
@@ -69,7 +69,7 @@ pub(crate) fn extend(buffer: &mut LineBuffer, complete: &dyn Complete) -> Comple
     if candidates.is_empty() {
         return Completion::Nothing;
     }
-    // A directory may be followed by an entry's name.
+    // A directory does not complete the word, because an entry's name may follow.
     let is_whole = candidates.is_unique() && !common.ends_with('/');
     if !is_whole && common.len() == target.prefix.len() {
         return Completion::Ambiguous;

@@ -63,7 +63,7 @@ impl LineDisplay {
         self.columns.into()
     }
 
-    /// The cursor is on a new empty row.
+    /// Records that the cursor is on a new, empty row.
     pub(crate) fn on_new_row(&mut self) {
         self.shown = Row::default();
         self.is_dirty = false;

@@ -69,7 +69,7 @@ pub enum LineError {
     /// Longer than `LINE_MAX`.
     #[error("line too long (at most {LINE_MAX} bytes)")]
     TooLong,
-    /// More than `PASTE_BYTES_MAX`, or a line of it longer than `LINE_MAX`.
+    /// The paste exceeds `PASTE_BYTES_MAX`, or one of its lines exceeds `LINE_MAX`.
     #[error(
         "paste too long (at most {PASTE_BYTES_MAX} bytes, {LINE_MAX} per line); nothing was run"
     )]
@@ -219,7 +219,7 @@ impl LineEditor {
         keys
     }
 
-    /// Like `keys`, for the key produced by a timeout: Escape.
+    /// Like `decode_keys`, but for the Escape key, which a timeout produces.
     pub fn key_on_time(&mut self, now: Instant) -> Option<Key> {
         self.decoder.on_time(now)
     }
@@ -292,7 +292,7 @@ impl LineEditor {
         self.record_lost_output(&writer);
     }
 
-    /// The current line; from `Event::Line` until the next `start`, the line to run.
+    /// Returns the current line. Between `EditorEvent::Line` and the next `start`, this is the line to run.
     pub fn line(&self) -> &str {
         self.buffer.text()
     }
@@ -369,7 +369,7 @@ impl LineEditor {
         if self.buffer.text().len() < old_len {
             self.is_overlong = false;
         }
-        // Dropped characters change nothing; a megabyte of them must not cost a redraw per byte.
+        // Skip the redraw for a dropped character, so that a megabyte of excess input is not redrawn byte by byte.
         let is_unchanged =
             self.view.refused_characters > old_refused && self.buffer.text().len() == old_len;
         if event.is_none() && !is_unchanged {
@@ -497,7 +497,7 @@ impl LineEditor {
         None
     }
 
-    /// Queues the text before the cursor as a line, displayed above until Enter is pressed.
+    /// Queues the text before the cursor as a line. It is displayed above the prompt until Enter is pressed.
     fn queue_line(&mut self, writer: &mut TerminalWriter<'_>) {
         let rest: Text<LINE_MAX> = Text::truncated(self.buffer.after_cursor());
         self.buffer.remove(EditDirection::End, EditUnit::All);
@@ -589,7 +589,7 @@ impl LineEditor {
 
 #[derive(Debug, Default)]
 pub(crate) struct PasteQueue {
-    /// Each line ends in a line feed.
+    /// The queued lines, each ending in a line feed.
     text: String,
     /// Number of queued lines.
     count: usize,

@@ -1,8 +1,8 @@
 //! Terminal size detection, using cursor position reports.
 //!
-//! Nothing waits for the response: it arrives among the keys, or never. Programs are not queried; a terminal is
-//! recognised by sending a carriage return or an escape sequence. Querying stops after `QUERIES_MAX` unanswered
-//! queries.
+//! The editor does not wait for the response, which arrives among the keys if it arrives at all. Only terminals are
+//! queried, not programs. A peer counts as a terminal once it sends a carriage return or an escape sequence. Querying
+//! stops after `QUERIES_MAX` unanswered queries.
 
 use super::display::TerminalWriter;
 use core::ops::RangeInclusive;
@@ -16,7 +16,7 @@ const ENABLE_BRACKETED_PASTE: &str = "\x1b[?2004h";
 /// Maximum output of one query.
 pub(crate) const QUERY_BYTES: usize = QUERY.len() + ENABLE_BRACKETED_PASTE.len();
 
-/// Plausible sizes. Row 1 is excluded because Shift-F3 looks like a report from it.
+/// The plausible row counts. 1 is excluded because Shift-F3 looks like a cursor report for row 1.
 const ROWS: RangeInclusive<u16> = 2..=1000;
 const COLUMNS: RangeInclusive<u16> = 10..=1000;
 
@@ -74,8 +74,8 @@ impl SizeDetector {
         self.unanswered = 0;
     }
 
-    /// Sent repeatedly in case the terminal has changed. The mode stays on while commands run; otherwise text pasted
-    /// meanwhile would run without Enter.
+    /// Enables bracketed paste. This is repeated in case the terminal has changed. The mode stays on while commands
+    /// run, because text pasted meanwhile would otherwise run without Enter.
     pub(crate) fn enable_bracketed_paste(&mut self, writer: &mut TerminalWriter<'_>) {
         if self.size.is_some() && !self.is_explicit {
             writer.text(ENABLE_BRACKETED_PASTE);

@@ -44,7 +44,7 @@ pub enum PagerOutcome {
 }
 
 impl Pager {
-    /// Returns `None` if the report fits on the screen.
+    /// Creates a pager, or returns `None` if the report fits on the screen.
     pub fn new(report: &Report, mode: RenderMode, size: TerminalSize) -> Option<Self> {
         let rows = usize::from(size.rows) - 1;
         let mut lines = Lines::new(mode);

@@ -65,7 +65,7 @@ const HEADINGS: &[(&str, &str)] = &[
 #[derive(Clone, Copy, Default)]
 struct Column {
     width: usize,
-    /// Numbers are right-aligned.
+    /// Whether the column holds numbers, which are right-aligned.
     is_number: bool,
 }
 
@@ -311,7 +311,7 @@ impl TextWriter<'_> {
         }
     }
 
-    /// Writes one cell of a table with the gap before it; the last is not padded.
+    /// Writes one table cell and the gap before it. The last cell of a row is not padded.
     fn write_cell(
         &mut self,
         cell: &impl fmt::Display,
@@ -486,7 +486,7 @@ fn fmt_percent(of: u64, to: u64, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     f.write_str(" %")
 }
 
-/// One digit after the point, rounded.
+/// Formats `of / to`, rounded to one decimal place.
 fn fmt_tenths(of: u128, to: u128, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     let tenths = (of * 10 + to / 2) / to;
     write!(f, "{}.{}", tenths / 10, tenths % 10)

@@ -29,7 +29,7 @@ pub struct TextEditor {
     column: Option<usize>,
     /// The last line that was cut.
     cut: String,
-    /// Lines of the file end in CR LF; those of `text` do not.
+    /// Whether the file's lines end in CR LF. The carriage returns are not stored in `text`.
     has_carriage_returns: bool,
     is_changed: bool,
     /// Ctrl-Q was pressed with unsaved changes.
@@ -242,7 +242,7 @@ impl TextEditor {
         usize::from(self.size.rows) - 1
     }
 
-    /// The last column stays empty: terminals disagree about what happens there.
+    /// Returns the usable width. The last column stays empty, because terminals differ in how they handle it.
     fn width(&self) -> usize {
         usize::from(self.size.columns) - 1
     }

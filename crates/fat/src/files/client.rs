@@ -118,7 +118,7 @@ impl Files {
         self.drop_ended();
     }
 
-    /// Notifies the callers whose operations are ready for them.
+    /// Notifies each caller whose operation has output to collect or needs more input.
     pub(super) fn notify_callers(&self) {
         for operation in self
             .operations

@@ -160,7 +160,7 @@ impl FatCommit {
 
 #[derive(Default)]
 pub(crate) struct SectorOverlay {
-    /// `None` before the first mount.
+    /// The contents of the changed sectors, or `None` before the first mount.
     pub buffer: Option<Buffer>,
     /// Sector number and commit stage of each buffer slot.
     slots: Table<(u64, CommitStage), FILE_CHANGED_SECTORS_MAX>,

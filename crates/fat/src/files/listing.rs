@@ -3,7 +3,7 @@
 use crate::{FatEntry, FatTimestamp};
 use rayos_base::fixed::Text;
 
-/// Kind, size, date, time, and the name's length.
+/// The size of an entry's header, which holds the kind, size, date, time and name length.
 const HEAD_BYTES: usize = 11;
 pub(crate) const COLUMNS: [&str; 4] = ["name", "size_bytes", "kind", "modified"];
 /// UTF-8 storage for a name of up to 255 UTF-16 code units.

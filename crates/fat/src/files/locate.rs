@@ -33,7 +33,7 @@ impl PathWalk {
         }
     }
 
-    /// Returns `None` for the root, which has no entry.
+    /// Continues resolving the path. Returns `None` for the root directory, which has no entry.
     pub(crate) fn step(
         &mut self,
         path: &str,

@@ -1,14 +1,15 @@
 //! The files of the exchange partition, and the commands on them.
 //!
-//! Operations run round-robin. One that misses the cache sleeps until the disk has read the sector; while a transaction
-//! is being committed, all others wait.
+//! Operations run round-robin. An operation that misses the cache sleeps until the disk has read the sector. While one
+//! operation commits a transaction, all other operations wait.
 //!
-//! Limits: `FILE_WORKS_MAX` commands at a time, plus the kernel's reclaim operation.
-//! Invariants: an operation sees the volume as of the last complete transaction; there is one transaction at a time; a
-//! power cut leaves the volume as before or after it, apart from lost clusters, which `reclaiming` frees.
+//! Limits: `FILE_WORKS_MAX` commands at a time, plus the kernel's reclaim operation. Invariants: only one transaction
+//! runs at a time, and operations see the volume as of the last complete one. After a power cut, a transaction has
+//! either taken effect or not, apart from lost clusters, which `reclaiming` frees.
 //!
-//! Reclaiming is an ordinary operation, except that no other may change the volume or hold unpublished clusters
-//! meanwhile. After a mount it has priority for at most a second; later it yields to every command that changes files.
+//! Reclaiming is an ordinary operation, except that no other operation may change the volume or hold unpublished
+//! clusters while it runs. It has priority for at most a second after a mount. After that, it yields to every command
+//! that changes files.
 
 mod cache;
 mod client;
@@ -64,7 +65,7 @@ enum State {
     /// The boot sector is being read.
     Mounting(FatPartition),
     Mounted(Box<Mounted>),
-    /// Keeps the partition if the mount can be retried.
+    /// The mount failed. The partition is kept if the mount can be retried.
     Failed(FatMountError, Option<FatPartition>),
 }
 
@@ -321,7 +322,7 @@ impl Files {
         }
     }
 
-    /// Fails the mount or the operations that wait for a cache line that cannot be read.
+    /// Handles a cache line that cannot be read, by failing the mount or the operations that are waiting for it.
     fn on_read_error(&mut self, line: u64, error: IoError) {
         self.counts.failures += 1;
         if let State::Mounting(volume) = self.state {

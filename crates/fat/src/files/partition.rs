@@ -15,7 +15,7 @@ const MOUNT_SHIFT: u32 = 24;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FatPartition {
     pub region: DiskRegion,
-    /// Incremented on each mount.
+    /// The mount number, which is incremented on each mount.
     pub mount: u32,
     pub transfer_bytes_max: usize,
     pub has_write_cache: bool,
@@ -67,7 +67,7 @@ pub(crate) enum FileIoTag {
 }
 
 impl FileIoTag {
-    /// `mount` distinguishes requests of earlier mounts.
+    /// Encodes the tag. It includes `mount`, so that requests from earlier mounts can be recognised.
     pub(crate) const fn number(self, mount: u32) -> u64 {
         let (kind, slot) = match self {
             Self::Line(slot) => (0, slot),

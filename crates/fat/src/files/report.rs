@@ -80,7 +80,7 @@ fn line(report: &mut Report, text: core::fmt::Arguments<'_>) {
     report.text("").line(text);
 }
 
-/// Returns the number of bytes consumed, which is all of them.
+/// Adds the buffered directory entries to the report. Returns the number of bytes consumed, which is all of them.
 fn list(bytes: &[u8], report: &mut Report) -> Option<usize> {
     let mut table = report.continue_table("files", &listing::COLUMNS);
     for row in listing::rows(bytes) {

@@ -98,7 +98,7 @@ pub(crate) fn add(firewall: &mut Firewall, line: &str) {
 /// A random rule. Values come from small sets, so that packets often match.
 pub(crate) fn any_rule(prng: &mut Prng) -> Rule {
     let is_ipv6 = prng.one_in(3);
-    // A fifth are rules for all packets of one host, as on a deny list.
+    // One rule in five matches all packets of a single host, as on a deny list.
     let is_host_rule = prng.one_in(5);
     let source = any_side(prng, is_ipv6, is_host_rule);
     if is_host_rule {

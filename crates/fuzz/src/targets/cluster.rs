@@ -54,7 +54,7 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     }),
 ];
 
-/// Delivers the messages to node 1 of a three-node cluster; an empty message advances time. Accepted if the node
+/// Delivers the messages to node 1 of a three-node cluster. An empty message advances time. Returns `Some` if the node
 /// commits an entry.
 fn raft_node(input: &[u8]) -> Option<()> {
     let start = RaftStartup {
@@ -105,7 +105,7 @@ fn diststore_peer(input: &[u8]) -> Option<()> {
     )
 }
 
-/// A message without its length. Pages are written to memory, and connections are restored.
+/// Each message is a migration message without its length. Pages are written and connections are restored.
 fn migration(input: &[u8]) -> Option<()> {
     match wire::decode(input).ok()? {
         (wire::MigrationMessage::Pages(mut batch), payload) => {
@@ -144,7 +144,8 @@ fn schedule(input: &[u8]) -> Option<()> {
     Some(())
 }
 
-/// A message is a version of the table, with `FIELD=VALUE` lines. Accepted if the last one routes a request.
+/// Each message is a version of the mesh table, as `FIELD=VALUE` lines. Returns `Some` if the last version routes a
+/// request.
 fn mesh(input: &[u8]) -> Option<()> {
     let request = MeshRequest::parse(b"GET /api HTTP/1.1\r\nHost: web\r\nx: 1\r\n\r\n").ok()??;
     let (mut registry, mut routed) = (MeshRegistry::new(1), None);

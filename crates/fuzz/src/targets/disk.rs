@@ -79,7 +79,7 @@ impl Sectors for Disk {
     }
 }
 
-/// Lists directories and reads the start of each file. Accepted if a file has data.
+/// Lists directories and reads the start of each file. Returns `Some` if any file contains data.
 fn file_system(input: &[u8]) -> Option<()> {
     let disk = &mut Disk::new(input);
     let geometry = &FatGeometry::parse(disk.get(0), SECTORS).ok()?;
@@ -87,7 +87,7 @@ fn file_system(input: &[u8]) -> Option<()> {
         vec![rayos_fat::DirectoryWalk::new(geometry.root_cluster())],
         false,
     );
-    // Bounded, because directories may form a cycle.
+    // The loop is bounded, because directories may form a cycle.
     for _ in 0..64 {
         let Some(walk) = walks.last_mut() else { break };
         let Some(item) = walk.next(disk, geometry).ok()? else {
@@ -154,7 +154,7 @@ fn volume_page(input: &[u8]) -> Option<()> {
     page::check(&bytes, root, &pointer, 1000).ok()
 }
 
-/// The header of an update package, and the sector that says which kernel to boot.
+/// Parses the header of an update package, and the sector that says which kernel to boot.
 fn update(input: &[u8]) -> Option<()> {
     assert!(
         UpdatePackage::open(&padded(input), &[1; 32]).is_err(),

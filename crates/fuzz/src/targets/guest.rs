@@ -66,7 +66,7 @@ fn writes<'a>(messages: impl Iterator<Item = &'a [u8]>) -> impl Iterator<Item = 
     })
 }
 
-/// The first message is the guest's memory. Accepted if its network card has sent a frame.
+/// The first message is the guest's memory. Returns `Some` if the guest's network card sends a frame.
 fn virtio(input: &[u8]) -> Option<()> {
     let mut devices = VmDevices::new(&VmSettings::parse("vm", &["kernel=k", "net=eth0"]).ok()?);
     let (mut messages, mut memory) = (messages(input), GuestMemory::new(2 << 20).ok()?);
@@ -109,7 +109,7 @@ fn vm_disk(input: &[u8]) -> Option<()> {
     (transport.counts.requests > 0).then_some(())
 }
 
-/// A message is the type of a command, and what follows its header. Accepted if a line was painted.
+/// Each message is a GPU command's type followed by its body. Returns `Some` if a line was painted.
 fn vm_gpu(input: &[u8]) -> Option<()> {
     let (mut gpu, memory) = (GuestGpu::new((64, 8)), GuestMemory::new(2 << 20).ok()?);
     let mut painted = None;
@@ -129,7 +129,7 @@ fn vm_gpu(input: &[u8]) -> Option<()> {
     painted
 }
 
-/// Accepted if an interrupt was raised.
+/// Fuzzes the emulated chips. Returns `Some` if one of them raises an interrupt.
 fn chips(input: &[u8]) -> Option<()> {
     let (mut apic, mut io_apic, mut serial) =
         (Apic::default(), IoApic::default(), GuestUart::default());

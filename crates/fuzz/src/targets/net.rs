@@ -69,8 +69,8 @@ impl Nics for OnePort {
     }
 }
 
-/// A message is an Ethernet frame without its addresses; an empty one lets time pass. Accepted if the node sends an IP
-/// packet other than a TCP reset to the peer after the last frame.
+/// Each message is an Ethernet frame without its addresses. An empty message advances time. Returns `Some` if, after
+/// the last frame, the node sends the peer an IP packet other than a TCP reset.
 fn frames(input: &[u8]) -> Option<()> {
     let config = Config::parse("ip=10.0.0.1/24 gateway=10.0.0.2 services=echo,discard");
     let mut network = Network::new(NetworkConfig {
@@ -87,7 +87,7 @@ fn frames(input: &[u8]) -> Option<()> {
     let addresses = [port.0.hardware_address(), peer.hardware_address()];
     let (mut handlers, mut now) = (DeviceHandlers::new(), Instant::ZERO);
     let (mut initial_sequence, mut has_replied) = (0, false);
-    // The node probes its addresses first.
+    // Advance time first, so that the node can finish probing its addresses.
     for message in [&[][..]; 6].into_iter().chain(messages(input).take(64)) {
         if let Some((ether_type, packet)) = message.split_at_checked(2) {
             let mut packet = packet.to_vec();

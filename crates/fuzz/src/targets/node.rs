@@ -78,7 +78,7 @@ fn command(input: &[u8]) -> Option<()> {
     })
 }
 
-/// A message is the number of a port, and an Ethernet frame. Accepted if the last one causes a frame on `eth1`.
+/// Each message is a port number and an Ethernet frame. Returns `Some` if the last one causes a frame on `eth1`.
 fn switch(input: &[u8]) -> Option<()> {
     thread_local!(static NODE: Slot = const { RefCell::new(None) });
     with_node(&NODE, |Node { world, wires, .. }| {

@@ -44,7 +44,7 @@ impl Peer {
         server
     }
 
-    /// Receives datagrams, and returns those that it sends.
+    /// Delivers `datagrams` to this endpoint, and returns the datagrams that it sends.
     fn exchange(&mut self, datagrams: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
         let (quic, mut sent) = (&mut self.http3.quic, Vec::new());
         quic.shared.now = quic.shared.now + Duration::from_millis(20);
@@ -76,7 +76,7 @@ fn streams(http3: &mut Http3) -> impl Streams {
     Http3Streams::new(http3, MemoryStreams::default(), 1)
 }
 
-/// A message is the frames of an Initial packet, whose keys anybody can derive.
+/// Each message holds the frames of an Initial packet, whose keys anybody can derive.
 fn initial(input: &[u8]) -> Option<()> {
     let (mut server, destination) = (Peer::server(), &[1; 8]);
     let keys = KeyPair::initial(destination, true).local;
@@ -101,7 +101,7 @@ fn initial(input: &[u8]) -> Option<()> {
     connection.failure().is_none().then_some(())
 }
 
-/// A message is the frames of a 1-RTT packet.
+/// Each message holds the frames of a 1-RTT packet.
 fn established(input: &[u8], is_server: bool) -> Option<()> {
     let (mut client, mut server, mut flight) = (Peer::new(2), Peer::server(), Vec::new());
     let id = streams(&mut client.http3).connect_with(
@@ -122,7 +122,7 @@ fn established(input: &[u8], is_server: bool) -> Option<()> {
     for frames in messages(input).take(64) {
         victim.exchange(vec![attacker.http3.quic.forge(frames)?]);
     }
-    // Long enough for retransmissions.
+    // Run long enough for retransmissions to occur.
     for _ in 0..10 {
         victim.exchange(Vec::new());
     }

@@ -108,7 +108,7 @@ impl Cluster {
         self.follower = restore(&bytes).unwrap_or_else(|| panic!("a snapshot cannot be restored"));
     }
 
-    /// Accepted if the last request got a reply, and no reply was an error.
+    /// Returns `Some` if the last request got a reply and no reply was an error.
     fn finish(mut self) -> Option<()> {
         self.compare();
         for session in self.sessions {

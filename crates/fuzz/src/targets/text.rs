@@ -62,7 +62,7 @@ fn keys(input: &[u8]) -> Option<()> {
     (counts.sum::<usize>() > 0).then_some(())
 }
 
-/// Reads as the agent does from its port. Accepted if the last request is valid JSON.
+/// Reads the input as the guest agent reads its port. Returns `Some` if the last request is valid JSON.
 fn agent(mut input: &[u8]) -> Option<()> {
     let (mut agent, mut last) = (GuestAgent::default(), None);
     while !input.is_empty() {

@@ -47,7 +47,7 @@ pub struct Fetch {
     began: Instant,
     last_progress: Instant,
     has_preview: bool,
-    /// `None` for a GET.
+    /// The body of a POST, or `None` for a GET.
     post_body: Option<PostBody>,
     /// Extra request header lines, each ending in CRLF.
     headers: String,
@@ -113,7 +113,7 @@ impl Fetch {
         self.file.is_some()
     }
 
-    /// Returns `None` while the fetch is running.
+    /// Returns the result of the fetch, or `None` while it is running.
     pub fn result(&self) -> Option<Result<&FetchSummary, FetchError>> {
         match self.phase {
             Phase::Done(result) => Some(result.map(|()| &self.summary)),
@@ -380,7 +380,7 @@ impl Fetch {
             None => arrived,
         };
         if arrived.is_empty() {
-            // The disk is slow, not the server.
+            // Time spent waiting for the disk does not count towards the server's timeout.
             self.last_progress = cx.now;
             return Ok(false);
         }
@@ -388,7 +388,7 @@ impl Fetch {
             BodyFraming::Length(left) => {
                 let data = (arrived.len() as u64).min(*left);
                 *left -= data;
-                // Bounded by `arrived.len()`.
+                // The cast is lossless, because `data` is at most `arrived.len()`.
                 (0, data as usize)
             }
             BodyFraming::Chunks(chunks) => chunks.next(arrived).map_err(|_| FetchError::NotHttp)?,

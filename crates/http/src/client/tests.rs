@@ -428,7 +428,7 @@ fn file_error_is_reported_before_the_server_responds() {
     assert!(rig.result().is_none());
     rig.files.outcome = file_error();
     assert_eq!(rig.error(), NotSaved);
-    // Fails even before connecting.
+    // The fetch fails even before it connects.
     let mut rig = Rig::new("http://10.0.0.1/x");
     rig.fetch = rig.fetch.into_file(FileId(1));
     rig.files.outcome = file_error();

@@ -21,7 +21,7 @@ pub struct Url {
     pub is_http3: bool,
     pub host: Host,
     pub port: u16,
-    /// Begins with a slash and includes the query.
+    /// The path, which begins with a slash and includes the query.
     pub path: Box<str>,
 }
 
@@ -64,7 +64,7 @@ impl Url {
         })
     }
 
-    /// `None` when the host is a name.
+    /// Returns the host's IP address, or `None` if the host is a name.
     pub const fn address(&self) -> Option<IpAddr> {
         match &self.host {
             Host::Address(address) => Some(*address),

@@ -43,7 +43,7 @@ const SLOW_TIME: Duration = Duration::from_secs(2);
 const GREEDY_TIME: Duration = Duration::from_millis(250);
 /// Input is drained for this long before closing, so that the client does not lose the response.
 const LINGER_TIME: Duration = Duration::from_secs(2);
-/// Bounds one step, so that no client starves the others.
+/// The maximum number of state transitions per step, so that no client starves the others.
 const TRANSITIONS_PER_STEP: usize = 48;
 
 const LAST_CHUNK: &[u8] = b"0\r\n\r\n";
@@ -95,7 +95,7 @@ struct Exchange {
     alt_svc: Option<AltSvc>,
     status: StatusCode,
     sent_bytes: u64,
-    /// Spans from the request head to the end of the response.
+    /// The tracing span, which lasts from the request head to the end of the response.
     span: Option<OpenSpan>,
     /// The client sent a trace context, so the response identifies this span.
     echoes_trace: bool,
@@ -522,7 +522,7 @@ impl Connection {
             return Transition::Again;
         }
         if cx.streams.write_space(self.stream) > CHUNK_OVERHEAD + CHUNK_BYTES_MIN {
-            // The job is slow, not the client.
+            // Time spent waiting for the job does not count towards the client's timeout.
             self.since = cx.now;
         }
         Transition::Pending
@@ -587,7 +587,7 @@ impl Connection {
         written += cx.streams.write(self.stream, &output.bytes[..length]);
         written += cx.streams.write(self.stream, b"\r\n");
         if written != size.len() + length + 2 {
-            // A short write despite `write_space` has corrupted the framing.
+            // The stream accepted fewer bytes than `write_space` promised, so the framing is now corrupt.
             cx.streams.abort(self.stream);
         }
         cx.service.consume(job, length);

@@ -86,7 +86,7 @@ impl Connection {
     fn continue_head(&mut self, cx: &mut ConnectionContext<'_>) -> Transition {
         let before = self.request.len();
         let arrived = cx.streams.readable(self.stream);
-        // One byte more than allowed shows that the head is too long.
+        // Read one byte more than the limit, to detect a head that is too long.
         let space = (HTTP_HEADER_BYTES_MAX + 1).saturating_sub(before);
         let count = arrived.len().min(space);
         let appended = self.request.extend_from_slice(&arrived[..count]);
@@ -188,7 +188,7 @@ impl Connection {
         if self.phase == Phase::Idle || self.phase == Phase::Head {
             self.exchange = Exchange::none(cx.now);
         }
-        // The start of the next request is unknown.
+        // Close the connection, because it is unknown where the next request starts.
         self.exchange.keeps_alive = false;
         self.respond(HttpAction::Response(HttpResponse::from_error(error)), cx);
         Transition::Again
@@ -320,12 +320,12 @@ fn without_arguments(path: &str) -> &str {
 }
 
 impl Exchange {
-    /// After a partly read upload, the start of the next request is unknown.
+    /// Whether the connection can be reused. After a partly read upload, the next request's start is unknown.
     pub(super) const fn keeps_alive(&self) -> bool {
         self.keeps_alive && self.upload_left == 0
     }
 
-    /// Called again for the same request when its body arrives or a worker becomes free.
+    /// Begins an exchange. It is called again for the same request when the body arrives or a worker becomes free.
     fn begin(&mut self, head: &RequestHead<'_>, now: Instant, spans: &mut SpanRecorder) {
         self.began = now;
         self.method = Some(head.method);

@@ -1,8 +1,8 @@
 //! One HTTP/2 connection, as server or as client, and its streams.
 //!
-//! A stream has a `key`, part of the id used by the layer above, and a `number` on the wire. They differ because a
-//! client must number its streams in the order in which it sends their heads.
-//! Invariant: `open` holds the streams that are open in the protocol; `streams` also holds those awaiting release.
+//! A stream has two identifiers. Its `key` is part of the id that the layer above uses, and its `number` is used on the
+//! wire. They differ because a client must number its streams in the order in which it sends their heads. Invariant:
+//! `open` holds the streams that are open in the protocol, and `streams` also holds those awaiting release.
 
 use super::frame::{self, Http2Reason, WINDOW_DEFAULT, emit};
 use super::head::RequestTraits;
@@ -23,7 +23,7 @@ pub(crate) const STREAM_BYTES: usize = 1024;
 /// A stream's receive window doubles from this size up to `WINDOW_LARGEST` as its data is read.
 pub(crate) const WINDOW_INITIAL: usize = 16 * 1024;
 const WINDOW_LARGEST: usize = 256 * 1024;
-/// nginx closes a connection after this many requests and drops those in flight.
+/// The most requests sent on one connection. After this many, nginx closes it and drops those in flight.
 const REQUESTS_MAX: u32 = 1000;
 /// If a request is aborted and the server has been silent this long, the connection may be dead.
 const SUSPECT_AFTER: Duration = Duration::from_secs(5);
@@ -47,7 +47,7 @@ pub(crate) enum Role {
 }
 
 pub(crate) struct Stream {
-    /// 0 until a client has sent the head.
+    /// The stream's number on the wire. As a client, this is 0 until the head has been sent.
     pub number: u32,
     pub request: RequestTraits,
     pub incoming: IncomingMessage,
@@ -69,7 +69,7 @@ pub(crate) struct Connection {
     serial: u32,
     pub role: Role,
     pub account: PeerAccount,
-    /// `None` once it is closed.
+    /// The underlying connection, or `None` once it is closed.
     pub transport: Option<StreamId>,
     pub receiver: FrameReceiver,
     pub out: Vec<u8>,
@@ -78,7 +78,7 @@ pub(crate) struct Connection {
     pub open: BTreeMap<u32, u32>,
     last_key: u32,
     pub last_number: u32,
-    /// The peer may not know yet that streams up to this one were reset.
+    /// The highest stream number that we have reset. The peer may not know of these resets yet.
     pub last_reset: u32,
     pub send_window: i64,
     pub peer_initial_window: i64,

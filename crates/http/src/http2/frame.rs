@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 pub(crate) const HEADER_BYTES: usize = 9;
-/// The size that every peer must accept; larger frames are neither sent nor allowed.
+/// The frame payload size that every peer must accept. We neither send nor accept larger frames.
 pub(crate) const PAYLOAD_BYTES_MAX: usize = 16_384;
 pub(crate) const WINDOW_DEFAULT: i64 = 65_535;
 pub(crate) const WINDOW_MAX: i64 = 0x7fff_ffff;

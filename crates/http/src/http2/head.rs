@@ -1,6 +1,7 @@
 //! Checks received header fields and writes them as HTTP/1.1 (RFC 9113, 8).
 //!
-//! Invariant: no field can add a line to the text or move the end of the message. `None` means malformed.
+//! Invariant: no field can add a line to the HTTP/1.1 text or change where the message ends. The functions here return
+//! `None` for a malformed message.
 
 use super::hpack::HeaderFields;
 use crate::http1::parse_decimal;

@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 use rayos_base::codec::{BIG_ENDIAN, ByteReader, DecodeError};
 
 const TABLE_BYTES_MAX: usize = 4096;
-/// Added to the lengths of name and value in a field's size (4.1).
+/// The overhead that is added to the lengths of a field's name and value to give its size (4.1).
 const FIELD_OVERHEAD: usize = 32;
 /// Sets the size of the dynamic table to 0 (6.3).
 pub(crate) const NO_TABLE: u8 = 0x20;
@@ -109,7 +109,7 @@ impl HeaderFields {
 }
 
 pub(crate) struct HpackDecoder {
-    /// Newest first: name and value concatenated, and the length of the name.
+    /// The dynamic table, newest first. Each entry holds the concatenated name and value, and the name's length.
     table: VecDeque<(Box<[u8]>, usize)>,
     size: usize,
     size_max: usize,

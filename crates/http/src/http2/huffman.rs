@@ -1,6 +1,7 @@
 //! Decodes the Huffman code of HPACK (RFC 7541, 5.2).
 //!
-//! The code is canonical: codes count up in the order of their lengths and symbols, so the lengths define it.
+//! The Huffman code is canonical. Its codes count up in order of length and then of symbol, so the code lengths alone
+//! define it.
 
 use alloc::vec::Vec;
 

@@ -69,7 +69,7 @@ impl HttpMemory {
         self.allowed.saturating_sub(self.used)
     }
 
-    /// Caps the limit at the spare heap, as reserved memory may not have been allocated yet.
+    /// Caps the limit at the spare heap size, because reserved memory may not have been allocated yet.
     pub fn set_spare(&mut self, bytes: usize) {
         self.allowed = self.limit.min(bytes);
     }

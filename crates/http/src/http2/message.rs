@@ -15,7 +15,7 @@ use alloc::vec::Vec;
 use core::mem::MaybeUninit;
 use httparse::{EMPTY_HEADER, Header, Status};
 
-/// A proxy adds a few headers to those that it has accepted.
+/// The maximum number of outgoing headers. It leaves space for the few that a proxy adds.
 const HEADERS_MAX: usize = HTTP_HEADERS_MAX + 8;
 const HEAD_BYTES_MAX: usize = HTTP_HEADER_BYTES_MAX + 1024;
 
@@ -24,7 +24,7 @@ const _: () = assert!(HEAD_BYTES_MAX + 8 * HEADERS_MAX < super::frame::PAYLOAD_B
 
 #[derive(Default)]
 pub(crate) struct IncomingMessage {
-    /// Read before `data`: a head, or chunk framing.
+    /// A head or chunk framing, which the reader receives before `data`.
     text: VecDeque<u8>,
     data: VecDeque<u8>,
     /// Bytes of the announced length not yet received.

@@ -26,7 +26,8 @@ use rayos_socket::fairness::ClientKey;
 use rayos_socket::packet::Endpoint;
 use rayos_socket::stream::{Alpn, ConnectError, Protection, StreamId, StreamState, Streams};
 
-/// The slot in a stream's id is the serial number of its connection. No layer below has slots in this range.
+/// The range of connection serial numbers, which serve as the slot in a stream's id. No lower layer has slots in this
+/// range.
 const SERIALS: core::ops::Range<u32> = 1 << 30..1 << 31;
 /// The reserved method that starts the preface. Clients do not split it across segments.
 const PREFACE_METHOD: &[u8] = b"PRI ";
@@ -86,7 +87,7 @@ struct Shared {
 }
 
 pub struct Http2 {
-    /// Keyed by serial number, which the fields below also use.
+    /// The connections by serial number. The fields below refer to connections by the same number.
     connections: BTreeMap<u32, Box<Connection>>,
     by_transport: BTreeMap<StreamId, u32>,
     to_servers: BTreeMap<u32, Endpoint>,
@@ -160,7 +161,7 @@ impl Http2 {
 pub(crate) struct Http2Streams<'a> {
     http2: &'a mut Http2,
     below: &'a mut dyn Streams,
-    /// `accept` alternates between streams and plain connections.
+    /// Whether `accept` tries HTTP/2 streams first. It alternates between them and plain connections.
     prefers_stream: bool,
 }
 
@@ -181,7 +182,7 @@ impl<'a> Http2Streams<'a> {
         streams
     }
 
-    /// Reads before the layer above runs, so that it accepts new requests in the same step.
+    /// Reads pending frames before the layer above runs, so that it can accept new requests in the same step.
     fn catch_up(&mut self) {
         while let Some(id) = self.next_plain_event() {
             self.http2.shared.events.push_back(id);
@@ -283,7 +284,7 @@ impl<'a> Http2Streams<'a> {
         }
     }
 
-    /// Requests that were cancelled in the meantime never reach the layer above.
+    /// Returns the next new request, skipping any that were cancelled while they were queued.
     fn accept_stream(&mut self, port: u16) -> Option<StreamId> {
         loop {
             let requests = &mut self.http2.shared.requests;

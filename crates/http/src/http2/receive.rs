@@ -14,20 +14,21 @@ use alloc::vec::Vec;
 use rayos_base::token_bucket::TokenBucket;
 use rayos_socket::stream::{StreamState, Streams};
 
-/// Stream windows bound the memory. The connection window never closes, so a stalled stream blocks no other.
+/// The connection's receive window. It never closes, so a stalled stream cannot block the others. Memory is bounded by
+/// the stream windows instead.
 pub(crate) const CONNECTION_WINDOW: u32 = 1 << 30;
 /// Bytes read or decompressed before yielding to other connections. Each frame adds `FRAME_COST`.
 const STEP_BYTES: usize = 256 * 1024;
 const FRAME_COST: usize = 256;
 const CONTINUATIONS_MAX: usize = 16;
 const SETTINGS_MAX: usize = 32;
-/// Limit on unsent output. Only acknowledgements and resets that the peer does not read can reach it.
+/// The limit on unsent output. It is reached only if the peer does not read our acknowledgements and resets.
 const UNSENT_BYTES_MAX: usize = 64 * 1024;
 /// Rate limit for streams that a client cancels (CVE-2023-44487) or makes us reset (CVE-2025-8671).
 const RESETS: TokenBucket = TokenBucket::new(20, 2 * HTTP2_STREAMS_MAX as u64);
 /// Rate limit for frames without content (CVE-2019-9512 to 9515, CVE-2019-9518).
 const CONTROL_FRAMES: TokenBucket = TokenBucket::new(100, 1000);
-/// A peer may answer a frame of ours with two window updates and a ping.
+/// The control frames allowed for each frame that we send. A peer may answer with two window updates and a ping.
 const CONTROL_FRAMES_EARNED: u64 = 3;
 
 /// A header block that waits for CONTINUATION.
@@ -49,7 +50,7 @@ pub(crate) struct FrameReceiver {
     is_acknowledged: bool,
     /// Data since the connection's last window update.
     received: u32,
-    /// Counts towards `STEP_BYTES`.
+    /// The work done in this step, which is limited by `STEP_BYTES`.
     work: usize,
     resets: TokenBucket,
     control_frames: TokenBucket,
@@ -194,7 +195,7 @@ impl Connection {
         require(taken.is_ok(), Http2Reason::ControlFlood)
     }
 
-    /// Not enforced as a client: a server can only reset streams that we started.
+    /// Charges a reset to the rate limit. Clients skip this, as a server can only reset streams that we started.
     fn count_reset(&mut self, shared: &Shared) -> Result<(), Http2Reason> {
         let taken = self.receiver.resets.take(shared.now, 1);
         require(

@@ -14,9 +14,9 @@ const DECODER: u64 = 3;
 const UNKNOWN: u64 = 4;
 
 const MAX_FIELD_SECTION_SIZE: u64 = 6;
-/// A longer frame on the control stream would take more memory than a connection has reserved.
+/// The size limit of a control stream frame. A longer one would need more memory than a connection reserves.
 const SETTINGS_BYTES_MAX: usize = 1024;
-/// The only instruction that an encoder without a table can give.
+/// Sets the table capacity to 0. This is the only valid instruction from an encoder without a dynamic table.
 const NO_TABLE: u8 = 0x20;
 
 #[derive(Default)]

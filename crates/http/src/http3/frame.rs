@@ -36,7 +36,7 @@ pub(crate) enum FramePart<'a> {
     Nothing,
     /// Part of a DATA frame's payload.
     Data(&'a [u8]),
-    /// Any other frame. The payload of an unknown one is dropped.
+    /// A complete frame other than DATA. The payload is dropped if the type is unknown.
     Whole(u64, Vec<u8>),
 }
 

@@ -43,7 +43,7 @@ counters! {
 #[derive(Default)]
 struct Session {
     control: ControlStreams,
-    /// Keyed by stream id without its two lowest bits.
+    /// The requests, keyed by stream id without its two lowest bits.
     requests: BTreeMap<u32, Box<RequestStream>>,
 }
 
@@ -54,7 +54,7 @@ pub struct Http3 {
     pub quic: Quic,
     pub counters: Counters,
     sessions: BTreeMap<u32, Session>,
-    /// Keyed by QUIC port.
+    /// The backlog of each QUIC port.
     backlogs: BTreeMap<u16, Backlog>,
     events: BTreeSet<(SocketOwner, StreamId)>,
 }
@@ -180,7 +180,7 @@ impl Http3 {
         Some((request, self.quic.get(serial)?))
     }
 
-    /// Not inlined, so that TCP connections pay only for a jump.
+    /// Runs a closure on an HTTP/3 request. This is not inlined, so that TCP connections pay only for a jump.
     #[inline(never)]
     fn with_request<T: Default>(
         &mut self,
@@ -235,7 +235,7 @@ pub struct Http3Streams<'a, Below> {
     http3: &'a mut Http3,
     below: Below,
     owner: SocketOwner,
-    /// `accept` alternates between requests and other connections.
+    /// Whether `accept` tries HTTP/3 requests first. It alternates between them and other connections.
     prefers_request: bool,
 }
 
@@ -253,7 +253,7 @@ impl<'a, Below: Streams> Http3Streams<'a, Below> {
         }
     }
 
-    /// Requests that were cancelled in the meantime never reach the layer above.
+    /// Returns the next new request, skipping any that were cancelled while they were queued.
     fn accept_request(&mut self, port: u16) -> Option<StreamId> {
         loop {
             let id = self

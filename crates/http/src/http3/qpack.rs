@@ -1,6 +1,6 @@
 //! Header compression (RFC 9204), with the static table only.
 //!
-//! We offer no dynamic table and use none. So no request waits for another, and there is no state to attack.
+//! We neither offer nor use a dynamic table, so no request waits for another and there is no state to attack.
 
 use crate::http2::hpack::{BlockReader, HeaderFields, read_integer, read_string, write_integer};
 use alloc::vec::Vec;

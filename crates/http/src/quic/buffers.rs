@@ -57,14 +57,14 @@ impl RangeSet {
 
 #[derive(Default)]
 pub(crate) struct QuicReceiveBuffer {
-    /// Starts at offset `read`; gaps are zero-filled.
+    /// The received bytes from offset `read` on. Gaps are filled with zeros.
     data: VecDeque<u8>,
     pub read: u64,
     arrived: RangeSet,
 }
 
 impl QuicReceiveBuffer {
-    /// Returns whether the bytes were accepted. The caller has checked them against its window.
+    /// Stores received bytes and returns whether it did. The caller must have checked them against the window.
     pub(crate) fn try_insert(&mut self, offset: u64, bytes: &[u8]) -> bool {
         let (contiguous_end, end) = (self.arrived.contiguous_end(), offset + bytes.len() as u64);
         if end <= contiguous_end || bytes.is_empty() {
@@ -114,7 +114,7 @@ impl QuicReceiveBuffer {
 
 #[derive(Default)]
 pub(crate) struct QuicSendBuffer {
-    /// Starts at the first unacknowledged byte.
+    /// The written bytes, starting at the first unacknowledged one.
     data: VecDeque<u8>,
     /// The first byte that was never sent.
     pub sent: u64,
@@ -138,7 +138,7 @@ impl QuicSendBuffer {
         self.acknowledged.contiguous_end() + self.data.len() as u64
     }
 
-    /// Returns the range to send next: lost bytes, or else new ones below `limit`. It may be empty.
+    /// Returns the possibly empty range to send next. Lost bytes go first, then new bytes below `limit`.
     pub(crate) fn take(&mut self, length_max: usize, limit: u64) -> Range<u64> {
         let next = match self.lost.0.first() {
             Some(lost) => lost.clone(),

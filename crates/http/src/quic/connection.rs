@@ -58,7 +58,7 @@ pub(super) struct PeerId {
 pub struct QuicConnection {
     pub is_client: bool,
     pub path: QuicPath,
-    /// The peer's latest validated address; no other may be trusted.
+    /// The peer's most recently validated address, which is the only one that can be trusted.
     pub validated_remote: Endpoint,
     pub streams: StreamTable,
     /// Number of requests held by the layer above. They keep the connection alive, and prevent it from being freed
@@ -70,12 +70,12 @@ pub struct QuicConnection {
     pub(super) original_id: ConnectionId,
     pub(super) retry_id: Option<ConnectionId>,
     pub(super) token: Vec<u8>,
-    /// Keyed by sequence number; the first is in use. Empty until a packet is received.
+    /// The peer's connection ids by sequence number. The first is in use. This is empty until a packet arrives.
     pub(super) peer_ids: BTreeMap<u64, PeerId>,
     pub(super) retired_below: u64,
     pub(super) peer: TransportParameters,
     pub(super) spaces: [PacketSpace; 3],
-    /// `None` while a worker is running the handshake, and after the handshake completes.
+    /// The TLS handshake. It is `None` while a worker is running it, and after it completes.
     handshake: Option<Box<Handshake>>,
     pending_keys: Option<KeyPair>,
     /// Packets that arrived before their decryption keys were available.
@@ -326,7 +326,7 @@ impl QuicConnection {
         (self.users == 0).then(|| self.used_at + UNUSED_TIMEOUT)
     }
 
-    /// Time of the next keep-alive; a response may take longer than the idle timeout.
+    /// Returns when the next keep-alive is due. One is needed because a response may outlast the idle timeout.
     fn ping_at(&self) -> Option<Instant> {
         let is_wanted = self.users > 0 && self.is_established() && !self.has_pinged;
         is_wanted
@@ -358,7 +358,7 @@ impl QuicConnection {
         }
     }
 
-    /// Called once the connection has sent all that it can.
+    /// Returns the connection's next deadline. Call this only once it has sent all that it can.
     pub(super) fn next_deadline(&self, now: Instant) -> Option<Instant> {
         if let Some(closing) = &self.closing {
             return (self.users == 0).then_some(closing.until);

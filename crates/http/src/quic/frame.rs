@@ -10,11 +10,11 @@ pub(crate) const RESET_STREAM: u64 = 0x04;
 pub(crate) const STOP_SENDING: u64 = 0x05;
 pub(crate) const CRYPTO: u64 = 0x06;
 const NEW_TOKEN: u64 = 0x07;
-/// With the OFF and LEN bits set; the lowest bit is FIN.
+/// The STREAM frame type with the OFF and LEN bits set. Its lowest bit is the FIN flag.
 pub(crate) const STREAM: u64 = 0x0e;
 const MAX_DATA: u64 = 0x10;
 pub(crate) const MAX_STREAM_DATA: u64 = 0x11;
-/// Bidirectional; add 1 for unidirectional streams.
+/// The MAX_STREAMS frame type for bidirectional streams. Add 1 for unidirectional streams.
 pub(crate) const MAX_STREAMS: u64 = 0x12;
 const DATA_BLOCKED: u64 = 0x14;
 const STREAM_DATA_BLOCKED: u64 = 0x15;
@@ -43,7 +43,7 @@ impl QuicError {
     pub(crate) const PARAMETERS: Self = Self(8, "invalid QUIC transport parameters");
     pub(crate) const ID_LIMIT: Self = Self(9, "too many QUIC connection ids");
     pub(crate) const PROTOCOL: Self = Self(10, "QUIC protocol error");
-    /// Replaces an HTTP/3 error code before the handshake completes.
+    /// The error code that is sent in place of an HTTP/3 code before the handshake completes.
     pub(crate) const APPLICATION: u64 = 12;
     pub(crate) const CRYPTO_BUFFER: Self = Self(13, "the TLS handshake is too large");
     pub(crate) const AEAD_LIMIT: Self = Self(15, "the QUIC keys have reached their limit");
@@ -229,7 +229,7 @@ impl<'a> QuicFrame<'a> {
         !matches!(self, Self::Padding | Self::Ack(_) | Self::Close { .. })
     }
 
-    /// A packet with only probing frames does not migrate the connection (9.1).
+    /// Whether this is a probing frame. A packet with only such frames does not migrate the connection (9.1).
     pub(crate) const fn is_probing(&self) -> bool {
         matches!(
             self,

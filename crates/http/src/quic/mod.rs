@@ -58,7 +58,7 @@ pub(crate) const SERIALS: Range<u32> = 1 << 31..u32::MAX;
 /// The size that every path must support. We send nothing larger.
 const DATAGRAM_BYTES: usize = 1200;
 const DATAGRAMS_PER_BURST: usize = 8;
-/// Half the confidentiality limit of AES-GCM (RFC 9001, 6.6).
+/// The number of packets sent before a key update: half the confidentiality limit of AES-GCM (RFC 9001, 6.6).
 const PACKETS_PER_KEY: u64 = 1 << 22;
 
 counters! {
@@ -162,7 +162,7 @@ pub struct Quic {
     pub shared: QuicShared,
     /// Listening ports, each with its limit of concurrent requests per connection.
     pub listeners: BTreeMap<u16, u64>,
-    /// Connections with events for the layer above; they may have been removed.
+    /// The connections that have events for the layer above. Some of these connections may no longer exist.
     pub woken: BTreeSet<u32>,
     slots: BTreeMap<u32, Box<Slot>>,
     by_id: BTreeMap<ConnectionId, u32>,
@@ -304,7 +304,7 @@ impl Quic {
         };
     }
 
-    /// The datagram is decrypted in place.
+    /// Processes a received datagram, decrypting it in place.
     pub fn receive(&mut self, path: QuicPath, datagram: &mut [u8]) {
         self.shared.counters.datagrams_received += 1;
         let Some(header) = QuicHeader::parse(datagram) else {
@@ -361,7 +361,7 @@ impl Quic {
         }
     }
 
-    /// The outer error says why the job did not run.
+    /// Handles the result of a handshake job. If the job did not run, the outer error says why.
     pub fn on_job_done(&mut self, serial: u32, result: Result<QuicHandshakeResult, &'static str>) {
         let result = result.map_err(|why| QuicError(QuicError::INTERNAL, why));
         let result = result.and_then(|it| {

@@ -22,7 +22,7 @@ const CRYPTO_WINDOW: u64 = 16 * 1024;
 const PEER_IDS_MAX: usize = 2;
 /// Maximum number of unsent RETIRE_CONNECTION_ID frames.
 const RETIRING_MAX: usize = 16;
-/// Leaves space for the ClientHello in an Initial packet.
+/// The maximum length of a token. It leaves space for the ClientHello in an Initial packet.
 const TOKEN_BYTES_MAX: usize = 512;
 /// The lowest integrity limit of our ciphers (RFC 9001, 6.6).
 const INTEGRITY_LIMIT: u64 = 1 << 36;
@@ -37,7 +37,7 @@ const BYTES_PER_PACKET: usize = 512;
 struct PendingPacket {
     level: Level,
     payload: Vec<u8>,
-    /// Empty unless the packet is ack-eliciting.
+    /// The frames to track until they are acknowledged. This is empty unless the packet is ack-eliciting.
     frames: Vec<SentFrame>,
     needs_padding: bool,
 }
@@ -184,7 +184,7 @@ impl QuicConnection {
                 .unless(level == Level::Application || frame.is_allowed_in_handshake())?;
             elicits_ack |= frame.elicits_ack();
             is_probing &= frame.is_probing();
-            // The packet is not acknowledged, so the peer retransmits the frame.
+            // If a frame is not accepted, leave the packet unacknowledged, so that the peer retransmits the frame.
             if !self.on_frame(level, frame, shared)? {
                 return Ok(false);
             }
@@ -219,7 +219,7 @@ impl QuicConnection {
             QuicFrame::NewToken | QuicFrame::HandshakeDone if !self.is_client => {
                 return Err(QuicError::PROTOCOL);
             }
-            // We issue only one id, and this packet uses it.
+            // The peer cannot retire a connection id, because we issue only one and this packet uses it.
             QuicFrame::RetireConnectionId => return Err(QuicError::PROTOCOL),
             QuicFrame::Padding | QuicFrame::Ping | QuicFrame::Blocked | QuicFrame::NewToken => {}
             QuicFrame::Ack(ack) => self.on_ack(level, ack, shared)?,

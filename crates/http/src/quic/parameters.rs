@@ -25,7 +25,7 @@ const RETRY_ID: u64 = 0x10;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TransportParameters {
     pub source_id: Option<ConnectionId>,
-    /// These three come only from servers.
+    /// Only servers send this parameter and the next two.
     pub original_id: Option<ConnectionId>,
     pub retry_id: Option<ConnectionId>,
     pub reset_token: Option<[u8; 16]>,

@@ -52,7 +52,7 @@ impl Congestion {
         self.cubic.window()
     }
 
-    /// Spreads a window over half a round trip.
+    /// Records a sent packet in the pacer, which spreads one congestion window over half a round trip.
     pub(crate) fn on_sent(&mut self, now: Instant, bytes: usize) {
         let time_of = |bytes: usize| self.smoothed_rtt * bytes as u64 / (2 * self.window() as u64);
         let credit = (BURST * time_of(DATAGRAM_BYTES)).max(GRANULARITY);
@@ -212,7 +212,7 @@ impl QuicConnection {
         is_congested
     }
 
-    /// Whether a client must probe to unblock a server that has not validated its address yet (6.2.2.1).
+    /// Whether a client must send a probe to unblock a server that has not validated the client's address (6.2.2.1).
     fn must_probe(&self) -> bool {
         let handshake = &self.spaces[Level::Handshake as usize];
         self.is_client && !self.is_confirmed && handshake.largest_acknowledged.is_none()

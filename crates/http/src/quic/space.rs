@@ -12,7 +12,7 @@ use rayos_tls::quic::{KeyPair, PacketKey};
 
 /// Received ranges that are tracked; older packets count as duplicates.
 const RANGES_MAX: usize = 24;
-/// A little less than the 25 ms that peers expect.
+/// How long an acknowledgement may be delayed. It is a little less than the 25 ms that peers expect.
 const ACK_DELAY: Duration = Duration::from_millis(20);
 
 /// A frame that is sent again, with the latest values, until it is acknowledged.
@@ -45,7 +45,7 @@ pub(crate) struct SentPacket {
 
 #[derive(Default)]
 pub(crate) struct PacketSpace {
-    /// `None` until the handshake has derived the keys, and after they are discarded.
+    /// The packet keys. They are `None` until the handshake has derived them, and after they are discarded.
     pub keys: Option<KeyPair>,
     pub update: Option<KeyUpdate>,
     pub crypto_in: QuicReceiveBuffer,
@@ -64,7 +64,7 @@ pub(crate) struct PacketSpace {
     pub ack_at: Option<Instant>,
 }
 
-/// Both directions change their keys together (RFC 9001, 6).
+/// The state of key updates. Both directions change their keys together (RFC 9001, 6).
 pub(crate) struct KeyUpdate {
     pub phase: bool,
     /// The peer's keys for the previous and the next key phase.

@@ -173,7 +173,7 @@ impl<'a> UnmaskedPacket<'a> {
             *byte ^= mask;
             low = low << 8 | u64::from(*byte);
         }
-        // The number with these low bits that is nearest to the expected one (A.3).
+        // Reconstruct the full packet number: the one with these low bits that is nearest to the expected one (A.3).
         let span = 1 << (8 * count);
         let number = match expected & !(span - 1) | low {
             near if near + span / 2 <= expected => near + span,

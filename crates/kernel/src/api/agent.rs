@@ -36,7 +36,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     })
 };
 
-/// Never valid in JSON; a client sends it to make the agent discard a partial request.
+/// The byte that a client sends to make the agent discard a partial request. It is never valid in JSON.
 const DELIMITER: u8 = 0xff;
 const SHUTDOWN: &str = "guest-shutdown";
 const SYNC_DELIMITED: &str = "guest-sync-delimited";

@@ -67,14 +67,14 @@ fn digit(byte: u8) -> Option<u8> {
     char::from(byte).to_digit(16).map(|digit| digit as u8)
 }
 
-/// Appends a word in single quotes. These cannot contain `'`, which goes in double quotes instead.
+/// Appends a word in single quotes. Any `'` in the word is put in double quotes instead.
 fn add_word(line: &mut ApiLine, word: &str) -> Result<(), ApiLineError> {
     if word.chars().any(char::is_control) {
         return Err(ApiLineError::ControlCharacter);
     }
     let mut add = |text: &str| line.push_str(text).map_err(|_| ApiLineError::TooLong);
     if is_plain(word) {
-        // Leave it unquoted for readability, since the response echoes the command.
+        // Leave a plain word unquoted for readability, since the response echoes the command.
         add(word)?;
         return add(" ");
     }

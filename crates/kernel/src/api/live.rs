@@ -1,8 +1,7 @@
 //! Live views: streams each second's measurements to clients.
 //!
-//! Limits: `LIVE_WATCHERS_MAX` clients. They use neither a worker nor a request slot.
-//! Invariants: a client that stops reading is disconnected, and the client with the most slots yields one to a new
-//! client.
+//! Limits: `LIVE_WATCHERS_MAX` watchers. A watcher uses neither a worker nor a request slot. Invariants: a client that
+//! stops reading is disconnected, and the client with the most watchers gives one up for a new client.
 
 use crate::observe::history::{HISTORY_SERIES_MAX, History, HistoryRow, LABEL_BYTES};
 use rayos_base::fixed::{Text, Vec};
@@ -21,7 +20,7 @@ limits! {
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Events sent per client and step; the initial backlog has hundreds.
 const EVENTS_PER_STEP: usize = 24;
-/// Large enough for a row with an 18-digit value for each series.
+/// The size of an event buffer. It is large enough for a row with an 18-digit value for each series.
 const EVENT_BYTES: usize = 64 + 19 * HISTORY_SERIES_MAX;
 const _: () = assert!(EVENT_BYTES > 128 + LABEL_BYTES);
 
@@ -41,7 +40,7 @@ struct Watcher {
     subject: Subject,
     client: ClientKey,
     authorization: Authorization,
-    /// `None` until the response head has been sent.
+    /// The client's stream, or `None` until the response head has been sent.
     stream: Option<StreamId>,
     /// Number of series announced so far.
     series: usize,
@@ -173,7 +172,7 @@ impl LiveViews {
         }
     }
 
-    /// New rows and freed stream space wake the event loop anyway.
+    /// Returns the next deadline. New rows and freed stream space need none, as they wake the event loop anyway.
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         self.has_more.then_some(now)
     }

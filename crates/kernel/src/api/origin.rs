@@ -1,7 +1,7 @@
 //! Protection against cross-site requests from browsers.
 //!
-//! A page may resolve its own name to our address (DNS rebinding) or post across sites. The first is detected through
-//! `Host`, the second through `Origin`; only browsers are affected.
+//! A hostile page may resolve its own name to our address (DNS rebinding), which the `Host` header reveals. It may also
+//! post across sites, which the `Origin` header reveals. Only browsers are affected.
 
 use crate::config::HostNames;
 use core::net::IpAddr;
@@ -28,7 +28,7 @@ pub fn check(
             .chain(local_name)
             .any(|known| known.eq_ignore_ascii_case(name))
     };
-    // HTTP/1.0 may omit the host; no browser uses it.
+    // An HTTP/1.0 request may omit the host. That is safe, because no browser uses HTTP/1.0.
     let host = request.head.host.unwrap_or("localhost");
     if !is_trusted(name_of(host)) && !is_own(name_of(host)) {
         return Err(OriginError::Host);
@@ -55,8 +55,8 @@ fn name_of(host: &str) -> &str {
     name.strip_suffix('.').unwrap_or(name)
 }
 
-/// Whether no third party can point the name here: IP addresses, dotless names (which cannot be registered), and
-/// `localhost` with its subdomains.
+/// Whether the name is one that no third party can point at this node. That holds for IP addresses, names without a dot
+/// (which cannot be registered), and `localhost` with its subdomains.
 fn is_own(name: &str) -> bool {
     let last = name.rsplit('.').next().unwrap_or_default();
     name.parse::<IpAddr>().is_ok()

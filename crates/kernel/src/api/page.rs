@@ -100,7 +100,7 @@ fn is_listed(etag: &[u8], etags: &[u8]) -> bool {
     false
 }
 
-/// Sixteen digits between quotation marks.
+/// The length of an ETag: sixteen digits and two quotation marks.
 const ETAG_BYTES: usize = 18;
 
 /// FNV-1a of the content; the ETag only needs to change when the content does.

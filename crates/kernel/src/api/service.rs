@@ -48,7 +48,7 @@ const ONLY_METRICS: &str = "this port serves only /metrics; everything else is a
 const LIVE_VIEWS_FULL: &str =
     "all live views are taken; use /api/v1/observe/history, or try again later";
 const EVENTS: &str = "text/event-stream";
-/// Job numbers after the workers' belong to live views.
+/// The first job number of a live view. The numbers below it belong to workers.
 const FIRST_WATCHER: HttpJobId = API_WORKERS_MAX;
 const TIMED_OUT: &[u8] =
     b"{\"command\":\"\",\"ok\":false,\"error\":\"the command timed out after 60 s\"}\n";
@@ -61,7 +61,7 @@ const TOO_LONG: &str =
 const NO_MEMORY: &str = "no memory for the file; try again later";
 const SECRET_TOO_LONG: &str = "the secret is larger than 4 KiB";
 
-/// `Err` is the action for a request that is rejected or must wait.
+/// The action for a request. It is an `Err` if the request is rejected or must wait.
 pub(super) type ApiResult = Result<HttpAction, HttpAction>;
 
 pub(super) const fn reject(status: StatusCode, message: &'static str) -> HttpAction {
@@ -228,7 +228,7 @@ impl Api {
             .credentials
             .authenticate(now, request.peer, presented, access);
         result.map_err(|denied| {
-            // Group addresses, so that a client with many cannot flood the audit trail.
+            // Group related addresses, so that a client with many addresses cannot flood the audit trail.
             if self
                 .denials
                 .push((client_prefix(request.peer), denied))
@@ -407,7 +407,8 @@ impl Api {
         };
         let name = name.replace('/', "%2F");
         let line = line::build(&format!("{command}/{name}/{index}"), &[])?;
-        // An unauthorised sender gets no buffer. Its command still runs, so that the gate denies and records it.
+        // Do not buffer an unauthorised upload. The command still runs, so that the gate denies and records the
+        // attempt.
         let is_buffered = upload == UploadKind::Secret || self.may_store_images;
         if !self.workers[index].expect_file(length, is_buffered) {
             return Err(reject(StatusCode::UNAVAILABLE, NO_MEMORY));

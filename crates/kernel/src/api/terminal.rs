@@ -1,6 +1,6 @@
 //! Terminals: WebSockets that answer each command with its report.
 //!
-//! Limits: `TERMINALS_MAX`, all with the token. A terminal has a worker only while a command runs.
+//! Limits: `TERMINALS_MAX`. Every terminal needs the API token, and holds a worker only while a command runs.
 
 use super::Api;
 use super::credentials::ApiAccess;
@@ -29,11 +29,11 @@ limits! {
 /// Job numbers of terminals follow those of workers and live views.
 pub const FIRST_TERMINAL_JOB: HttpJobId = API_WORKERS_MAX + LIVE_WATCHERS_MAX;
 const PROTOCOL: &str = "rayos";
-/// Every byte of a command may be percent-encoded.
+/// The maximum size of a message. It allows for every byte of a command to be percent-encoded.
 const MESSAGE_BYTES_MAX: usize = 3 * LINE_MAX;
 const FRAMES_PER_STEP: usize = 16;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
-/// A client that reads nothing for this long must not hold on to a worker.
+/// How long a client may go without reading. The limit stops such a client from holding on to a worker.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 const _: () = assert!(API_ANSWER_BYTES < 1 << 16);
 
@@ -46,7 +46,7 @@ pub struct WebTerminals {
 
 struct Terminal {
     caller: Caller,
-    /// `None` until the server hands the stream over.
+    /// The client's stream, or `None` until the server hands it over.
     stream: Option<StreamId>,
     input: Vec<u8>,
     /// The fragments of a message so far.

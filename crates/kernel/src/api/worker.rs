@@ -341,7 +341,7 @@ impl Console for ApiWorker {
         taken
     }
 
-    /// A response must have been transmitted before the machine stops.
+    /// Whether the last response has had time to be transmitted, which must happen before the machine stops.
     fn is_drained(&self) -> bool {
         !self.is_busy() && self.released.is_none()
     }

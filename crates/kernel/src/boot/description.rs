@@ -69,8 +69,8 @@ impl BootDescription {
         }
     }
 
-    /// Measures and merges the settings. The command line wins for a duplicate key, so the RAM disk is truncated if
-    /// both together are too long.
+    /// Measures and merges the settings. The command line takes precedence: it wins for a duplicate key, and the RAM
+    /// disk's settings are truncated if both together are too long.
     pub fn load_settings(
         &mut self,
         ramdisk: Option<&[u8]>,
@@ -96,7 +96,7 @@ impl BootDescription {
         }
     }
 
-    /// Adds a range; one that continues the last of its kind is joined to it.
+    /// Adds a memory range. If it continues the last range of the same kind, the two are joined.
     pub fn add_memory(&mut self, range: MemoryRange) -> Result<(), BootError> {
         if range.bytes() == 0 {
             return Ok(());

@@ -9,9 +9,9 @@ use alloc::boxed::Box;
 
 /// Size of the final events table in the firmware of virtual machines.
 const FINAL_EVENTS_BYTES: usize = 32 * 1024;
-/// Version and number of events.
+/// The size of the final events table's header, which holds the version and the number of events.
 const FINAL_EVENTS_HEADER_BYTES: usize = 16;
-/// PCR index, event type and number of digests.
+/// The size of an event's header, which holds the PCR index, the event type and the number of digests.
 const EVENT_HEADER_BYTES: usize = 12;
 /// Firmware pads its log area after the last event with one of these bytes.
 const PADDING_BYTES: [u8; 2] = [0, 0xff];

@@ -1,8 +1,8 @@
 //! The data from the patched UEFI boot stage: `rayos.cfg` and an event log.
 //!
-//! The loader's boot info has only one field for both, the RAM disk. The stage built by `cargo xtask image` therefore
-//! appends a trailer that describes the parts. It always does, or a `rayos.cfg` that happens to end like a trailer
-//! would be split.
+//! The loader's boot info has a single field, the RAM disk, to carry both parts. The stage built by `cargo xtask image`
+//! therefore appends a trailer that describes them. The trailer is always present, because otherwise a `rayos.cfg` that
+//! happens to end like a trailer would be split.
 
 const MAGIC: &[u8; 16] = b"rayos hand-over\0";
 const WORDS: usize = 5;
@@ -18,9 +18,9 @@ pub struct FinalEvents {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HandOver<'a> {
-    /// Empty when there is none.
+    /// The contents of `rayos.cfg`, or empty if there is no such file.
     pub config: &'a [u8],
-    /// Empty without a TPM.
+    /// The TPM event log, or empty if there is no TPM.
     pub log: &'a [u8],
     /// The firmware ran out of space for events.
     pub is_log_full: bool,

@@ -164,7 +164,7 @@ pub fn start(acpi: &Acpi, missing: &mut Missing) {
     }
 }
 
-/// The other events need AML, and would keep the interrupt raised.
+/// Disables all other ACPI events. Handling them needs AML, so they would keep the interrupt raised.
 fn disable_other_events(button: &PowerButton) {
     for (status, enable) in button.general_events.into_iter().flatten() {
         (0..enable - status).for_each(|index| port::write_u8(enable + index, 0));

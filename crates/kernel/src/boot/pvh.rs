@@ -8,8 +8,8 @@ const MAGIC: u32 = 0x336e_c578;
 const INFO_BYTES: usize = 56;
 const ENTRY_BYTES: usize = 24;
 const MODULE_BYTES: usize = 32;
-/// Much larger than `COMMAND_LINE_MAX`, so that the boot measurement covers all of the command line that the kernel
-/// uses.
+/// The most bytes read of the command line. This far exceeds `COMMAND_LINE_MAX`, so that the boot measurement covers
+/// everything that the kernel uses.
 const COMMAND_LINE_READ_MAX: usize = 16 * COMMAND_LINE_MAX;
 const ENTRIES_MAX: usize = 256;
 

@@ -170,7 +170,7 @@ extern "C" fn on_own_stack(_: usize) -> ! {
         ramdisk: state.description.ramdisk,
         firmware_log: state.firmware_log.bytes,
     };
-    // Started first, so that the control loop never runs unwatched.
+    // Start the watchdog first, so that the control loop never runs unwatched.
     watchdog::start();
     if let Err(error) = sched::jobs::start_workers(control::wake) {
         log(Level::Error, format_args!("cannot start a worker: {error}"));

@@ -1,9 +1,9 @@
 //! The watchdog: a thread that reports a hanging control loop.
 //!
-//! It runs before every other thread. On a machine with one core it needs the
-//! timer's interrupt; a loop that hangs there with interrupts off is not caught.
+//! The watchdog has priority over every other thread. On a single core it relies on the timer interrupt, so it cannot
+//! catch a loop that hangs with interrupts disabled.
 //!
-//! It counts its own checks, not time, so a pause of the machine counts as one interval at most.
+//! The watchdog counts its own checks instead of time, so a pause of the machine counts as at most one interval.
 
 use super::control;
 use super::notes::log;
@@ -15,8 +15,8 @@ use rayos_platform::arch::{clock, core_local};
 use rayos_platform::limits::STACK_BYTES;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// A tick has a budget of milliseconds, but a starved virtual machine can need seconds for it.
-/// This is the threshold of Linux's soft lockup detector.
+/// The number of intervals after which a tick counts as hung. It matches Linux's soft lockup detector. A tick normally
+/// takes milliseconds, but can take seconds on a starved virtual machine.
 const INTERVALS_MAX: u32 = 20;
 
 pub fn start() {

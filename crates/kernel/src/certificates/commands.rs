@@ -13,7 +13,7 @@ use rayos_base::time::Duration;
 use rayos_base::wall_time::WallTime;
 use rayos_tls::Certificate;
 
-/// Longer than the disk timeouts of two loads.
+/// The timeout of a `tls` command. It is longer than the disk timeouts of two certificate loads.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
 pub const AUTHORITY_ROUTE: CommandRoute = CommandRoute {

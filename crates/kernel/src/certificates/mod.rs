@@ -1,7 +1,8 @@
 //! The certificates that TLS presents and trusts.
 //!
-//! Nothing is read or computed before the first handshake needs it. From then on everything is loaded again once a day,
-//! when the node's names change, and by `tls reload`; each time the node issues itself a certificate with a new key.
+//! Nothing is read or computed until the first handshake needs it. After that, everything is reloaded once a day,
+//! whenever the node's names change, and on `tls reload`. On each load, the node issues itself a certificate with a new
+//! key.
 //!
 //! Limits: `TLS_FILES_MAX`, `TLS_FILES_BYTES_MAX`.
 //! Invariant: a file that cannot be used never replaces one that could.
@@ -34,11 +35,12 @@ pub const SECRET_FILE: &str = "authority.secret";
 const EXTENSIONS: [&str; 3] = [".pem", ".crt", ".key"];
 /// Retry interval while the disk or its files are busy.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
-/// Short, because handshakes wait for the read and a node with a stuck disk must stay reachable.
+/// The timeout for reading the directory. It is short, because handshakes wait for the read and a node with a stuck
+/// disk must stay reachable.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 const ROOTS_FILE: &str = "roots.pem";
-/// Used when the client sends no server name, or an unknown one.
+/// The certificate files that are used if the client sends no server name or an unknown one.
 const DEFAULT_FILES: [&str; 2] = ["default.pem", "default.crt"];
 
 limits! {
@@ -404,7 +406,7 @@ pub struct BundleSources {
     pub provider: Provider,
     inputs: IssueInputs,
     pub unix_secs: u64,
-    /// The authority's secret, if neither the cluster nor the disk has one.
+    /// The secret to use for the certificate authority if neither the cluster nor the disk has one.
     pub secret: [u8; 32],
     pub previous: Option<Arc<CertificateBundle>>,
 }

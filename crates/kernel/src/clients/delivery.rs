@@ -37,8 +37,8 @@ pub struct HttpDelivery {
 }
 
 impl HttpDelivery {
-    /// For receivers that specify which statuses are retryable, such as OpenTelemetry's, so that a payload they cannot
-    /// process does not block later ones.
+    /// Creates a delivery for receivers that specify which statuses are retryable, such as OpenTelemetry's. A payload
+    /// that they cannot process then does not block later ones.
     pub fn strict() -> Self {
         Self {
             is_strict: true,

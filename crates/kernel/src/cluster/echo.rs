@@ -8,7 +8,7 @@ use rayos_base::oneshot::Sender;
 use rayos_base::time::{Duration, Instant};
 use rayos_peer::{CLUSTER_ECHOES_MAX, ClusterChannel, ClusterSendError, ClusterTransport};
 
-/// Twice the transport's one-second message lifetime, to cover both the request and the reply.
+/// The timeout of an echo. The request and the reply each have a lifetime of one second in the transport.
 pub const ECHO_TIMEOUT: Duration = Duration::from_secs(2);
 
 const REQUEST: u8 = 0;

@@ -12,7 +12,7 @@ use rayos_socket::packet::Endpoint;
 
 pub struct JoinClient {
     joiner: Joiner,
-    /// Bound to an ephemeral port on first use.
+    /// The client's socket, which is bound to an ephemeral port on first use.
     socket: Option<UdpSocket>,
     to: Endpoint,
     reply: Sender<JoinOutcome>,

@@ -37,7 +37,7 @@ const LANE_SHIFT: u32 = 56;
 pub struct Announcement {
     vni: u32,
     is_sealed: bool,
-    /// `None` until the sender has had an announcement from the receiver.
+    /// The sender's key share, or `None` until the sender has received an announcement from the receiver.
     share: Option<Key>,
     hosts: Vec<OverlayHost>,
 }
@@ -82,9 +82,9 @@ impl TunnelCipher for Rc<RefCell<PairKeys>> {
 
 #[derive(Default)]
 pub struct Overlays {
-    /// By VNI and node.
+    /// The pairings, keyed by VNI and node.
     pairings: BTreeMap<(u32, u8), Pairing>,
-    /// `None` while this node has no overlay.
+    /// When to send the next announcement, or `None` while this node has no overlay.
     announce_at: Option<Instant>,
 }
 

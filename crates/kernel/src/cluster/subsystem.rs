@@ -32,7 +32,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     ..SubsystemEntry::of(|cx| Box::new(Cluster::new(cx)))
 };
 
-/// Reseeding is needed because the transport starts before the entropy device, the TPM and the disk have contributed
+/// How often the transport is reseeded. It starts before the entropy device, the TPM and the disk have contributed any
 /// entropy.
 const RESEED_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -40,7 +40,7 @@ const RESEED_INTERVAL: Duration = Duration::from_secs(10);
 pub struct Cluster {
     /// This machine's configured node ID.
     node: Option<u8>,
-    /// `None` as long as the machine belongs to no cluster.
+    /// The membership state, or `None` while the machine belongs to no cluster.
     member: Option<Member>,
     /// Set while this machine requests the cluster key.
     join_client: Option<JoinClient>,

@@ -194,7 +194,7 @@ fn parse_name(name: &str) -> Result<RuleName, &'static str> {
     }
 }
 
-/// `disk_errors`, or `disk_errors{disk=0}` for one label.
+/// Parses a measurement such as `disk_errors`, or `disk_errors{disk=0}` to select one label.
 fn parse_measurement(token: &str) -> Result<(MeasurementName, MeasurementName), &'static str> {
     let (name, label) = match token
         .strip_suffix('}')
@@ -240,7 +240,7 @@ fn parse_bound(is_above: bool, tokens: &mut Tokens<'_>) -> Result<AlertThreshold
     })
 }
 
-/// `5`, `64MiB`, `20ms`, `10/s`, `1MiB/s` or `10%`.
+/// Parses a limit such as `5`, `64MiB`, `20ms`, `10/s`, `1MiB/s` or `10%`.
 fn parse_limit(tokens: &mut Tokens<'_>) -> Result<(Quantity, Kind, Unit), &'static str> {
     let token = tokens.next().unwrap_or_default();
     let (number, kind, unit) = match token.strip_suffix("/s") {

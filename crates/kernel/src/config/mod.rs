@@ -104,13 +104,13 @@ pub struct Config {
     pub is_tpm_used: bool,
     /// The TPM owner's password; without it, nothing is stored in the TPM.
     pub tpm_owner: Option<Secret>,
-    /// Protects container data on disk, instead of a key in the TPM.
+    /// The secret that protects container data on disk, in place of a key in the TPM.
     pub disk_key: Option<Secret>,
     /// Keys that may log in by SSH.
     pub ssh_keys: Vec<Fingerprint, SSH_KEY_SETTINGS_MAX>,
     pub cluster: Membership,
     is_store_open: bool,
-    /// An invalid password is kept as an error, so that the store rejects all clients.
+    /// The store's password. An invalid password is kept as an error, so that the store rejects all clients.
     store_password: Option<Result<Secret, &'static str>>,
     /// Alert rules in addition to the built-in ones.
     pub alerts: Vec<RuleLine, ALERT_SETTINGS_MAX>,
@@ -138,7 +138,7 @@ pub struct Config {
     pub foresight: ForesightSettings,
     /// Whether measurements are collected for the history and for alerts.
     pub is_observed: bool,
-    /// Whether, in addition, all requests are traced and all cores are profiled continuously.
+    /// Whether all requests are also traced and all cores are continuously profiled.
     pub is_observed_fully: bool,
     pub problems: Vec<ConfigProblem, CONFIG_PROBLEMS_MAX>,
     /// Number of problems that did not fit in `problems`.

@@ -3,7 +3,7 @@
 //! This layer is above `workloads` and `mesh` because it acts on both. One sample every `SAMPLE_PERIOD` feeds three state
 //! machines: `predict`, `health`, and `recover`, which acts on the warnings of `health`.
 //!
-//! Invariant: with the default settings it only observes and logs.
+//! Invariant: with the default settings, this subsystem only observes and logs.
 
 pub mod health;
 pub mod predict;
@@ -50,8 +50,8 @@ pub struct Foresight {
     reserve: ReservePolicy,
     /// Time of the next sample; `FAR_FUTURE` while disabled.
     due: Instant,
-    /// The due sample is deferred to the next tick: together with the samples of `observe` it would exceed the tick
-    /// budget.
+    /// Whether the due sample was deferred to the next tick. Taking it in the same tick as the samples of `observe`
+    /// would exceed the tick budget.
     is_deferred: bool,
     sampler: health::signals::SignalSampler,
     /// The running recovery action.
@@ -115,7 +115,7 @@ impl Foresight {
         self.recover(cx);
     }
 
-    /// Bytes of memory, TCP connections, and percent of a core that are kept free.
+    /// Returns the reserves that are kept free: memory in bytes, TCP connections, and CPU in percent of a core.
     fn reserves(&self) -> [u64; 3] {
         [MEMORY, CONNECTIONS, CONTAINER_CPU]
             .map(|it| self.predictor.growth(it) * self.reserve.percent() / 100)

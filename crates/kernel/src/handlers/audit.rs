@@ -58,7 +58,7 @@ pub enum AuditEvent {
 }
 
 pub struct Audit {
-    /// Never grows beyond its initial capacity.
+    /// The audit records. The queue never grows beyond its initial capacity.
     records: VecDeque<AuditRecord>,
     next: u64,
     overwritten: u64,

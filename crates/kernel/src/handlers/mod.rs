@@ -32,7 +32,7 @@ use rayos_base::token_bucket::TokenBucket;
 use rayos_drivers::limits::INPUT_TENANT_EVENTS_MAX;
 
 pub struct DeviceHandlers {
-    /// Indexed by tenant.
+    /// The state of each tenant.
     tenants: SparseTable<TenantState>,
     grants: Grants,
     audit: Audit,
@@ -50,11 +50,11 @@ struct TenantState {
 #[derive(Clone)]
 struct QuotaState {
     limit: Option<u64>,
-    /// Only for quotas on usage.
+    /// The current usage. It applies only to quotas that limit usage.
     used: u64,
     high_water: u64,
     denied: u64,
-    /// Only for quotas on rates.
+    /// The token bucket. It exists only for quotas that limit a rate.
     bucket: Option<TokenBucket>,
 }
 
@@ -75,7 +75,7 @@ counters! {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct QuotaView {
     pub resource: Resource,
-    /// `None` for no limit.
+    /// The limit, or `None` if the resource is unlimited.
     pub limit: Option<u64>,
     /// The current usage; `None` for quotas that have none.
     pub used: Option<u64>,
@@ -192,7 +192,7 @@ impl DeviceHandlers {
         Ok(None)
     }
 
-    /// Ends an authorised operation: memory was freed, a request completed, or an event taken.
+    /// Ends an authorised operation, once its memory is freed, its request has completed or its event was taken.
     pub fn release(
         &mut self,
         tenant: Tenant,
@@ -248,7 +248,7 @@ impl DeviceHandlers {
             .push(now, tenant, AuditEvent::ConsoleLine { text });
     }
 
-    /// `None` removes the limit. Usage above a lower limit is not revoked.
+    /// Sets a quota, or removes it if the limit is `None`. Existing usage above the new limit is not revoked.
     pub fn set_quota(
         &mut self,
         now: Instant,

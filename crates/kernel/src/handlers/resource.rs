@@ -135,20 +135,20 @@ impl Resource {
     }
 }
 
-/// An idle tenant may use the allowance for this period at once.
+/// The length of a burst. An idle tenant may use this period's worth of its rate at once.
 const BURST: Duration = Duration::from_millis(20);
 
-/// Two of the longest frames.
+/// The minimum burst size for network traffic, which fits two frames of maximum length.
 const NETWORK_BURST_BYTES_MIN: u64 = 128 * 1024;
 
 /// One operation on a device, on behalf of a tenant.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Operation {
-    /// Uses the bytes until `release`.
+    /// Allocates display memory. The bytes stay charged until `release`.
     GpuAllocate {
         bytes: u64,
     },
-    /// Uses a queue entry until `release`.
+    /// Queues an input event, which holds a queue entry until `release`.
     GpuRender,
     NetworkReceive {
         bytes: usize,
@@ -156,7 +156,7 @@ pub enum Operation {
     NetworkSend {
         bytes: usize,
     },
-    /// Uses a request slot until `release`, as do `BlockWrite` and `BlockFlush`.
+    /// Reads from a disk. Like `BlockWrite` and `BlockFlush`, it holds a request slot until `release`.
     BlockRead {
         sector: u64,
         sectors: u64,
@@ -166,7 +166,7 @@ pub enum Operation {
         sectors: u64,
     },
     BlockFlush,
-    /// Uses a queue entry until `release`.
+    /// Submits a GPU command, which holds a queue entry until `release`.
     Input(InputKind),
     ConsoleWrite {
         bytes: usize,

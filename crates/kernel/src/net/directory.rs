@@ -24,7 +24,7 @@ impl ServiceDirectory {
         &self.listings
     }
 
-    /// Changes when the listings do.
+    /// Returns a version number that changes whenever the listings change.
     pub const fn version(&self) -> u64 {
         self.version
     }

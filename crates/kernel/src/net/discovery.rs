@@ -15,7 +15,7 @@ use smoltcp::wire::{
     NdiscRepr, RawHardwareAddress,
 };
 
-/// Proves that the sender is on the link, since routers decrement it (RFC 4861 7.1).
+/// The required hop limit. Routers decrement it, so 255 proves that the sender is on the link (RFC 4861 7.1).
 const HOP_LIMIT: u8 = 255;
 
 impl Tx<'_> {
@@ -97,7 +97,7 @@ impl Tx<'_> {
         };
         let (destination, unicast) =
             to.map_or((ALL_NODES, None), |(address, mac)| (address, Some(mac)));
-        // If it is lost, the host asks again.
+        // If the advertisement is lost, the host asks again.
         let _ = self.send_discovery(interface, address, destination, unicast, repr);
     }
 
@@ -169,7 +169,7 @@ impl Rx<'_> {
         }
     }
 
-    /// Returns whether the message was valid, like the other handlers.
+    /// Handles a neighbour solicitation. Like the other handlers, it returns whether the message was valid.
     fn on_solicitation(
         &mut self,
         ingress: &Ingress,

@@ -133,7 +133,7 @@ impl Rx<'_> {
 }
 
 impl Tx<'_> {
-    /// Bypasses this node's firewall; the destination node applies its own.
+    /// Forwards a TCP segment. It bypasses this node's firewall, because the destination node applies its own.
     fn forward_segment(&mut self, old: &IpHeader, segment: &[u8]) -> Option<()> {
         let mut path = self.path(Tenant::KERNEL, None, old.destination, None)?;
         path.source = old.source;

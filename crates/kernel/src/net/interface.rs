@@ -190,7 +190,7 @@ impl Interface {
         let usable = || self.slaac.addresses().filter(|own| own.is_usable());
         let score = |own: Ipv6Addr| {
             let common = (own.to_bits() ^ destination.to_bits()).leading_zeros();
-            // Prefer a prefix that the next hop advertises; it may have no route back to others (rule 5.5).
+            // Prefer a prefix that the next hop advertises, as it may have no route back to other prefixes (rule 5.5).
             let is_of_router = router.is_some_and(|router| router.advertises(own));
             (is_link_local(own) == wants_link_local, is_of_router, common)
         };
@@ -246,7 +246,7 @@ impl Interfaces {
         Ok(index)
     }
 
-    /// Other interfaces keep their indices.
+    /// Removes an interface. The other interfaces keep their indices.
     pub fn remove(&mut self, index: usize) {
         if let Some(iface) = self.entries.get_mut(index) {
             (iface.is_removed, iface.is_up) = (true, false);
@@ -385,7 +385,7 @@ impl Links {
             let gateway = self.config.gateway.filter(|_| port == EXTERNAL_NIC);
             Self::add_routes(stack, index, own, gateway);
         } else if port == EXTERNAL_NIC && self.config.address == AddressSource::Dhcp {
-            // There are more client slots than NICs.
+            // This cannot fail, because there are more DHCP client slots than NICs.
             let _ = self.add_dhcp(stack, index, facts.hardware_address);
         }
     }
@@ -442,7 +442,7 @@ impl Network {
     ) -> Result<usize, Full> {
         let facts = self.links.nic_states.get(port).ok_or(Full)?.ok_or(Full)?;
         let [a, b, c, d, e, f] = facts.hardware_address;
-        // Locally administered, and different from the port's and the other tenants'.
+        // Derive a locally administered MAC address that differs from those of the port and the other tenants.
         let mac = [a | 0x02, b, c, d ^ tenant.index() as u8, e, f];
         let name: Text<16> = Text::format(format_args!("{}t{tenant}", facts.name));
         let interface = Interface::new(&name, Medium::Port(port), tenant, EthernetAddress(mac));

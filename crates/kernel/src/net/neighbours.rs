@@ -139,7 +139,7 @@ pub struct NeighbourCache {
     refused: u64,
     /// The pending packet of an evicted incomplete entry.
     displaced: Option<PendingPacket>,
-    /// Remote hosts can trigger resolution of any address, so it is rate-limited.
+    /// The rate limit for address resolution, which remote hosts can trigger for any address.
     resolution_limit: TokenBucket,
 }
 
@@ -196,7 +196,7 @@ impl NeighbourCache {
             Some(entry) if entry.is_incomplete() => entry.pending.replace(pending),
             _ => Some(pending),
         };
-        // A new entry has no packet yet, so at most one of these is set.
+        // A new entry has no packet yet, so at most one of `before` and `displaced` is set.
         before.or(displaced)
     }
 
@@ -413,7 +413,8 @@ impl Neighbour {
         self.pending.take()
     }
 
-    /// The target of the next solicitation (`Some(None)` is the whole link); `None` after the last attempt.
+    /// Returns the target of the next solicitation, where `Some(None)` means the whole link. Returns `None` after the
+    /// last attempt.
     fn next_solicitation(&mut self, now: Instant) -> Option<Option<EthernetAddress>> {
         let retry_at = now + RETRANS_TIMER;
         match &mut self.state {

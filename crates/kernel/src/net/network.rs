@@ -92,8 +92,8 @@ impl Stack {
         sum
     }
 
-    /// Whether address configuration for reaching `target` is complete, or waiting will not help. `None` means a name
-    /// that is still to be resolved, and is treated as IPv4.
+    /// Whether to stop waiting for an address that can reach `target`, because configuration is complete or waiting
+    /// will not help. `None` stands for an unresolved name, and is treated as IPv4.
     pub fn is_ready_for(&self, target: Option<IpAddr>) -> bool {
         let external = || {
             let interfaces = self.interfaces.iter();

@@ -69,7 +69,7 @@ pub struct PingRequest {
 }
 
 impl PingRequest {
-    /// Four requests of 56 bytes, one a second.
+    /// Creates the default ping, which sends four requests of 56 bytes, one per second.
     pub const fn new(target: IpAddr) -> Self {
         Self {
             tenant: Tenant::KERNEL,
@@ -77,7 +77,7 @@ impl PingRequest {
             count: 4,
             size: 56,
             interval: Duration::from_secs(1),
-            // Longer than neighbour resolution (3 s), so that its failure can be reported.
+            // Wait longer than neighbour resolution takes (3 s), so that a failed resolution can be reported.
             timeout: Duration::from_secs(4),
         }
     }
@@ -104,7 +104,7 @@ pub struct PingView {
     pub unreachable: u32,
     /// The reason for the latest failure, if known.
     pub error: Option<Unreachable>,
-    /// `None` before the first reply.
+    /// The shortest round-trip time, or `None` before the first reply.
     pub rtt_min: Option<Duration>,
     pub average: Option<Duration>,
     pub rtt_max: Option<Duration>,
@@ -336,7 +336,7 @@ impl Ping {
         Some(sequence)
     }
 
-    /// An error ends the ping early unless a reply has been received; then it continues and counts losses.
+    /// Handles an error. It ends the ping if no reply has arrived yet. Otherwise the ping goes on and counts losses.
     fn on_error(&mut self, reason: Unreachable) {
         self.view.error = Some(reason);
         self.view.is_done |= self.view.received == 0;

@@ -17,7 +17,7 @@ use rayos_socket::packet::protocol;
 
 /// Approximate time for a key exchange and a signature.
 const COST: Duration = Duration::from_micros(300);
-/// Even a node with a full heap accepts a connection, so that it can be administered.
+/// The memory that QUIC may always use, so that a node with a full heap can still be administered.
 const BYTES_MIN: usize = 512 << 10;
 
 pub struct QuicSockets {

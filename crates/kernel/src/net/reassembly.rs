@@ -12,7 +12,7 @@ use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet_buffer::{PacketBuffer, PacketPool};
 
-/// RFC 791 suggests 15 to 30 s and RFC 8200 requires 60 s; the shorter time saves memory.
+/// How long to wait for fragments. RFC 8200 requires 60 s, but RFC 791's 15 to 30 s saves memory.
 const REASSEMBLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -49,7 +49,7 @@ struct Datagram {
     total: Option<usize>,
     /// The received byte ranges, sorted and merged.
     ranges: Vec<Range<usize>, REASSEMBLY_PIECES_MAX>,
-    /// `None` once the datagram is invalid.
+    /// The reassembly buffer, or `None` once the datagram is invalid.
     buffer: Option<PacketBuffer>,
 }
 

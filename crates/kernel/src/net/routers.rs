@@ -24,7 +24,7 @@ const OPTIONS_MAX: usize = 64;
 const ADDRESS_BYTES: usize = 16;
 /// The only prefix length used for autoconfiguration.
 pub const SLAAC_PREFIX_LENGTH: u8 = 64;
-/// A /32 is a whole provider's allocation; no link is larger.
+/// The shortest on-link prefix accepted. A /32 is a whole provider's allocation, and no link is larger.
 const ON_LINK_PREFIX_MIN: u8 = 32;
 /// The IPv6 minimum MTU (RFC 8200 5); smaller advertised values are ignored.
 const MTU_MIN: u32 = 1280;
@@ -58,7 +58,7 @@ pub struct Router {
     /// The end of the router lifetime; `None` if it is not a default router.
     default_until: Option<Instant>,
     mtu: Option<u32>,
-    /// The most recently advertised prefix is last.
+    /// The router's prefixes, with the most recently advertised one last.
     prefixes: Vec<RouterPrefix, ROUTER_PREFIXES_MAX>,
     name_servers: Vec<NameServer, ROUTER_NAME_SERVERS_MAX>,
 }
@@ -122,8 +122,8 @@ pub struct RouterList {
 }
 
 impl RouterList {
-    /// Applies an advertisement; returns the router evicted for its sender, if any. Fails if all slots hold reachable
-    /// routers.
+    /// Applies an advertisement. Returns the router that was evicted to make space for the sender, if any. Fails if all
+    /// slots hold reachable routers.
     pub fn on_advertisement(
         &mut self,
         now: Instant,
@@ -323,13 +323,13 @@ pub struct RouterAdvertisement {
     pub router_seconds: u16,
     pub mtu: Option<u32>,
     pub mac: Option<EthernetAddress>,
-    /// Entries beyond the capacity are dropped.
+    /// The advertised prefixes. Those beyond the capacity are dropped.
     pub prefixes: Vec<AdvertisedPrefix, ROUTER_PREFIXES_MAX>,
     pub name_servers: Vec<(Ipv6Addr, u32), ROUTER_NAME_SERVERS_MAX>,
 }
 
 impl RouterAdvertisement {
-    /// `None` when an option has no length or is longer than the message.
+    /// Parses an advertisement. Returns `None` if an option has zero length or extends past the message.
     pub fn parse(packet: &Icmpv6Packet<&[u8]>) -> Option<Self> {
         let mut advertisement = Self {
             router_seconds: packet.router_lifetime().secs() as u16,

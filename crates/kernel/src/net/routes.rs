@@ -10,7 +10,7 @@ use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::address::Prefix;
 
-/// After this time, larger packets are tried again (RFC 1191 6.3).
+/// How long a path MTU is remembered. After this time, larger packets are tried again (RFC 1191 6.3).
 const LIFETIME: Duration = Duration::from_secs(600);
 /// Lower bounds for a reported MTU (RFC 1191 3, RFC 8200 5).
 const IPV4_MTU_MIN: usize = 576;
@@ -33,7 +33,7 @@ named_enum! {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RouteEntry {
     pub prefix: Prefix,
-    /// `None` when hosts of the prefix are on the link.
+    /// The next hop, or `None` if the hosts of the prefix are on the link.
     pub gateway: Option<IpAddr>,
     pub interface: usize,
     pub source: RouteSource,
@@ -100,7 +100,7 @@ struct Path {
 
 #[derive(Debug)]
 pub struct PathMtuCache {
-    /// In insertion order; the oldest is evicted first.
+    /// The known paths in insertion order. The oldest is evicted first.
     paths: Vec<Path>,
 }
 
@@ -123,7 +123,7 @@ impl PathMtuCache {
         self.paths.retain(|path| now < path.until);
         let mut paths = self.paths.iter_mut();
         if let Some(path) = paths.find(|path| path.to == to) {
-            // Only decrease: a forged message must not undo a genuine one.
+            // Never raise the MTU, so that a forged message cannot undo a genuine one.
             path.mtu = path.mtu.min(mtu);
             path.until = until;
             return path.mtu;

@@ -254,7 +254,7 @@ impl Rx<'_> {
             protocol::ICMPV6 => destination.is_multicast(),
             _ => false,
         };
-        // Our own segment comes back if its destination has just moved here.
+        // A segment that we sent is forwarded back to us if its destination address has just moved to this node.
         let is_floating =
             header.protocol == protocol::TCP && interface.floating.contains(&destination);
         let is_source_valid = match is_unspecified {
@@ -529,7 +529,7 @@ impl Rx<'_> {
         }
     }
 
-    /// A reset for TCP, an ICMP error for others.
+    /// Answers a rejected packet with a reset if it is TCP, and with an ICMP error otherwise.
     pub(super) fn reject(
         &mut self,
         ingress: &Ingress,
@@ -569,7 +569,7 @@ impl Rx<'_> {
             reset.set_src_port(from);
             reset.set_dst_port(to);
             reset.set_rst(true);
-            // As for a port that is closed (RFC 9293 3.10.7.1).
+            // Build the reset in the same way as for a closed port (RFC 9293 3.10.7.1).
             if segment.ack() {
                 reset.set_seq_number(segment.ack_number());
             } else {

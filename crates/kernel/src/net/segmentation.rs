@@ -31,7 +31,7 @@ const CHECKSUM_OFFSET: u16 = 16;
 /// After segmentation, only the last segment carries FIN and PSH, and only the first CWR.
 const FIN_AND_PUSH: u8 = 0b0000_1001;
 const CWR: u8 = 0b1000_0000;
-/// The IP length field has 16 bits, even with TSO.
+/// The maximum packet size. The 16-bit IP length field limits it even with TSO.
 const PACKET_BYTES_MAX: usize = u16::MAX as usize;
 
 impl SegmentSink for Tx<'_> {

@@ -154,7 +154,7 @@ impl Network {
 }
 
 impl Stack {
-    /// This node's address on the network most likely to contain its peers: that of the second NIC, or else of the
+    /// Returns this node's address on the network most likely to hold its peers, preferring the second NIC to the
     /// first.
     pub fn peer_network(&self) -> Option<Prefix> {
         let interfaces = self.interfaces.iter().map(|(_, iface)| iface);

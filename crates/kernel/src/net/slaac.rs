@@ -313,7 +313,8 @@ impl Slaac {
         self.refused += u64::from(added.is_err());
     }
 
-    /// Removes an address whose prefix is no longer advertised. There are more slots than advertised prefixes.
+    /// Removes an address whose prefix is no longer advertised. A full table always has one, because there are more
+    /// slots than advertised prefixes.
     fn evict_orphan(&mut self) {
         let mut own = self.addresses.iter();
         let orphan = own.position(|own| {

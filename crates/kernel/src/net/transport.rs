@@ -26,7 +26,7 @@ pub struct TransportHeader {
 }
 
 impl TransportHeader {
-    /// `None` if the header is inconsistent with the length. Unknown protocols get an empty header.
+    /// Parses a header, or returns `None` if it contradicts the length. An unknown protocol gets an empty header.
     pub fn parse(number: u8, bytes: &[u8]) -> Option<Self> {
         let all = Self {
             bytes: bytes.len(),

@@ -369,7 +369,7 @@ impl Tx<'_> {
         }
     }
 
-    /// A port outlives its device, so this also works for the frames of an unplugged NIC.
+    /// Returns a frame to its owner. A port outlives its device, so this works even if the NIC was unplugged.
     pub(super) fn recycle_frame(&mut self, owner: usize, frame: Frame) {
         if owner == POOL_OWNER {
             self.stack.handoff.pool.put(frame);
@@ -450,7 +450,7 @@ impl Tx<'_> {
         let _ = self.submit(interface, tenant, pending.buffer, pending.offload);
     }
 
-    /// The last step: checks capability and quota, counts the frame and passes it to the device.
+    /// Checks the capability and quota, counts the frame and passes it to the device. This is the last step of a send.
     pub(super) fn submit(
         &mut self,
         interface: usize,

@@ -66,7 +66,7 @@ impl Datagram {
 #[derive(Debug)]
 pub struct Socket {
     pub tenant: Tenant,
-    /// `None` listens on every address of the tenant.
+    /// The bound address, or `None` to listen on every address of the tenant.
     pub address: Option<IpAddr>,
     pub port: u16,
     pub queue: VecDeque<Datagram>,

@@ -13,7 +13,7 @@ const MEBIBYTE: u64 = 1 << 20;
 
 #[derive(Default)]
 pub struct PanelWriter {
-    /// `None` while there is no display; every tick then checks for one.
+    /// The time of the next update. It is `None` while there is no display, and every tick then checks for one.
     next: Option<Instant>,
     /// Busy and idle nanoseconds of all cores at the previous update.
     before: Option<(u64, u64)>,

@@ -1,7 +1,7 @@
 //! Persists the settings of all subsystems on the system disk.
 //!
 //! All settings are logged as one snapshot in several parts, and the newest complete snapshot is used. A power cut
-//! therefore never leaves a machine without its network, or a port forward without its firewall rule.
+//! therefore never leaves a virtual machine without its network, or a port forward without its firewall rule.
 
 use crate::storage::Storage;
 use crate::subsystem::{KernelContext, SavedSettings, Subsystem, SubsystemEntry};
@@ -29,7 +29,8 @@ const LAST: u8 = 2;
 const NAMED: u8 = 4;
 /// Minimum interval between snapshots, so that a burst of changes is coalesced.
 const WRITE_EVERY: Duration = Duration::from_millis(250);
-/// The log must hold the old snapshot until the new one is complete, and it reclaims space a part at a time.
+/// The number of snapshots that must fit in the log. The log has to keep the old snapshot until the new one is
+/// complete, and it reclaims space only a part at a time.
 const SNAPSHOTS_IN_LOG: u64 = 4;
 
 counters! {

@@ -54,7 +54,7 @@ pub(super) fn alarm(slot: usize, now: Instant) -> Option<Instant> {
     (alarm > now).then_some(alarm)
 }
 
-/// Must be called with interrupts disabled.
+/// Sets the running thread's alarm. Interrupts must be disabled.
 fn set_alarm(at: Instant) {
     let thread = &THREADS[CURRENT[core_local::index()].load(Relaxed)];
     if thread.alarm.swap(at.as_nanos(), Relaxed) != at.as_nanos() {

@@ -14,7 +14,7 @@ const EVICT_AFTER: Duration = Duration::from_micros(100);
 
 pub struct CorePolicy {
     ordinary: FixedPriority,
-    /// Present if there are tasks, or if the core is isolated.
+    /// The real-time schedule. It exists only if the core has tasks or is isolated.
     pub schedule: Option<Box<Schedule>>,
     pub is_isolated: bool,
     /// The last decision: the index of the task to run, and how long that holds.
@@ -49,7 +49,8 @@ impl CorePolicy {
         self.schedule.as_ref().is_some_and(|it| it.is_urgent())
     }
 
-    /// Must precede `preempts`, `pick` and `slice` if there is a schedule. `last` is the thread that ran until now.
+    /// Decides what runs next. If there is a schedule, call this before `preempts`, `pick` and `slice`. `last` is the
+    /// thread that ran until now.
     pub fn decide(&mut self, last: Runnable, is_awake: bool, now: Instant) {
         let Some(schedule) = &mut self.schedule else {
             return;
@@ -123,7 +124,7 @@ impl SchedulingPolicy for CorePolicy {
         }
     }
 
-    /// Only ordinary threads count: tasks never move, and never wait for an idle core.
+    /// Returns the number of ready ordinary threads. Tasks are excluded, as they never move to an idle core.
     #[inline]
     fn ready(&self) -> usize {
         self.ordinary.ready()

@@ -1,7 +1,7 @@
 //! Isolated cores, which run only real-time tasks.
 //!
-//! Ordinary threads are evicted from such a core when they become ready on it. Pinned ones run on any other core
-//! meanwhile, and return on their first wake-up after the isolation ends.
+//! An ordinary thread is evicted when it becomes ready on an isolated core. A thread that is pinned to that core runs
+//! on any other core in the meantime, and returns on its first wake-up after the isolation ends.
 
 use super::table::{THREADS, Thread, ThreadId};
 use super::threads::{CORES, add_ready, notify, unpark};
@@ -23,7 +23,7 @@ pub fn set(core: usize, is_isolated: bool) {
     IS_ISOLATED[core].store(is_isolated, Relaxed);
 }
 
-/// The first core is never isolated.
+/// Returns the last core that is not isolated. There always is one, because the first core is never isolated.
 pub fn last_shared_core() -> usize {
     let cores = core_local::online().map(|(core, _)| core);
     cores.filter(|core| !is_isolated(*core)).last().unwrap_or(0)
@@ -63,7 +63,7 @@ pub fn maybe_return(thread: &Thread) -> Option<usize> {
     })
 }
 
-/// Wakes the threads evicted from `core`, so that those with only timer wake-ups return too.
+/// Wakes the threads evicted from `core`, so that they return even if only timers would otherwise wake them.
 pub fn wake_evicted(core: usize) {
     for (slot, thread) in THREADS.iter().enumerate() {
         let generation = thread.generation.load(Relaxed);

@@ -64,7 +64,7 @@ static JOBS: IrqLock<Jobs> = IrqLock::new(Jobs {
     has_task: [false; _],
     ended: Vec::new(),
 });
-/// Lock attempts of the panic handler; they take a few milliseconds.
+/// How often the panic handler tries to take the lock. All attempts together take a few milliseconds.
 const LOCK_TRIES: usize = 1_000_000;
 /// Wakes the control loop when a job has ended.
 static WAKE: Once<fn()> = Once::new();
@@ -221,7 +221,7 @@ pub fn is_job_running() -> bool {
     tries.take(LOCK_TRIES).flatten().next().unwrap_or(false)
 }
 
-/// Ends the running job without a result, and its worker with it.
+/// Ends the running job without a result, and terminates its worker.
 pub fn fail() -> ! {
     let thread = current();
     let worker = JOBS.with(|jobs| {

@@ -7,9 +7,9 @@ use rayos_base::time::{Duration, Instant};
 /// A thread as policies see it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Runnable {
-    /// Its index in the thread table.
+    /// The thread's index in the thread table.
     pub slot: usize,
-    /// Higher runs first.
+    /// The thread's priority. Higher values run first.
     pub priority: u8,
     /// Whether the thread is pinned to its core.
     pub is_pinned: bool,
@@ -19,7 +19,7 @@ pub struct Runnable {
 
 /// The ready threads of one core, without the running one.
 pub trait SchedulingPolicy {
-    /// Adds a ready thread; false if the queue is full, which the size of the thread table rules out.
+    /// Adds a ready thread. Returns false if the queue is full, which cannot happen since it fits all threads.
     fn add(&mut self, thread: Runnable, now: Instant) -> bool;
 
     /// Removes and returns the thread to run next.
@@ -39,7 +39,7 @@ pub trait SchedulingPolicy {
 
 /// The highest priority runs first; threads of equal priority run round-robin.
 pub struct FixedPriority {
-    /// Sorted; the next thread to run is last.
+    /// The ready threads, sorted so that the next one to run is last.
     threads: Vec<Runnable, THREADS_MAX>,
 }
 

@@ -1,6 +1,6 @@
 //! Runs real-time tasks as threads on this machine's cores.
 //!
-//! The thread of a deleted task becomes an ordinary one, notices that, and ends.
+//! When a task is deleted, its thread becomes an ordinary thread, notices the deletion and exits.
 
 use super::table::{SpawnOptions, prepare, spawn};
 use super::thread_metric;
@@ -147,7 +147,7 @@ fn now() -> Nanos {
     clock::now().as_nanos()
 }
 
-/// After a panic, the slot may be another thread's.
+/// Whether `slot` still holds the task's thread. After a panic, another thread may have reused the slot.
 fn is_thread_of(id: TaskId, slot: usize) -> bool {
     let thread = &THREADS[slot];
     let is_alive = !matches!(

@@ -20,7 +20,7 @@ use rayos_platform::memory::{heap_samples, image, stacks};
 use spin::Once;
 
 struct Core {
-    /// Allocated when sampling first starts.
+    /// The core's sample ring, which is allocated when sampling first starts.
     ring: Once<SampleRing>,
     /// Time of the next sample in nanoseconds; 0 while sampling is off.
     next: AtomicU64,
@@ -38,7 +38,7 @@ static CORES: [Core; CORES_MAX] = [const {
         longest_nanos: AtomicU64::new(0),
     }
 }; CORES_MAX];
-/// Nanoseconds; 0 while sampling is off.
+/// The sampling period in nanoseconds, or 0 while sampling is off.
 static PERIOD: AtomicU64 = AtomicU64::new(0);
 
 /// Runs after the outermost interrupt handler.

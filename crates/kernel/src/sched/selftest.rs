@@ -20,7 +20,7 @@ use rayos_platform::limits::{STACK_BYTES, THREAD_NAME_MAX};
 
 const NO_FAILURE: u64 = u64::MAX;
 const PLAYERS_MAX: usize = 16;
-/// A wake-up is considered lost after this many checks without progress: 5 s, not counting pauses of the whole machine.
+/// A wake-up counts as lost after this many checks without progress. That is 5 s, excluding machine pauses.
 const STALLED_CHECKS_MAX: u32 = 2_500;
 const CHECK_INTERVAL: Duration = Duration::from_millis(2);
 

@@ -1,6 +1,6 @@
 //! Counting semaphores, and bounded mailboxes made of them.
 //!
-//! They have no owner, so there is no priority inheritance.
+//! Semaphores have no owner, so there is no priority inheritance.
 
 use super::table::{THREADS, ThreadId, current};
 use super::threads::{park, unpark};
@@ -75,7 +75,7 @@ impl Semaphore {
     }
 }
 
-/// Senders wait while it is full, receivers while it is empty.
+/// A bounded message queue. Senders wait while it is full, and receivers wait while it is empty.
 pub struct Mailbox<T, const N: usize> {
     messages: IrqLock<Queue<T, N>>,
     free: Semaphore,

@@ -65,14 +65,14 @@ pub(super) struct Thread {
     pub priority: AtomicU8,
     pub is_pinned: AtomicBool,
     pub core: AtomicUsize,
-    /// The isolated core that it was pinned to; 0 if there is none.
+    /// The isolated core that the thread was pinned to, or 0 if there is none.
     pub evicted_from: AtomicUsize,
-    /// Its index among the real-time tasks of its core plus 1; 0 for an ordinary thread.
+    /// The thread's index among its core's real-time tasks plus one, or 0 for an ordinary thread.
     task: AtomicU8,
-    /// Woken while it was not waiting, so its next wait ends at once.
+    /// Whether the thread was woken while it was not waiting. If so, its next wait ends immediately.
     pub is_notified: AtomicBool,
     pub run_nanos: AtomicU64,
-    /// When it became ready; 0 while it is not.
+    /// When the thread became ready, or 0 while it is not ready.
     pub ready_since: AtomicU64,
     /// Total time spent waiting in a run queue.
     pub waited_nanos: AtomicU64,
@@ -261,7 +261,7 @@ pub fn current_name() -> Option<Text<THREAD_NAME_MAX>> {
 /// A thread's core and saved stack, for panic reports.
 pub struct ThreadLocation {
     pub core: usize,
-    /// Its saved stack pointer, unless it is running.
+    /// The thread's saved stack pointer, or `None` if the thread is running.
     pub saved_stack: Option<u64>,
 }
 
@@ -286,11 +286,11 @@ pub enum SpawnError {
 pub struct SpawnOptions<'a> {
     pub name: &'a str,
     pub priority: u8,
-    /// The core to pin it to.
+    /// The core to pin the thread to.
     pub pinned_to: Option<usize>,
     pub entry: fn(usize),
     pub argument: usize,
-    /// Usually `STACK_BYTES`.
+    /// The size of the thread's stack, which is usually `STACK_BYTES`.
     pub stack_bytes: usize,
 }
 
@@ -308,7 +308,7 @@ pub(super) fn prepare(
     let thread = &THREADS[slot];
     let old_stack = thread.info.with(|label| label.stack);
     let stack = match old_stack {
-        // A smaller stack is leaked. There are two sizes, so that happens at most once per slot.
+        // Reuse the slot's stack if it is large enough, or else leak it. With two sizes, a slot leaks at most once.
         Some(stack) if stack.bytes() >= options.stack_bytes as u64 => {
             memory::rename_stack(stack, options.name);
             stack
@@ -337,8 +337,7 @@ pub(super) fn prepare(
     thread.context.prepare(stack.top(), run, slot);
     let core = options.pinned_to.unwrap_or_else(core_local::index);
     thread.core.store(core, Release);
-    // Under the lock, so that a late wake-up of the slot's previous thread is recognised by its
-    // generation.
+    // Hold the core's lock, so that a late wake-up of the slot's previous thread is recognised by its generation.
     CORES[core]
         .queue
         .with(|_| thread.set_state(ThreadState::Parked));

@@ -37,7 +37,7 @@ const fn test(priorities: &'static [u8], body: fn(usize)) -> Test {
     }
 }
 
-/// In the order of `THREAD_METRIC`.
+/// The tests, in the order of `THREAD_METRIC`.
 static TESTS: [Test; rayos_realtime::THREAD_METRIC.len()] = [
     test(&[0], basic),
     test(&[0; 5], |index| repeat(index, yield_now)),
@@ -67,7 +67,7 @@ static SEMAPHORE: Semaphore = Semaphore::new(0);
 static ENDED: Semaphore = Semaphore::new(0);
 static RESULT: Mailbox<Result<u64, &str>, 1> = Mailbox::new();
 
-/// Only the worker for long jobs calls it, so tests do not overlap.
+/// Runs one test. Only the worker for long jobs calls this, so tests never overlap.
 pub fn run(test: usize, span: Duration) -> Result<u64, &'static str> {
     let core = isolation::last_shared_core();
     let vector = interrupts::allocate("thread-metric", None, core, TESTS[test].handler, 0);

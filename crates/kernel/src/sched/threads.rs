@@ -30,14 +30,14 @@ pub const PRIORITY_WATCHDOG: u8 = 31;
 /// The scheduler state of one core.
 pub(super) struct RunQueue {
     pub(super) policy: CorePolicy,
-    /// Sorted by deadline; the earliest is last.
+    /// The sleeping threads, sorted so that the earliest deadline is last.
     sleepers: Vec<(Instant, usize), THREADS_MAX>,
     defers_devices: bool,
 }
 
 pub(super) struct Core {
     pub(super) queue: IrqLock<RunQueue>,
-    /// The slot of its idle thread plus 1; 0 if there is none yet.
+    /// The slot of the core's idle thread plus one, or 0 if there is no idle thread yet.
     idle: AtomicUsize,
     switches: AtomicU64,
     idle_nanos: AtomicU64,
@@ -46,7 +46,7 @@ pub(super) struct Core {
 }
 
 impl Core {
-    /// The slot of its idle thread.
+    /// Returns the slot of the core's idle thread.
     fn idle(&self) -> Option<usize> {
         self.idle.load(Relaxed).checked_sub(1)
     }
@@ -253,7 +253,7 @@ enum Woken {
     Moved(usize),
 }
 
-/// Wakes a thread on any core; never lost.
+/// Wakes a thread on any core. The wake-up is never lost.
 pub fn unpark(id: ThreadId) {
     let thread = &THREADS[id.slot];
     interrupts::without_interrupts(|| {
@@ -277,7 +277,7 @@ pub fn unpark(id: ThreadId) {
     });
 }
 
-/// Called under the lock of `core`.
+/// Wakes a thread. The caller must hold the lock of `core`.
 fn wake_locked(queue: &mut RunQueue, id: ThreadId, core: usize) -> Woken {
     let thread = &THREADS[id.slot];
     if thread.generation.load(Relaxed) != id.generation {

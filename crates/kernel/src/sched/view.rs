@@ -19,14 +19,14 @@ pub struct ThreadView {
     pub name: Text<THREAD_NAME_MAX>,
     /// `running`, `ready`, `sleeping`, `parked`; `waiting` for a real-time task.
     pub state: &'static str,
-    /// Higher runs first.
+    /// The thread's priority. Higher values run first.
     pub priority: u8,
     pub core: usize,
     /// Whether the thread is pinned to its core.
     pub is_pinned: bool,
     pub run_time: Duration,
     pub switches: u64,
-    /// Time in which it was ready and all cores that may run it were busy.
+    /// The time for which the thread was ready while all the cores that may run it were busy.
     pub waited: Duration,
     pub longest_wait: Duration,
     pub stack_bytes: u64,

@@ -45,7 +45,7 @@ pub struct Security {
     /// Measured boot state last recorded in the audit trail.
     audited: subsystem::AuditedBootState,
     secrets: SecretFacts,
-    /// Saved on the disk for the random number generator.
+    /// A seed that is saved on disk for the next boot's random number generator.
     next_boot_seed: Option<Digest>,
     pause_cursor: PauseCursor,
 }

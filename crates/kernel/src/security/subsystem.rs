@@ -34,7 +34,7 @@ use rayos_tpm::client::TpmError;
 
 /// Time that a simulated core takes to hash a byte.
 const HASH_NANOS: u64 = 5;
-/// Consoles whose lines are all recorded: those accessible to the owner of a virtual machine.
+/// The consoles whose lines are all audited. The owner of the virtual machine has access to them.
 const AUDITED: [Option<Subject>; 2] = [Subject::console(2), Subject::console(3)];
 const SAVED_SEED: &str = "random seed";
 
@@ -252,7 +252,7 @@ impl Subsystem for Security {
         saved.put(SAVED_SEED, self.next_boot_seed.iter());
     }
 
-    /// The saved seed is replaced at once, so that the next boot gets another one even after a crash.
+    /// Restores the saved seed and replaces it at once, so that the next boot gets a new one even after a crash.
     fn restore(&mut self, cx: &mut KernelContext, saved: &SavedSettings) {
         saved.restore(SAVED_SEED, cx, |cx, seed| {
             cx.rng.reseed(SeedSource::Disk, &seed);

@@ -142,7 +142,7 @@ impl Security {
         Ok(())
     }
 
-    /// Measures code that becomes a part of the kernel, once. If that fails, the code must not run.
+    /// Measures code before it first becomes part of the kernel. If this fails, the code must not run.
     pub fn measure_program(&mut self, now: Instant, code: &Digest) -> Result<(), &'static str> {
         if self.programs.contains(code) {
             return Ok(());

@@ -45,7 +45,7 @@ pub struct RawDiskRunner {
 }
 
 struct Slot {
-    /// `None` while in use by a disk.
+    /// The slot's buffer, or `None` while a disk is using it.
     buffer: Option<Buffer>,
     /// The disk's name and the caller of the command in flight.
     running: Option<(&'static str, Sender<RawDiskResult>)>,

@@ -83,7 +83,8 @@ impl Subsystem for Storage {
         self.volumes.flush();
     }
 
-    /// Also waits for a disk being prepared, so that commands typed before then are persisted.
+    /// Whether storage is ready for power-off. A disk that is still being prepared is awaited too, so that the commands
+    /// typed in the meantime are persisted.
     fn is_quiesced(&self, _: &KernelContext) -> bool {
         !self.is_preparing() && self.volumes.is_durable() && self.files.is_quiesced()
     }

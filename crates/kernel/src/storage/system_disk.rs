@@ -1,7 +1,7 @@
 //! The system disk, and the subsystems' write-ahead logs on it.
 //!
-//! It is opened when it is found, and closed when it is unplugged or reformatted. `pool` uses the other formatted
-//! disks. If there was no memory for the logs, opening is retried later.
+//! The system disk is opened when it is found, and closed when it is unplugged or reformatted. `pool` uses the other
+//! formatted disks. If there was no memory for the logs, opening is retried later.
 //!
 //! A subsystem that declares a log in its registry entry calls `step` and appends to it. Records appended during a tick
 //! are submitted at the end of that tick.
@@ -174,7 +174,7 @@ impl SystemDisk {
         logs.accept_loss(name).map_err(accept_loss_message)
     }
 
-    /// Includes logs that are being closed, which still receive completions.
+    /// Returns the logs even while they are being closed, because they still receive completions.
     pub const fn any_logs_mut(&mut self) -> Option<&mut SubsystemLogs> {
         match self {
             Self::InUse { logs, .. } | Self::Closing(logs) => Some(logs),
@@ -242,7 +242,7 @@ pub const fn accept_loss_message(error: LogError) -> &'static str {
 impl SubsystemLogs {
     pub const NO_DISK: &str = "nothing is stored: no disk is in use; see storage format";
 
-    /// `identity` is random, and used for logs that do not exist yet.
+    /// Opens the logs. `identity` is a random number that is assigned to logs that do not exist yet.
     #[inline(never)]
     pub fn open(
         layout: &DiskLayout,
@@ -270,7 +270,7 @@ impl SubsystemLogs {
         Ok(Self { entries })
     }
 
-    /// Panics if no subsystem declared this log.
+    /// Returns the log in `area`. Panics if no subsystem has declared it.
     pub fn get(&self, area: &LogArea) -> &Log {
         let found = self.entries.iter().find(|entries| entries.area == area);
         found.map_or_else(|| absent(area), |entries| &entries.log)
@@ -538,7 +538,7 @@ mod tests {
         let mut rig = Rig::new(&[SECTORS]);
         assert_eq!(open_and_append(NEW, &mut rig), Ok(0));
         assert_eq!(open_and_append(NEW, &mut rig), Ok(1));
-        // Another release that puts a longer log in this area must not overwrite it.
+        // A release that puts a longer log in this area must not overwrite the existing log.
         const LONGER: &LogArea = &LogArea::small("longer", LogArea::FREE_FIRST, 4);
         assert_eq!(
             open_and_append(LONGER, &mut rig),

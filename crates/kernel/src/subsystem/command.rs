@@ -140,7 +140,7 @@ pub enum ArgumentKind {
         min: u64,
         max: u64,
     },
-    /// `1` or `tenant-1`; `min` is 0 if the kernel's tenant is allowed.
+    /// A tenant, written as `1` or `tenant-1`. `min` is 0 if the kernel's tenant is allowed.
     Tenant {
         min: usize,
     },
@@ -239,7 +239,7 @@ impl Command {
         }
     }
 
-    /// The first action, if its keywords may follow the name of the command: `log warn`.
+    /// Returns the first action if its keywords may directly follow the command's name, as in `log warn`.
     fn default_for(&'static self, words: &[&str]) -> Option<&'static Action> {
         let action = self.actions.first().filter(|_| self.has_default)?;
         let ArgumentKind::Keyword(known) = action.arguments.first()?.kind else {

@@ -1,7 +1,7 @@
 //! The kernel context: access to the machine and to other subsystems.
 //!
-//! Invariant: a running subsystem is taken out of its slot, so that it can borrow the whole context. Looking it up
-//! meanwhile panics; the registry order prevents that.
+//! Invariant: a running subsystem is taken out of its slot, so that it can borrow the whole context. Looking up a
+//! running subsystem would panic, but the registry order prevents such lookups.
 
 use super::jobs::Jobs;
 use super::machine::{Machine, MachineSnapshot};
@@ -84,7 +84,7 @@ pub struct KernelContext {
 
 struct Slot {
     type_id: TypeId,
-    /// `None` while the subsystem is running.
+    /// The subsystem, or `None` while it is running.
     subsystem: Option<Box<dyn Subsystem>>,
 }
 

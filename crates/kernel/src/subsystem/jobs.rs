@@ -66,7 +66,7 @@ impl Jobs {
 }
 
 impl KernelContext {
-    /// Starts a job, which owns its inputs. If the job fails, the only effect is that the receiver is cancelled.
+    /// Starts a job, which owns its inputs. A failure of the job has no effect other than cancelling the receiver.
     #[track_caller]
     pub fn start_job<T: Send + 'static>(
         &mut self,

@@ -167,7 +167,7 @@ impl Disks for Box<dyn Machine> {
 /// State that needs mutable access to read, captured when a command starts.
 #[derive(Default)]
 pub struct MachineSnapshot {
-    /// By console index; `None` if unplugged.
+    /// The statistics of each console by index, or `None` for an unplugged console.
     pub consoles: Vec<Option<ConsoleView>>,
     pub disks: Vec<DiskSummary>,
     pub display: Option<DisplayView>,

@@ -173,11 +173,11 @@ pub trait Subsystem: Any {
         None
     }
 
-    /// The caller for commands entered on that console.
+    /// Returns the caller for commands entered on the given console.
     fn caller(&self, _index: usize) -> Caller {
         Caller::read_only(Subject::Anonymous)
     }
 
-    /// Called when the session on that console has ended.
+    /// Called when the session on the given console has ended.
     fn on_session_ended(&mut self, _index: usize) {}
 }

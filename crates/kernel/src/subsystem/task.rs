@@ -77,7 +77,7 @@ pub enum TaskPurpose {
 pub struct Task {
     pub purpose: TaskPurpose,
     timeout: Duration,
-    /// Set on the first poll.
+    /// When the task times out. This is set on the first poll.
     deadline: Option<Instant>,
     pause_cursor: PauseCursor,
     shared: Rc<Shared>,
@@ -103,7 +103,7 @@ impl Wake for WakeFlag {
 }
 
 impl CommandOutcome {
-    /// Continues as a task. The timeout excludes waiting in `TaskContext::until`.
+    /// Continues as a task. The timeout excludes waiting in `TaskContext::wait_until`.
     pub fn wait<W>(timeout: Duration, work: W) -> Self
     where
         W: AsyncFnOnce(TaskContext) -> Result<(), Failure> + 'static,
@@ -234,7 +234,7 @@ impl TaskContext {
         .await
     }
 
-    /// Repeats `attempt` every `interval` until it succeeds; from `deadline` on, returns its error.
+    /// Repeats `attempt` every `interval` until it succeeds. Once `deadline` has passed, returns the attempt's error.
     pub async fn retry<T, E>(
         &mut self,
         interval: Duration,
@@ -277,7 +277,7 @@ impl KernelContext {
     }
 }
 
-/// Owns the kernel context, and lends it to a task while that is polled.
+/// Owns the kernel context, and lends it to a task while the task is being polled.
 pub struct ContextOwner(Option<Box<KernelContext>>);
 
 impl ContextOwner {

@@ -1,6 +1,6 @@
 //! Selects the subsystems that a tick visits.
 //!
-//! A full round visits all of them; a short tick visits only those with work.
+//! A full round visits all subsystems. A short tick visits only the subsystems that have work.
 //!
 //! Invariant: all subsystems see the changes of a tick within `ROUND_INTERVAL`, so an idle one may be late but misses
 //! nothing. When ticks are frequent, idle subsystems are swept one at a time, because a full round would delay the next
@@ -9,9 +9,9 @@
 use rayos_base::time::{Duration, Instant};
 
 const ROUND_INTERVAL: Duration = Duration::from_millis(20);
-/// The interval between two visits of a sweep, which must finish within half of `ROUND_INTERVAL`.
+/// The interval between two visits of a sweep. The whole sweep must finish within half of `ROUND_INTERVAL`.
 const SWEEP_STEP: Duration = Duration::from_micros(100);
-/// Bounds the wait if the clock does not advance, as in the simulator.
+/// The most short ticks between rounds. It bounds the wait if the clock does not advance, as in the simulator.
 const SHORT_TICKS_MAX: u32 = 512;
 
 /// The awake subsystems, as bit sets indexed by registry position.

@@ -1,6 +1,6 @@
 //! `device report`: a text report of working and unsupported hardware.
 //!
-//! It is meant to be published, so it has no serial numbers, network addresses or settings.
+//! The report is meant to be published, so it has no serial numbers, network addresses or settings.
 
 use crate::storage::commands::files::write_whole;
 use crate::subsystem::*;

@@ -123,7 +123,7 @@ fn jobs(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
     }))
 }
 
-/// Not inlined, so that profiles name it.
+/// Computes many hashes. It is not inlined, so that it appears by name in profiles.
 #[inline(never)]
 fn hash_often() -> Digest {
     (0..JOB_ROUNDS).fold(Digest::default(), |digest, _| sha256(&[&digest]))

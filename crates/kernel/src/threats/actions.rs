@@ -21,12 +21,13 @@ use rayos_base::token_bucket::TokenBucket;
 use rayos_peer::PeerState;
 use rayos_socket::address::network_of;
 
-/// Responses to addresses expire, because addresses are reassigned and mistakes must not last.
+/// How long a response to an address lasts. It expires because addresses are reassigned and mistakes happen.
 const ACTION_TTL: Duration = Duration::from_secs(600);
 /// Grace period in which a shutdown can be undone.
 const SHUTDOWN_AFTER: Duration = Duration::from_secs(10);
 const OPERATOR_TTL: Duration = Duration::from_secs(7 * 86_400);
-/// New connections per second for an address, or percent of a core for a container; halved on each repeat.
+/// The initial throttle, which is halved on each repeat. It is in new connections per second for an address, and in
+/// percent of a core for a container.
 const THROTTLE_INITIAL: u64 = 20;
 const THROTTLE_MIN: u64 = 2;
 const OPERATOR_ADDRESS: &str =
@@ -83,7 +84,7 @@ pub struct ThreatAction {
     pub number: u64,
     pub response: ThreatResponse,
     pub suspect: Suspect,
-    /// `None` if the action lasts until it is undone.
+    /// When the action expires, or `None` if it lasts until it is undone.
     pub until: Option<Instant>,
     /// The rate limit, for a throttle.
     pub rate: u64,

@@ -47,7 +47,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 
 /// Within this window, repeats of a sign for one suspect form a single event.
 const DEDUPLICATION_WINDOW: Duration = Duration::from_secs(60);
-/// Forged scans could fill the audit trail: after a burst, only one is reported per this many seconds.
+/// After a burst, only one scan is reported per this many seconds, so forged scans cannot fill the audit trail.
 const SCAN_SECONDS: u64 = 30;
 const SCANS_BURST: u64 = 8;
 
@@ -71,14 +71,14 @@ pub struct ThreatEvent {
     pub number: u64,
     /// When the evidence was complete, or the command was given.
     pub at: Instant,
-    /// `None` for a manual response.
+    /// The sign of attack that was detected, or `None` for a manual response.
     pub sign: Option<Sign>,
     pub suspect: Suspect,
     pub amount: u64,
     pub response: ThreatResponse,
     /// Why the sign's usual response was not applied.
     pub withheld: Option<&'static str>,
-    /// From `at` until the response was in force and audited.
+    /// The time from `at` until the response was in force and audited.
     pub latency: Duration,
 }
 
@@ -98,7 +98,7 @@ pub struct Threats {
     sampled_at: Instant,
     handshakes: (u64, u64),
     is_audit_broken: bool,
-    /// Ordered by last login, oldest first.
+    /// The operators' addresses, ordered by last login with the oldest first.
     operators: Vec<Operator>,
     events: VecDeque<ThreatEvent>,
     actions: Vec<ThreatAction>,

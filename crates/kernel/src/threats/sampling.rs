@@ -1,7 +1,7 @@
 //! Compares other subsystems' counters with their baselines, once a second.
 //!
-//! The level is a moving average of about 8 samples, and the baseline is its peak. The excess over twice the baseline
-//! plus a floor is accumulated, and any shortfall is subtracted (Page's CUSUM).
+//! The level is a moving average of about 8 samples, and the baseline is the level's peak. The threshold is twice the
+//! baseline plus a floor. A running sum adds any excess over the threshold and subtracts any shortfall (Page's CUSUM).
 //!
 //! Invariant: after the learning period, the baseline rises slowly and only while there is no excess, so an attacker
 //! cannot raise it quickly.
@@ -32,7 +32,7 @@ pub struct ThreatWatch {
     pub sign: Sign,
     pub suspect: Suspect,
     pub baseline: Baseline,
-    /// A different program under the same name gets a new baseline.
+    /// The digest of the workload's program. A different program under the same name gets a new baseline.
     program: Digest,
     /// The counter at the last sample.
     total: u64,

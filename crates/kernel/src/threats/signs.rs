@@ -82,9 +82,9 @@ const fn baseline(floor: u64, budget: u64, learning_seconds: u32) -> DetectionMe
     })
 }
 
-/// Seconds after a workload first runs in which its baseline is learned without alarms.
+/// How long, from a workload's first run, its baseline is learned without raising alarms.
 const LEARNING_SECONDS: u32 = 300;
-/// Clients that hold fewer connections are ignored.
+/// A client that holds fewer connections than this is never suspected of hoarding.
 pub const HOARDING_CONNECTIONS_MIN: u64 = 256;
 
 macro_rules! signs {
@@ -165,7 +165,7 @@ pub struct Tolerance {
 
 #[derive(Clone, Copy)]
 pub enum ThreatAttempt {
-    /// Counts unless it repeats a recent attempt.
+    /// An attempt that is counted unless it repeats a recent one.
     Distinct(u32),
     Times(u16),
 }
@@ -177,7 +177,7 @@ struct Tally {
     /// When the count next drops.
     decays_at: Instant,
     decay_interval: Duration,
-    /// The latest first.
+    /// The fingerprints of recent attempts, newest first.
     attempts: [Option<u32>; RECENT_ATTEMPTS],
 }
 

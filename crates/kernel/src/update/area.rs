@@ -1,8 +1,8 @@
 //! The two slots for kernels on an installed disk, and its boot state.
 //!
-//! The loader reads this sector too (`xtask/src/image/slots.rs`). It starts a trial once, and marks it as failed if it
-//! finds it already started, so only a kernel that confirms itself is loaded a second time.
-//! Invariant: the slot of `good` is never written.
+//! The loader reads this sector too (`xtask/src/image/slots.rs`). It starts each trial only once, and marks a trial
+//! that has already been started as failed. A new kernel is therefore loaded a second time only if it has confirmed
+//! itself. Invariant: the slot of `good` is never written.
 
 use super::UpdatePackage;
 use crate::storage::Storage;
@@ -56,7 +56,7 @@ impl UpdateArea {
         self.flush(cx).await
     }
 
-    /// At most `DISK_ERRAND_BYTES`; the last sector is padded.
+    /// Writes at most `DISK_ERRAND_BYTES`, padding the last sector.
     pub async fn write(
         self,
         cx: &mut TaskContext,
@@ -107,7 +107,7 @@ impl UpdateArea {
 pub enum UpdateTrial {
     #[default]
     None,
-    /// To be tried at the next boot.
+    /// The new kernel will be tried at the next boot.
     Pending,
     Started,
     Failed,

@@ -54,7 +54,7 @@ counters! {
 pub struct Updates {
     is_trial_checked: bool,
     trial_task: Option<Receiver<Result<(), Failure>>>,
-    /// Lives as long as the command that writes an update.
+    /// A reference that stays alive for as long as a command is writing an update.
     installing: Weak<()>,
     counters: Counters,
 }

@@ -6,7 +6,7 @@ pub const NAME_BYTES_MAX: usize = 32;
 
 pub type Name = Text<NAME_BYTES_MAX>;
 
-/// Letters, digits, - and _.
+/// Parses a name, which may contain letters, digits, `-` and `_`.
 pub fn parse(name: &str) -> Option<Name> {
     let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
     let fits = !name.is_empty() && name.len() <= NAME_BYTES_MAX && name.bytes().all(is_valid);

@@ -88,7 +88,7 @@ pub(crate) fn delete_objects(
     Ok(xml)
 }
 
-/// Both versions of ListObjects.
+/// Handles both versions of the ListObjects request.
 pub(crate) fn list_objects(request: &S3Request, catalog: &Catalog) -> ObjectStoreResult<XmlWriter> {
     request.name.check_bucket(catalog)?;
     let token = unescape(request.parameter("continuation-token")).unwrap_or_default();

@@ -210,7 +210,7 @@ impl S3Exchange {
         sent.await?.then_some(()).ok_or(TIMEOUT)
     }
 
-    /// Sends the head, and the start of a body of that length.
+    /// Sends the response head, which announces the body's full length, and the start of the body.
     pub(crate) async fn respond(
         &mut self,
         status: u16,

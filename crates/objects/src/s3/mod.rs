@@ -30,8 +30,8 @@ const UNSUPPORTED: S3Error = S3Error(
     "RayOS does not have this feature of S3",
 );
 
-/// Known query parameters. Any other selects an unsupported feature, and must not be mistaken for a plain PUT or
-/// DELETE.
+/// Known query parameters. A request with any other parameter asks for an unsupported feature, and must not be mistaken
+/// for a plain PUT or DELETE.
 const PARAMETERS: &str = "continuation-token delete delimiter encoding-type fetch-owner key-marker list-type location marker max-keys max-parts max-uploads part-number-marker partNumber prefix start-after upload-id-marker uploadId uploads x-id";
 /// Headers that request guarantees, and so must not be silently ignored.
 const UNSUPPORTED_HEADERS: [&str; 3] = [

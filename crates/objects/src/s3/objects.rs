@@ -21,7 +21,7 @@ const PUT_BYTES_MAX: u64 = 5 << 30;
 type Publish =
     fn(&ObjectNode, &S3Request, &mut CatalogEdit<'_>, &ObjectRecord) -> ObjectStoreResult<()>;
 
-/// `prefix` precedes `if-match` and `if-none-match` in the header names.
+/// Checks the `if-match` and `if-none-match` headers, with `prefix` prepended to their names.
 fn check_conditions(
     request: &S3Request,
     prefix: &str,
@@ -64,7 +64,7 @@ fn source(request: &S3Request) -> ObjectStoreResult<ObjectName> {
     ))
 }
 
-/// The copy shares the data of its source.
+/// Copies an object. The copy shares its data with the source.
 pub(crate) fn copy(
     node: &ObjectNode,
     request: &S3Request,
@@ -84,7 +84,7 @@ pub(crate) fn copy(
     put(node, request, edit, &object).map(|()| xml)
 }
 
-/// A header that is not one range of bytes is ignored (RFC 9110, 14.2).
+/// Parses a `Range` header. Anything but a single range of bytes is ignored (RFC 9110, 14.2).
 fn range(header: Option<&str>, size: u64) -> S3Result<Option<Range<u64>>> {
     let parse = || match header?.strip_prefix("bytes=")?.split_once('-')? {
         ("", count) => Some(size.saturating_sub(count.parse().ok()?)..size),

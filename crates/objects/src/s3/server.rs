@@ -35,7 +35,7 @@ pub(crate) struct S3Socket {
     pub is_stalled: bool,
     /// The key of the first valid signature on this connection.
     pub access_key: Option<String>,
-    /// The connection counts towards the quota of that key.
+    /// Whether the connection counts towards the quota of `access_key`.
     pub is_admitted: bool,
 }
 

@@ -78,7 +78,7 @@ impl<'a> SigV4<'a> {
     }
 
     pub fn check(&self, request: &S3Request, secret: &str) -> S3Result {
-        // Otherwise the holder of a presigned PUT could add x-amz-copy-source.
+        // These headers must be signed. Otherwise the holder of a presigned PUT could add x-amz-copy-source.
         let mut essential = request
             .headers
             .keys()

@@ -99,7 +99,7 @@ pub(crate) fn complete(
         format!("{}-{}", Hex(&md5.finalize()), parts.len()),
         node.state().wall_secs,
     );
-    // The records of its parts are collected as garbage.
+    // The garbage collector removes the records of the upload's parts.
     edit.remove(&upload);
     let mut xml = result_xml("CompleteMultipartUploadResult", request);
     xml.object(&object);

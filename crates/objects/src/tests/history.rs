@@ -20,7 +20,7 @@ impl History {
         self.clock
     }
 
-    /// A register is 0 at first.
+    /// Returns the groups of a register. Every register starts with the value 0.
     fn register(&mut self, register: u64) -> &mut BTreeMap<u64, (u64, u64)> {
         self.groups
             .entry(register)

@@ -25,7 +25,7 @@ struct User {
     history: Rc<RefCell<History>>,
 }
 
-/// `u64::MAX` unless all of the bytes repeat one value.
+/// Returns the value that `bytes` repeats throughout, or `u64::MAX` if there is no such value.
 fn value_of(bytes: &[u8]) -> u64 {
     let is_whole = bytes[8..] == bytes[..bytes.len() - 8];
     if is_whole {
@@ -64,8 +64,8 @@ impl User {
                 &value.to_le_bytes().repeat(BLOCK_BYTES / 4),
             )
             .await?;
-        // A causal write must be visible everywhere before the writer's next operation ends, an eventual one after a
-        // flush.
+        // A causal write must be visible everywhere before the writer's next operation ends. An eventual write must be
+        // visible after a flush.
         match volume.consistency {
             Consistency::Strong => {}
             Consistency::Causal => drop(self.node.volumes().read(volume.id, 300..301).await?),
@@ -250,7 +250,7 @@ impl Run {
         }
     }
 
-    /// Blocks of an earlier owner of the chunk may differ.
+    /// Checks that the replicas agree. Blocks left by an earlier owner of a chunk may differ.
     fn compare_replicas(&self) -> Result<(), String> {
         let map = self.sim.node(0).map();
         let objects = with_prefix(&self.sim.catalog, "o/")
@@ -305,7 +305,7 @@ impl Run {
     }
 }
 
-/// Returns the number of operations that were checked.
+/// Runs one simulation, and returns the number of operations that were checked.
 pub(crate) fn run(seed: u64, bug: Option<Bug>) -> Result<u64, String> {
     // A small address space, so that addresses are reused.
     let mut sim = Simulation::new(seed, 3 + seed as usize % 3, &PlacementMap::new(1, 3, 80));

@@ -37,7 +37,7 @@ pub(crate) struct Host {
     pub engine: Option<ObjectStoreEngine>,
     boots: u64,
     pub disk: u32,
-    /// `None` is a block whose checksum the volume rejects.
+    /// The disk's blocks. `None` stands for a block whose checksum the volume rejects.
     pub blocks: BTreeMap<u64, Option<Vec<u8>>>,
     /// The disk contents that survive a power cut under `AnswersBeforeDurable`.
     flushed: BTreeMap<u64, Option<Vec<u8>>>,

@@ -17,13 +17,13 @@ use rayos_base::prng::Prng;
 const ENTRY_BYTES: usize = 128;
 /// The entry count in tables that RayOS writes; other tools expect 128.
 const ENTRIES: usize = 128;
-/// Sectors of those entries.
+/// The number of sectors that `ENTRIES` entries occupy.
 pub(crate) const ENTRY_SECTORS: u64 = (ENTRIES * ENTRY_BYTES / SECTOR_BYTES) as u64;
 /// Sectors before the first usable one: protective MBR, header and entries.
 pub(crate) const PRIMARY_SECTORS: u64 = 2 + ENTRY_SECTORS;
 /// Sectors after the last usable one: backup entries and header.
 pub(crate) const BACKUP_SECTORS: u64 = 1 + ENTRY_SECTORS;
-/// Bytes of a name in UTF-8; 36 UTF-16 units on the disk.
+/// Maximum length of a partition name in UTF-8 bytes. On the disk, a name has 36 UTF-16 units.
 const NAME_BYTES: usize = 72;
 
 pub(crate) const SIGNATURE: &[u8; 8] = b"EFI PART";
@@ -31,7 +31,7 @@ pub(crate) const REVISION: u32 = 0x0001_0000;
 /// The bytes that the header checksum covers.
 pub(crate) const HEADER_BYTES: usize = 92;
 pub(crate) const CRC_AT: usize = 16;
-/// Sanity limits; tables smaller than usual are allowed.
+/// Sanity limits for the entry array. A table may be smaller than usual.
 const ENTRIES_MAX: u32 = 1024;
 const ENTRY_BYTES_MAX: u32 = 1024;
 
@@ -51,7 +51,7 @@ pub struct GptPartition {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PartitionTable {
     pub disk: Guid,
-    /// At most `PARTITIONS_MAX`. On the heap, because it is short-lived and too large for the stack.
+    /// Up to `PARTITIONS_MAX` partitions. The list is short-lived and too large for the stack, so it is on the heap.
     pub partitions: Vec<GptPartition>,
 }
 
@@ -115,7 +115,7 @@ impl PartitionTable {
     }
 }
 
-/// `None` for an entry that is not used.
+/// Parses a partition entry. Returns `None` if the entry is unused.
 fn parse_entry(bytes: &[u8], header: &GptHeader) -> Result<Option<GptPartition>, GptError> {
     let kind = Guid::read(bytes, 0);
     if kind == Guid::ZERO {

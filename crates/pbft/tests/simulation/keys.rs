@@ -72,7 +72,7 @@ impl MemberKeys for Keys {
         self.of(self.me, statement)
     }
 
-    /// The network changes no bytes, so it is enough to name the sender.
+    /// The simulated network never alters bytes, so the tag only has to name the sender.
     fn tag(&self, from: Signer, _: Signer, _: &[u8]) -> MacTag {
         match self.ring.bug {
             Some(Bug::SendersAreNotChecked | Bug::NothingIsChecked) => MacTag::default(),

@@ -93,7 +93,7 @@ fn too_many_byzantine_members_fail_the_checks() {
         let found = (0..50).find_map(|seed| {
             let mut prng = Prng::new(seed);
             let plan = Plan {
-                // The first leader is one of them.
+                // The first leader is one of the Byzantine members.
                 byzantine: (1 << byzantine) - 1,
                 lies: vec![ByzantineFault::Equivocate],
                 crashes: 0,
@@ -108,7 +108,7 @@ fn too_many_byzantine_members_fail_the_checks() {
     }
 }
 
-/// In simulated time; for the cost of signatures see `docs/reference/BENCHMARKS.md`.
+/// Measures simulated time. For the cost of signatures, see `docs/reference/BENCHMARKS.md`.
 #[test]
 fn members_decide_within_300_ms() -> Result<(), String> {
     for members in MEMBERS {

@@ -1,6 +1,6 @@
 //! Byte streams between two nodes, for data too large for a message.
 //!
-//! They are made of the transport's messages, so they are authenticated and encrypted.
+//! Streams are carried in the transport's messages, so they are authenticated and encrypted.
 //!
 //! Limits: see below. A stream uses at most half of the queue to its node.
 //! Invariant: the bytes read are a prefix of the bytes written. Callers mark the end themselves.
@@ -21,7 +21,7 @@ const WINDOW: u64 = BULK_WINDOW_BYTES as u64;
 /// Maximum number of buffered out-of-order messages.
 const OUT_OF_ORDER_MAX: usize = 128;
 const ACK_INTERVAL: Duration = Duration::from_millis(250);
-/// Until then, the transport itself retransmits lost messages.
+/// How long a stream waits before it resends data. Until then, the transport retransmits lost messages itself.
 const RESEND_TIMEOUT: Duration = Duration::from_secs(1);
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -48,7 +48,7 @@ pub struct BulkId {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BulkError {
-    /// `BULK_STREAMS_MAX` are open.
+    /// `BULK_STREAMS_MAX` streams are already open.
     #[error("too many transfers are under way; try again")]
     Full,
     /// The other node has closed or refused the stream, or has restarted.
@@ -64,7 +64,7 @@ type MessageSink<'a> = dyn FnMut(u8, &[u8]) -> bool + 'a;
 
 pub struct BulkStreams {
     streams: Vec<BulkStream>,
-    /// Starts at a random value, so that numbers differ across nodes and boots.
+    /// The next stream number. It starts at a random value, so that numbers differ across nodes and boots.
     next_number: u64,
     /// Streams that the other node has and this one does not.
     unknown: Vec<BulkId>,
@@ -81,7 +81,7 @@ impl BulkStreams {
         }
     }
 
-    /// The stream can be written to at once.
+    /// Opens a stream to another node. The stream can be written to immediately.
     pub fn open(
         &mut self,
         now: Instant,
@@ -111,7 +111,7 @@ impl BulkStreams {
         self.streams.iter().any(|it| it.offered_to.is_some())
     }
 
-    /// A stream that another node has opened. It is refused unless it is accepted in that tick.
+    /// Accepts a stream that another node has opened. A stream is refused unless accepted in the tick it arrives.
     pub fn accept(&mut self, service: BulkService) -> Option<BulkId> {
         let mut streams = self.streams.iter_mut();
         let stream = streams.find(|it| it.offered_to == Some(service as u8))?;
@@ -135,12 +135,12 @@ impl BulkStreams {
         found.map_or(0, BulkStream::unacked)
     }
 
-    /// Returns 0 if no data is available, and an error only after the last byte.
+    /// Reads from a stream. Returns 0 if no data is available. Errors are reported only after the last byte.
     pub fn read(&mut self, id: BulkId, into: &mut [u8]) -> Result<usize, BulkError> {
         self.stream(id)?.read(into)
     }
 
-    /// Every stream must be closed, even after an error. Buffered data is still sent.
+    /// Closes a stream. Buffered data is still sent. Every stream must be closed, even after an error.
     pub fn close(&mut self, id: BulkId) {
         if let Ok(stream) = self.stream(id) {
             stream.close();
@@ -192,13 +192,13 @@ impl BulkStreams {
     fn transmit(&mut self, sink: &mut MessageSink<'_>) {
         let finished = self.streams.extract_if(.., |it| it.is_finished());
         for id in finished.map(|it| it.id).chain(self.unknown.drain(..)) {
-            // If this is lost, the peer's next message triggers it again.
+            // If this notice is lost, it is sent again in response to the peer's next message.
             sink(id.node, &BulkHeader::closed(id).to_bytes());
         }
         for stream in &mut self.streams {
             stream.transmit(sink);
         }
-        // Streams to the same node take turns at its queue.
+        // Streams to the same node take turns to use the queue for that node.
         let first = self.streams.len().min(1);
         self.streams.rotate_left(first);
     }
@@ -220,7 +220,7 @@ impl BulkStreams {
 pub enum BulkMessageKind {
     Data,
     Closed,
-    /// Holds the service number.
+    /// Opens a stream to the service with this number.
     Open(u8),
 }
 
@@ -287,17 +287,17 @@ enum State {
 
 pub struct BulkStream {
     pub id: BulkId,
-    /// The service that has yet to accept it.
+    /// The service that has yet to accept this stream.
     pub offered_to: Option<u8>,
     state: State,
     is_closed: bool,
-    /// Starts at offset `acked`.
+    /// The send buffer, which starts at stream offset `acked`.
     outgoing: VecDeque<u8>,
     acked: u64,
     sent: u64,
     /// End of the peer's receive window.
     send_limit: u64,
-    /// Starts at offset `read`.
+    /// The receive buffer, which starts at stream offset `read`.
     incoming: VecDeque<u8>,
     read: u64,
     out_of_order: BTreeMap<u64, Vec<u8>>,

@@ -18,7 +18,7 @@ fn replayed_handshakes_cost_no_key_exchange_and_keep_no_restarted_node_out() {
         let recorded = sim.handshakes.clone();
         let before = sim.nodes[1 - restarted].counters().handshakes;
         sim.restart(restarted);
-        // Several times per round trip, so that replays arrive between all steps of the handshake.
+        // Replay several times per round trip, so that replays arrive between all steps of the handshake.
         for _ in 0..30 {
             for (sender, bytes) in &recorded {
                 for (from, to) in [(ATTACKER, 0), (ATTACKER, 1), (*sender, 1 - sender)] {

@@ -142,7 +142,7 @@ fn set_timer_mode(kind: TimerKind) {
 
 fn measure_timer() -> u64 {
     write(TIMER_DIVIDE, DIVIDE_BY_1);
-    // Periodic, so that it still counts after a pause of the machine.
+    // Use periodic mode, so that the timer is still counting after a pause of the machine.
     write(TIMER_ENTRY, MASKED | PERIODIC_MODE);
     write(TIMER_INITIAL, u32::MAX);
     let ticks = || u64::from(!read(TIMER_CURRENT));
@@ -222,7 +222,7 @@ fn send(target: u32, command: u32) {
         _ => {
             write(COMMAND_HIGH, target << 24);
             write(COMMAND_LOW, command);
-            // Accepted within microseconds; timeouts are counted.
+            // An IPI is normally accepted within microseconds. Timeouts are counted.
             let is_accepted = (0..100_000).any(|_| read(COMMAND_LOW) & DELIVERY_PENDING == 0);
             if !is_accepted {
                 UNDELIVERED.fetch_add(1, Relaxed);
@@ -255,7 +255,7 @@ pub fn send_init(apic_id: u32) {
     send(apic_id, ASSERT | INIT);
 }
 
-/// Starts a core after `send_init` at the page at `address`, below 1 MiB.
+/// Starts a core that has received `send_init`. It runs from the page at `address`, which must be below 1 MiB.
 pub fn send_start(apic_id: u32, address: u64) {
     send(apic_id, ASSERT | START | (address >> 12) as u32 & 0xff);
 }

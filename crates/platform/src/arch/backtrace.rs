@@ -2,7 +2,7 @@
 
 /// A saved frame: the caller's frame pointer and the return address.
 const FRAME_BYTES: u64 = 16;
-/// More frames than fit on the largest stack.
+/// Maximum number of frames to walk. This is more than fit on the largest stack.
 const FRAMES_MAX: usize = 8192;
 
 /// Visits the return addresses, starting at `frame_pointer`.

@@ -61,7 +61,7 @@ pub fn hz() -> u64 {
     RATE.get().map_or(0, |rate| rate.hz)
 }
 
-/// `cpuid`, `hpet`, `pit`, or `assumed` where the machine has none of them.
+/// The calibration source: `cpuid`, `hpet` or `pit`, or `assumed` if the machine has none of these.
 pub fn source() -> &'static str {
     RATE.get().map_or("none", |rate| rate.source)
 }

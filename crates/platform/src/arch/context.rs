@@ -31,7 +31,7 @@ impl ThreadContext {
         }
     }
 
-    /// Makes switches also save the vector registers and flush the TLB; call it on the running context.
+    /// Makes context switches also save the vector registers and flush the TLB. `self` must be the running context.
     pub fn enable_programs(&self) {
         self.runs_programs.store(true, Relaxed);
     }
@@ -131,7 +131,8 @@ pub(super) fn swap(from: &ThreadContext, to: &ThreadContext) {
 ///
 /// # Safety
 ///
-/// `to` was laid out by this function or by `prepare`, no other core resumes it, and interrupts are off.
+/// `to` must have been laid out by this function or by `prepare`, and no other core may resume it. Interrupts must be
+/// off.
 #[unsafe(naked)]
 unsafe extern "C" fn swap_stacks(from_pointer: *mut u64, to: u64, from_state: *mut u8) {
     naked_asm!(
@@ -187,7 +188,7 @@ pub fn continue_on(stack_top: u64, entry: ThreadEntry, argument: usize) -> ! {
 ///
 /// # Safety
 ///
-/// `to` was laid out by `prepare`; the current stack is never used again.
+/// `to` must have been laid out by `prepare`, and the current stack must never be used again.
 #[unsafe(naked)]
 unsafe extern "C" fn jump_to_stack(to: u64) -> ! {
     naked_asm!(

@@ -19,7 +19,7 @@ pub struct CoreLocal {
     pub interrupt_depth: AtomicUsize,
     /// The exception that a self-test expects: vector + 1.
     pub expected_exception: AtomicU64,
-    /// Where that test continues.
+    /// The address at which the self-test resumes after the expected exception.
     pub resume_at: AtomicU64,
     /// The error code of the expected exception.
     pub seen_error: AtomicU64,
@@ -60,7 +60,7 @@ impl CoreLocal {
 
 static CORES: [CoreLocal; CORES_MAX] = [const { CoreLocal::new() }; CORES_MAX];
 
-/// Sets up the data of the running core; must be the first thing it does.
+/// Sets up the running core's data. Each core must call this before it does anything else.
 pub fn install(index: usize) {
     let local = &CORES[index];
     local.index.store(index, Relaxed);

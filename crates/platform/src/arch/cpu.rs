@@ -139,15 +139,15 @@ pub fn features() -> Vec<FeatureView, 16> {
     features
 }
 
-/// `None` if the processor lacks RDRAND, or if it fails.
+/// Reads a seed with RDRAND. Returns `None` if the instruction is unsupported or fails.
 pub fn rdrand() -> Option<Seed> {
-    // CPUID is slow in a virtual machine.
+    // Cache the feature check, because CPUID is slow in a virtual machine.
     static SOURCE: Once<Option<RdRand>> = Once::new();
     let source = (*SOURCE.call_once(RdRand::new))?;
     read_seed(|| source.get_u64())
 }
 
-/// `None` if the processor lacks RDSEED, or if it is exhausted for the moment.
+/// Reads a seed with RDSEED. Returns `None` if the instruction is unsupported or temporarily out of entropy.
 pub fn rdseed() -> Option<Seed> {
     static IS_SUPPORTED: Once<bool> = Once::new();
     let features = || CpuId::new().get_extended_feature_info();

@@ -35,7 +35,7 @@ pub struct CodeRanges {
     pub trap: Range<u64>,
 }
 
-/// Dropping an unfinished fiber first cancels it and runs it to its end.
+/// A program running on its own stack. Dropping an unfinished fiber cancels it and runs it to its end.
 pub struct Fiber {
     control: Arc<FiberControl>,
     _stack: Box<dyn AsMut<[u8]> + Send>,
@@ -60,7 +60,7 @@ pub(super) struct FiberControl {
 pub struct Cancelled;
 
 impl Fiber {
-    /// The stack needs a guard page below it.
+    /// Creates a fiber. Its stack must have a guard page below it.
     pub fn new(
         mut stack: Box<dyn AsMut<[u8]> + Send>,
         text: CodeRanges,
@@ -123,13 +123,13 @@ extern "C" fn run(_: usize) -> ! {
     panic!("a fiber was resumed after its end")
 }
 
-/// `None` if the running thread is not in a fiber.
+/// Calls `f` with the current fiber's state. Returns `None` if the running thread is not in a fiber.
 pub(super) fn with_current<T>(f: impl FnOnce(&FiberControl) -> T) -> Option<T> {
     // SAFETY: only `resume` sets the word, and code that sees it runs only while `resume` holds the fiber.
     unsafe { (core_local::thread_word() as *const FiberControl).as_ref() }.map(f)
 }
 
-/// Ends the slice of the running fiber; returns in its next one.
+/// Ends the running fiber's time slice. The call returns when the fiber's next slice begins.
 pub fn suspend() -> Result<(), Cancelled> {
     let should_continue = with_current(|control| {
         if !control.is_cancelled.load(Relaxed) {
@@ -194,7 +194,7 @@ pub(super) fn handle_breakpoint(frame: &mut TrapFrame) -> bool {
     is_own
 }
 
-/// Returns whether this core had a breakpoint set. Interrupts must be off.
+/// Clears this core's breakpoint, and returns whether one was set. Interrupts must be off.
 pub(super) fn clear_breakpoint() -> bool {
     let was_set = core_local::current().has_breakpoint.swap(false, Relaxed);
     if was_set {

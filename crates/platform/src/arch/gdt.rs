@@ -8,7 +8,7 @@ use x86_64::instructions::tables::load_tss;
 use x86_64::structures::gdt::{Descriptor, GlobalDescriptorTable, SegmentSelector};
 use x86_64::structures::tss::TaskStateSegment;
 
-/// Exceptions with a stack of their own, in case the interrupted one is unusable.
+/// The number of exceptions that have their own stack, in case the interrupted stack is unusable.
 pub const EXCEPTION_STACK_COUNT: usize = 4;
 
 /// The index in the interrupt stack table, counted from 1.
@@ -25,7 +25,7 @@ struct Tables {
     segments: Once<(GlobalDescriptorTable, [SegmentSelector; 3])>,
 }
 
-/// The last entry is for the boot core until its own stacks exist.
+/// The tables of each core. The boot core uses the last entry until its own stacks exist.
 static TABLES: [Once<Tables>; CORES_MAX + 1] = [const { Once::new() }; CORES_MAX + 1];
 
 #[repr(align(16))]

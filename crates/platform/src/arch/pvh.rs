@@ -121,7 +121,7 @@ pvh_start:
 
 /// Names the function that the PVH entry continues in.
 ///
-/// It gets the physical address of the start info and never returns.
+/// The function receives the physical address of the start info and never returns.
 #[macro_export]
 macro_rules! pvh_entry {
     ($start:path) => {

@@ -10,7 +10,7 @@ use x86_64::registers::control::{Cr4, Cr4Flags};
 static REQUESTED: AtomicU64 = AtomicU64::new(0);
 static DONE: [AtomicU64; CORES_MAX] = [const { AtomicU64::new(0) }; CORES_MAX];
 
-/// Waits with interrupts on, so that two callers do not block each other.
+/// Flushes every core's TLB. Waits with interrupts on, so that two callers do not block each other.
 pub fn flush_everywhere() {
     let request = REQUESTED.fetch_add(1, SeqCst) + 1;
     for (_, core) in core_local::online() {

@@ -91,7 +91,7 @@ static NEXT_ID: AtomicU64 = AtomicU64::new(1);
 struct FxsaveArea([u8; 512]);
 
 pub struct SvmVcpu {
-    /// Never reused, unlike the addresses of the pages.
+    /// The vCPU's ID. Unlike the addresses of its pages, an ID is never reused.
     id: u64,
     pages: Buffer,
     /// The core that the vCPU last ran on.
@@ -114,7 +114,7 @@ pub fn unsupported_reason() -> Option<&'static str> {
 }
 
 impl SvmVcpu {
-    /// `pages` is `VCPU_BYTES` long. The nested page tables at `tables` must outlive the vCPU.
+    /// Creates a vCPU. `pages` must be `VCPU_BYTES` long, and the nested page tables at `tables` must outlive the vCPU.
     pub fn new(pages: Buffer, tables: u64) -> Self {
         let mut vectors = Box::new(FxsaveArea([0; 512]));
         vectors.0[..2].copy_from_slice(&0x37f_u16.to_le_bytes());
@@ -135,7 +135,7 @@ impl SvmVcpu {
         processor
     }
 
-    /// The vCPU cannot run afterwards.
+    /// Takes back the vCPU's pages. The vCPU cannot run afterwards.
     pub fn take_buffer(&mut self) -> Buffer {
         core::mem::replace(&mut self.pages, Buffer::new(&mut [], 0))
     }
@@ -293,7 +293,7 @@ impl SvmVcpu {
         self.decode_exit()
     }
 
-    /// Interrupts are off.
+    /// Enters the guest. Interrupts must be off.
     fn enter(&mut self, is_stale: bool) {
         let control = self.page_address(VMCB);
         let core = core_local::index();
@@ -336,7 +336,7 @@ impl SvmVcpu {
         self.state.cr3 = self.get(CR3);
         self.state.efer = self.get(EFER) & !EFER_SVME;
         self.state.pat = self.get(GUEST_PAT);
-        // INT, INT3 and INTO are executed again instead.
+        // INT, INT3 and INTO are executed again instead of being reinjected.
         if matches!(
             self.get(EXIT_INT_INFO) & 0x7ff,
             0x303 | 0x304 | 0x400..=0x4ff

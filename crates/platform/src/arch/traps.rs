@@ -45,7 +45,7 @@ pub struct TrapFrame {
 pub struct TrapHooks {
     /// Whether the missing page at this address can be paged in.
     pub is_paged: fn(u64) -> bool,
-    /// Pages it in, on the stack and with the interrupt flag of the faulting code.
+    /// Pages in the missing page. Runs on the faulting code's stack, and with its interrupt flag.
     pub page_in: extern "C" fn(address: u64, is_write: bool),
     /// An unexpected exception.
     pub exception: fn(&TrapFrame) -> !,

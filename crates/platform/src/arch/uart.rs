@@ -9,7 +9,7 @@ pub type Uart = Uart16550<PioBackend>;
 const COM1: u16 = 0x3f8;
 static IS_TAKEN: AtomicBool = AtomicBool::new(false);
 
-/// Returns COM1 once; the driver checks whether the device exists.
+/// Returns COM1 on the first call, and `None` afterwards. The driver checks whether the device exists.
 pub fn take_com1() -> Option<Uart> {
     if IS_TAKEN.swap(true, AcqRel) {
         return None;

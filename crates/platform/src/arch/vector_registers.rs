@@ -6,7 +6,7 @@ use x86_64::registers::control::{Cr0, Cr0Flags, Cr4, Cr4Flags};
 
 /// Size of the `fxsave64` area.
 const SAVED_BYTES: usize = 512;
-/// All exceptions masked; round to nearest.
+/// The default MXCSR value, which masks all exceptions and rounds to nearest.
 const DEFAULT_MXCSR: u32 = 0x1f80;
 
 /// Enables SSE on the running core; every x86_64 processor has it.
@@ -44,7 +44,7 @@ impl SavedVectors {
 
     /// # Safety
     ///
-    /// `save` was called before.
+    /// `save` must have been called first.
     pub unsafe fn restore(&self) {
         // SAFETY: the caller guarantees that `save` has filled the buffer.
         unsafe { asm!("fxrstor64 [{}]", in(reg) self.0.as_ptr(), options(nostack)) };

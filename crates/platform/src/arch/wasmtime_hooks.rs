@@ -22,7 +22,7 @@ const DIVISION: u64 = 0;
 const INVALID_OPCODE: u64 = 6;
 const PAGE_FAULT: u64 = 14;
 
-/// Forwards a fault outside kernel code to the engine; returns whether it did.
+/// Forwards a fault to the engine if it occurred outside kernel code. Returns whether it was forwarded.
 ///
 /// The handler runs on the program's own stack, because the engine leaves the program by a jump, which is not possible
 /// from an exception stack.

@@ -44,7 +44,7 @@ impl PageProtection {
 /// The bits of an entry that hold its frame.
 pub(super) const FRAME_MASK: u64 = 0x000f_ffff_ffff_f000;
 const WRITE_THROUGH: Flags = Flags::WRITE_THROUGH;
-/// Upper levels permit everything; the last level has the protection.
+/// Entries at the upper levels permit everything. Only the last level restricts access.
 const LINK: Flags = Flags::PRESENT.union(Flags::WRITABLE);
 
 pub struct AddressSpace {

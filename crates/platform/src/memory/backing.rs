@@ -24,7 +24,7 @@ mod metal {
     }
 
     impl Backing {
-        /// Allocates at least `bytes`; the old contents stay unless they are zeroed.
+        /// Allocates at least `bytes`. The memory keeps its old contents unless `is_zeroed` is set.
         pub fn allocate(bytes: usize, is_zeroed: bool) -> Result<Self, MemoryError> {
             let count = (bytes as u64).div_ceil(FRAME_BYTES).max(1);
             let run = with(|memory| memory.frames.allocate_run(count, 0, FramePurpose::Dma));

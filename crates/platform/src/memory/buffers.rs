@@ -16,9 +16,9 @@ pub fn allocate_buffer(bytes: usize) -> Result<Buffer, MemoryError> {
     Ok(Buffer::new(bytes, device_address))
 }
 
-/// Frees a buffer from `allocate_buffer`; a part of one is returned as an error.
+/// Frees a buffer from `allocate_buffer`. If given only part of such a buffer, returns it as the error.
 ///
-/// No device may access it any more.
+/// No device may access the buffer any more.
 #[cfg(not(target_os = "none"))]
 pub fn release_buffer(buffer: Buffer) -> Result<(), Buffer> {
     let is_own = buffer.bytes().as_ptr() as u64 == buffer.device_address();
@@ -37,7 +37,7 @@ pub fn release_buffer(buffer: Buffer) -> Result<(), Buffer> {
 /// Frees a buffer from `allocate_buffer`, or whole pages of one; anything else is returned
 /// as an error.
 ///
-/// No device may access it any more.
+/// No device may access the buffer any more.
 #[cfg(target_os = "none")]
 pub fn release_buffer(buffer: Buffer) -> Result<(), Buffer> {
     use super::layout::{PAGE_BYTES, to_direct};

@@ -9,7 +9,7 @@ use rayos_base::numa::NumaTopology;
 /// Functions that depend on a `heap-debug` mode return `None` if it is off.
 pub struct MemoryControl {
     pub has_surplus: fn() -> bool,
-    /// This and `sweep` wait for other cores, so they run as jobs.
+    /// Shrinks the heap. Like `sweep`, it waits for other cores, so it runs as a job.
     pub shrink_heap: fn(),
     /// Sweeps a batch of compiled programs' pages, starting at a position.
     pub sweep: fn(SweepMode, u64) -> SweepProgress,
@@ -100,11 +100,11 @@ impl HeapError {
 /// A call stack that allocates.
 #[derive(Clone, Copy)]
 pub struct AllocationSite {
-    /// Innermost first, then zeros.
+    /// The stack frames, innermost first and padded with zeros.
     pub frames: HeapCallStack,
     /// Live blocks that were allocated since the last mark.
     pub blocks: u64,
     pub bytes: u64,
-    /// Indexed by `HeapError`.
+    /// The number of errors of each kind, indexed by `HeapError`.
     pub errors: [u32; 4],
 }

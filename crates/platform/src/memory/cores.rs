@@ -16,7 +16,7 @@ pub(super) fn index() -> usize {
     index
 }
 
-/// Must be called before a second core starts.
+/// Sets the function that flushes all TLBs. Must be called before a second core starts.
 pub fn set_flush(flush: fn()) {
     FLUSH.call_once(|| flush);
 }

@@ -15,7 +15,7 @@ const BYTES: u64 = 16 << 10;
 static START: AtomicU64 = AtomicU64::new(0);
 static IS_FREE: AtomicBool = AtomicBool::new(false);
 
-/// Removes the range from the frame allocator, if a free one exists.
+/// Reserves a free range for the crash record, if there is one, by removing it from the frame allocator.
 pub(super) fn reserve(frames: &mut FrameAllocator, ranges: &[MemoryRange], taken: [(u64, u64); 2]) {
     let is_usable = |range: &MemoryRange| range.kind == RangeKind::Usable;
     let is_free = |address: &u64| {

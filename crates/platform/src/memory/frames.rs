@@ -29,7 +29,7 @@ pub enum FramePurpose {
 const PURPOSES: usize = 8;
 const HUGE_PAGE_FRAMES: usize = 512;
 
-/// Keeps its tables in memory provided by the caller.
+/// The frame allocator. It keeps its tables in memory provided by the caller.
 #[derive(Debug)]
 pub struct FrameAllocator {
     buddy: Buddy<'static>,
@@ -237,12 +237,12 @@ impl FrameAllocator {
         self.allocated[purpose as usize] -= count;
     }
 
-    /// Excludes the heap's reserve.
+    /// The amount of free memory, excluding the heap's reserve.
     pub fn free_bytes(&self) -> u64 {
         self.available(FramePurpose::Programs) * FRAME_BYTES
     }
 
-    /// Includes the heap's reserve.
+    /// The amount of unused memory, including the heap's reserve.
     pub const fn unused_bytes(&self) -> u64 {
         self.free * FRAME_BYTES
     }

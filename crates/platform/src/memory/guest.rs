@@ -3,10 +3,10 @@
 //! All pages are reserved up front and allocated on first use. Clones share pages copy-on-write. The guest may write at
 //! any time, so its memory is copied and never borrowed.
 //!
-//! Invariants: a writable page has one owner, and was written or allocated since the last `protect`; a page is freed
+//! Invariants: a writable page has one owner, and was written or allocated since the last `write_protect`; a page is freed
 //! only after every vCPU has flushed its TLB.
 //!
-//! Invariant: a compressed page has no frame and no reservation; its entry only says whether it was written.
+//! Invariant: a compressed page has no frame or reservation. Its entry only records whether the page was written.
 
 pub(super) mod page;
 
@@ -33,13 +33,13 @@ const DIRECTORIES: usize = 2 * PAGE_BYTES;
 const ENTRIES: usize = DIRECTORIES + (BYTES_MAX >> 30) * PAGE_BYTES;
 const READABLE: u64 = 0b101;
 const WRITABLE: u64 = 0b010;
-/// Accessed and dirty, so that the processor need not write to the tables.
+/// The accessed and dirty bits. They are set in advance so that the processor need not write to the tables.
 const ACCESSED_DIRTY: u64 = 0b11 << 5;
 /// The host polls a ring in this page, so it is never compressed.
 const PINNED: u64 = 1 << 53;
-/// Pages allocated per fault, because a fault costs more than clearing a page.
+/// Pages allocated per fault. Several are allocated at once because a fault costs more than clearing a page.
 const PAGES_PER_FAULT: usize = 32;
-/// Copy-on-write briefly needs both the original and the copy.
+/// A spare page, because copy-on-write briefly needs both the original and the copy.
 const SPARE: usize = 1;
 
 /// A sweep stalls the VM's devices, so its batches are smaller than those of programs.
@@ -47,7 +47,7 @@ const BATCH_DIVISOR: usize = 4;
 
 pub struct GuestMemory {
     pages: Vec<Option<Arc<Page>>>,
-    /// Empty until a page is compressed.
+    /// The compressed pages. The vector stays empty until the first page is compressed.
     stored: Vec<Option<Arc<CompressedPage>>>,
     compressed: usize,
     /// Clock hand for direct reclaim from this VM's own pages.
@@ -294,8 +294,8 @@ impl GuestMemory {
         self.flush();
     }
 
-    /// Leaves `count` unused pages unreserved, for the host. If `count` shrinks and they cannot be reserved again, each
-    /// is retried on first use.
+    /// Leaves `count` unused pages unreserved so that the host can use them. If `count` shrinks and the pages cannot be
+    /// reserved again, the reservation of each is retried on its first use.
     pub fn set_ballooned(&mut self, count: usize) {
         self.reserve(
             self.pages
@@ -389,7 +389,7 @@ impl GuestMemory {
         into.copy_from_slice(&page[offset..][..into.len()]);
     }
 
-    /// Decompresses a page into a new frame. If the host has none, other pages of the VM are compressed first.
+    /// Decompresses a page into a new frame. If no frame is free, other pages of the VM are compressed first.
     #[cold]
     fn restore(&mut self, index: usize) -> Option<()> {
         let mut laps = 0;

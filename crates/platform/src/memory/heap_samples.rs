@@ -58,7 +58,7 @@ pub fn callers() -> HeapCallStack {
 }
 
 pub fn set_heap(heap_bytes: u64) {
-    // A full heap then fills half of the slots.
+    // With this interval, a full heap fills half of the sample slots.
     INTERVAL.store(2 * heap_bytes / HEAP_SAMPLES_MAX as u64, Relaxed);
 }
 
@@ -84,7 +84,7 @@ pub fn on_allocated(address: u64, bytes: u64) {
     }
 }
 
-/// Must be called before the memory can be reallocated.
+/// Removes a freed block's sample, if any. Must be called before the memory can be reallocated.
 #[inline]
 pub fn on_freed(address: u64) {
     if INTERVAL.load(Relaxed) == 0 {

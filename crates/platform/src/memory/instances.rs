@@ -1,6 +1,6 @@
 //! Stacks and memories of compiled programs.
 //!
-//! Mapping them takes far longer than a small program runs, so a few are kept for the next instance.
+//! Mapping a stack or memory takes far longer than a small program runs, so a few are kept for reuse.
 //!
 //! Limits: `SPARES_MAX` of each kind, of `SPARE_BYTES_MAX` at most.
 //! Invariant: a program's memory begins as zeroes, and nothing is mapped between its end and the end of its area.
@@ -18,7 +18,7 @@ use wasmtime::{Error, LinearMemory, MemoryCreator, MemoryType};
 /// Unmapped bytes below a stack, to catch overflows.
 const STACK_GUARD_BYTES: u64 = 64 << 10;
 const SPARES_MAX: usize = 4;
-/// A small Rust program uses 1.1 MiB.
+/// The size of the largest area that is kept for reuse. A small Rust program uses 1.1 MiB.
 const SPARE_BYTES_MAX: u64 = 3 << 19;
 
 type Spares = IrqLock<Vec<Area, SPARES_MAX>>;

@@ -18,7 +18,7 @@ pub const KERNEL_BASE: u64 = 0xffff_ffff_8000_0000;
 pub const PAGE_BYTES: u64 = 4096;
 pub const HUGE_PAGE_BYTES: u64 = 2 << 20;
 
-/// Twice the largest stack, so that the guard is at least as large as the stack.
+/// The size of a stack slot. It is twice the largest stack, so the guard is at least as large as the stack.
 pub const STACK_SLOT_BYTES: u64 = 2 * LARGE_STACK_BYTES as u64;
 
 pub const fn to_direct(physical: u64) -> u64 {

@@ -110,7 +110,7 @@ extern "C" fn wasmtime_mprotect(start: *mut u8, bytes: usize, flags: u32) -> i32
     protect(start, bytes, flags)
 }
 
-/// Only for pools of instances and for images, which are not used.
+/// Wasmtime calls this only for instance pools and memory images, neither of which is used.
 #[unsafe(no_mangle)]
 extern "C" fn wasmtime_mmap_remap(_start: *mut u8, _bytes: usize, _flags: u32) -> i32 {
     1

@@ -33,7 +33,8 @@ const SINK: u64 = 1 << 54;
 const RESTORED: u64 = DATA | MOVABLE | 1 << 6;
 /// Memory that page faults leave free, for devices and for programs that are being terminated.
 pub(super) const FAULT_WATERMARK_BYTES: u64 = 2 << 20;
-/// Higher than the fault watermark, so that programs are refused new memory before they lose existing pages.
+/// Memory that growing programs must leave free. It exceeds the fault watermark, so that programs are refused new
+/// memory before they lose existing pages.
 pub(super) const GROWTH_WATERMARK_BYTES: u64 = 4 << 20;
 
 static IS_COMPRESSING: AtomicBool = AtomicBool::new(false);
@@ -44,7 +45,8 @@ static BATCHES: AtomicU64 = AtomicU64::new(0);
 #[repr(align(4096))]
 struct Sink([AtomicU64; 512]);
 
-/// Absorbs the last accesses of programs that have lost their memory; the kernel cannot abandon a copy halfway.
+/// A page that absorbs the last accesses of programs that have lost their memory. It is needed because the kernel
+/// cannot abandon a copy halfway.
 static SINK_PAGE: Sink = Sink([const { AtomicU64::new(0) }; 512]);
 
 pub(super) fn set_compressing(is_on: bool) {
@@ -236,8 +238,8 @@ pub extern "C" fn page_in(address: u64, is_write: bool) {
     entry.store(new.unwrap_or_else(sink), SeqCst);
 }
 
-/// If reclaim fails, the program's memory is marked as lost; the reserve below the watermark lets it finish its current
-/// call.
+/// Finds a frame for a faulting page. If reclaim fails, the program's memory is marked as lost, and the reserve below
+/// the watermark lets the program finish its current call.
 fn frame_for(address: u64, is_write: bool) -> Option<u64> {
     let take = || with(|memory| memory.frames.allocate_movable(super::cores::index()).ok())?;
     while !programs::is_lost(address) {

@@ -13,8 +13,8 @@ pub(super) fn set_mapped_end(end: u64) {
 /// Reads memory that the firmware or boot loader has left: tables, command line, memory
 /// map.
 ///
-/// `None` if it is not mapped. The frames must not have been allocated: boot reads them before it frees any, and later
-/// only those that `unmanaged_bytes` covers.
+/// Returns `None` if the range is not mapped. Its frames must not have been allocated. Boot reads such memory before it
+/// frees any frames, and later reads only what `unmanaged_bytes` covers.
 pub fn firmware_bytes(start: u64, length: usize) -> Option<&'static [u8]> {
     let end = start.checked_add(length as u64)?;
     if start == 0 || end > MAPPED_END.load(Acquire) {

@@ -41,7 +41,7 @@ static AREAS: IrqLock<Areas> = IrqLock::new(Areas {
 /// Generation of the program mappings, and the generation that each core's TLB is up to date with.
 static GENERATION: AtomicU64 = AtomicU64::new(0);
 static GENERATION_SEEN: [AtomicU64; CORES_MAX] = [const { AtomicU64::new(0) }; CORES_MAX];
-/// Lets `is_lost` skip the lock.
+/// Whether any area has lost pages. If not, `is_lost` can skip the lock.
 static HAS_LOST: AtomicBool = AtomicBool::new(false);
 
 impl Areas {
@@ -69,7 +69,7 @@ impl Areas {
     }
 }
 
-/// An address range that belongs to the caller until `release`.
+/// Reserves an address range, which belongs to the caller until `release`.
 pub(super) fn reserve(bytes: u64) -> Result<u64, MemoryError> {
     let bytes = bytes.next_multiple_of(PAGE_BYTES);
     let start = AREAS.with(|areas| areas.reserve(bytes));

@@ -117,8 +117,7 @@ impl MmioMappings {
         }
     }
 
-    /// Maps a range; a repeated request for it, or for a part, returns the same address. Uses huge pages where
-    /// possible.
+    /// Maps a range, with huge pages where possible. A later request for all or part of it reuses the mapping.
     pub fn map(
         &mut self,
         space: &mut AddressSpace,

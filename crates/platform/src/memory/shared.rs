@@ -30,7 +30,7 @@ macro_rules! words {
                 self.$word(offset).store(value.to_le(), Relaxed);
             }
 
-            /// The word at `offset`; out of bounds is a bug in the kernel.
+            /// Returns the word at `offset`. An offset that is out of bounds is a bug in the kernel.
             #[inline]
             fn $word(&self, offset: usize) -> &$cell {
                 let size = size_of::<$word>();
@@ -61,7 +61,7 @@ impl SharedMemory {
         self.bytes
     }
 
-    /// The address for the device.
+    /// The address at which the device accesses this memory.
     pub const fn device_address(&self) -> u64 {
         self.device_address
     }
@@ -73,13 +73,13 @@ impl SharedMemory {
         u64, AtomicU64, read_u64, write_u64;
     }
 
-    /// Reads an index; later reads see everything that the device wrote before it.
+    /// Reads a ring index. Later reads see everything that the device wrote before it wrote the index.
     #[inline]
     pub fn acquire_u16(&self, offset: usize) -> u16 {
         u16::from_le(self.u16(offset).load(Acquire))
     }
 
-    /// Writes an index; the device sees everything that was written before it.
+    /// Writes a ring index. A device that sees the new index also sees all earlier writes.
     #[inline]
     pub fn release_u16(&self, offset: usize, value: u16) {
         self.u16(offset).store(value.to_le(), Release);

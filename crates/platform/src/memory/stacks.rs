@@ -23,7 +23,7 @@ impl Stack {
         Self { slot, bytes }
     }
 
-    /// The address above the stack, where it starts.
+    /// The address just above the stack, from which the stack grows down.
     pub const fn top(&self) -> u64 {
         STACKS_BASE + (self.slot as u64 + 1) * STACK_SLOT_BYTES
     }

@@ -8,7 +8,7 @@ use rayos_base::memory_settings::CompressionLevel;
 pub(super) const ACCESSED: u64 = 1 << 5;
 const AGE_SHIFT: u32 = 9;
 const AGE_MAX: u64 = 7;
-/// Compression is not retried until the page has been accessed.
+/// Marks a page that did not compress. Compression is not retried until the page has been accessed.
 pub(super) const INCOMPRESSIBLE: u64 = 1 << 52;
 /// Maximum pages scanned in one step of a sweep.
 pub(super) const SCANNED_MAX: u64 = 8192;
@@ -16,7 +16,7 @@ pub(super) const BATCH_MAX: usize = 256;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SweepMode {
-    /// Compresses the pages of at least that age.
+    /// Compresses the pages whose age is at least `age`.
     Compress { level: CompressionLevel, age: u64 },
     /// Moves pages into the highest free frames.
     Compact,

@@ -10,7 +10,7 @@ use super::{MemoryError, MemoryRange, RangeKind, crash_record, heap, image, phys
 use rayos_base::fixed::Vec;
 use rayos_base::memory_settings::MemorySettings;
 
-/// Never allocated: firmware data, and the page where cores start.
+/// Memory below this address is never allocated. It holds firmware data and the page where cores start.
 const LOW_MEMORY_END: u64 = 1 << 20;
 
 /// Sets up page tables and heap.

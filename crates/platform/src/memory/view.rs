@@ -15,7 +15,7 @@ pub struct MemoryView {
     /// The heap's guaranteed share, by which tables are sized. The heap may grow beyond it.
     pub heap_bytes: u64,
     pub heap_mapped_bytes: u64,
-    /// Reserved for the heap: not mapped yet, and not counted as free.
+    /// Memory that is reserved for the heap. It is not mapped yet, and does not count as free.
     pub heap_reserved_bytes: u64,
     pub heap_used_bytes: u64,
     pub heap_high_water_bytes: u64,
@@ -39,7 +39,7 @@ pub struct MemoryView {
 pub struct RangeView {
     pub start: u64,
     pub bytes: u64,
-    /// `usable`, `reserved`, `acpi`, `kernel` ...
+    /// The kind of range, such as `usable`, `reserved`, `acpi` or `kernel`.
     pub kind: &'static str,
 }
 

@@ -9,7 +9,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_socket::stream::Protection;
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 
-/// Few servers close an idle connection sooner than this.
+/// How long an idle connection stays in the pool. Few servers close an idle connection sooner than this.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// A service and its back end.

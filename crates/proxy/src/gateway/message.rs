@@ -35,9 +35,9 @@ pub(crate) const LONG_RESPONSE: &str =
 
 pub struct MeshRequest<'a> {
     pub method: &'a str,
-    /// Without the scheme and host of the absolute form.
+    /// The request target, without the scheme and host of the absolute form.
     pub target: &'a str,
-    /// The name without the port.
+    /// The host name, without the port.
     pub host: &'a str,
     headers: Headers<'a>,
     pub body: BodyFraming,
@@ -51,7 +51,7 @@ pub struct MeshRequest<'a> {
 }
 
 impl<'a> MeshRequest<'a> {
-    /// Returns `None` while the head is incomplete.
+    /// Parses a request head. Returns `None` while the head is incomplete.
     pub fn parse(bytes: &'a [u8]) -> Result<Option<Self>, MeshRejection> {
         let mut slots = [MaybeUninit::uninit(); HTTP_HEADERS_MAX];
         let (method, target, head) = match http1::parse_request(bytes, &mut slots) {
@@ -192,7 +192,7 @@ pub struct MeshResponse<'a> {
 }
 
 impl<'a> MeshResponse<'a> {
-    /// Returns `None` while the head is incomplete. A response to HEAD has no body.
+    /// Parses a response head. Returns `None` while it is incomplete. A response to a HEAD request has no body.
     pub fn parse(bytes: &'a [u8], is_head: bool) -> Result<Option<Self>, &'static str> {
         const MALFORMED: &str = "the answer is not valid HTTP";
         let mut slots = [MaybeUninit::uninit(); HTTP_HEADERS_MAX];
@@ -231,7 +231,8 @@ impl<'a> MeshResponse<'a> {
 /// Writes all but the hop-by-hop headers (RFC 9110, 7.6.1).
 fn write_headers(headers: &[Header<'_>], upgrades: bool, out: &mut Vec<u8>) {
     const HOP_BY_HOP: [&str; 4] = ["connection", "keep-alive", "proxy-connection", "te"];
-    // Forwarded even if `Connection` lists them, or the next server would frame the message differently.
+    // These headers are forwarded even if `Connection` lists them. Otherwise the next server would frame the message
+    // differently.
     const ALWAYS_FORWARDED: [&str; 3] = ["host", "content-length", "transfer-encoding"];
     let connection = |it: &&Header<'_>| it.name.eq_ignore_ascii_case("connection");
     for header in headers {

@@ -28,7 +28,7 @@ pub struct RequestCopy {
     service: u32,
     key: u64,
     is_head: bool,
-    /// `None` once the request exceeds `MIRROR_BYTES_MAX`.
+    /// The copied request, or `None` once it exceeds `MIRROR_BYTES_MAX`.
     bytes: Option<Vec<u8>>,
     _alive: Rc<()>,
 }

@@ -191,7 +191,7 @@ impl MeshRegistry {
         }
     }
 
-    /// Removed services stay until their last request has ended.
+    /// Drops each removed service whose last request has ended.
     pub(crate) fn remove_drained(&mut self) {
         self.services
             .retain(|it| !it.is_leaving || !it.group.is_empty());
@@ -348,16 +348,16 @@ impl TrafficSplit {
 }
 
 pub struct MeshService {
-    /// Never reused, even after removal.
+    /// The service's ID. It is never reused, even after the service is removed.
     pub id: u32,
     pub name: Name,
     pub settings: ProxySettings,
     pub group: BackendGroup,
     pub counters: Counters,
     pub budget: RetryBudget,
-    /// Answers requests instead of this service.
+    /// Another service that answers a share of the requests in place of this one.
     pub canary: Option<TrafficSplit>,
-    /// Gets copies of requests.
+    /// Another service that receives copies of requests.
     pub mirror: Option<TrafficSplit>,
     /// The service has been removed and is finishing its last requests.
     pub is_leaving: bool,

@@ -1,7 +1,7 @@
 //! Routes a request to a service by its host, path and headers.
 //!
-//! The most specific matching route wins: most headers first, then one with a host, then the longest path. If none
-//! matches, the host names the service: `web` or `web.mesh`.
+//! The most specific matching route wins. Routes are ranked by their number of headers, then by whether they have a
+//! host, then by path length. If none matches, the host names the service: `web` or `web.mesh`.
 
 use super::Gateway;
 use super::registry::{MeshRegistry, MeshService};
@@ -23,7 +23,7 @@ pub const DOMAIN: &str = ".mesh";
 /// The parts of a request that routes match on.
 pub struct RouteQuery<'a> {
     host: &'a str,
-    /// Normalized, and without the query.
+    /// The normalised path, without the query string.
     path: Cow<'a, str>,
     header: &'a dyn Fn(&str) -> Option<&'a [u8]>,
 }
@@ -74,7 +74,7 @@ pub(crate) fn normalized(path: &str) -> Cow<'_, str> {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct MeshRoute {
     pub name: Box<str>,
-    /// Empty matches all hosts.
+    /// The host to match. An empty string matches all hosts.
     pub host: Box<str>,
     /// A path prefix.
     pub path: Box<str>,
@@ -275,7 +275,7 @@ mod tests {
         const REQUESTS: u64 = 100_000;
         let drawn = (0..REQUESTS).filter(|_| route.pick(prng) == Some("canary"));
         let (canary, expected) = (drawn.count() as f64, REQUESTS as f64 / 10.0);
-        // With one degree of freedom, chance alone exceeds 10.8 once in a thousand times.
+        // With one degree of freedom, chi-square exceeds 10.8 by chance only once in a thousand times.
         let square = (canary - expected).powi(2);
         let chi_square = square / expected + square / (REQUESTS as f64 - expected);
         assert!(chi_square < 10.8, "{canary} of {REQUESTS}");

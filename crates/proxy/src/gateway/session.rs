@@ -1,7 +1,7 @@
 //! Proxies one request to an instance, and its response to the client.
 //!
-//! Invariant: a request is retried only if no part of a response has reached the client, and it is idempotent or was
-//! never sent.
+//! Invariant: a request is retried only if it is idempotent or was never sent, and only if no part of a response has
+//! reached the client.
 
 use super::MESH_PORT;
 use super::idle::IdlePool;
@@ -379,7 +379,7 @@ impl Session {
                 self.on_head(upstream, response, cx, streams);
                 return None;
             }
-            // This node's own limit, so not a failure of the instance.
+            // The response exceeded this node's own limit, so it does not count as a failure of the instance.
             Err(LONG_RESPONSE) => {
                 service.counters.errors += 1;
                 self.release_upstream(upstream, cx, streams);

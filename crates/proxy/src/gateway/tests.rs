@@ -239,7 +239,7 @@ fn upgraded_connection_is_tunnelled() {
 }
 
 impl Rig {
-    /// `web` at port 1, `other` at port 3, and these fields.
+    /// Creates a rig with `web` on port 1, `other` on port 3, and the given fields.
     fn with(fields: &[(&str, &str)]) -> Self {
         let mut rig = Self::new("");
         let services = [

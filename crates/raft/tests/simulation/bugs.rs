@@ -1,6 +1,6 @@
 //! Planted bugs: a wrapper around a node breaks one guarantee of `Raft`.
 //!
-//! They show that the simulation would notice, without putting bugs into the code itself.
+//! They show that the simulation would detect such bugs, without putting bugs into `Raft` itself.
 
 use crate::disk::Disk;
 use rayos_raft::{

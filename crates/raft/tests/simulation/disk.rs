@@ -60,7 +60,7 @@ impl Disk {
         self.log.durable()
     }
 
-    /// Starts to write all that was appended.
+    /// Starts to flush all appended records.
     pub fn start_flush(&mut self) -> Option<Lsn> {
         let last = self.log.last_lsn();
         if self.flushing.is_some() || self.log.durable().covers(last) {

@@ -201,7 +201,7 @@ fn hand_over(world: &mut World) {
     }
 }
 
-/// Any change that keeps three voters, so that one disk can be lost.
+/// Makes a random membership change that keeps three voters, so that one disk can be lost.
 fn change_members(world: &mut World) {
     let members: Vec<_> = world.nodes.iter().map(|node| node.member()).collect();
     let mut prng = Prng::new(world.cx.prng.next_u64());

@@ -54,7 +54,7 @@ impl Lab {
         raft.ok_or(format!("node {node} is off"))
     }
 
-    /// `nodes 5 voters=3 leases log=4000`
+    /// Creates a cluster from a command such as `nodes 5 voters=3 leases log=4000`.
     pub fn bootstrap(&mut self, count: u8, options: &[&str]) -> StepResult {
         let mut voters = count;
         for option in options {

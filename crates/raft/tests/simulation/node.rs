@@ -74,7 +74,7 @@ pub struct Node {
     reads: Vec<(ReadTicket, Request, u32)>,
     /// The snapshot being written, and the ticks until it is complete.
     builder: Option<(SnapshotBuilder, u64)>,
-    /// The term this node leads, until its log has been checked.
+    /// The term in which this node was elected. It is kept until the node's log has been checked.
     elected: Option<Term>,
 }
 

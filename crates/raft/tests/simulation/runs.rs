@@ -85,7 +85,7 @@ fn distant_nodes_elect_a_leader_and_keep_it() -> Result<(), String> {
     Ok(())
 }
 
-/// In simulated time, so host load has no effect.
+/// The test measures simulated time, so load on the host has no effect.
 #[test]
 fn a_new_leader_is_there_within_100_ms() -> Result<(), String> {
     for size in [3, 5, 32] {

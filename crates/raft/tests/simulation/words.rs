@@ -67,7 +67,7 @@ pub fn describe_entry(entry: &RaftEntry) -> String {
     }
 }
 
-/// `1 2 3 +4`, where 4 is a learner; `1 2 3 => 1 2 4` during a change.
+/// Formats a membership as `1 2 3 +4`, where 4 is a learner, or as `1 2 3 => 1 2 4` during a change.
 pub fn describe_members(members: &Membership) -> String {
     let side = |part: fn(&MemberConfig) -> MemberRole| {
         let members = members.configs().iter();

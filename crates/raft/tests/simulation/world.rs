@@ -15,7 +15,7 @@ pub const MILLISECOND: u64 = 1_000 * MICROSECOND;
 pub const SECOND: u64 = 1_000 * MILLISECOND;
 
 const CLIENTS: usize = 5;
-/// Ten times what the largest cluster needs.
+/// Limit on the number of events. It is ten times what the largest cluster needs.
 const EVENTS_MAX: u64 = 10_000_000;
 
 enum Event {

@@ -4,7 +4,7 @@ use super::*;
 use crate::analysis::SchedulabilityTest;
 use rayos_base::seeds::{chosen_seed, seeds};
 
-/// Their least common multiple is `HYPERPERIOD`.
+/// The task periods. Their least common multiple is `HYPERPERIOD`.
 const PERIODS_MS: [Nanos; 10] = [2, 3, 4, 5, 6, 10, 12, 15, 20, 30];
 const HYPERPERIOD: Nanos = 60 * MS;
 

@@ -26,7 +26,7 @@ pub(crate) const COMMANDS: &[RedisCommand] = &[
 #[derive(Clone, Copy)]
 pub(crate) struct ExpiryUnit {
     milliseconds: i64,
-    /// Counts from 1970, not from now.
+    /// Whether the time counts from 1970 instead of from now.
     is_absolute: bool,
 }
 

@@ -104,7 +104,7 @@ fn scan(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisRes
 }
 
 fn random(from: &ReadContext, _: Arguments, reply: &mut RespWriter) -> RedisResult {
-    /// Expired keys are deleted promptly, so far fewer tries usually find a live one.
+    /// Maximum attempts to find a live key. Expired keys are deleted promptly, so far fewer usually suffice.
     const TRIES: usize = 100;
     let mut prng = Prng::new(from.seed);
     let mut picks = (0..TRIES).filter_map(|_| {

@@ -53,7 +53,7 @@ impl Aggregate {
     }
 }
 
-/// Infinity minus infinity is 0, and so is 0 times infinity.
+/// Maps NaN to 0, so that infinity minus infinity and 0 times infinity both give 0.
 fn nan_to_zero(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }

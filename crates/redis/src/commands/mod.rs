@@ -41,7 +41,7 @@ type SessionFn = fn(&mut RedisSession, SessionCall) -> RedisResult;
 #[derive(Clone, Copy)]
 pub enum RedisHandler {
     Read(Read),
-    /// Goes through the log.
+    /// A write, which goes through the replicated log.
     Write(Write),
     /// Runs locally, in the client's session.
     Session(SessionFn),
@@ -51,7 +51,7 @@ pub enum RedisHandler {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum KeySpec {
     None,
-    /// Index of the first key and of the last (negative: from the end), and the step between keys.
+    /// The index of the first key, the index of the last, and the step. A negative index counts from the end.
     At(i8, i8, i8),
     /// Index of the `numkeys` argument, which the keys follow.
     Counted(u8),
@@ -72,7 +72,7 @@ pub struct BlockingSpec {
 /// work is enforced by `Budget`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Work {
-    /// Nearly independent of the value's size; the reply is charged separately.
+    /// The cost is nearly independent of the value's size. The reply is charged separately.
     Constant,
     /// Shifts elements, which is cheap.
     Moves,
@@ -82,11 +82,11 @@ enum Work {
 
 pub struct RedisCommand {
     pub name: &'static str,
-    /// Number of arguments including the name; negative for a minimum.
+    /// The number of arguments, including the command's name. A negative value specifies a minimum.
     pub arity: i8,
     pub keys: KeySpec,
     pub run: RedisHandler,
-    /// Refused when the memory is full.
+    /// Whether the command may add data. Such commands are refused when memory is full.
     pub may_grow: bool,
     pub blocking: Option<BlockingSpec>,
     work: Work,

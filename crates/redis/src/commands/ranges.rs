@@ -113,7 +113,7 @@ impl<'a> Selection<'a> {
         })
     }
 
-    /// Parses two bounds and the options. `is_general` also allows those of `ZRANGE`.
+    /// Parses two bounds and the options. If `is_general` is set, the options of `ZRANGE` are also allowed.
     fn parse(
         args: Arguments<'a>,
         mut by: By,

@@ -25,7 +25,7 @@ pub(crate) struct Scan<'a> {
 }
 
 impl<'a> Scan<'a> {
-    /// Like Redis, validates only the cursor if there is nothing to scan.
+    /// Parses a scan's arguments. As in Redis, only the cursor is validated if there is nothing to scan.
     pub(crate) fn parse(
         mut args: Arguments<'a>,
         is_empty: bool,

@@ -133,7 +133,7 @@ impl Conditions {
         }
     }
 
-    /// The new score of a member; `None` leaves it as it is.
+    /// Returns a member's new score, or `None` if the member is to stay unchanged.
     fn apply(&self, old: Option<f64>, score: f64) -> RedisResult<Option<f64>> {
         let Some(old) = old else {
             return Ok((!self.is_old).then_some(score));

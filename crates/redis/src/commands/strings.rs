@@ -61,7 +61,7 @@ fn get(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResu
 struct SetOptions {
     /// `Some(true)` for `XX`, `Some(false)` for `NX`.
     must_exist: Option<bool>,
-    /// `None` keeps the expiry.
+    /// The new expiry time, or `None` to keep the current one.
     expires: Option<u64>,
     returns_old: bool,
 }

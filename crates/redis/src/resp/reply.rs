@@ -10,7 +10,7 @@ use core::fmt;
 /// Weight of each element in addition to its bytes.
 const ELEMENT_WEIGHT: usize = 8;
 
-/// A reply of this size is never dropped: the error would be no shorter.
+/// A reply of up to this size is never dropped, because the error that replaces it would be no shorter.
 const SHORT_BYTES: usize = 80;
 
 /// Where a command's reply begins.
@@ -20,7 +20,7 @@ pub struct ReplyMark {
 }
 
 pub struct RespWriter<'a> {
-    /// `None` on nodes that apply a command for another node's client.
+    /// The output buffer, or `None` if this node applies the command for another node's client.
     out: Option<&'a mut Vec<u8>>,
     protocol: RespVersion,
     /// Nominal size of the output. It is the same on all nodes, whether or not they have a buffer.
@@ -128,7 +128,7 @@ impl<'a> RespWriter<'a> {
         self.write(&[b"+", text.as_bytes(), b"\r\n"]);
     }
 
-    /// `text` begins with a code, such as `ERR`, and has no line breaks.
+    /// Writes an error reply. `text` must begin with a code, such as `ERR`, and contain no line breaks.
     pub fn error(&mut self, text: &dyn fmt::Display) {
         self.write(&[b"-"]);
         self.text(text);

@@ -13,9 +13,10 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use rayos_base::time::{Duration, Instant};
 
-/// Fallback poll: a woken client may fail to pop its element (after a leader change), and no other is woken for it.
+/// How often a blocked client checks its keys without being woken. After a leader change, a woken client may fail to
+/// pop its element, and no other client is woken for that element.
 const RECHECK_PERIOD: Duration = Duration::from_secs(5);
-/// A split store has to poll: keys in shards on other nodes cause no wake-up.
+/// Poll interval in a split store, where keys in shards on other nodes do not wake blocked clients.
 const POLL_PERIOD: Duration = Duration::from_millis(100);
 /// Bytes that `RedisClients` allocates for an awaited key, besides its name.
 const AWAITED_BYTES: usize = 160;

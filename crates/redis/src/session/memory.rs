@@ -19,7 +19,7 @@ pub const UNAUTHENTICATED_BYTES: usize = 32 * 1024;
 const AUTH_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const NO_MEMORY: RedisError =
     RedisError::Other("OOM clients hold too much memory; try again, or ask for less at once");
-/// Long enough that a client on a slow network is not mistaken for a stalled client.
+/// How long a client may go without reading before it counts as stalled. It allows for slow networks.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl RedisSession {
@@ -63,8 +63,8 @@ impl RedisSession {
         clients.counters.refused += u64::from(reply.end(mark, result).is_err());
     }
 
-    /// Checks that more subscriptions, watched or awaited keys fit. They are long-lived, so they must leave half of the
-    /// memory free.
+    /// Checks that there is memory for more subscriptions, watched keys or awaited keys. These are long-lived, so they
+    /// must leave half of the memory free.
     pub(super) fn check_retain(
         &self,
         bytes: usize,
@@ -99,7 +99,7 @@ impl RedisSession {
         self.accounted = held;
     }
 
-    /// When the connection is closed unless it authenticates; `None` if it has, or need not.
+    /// The time by which the client must authenticate or be disconnected. `None` if no authentication is pending.
     pub const fn auth_deadline(&self) -> Option<Instant> {
         self.auth_deadline
     }

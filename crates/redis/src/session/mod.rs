@@ -65,7 +65,7 @@ pub struct SessionCall<'a> {
 pub enum SessionAction<'a> {
     /// Call `read` once the node's data includes everything that was acknowledged before now.
     Read,
-    /// An entry to propose. When this node applies it, write the replies to `replies` and then call `executed`.
+    /// An entry to propose. When this node applies it, write the replies to `replies` and then call `on_executed`.
     Write(&'a [u8]),
 }
 
@@ -264,7 +264,7 @@ impl RedisSession {
             && self.output.len() <= STORE_OUTPUT_BYTES_MAX
     }
 
-    /// Returns the action that the session is waiting for, once.
+    /// Takes the action that the session is waiting for. Each action is returned only once.
     pub fn take_action(&mut self) -> Option<SessionAction<'_>> {
         if !self.has_action() {
             return None;
@@ -550,7 +550,7 @@ impl RedisSession {
         {
             return Err("NOAUTH Authentication required.".into());
         }
-        // A client could otherwise interrupt an operator's restore.
+        // Network clients may not use `RAYOS.` commands, since they could interrupt an operator's restore.
         if self.peer.is_some() && command.name.starts_with("rayos.") {
             return Err("NOPERM this command is not available to clients".into());
         }

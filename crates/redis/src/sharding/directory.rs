@@ -1,6 +1,6 @@
 //! The shard directory: maps keys to shards, and shards to nodes.
 //!
-//! It is part of the first shard's data. A node's copy may be stale, so every shard checks ownership itself.
+//! The directory is part of the first shard's data. A node's copy may be stale, so every shard checks ownership itself.
 //! Invariant: IDs of shards, replicas and transfers are never reused.
 
 use alloc::collections::BTreeMap;
@@ -146,8 +146,8 @@ pub fn slot_of(key: &[u8]) -> usize {
     usize::from(crc) % SLOTS
 }
 
-/// The key's block; `None` for `rayos:` keys. That prefix was once the kernel's, so they stay in the first shard, where
-/// existing stores have them.
+/// Returns the key's block, or `None` for a `rayos:` key. The kernel once used that prefix, so such keys stay in the
+/// first shard, where existing stores hold them.
 pub(crate) fn block_of(key: &[u8]) -> Option<usize> {
     (!key.starts_with(b"rayos:")).then(|| slot_of(key) / BLOCK_SLOTS)
 }

@@ -39,7 +39,7 @@ pub type ExportCursor = (u8, u64);
 pub struct TransferChunk {
     pub database: u8,
     pub items: Blob,
-    /// Versions and time must not go back when a key moves.
+    /// The source shard's version counter. Versions and time must not go backwards when a key moves.
     pub version: u64,
     pub clock: u64,
 }
@@ -74,7 +74,7 @@ pub enum ShardOperation {
         id: TransactionId,
         is_committed: bool,
     },
-    /// Asks the primary for its decision. If there is none, the transaction is aborted.
+    /// Asks the primary for its decision. If the primary has not decided, the transaction is aborted.
     Resolve(TransactionId),
     Forget(TransactionId),
     /// The steps of a transfer, in their order. Each may be repeated at any later time.

@@ -17,7 +17,7 @@ pub struct Keyspace {
     /// Counts changes; the newest item has this version.
     pub(super) changes: u64,
     pub(super) snapshot: Option<KeyspaceSnapshot>,
-    /// Present only while a `kv watch` is active.
+    /// The keys that have changed. They are tracked only while a `kv watch` is active.
     pub(super) changed_keys: Option<ChangedKeys>,
     /// The last cleared table, whose memory is freed incrementally.
     pub(super) cleared: Option<Table<Item>>,

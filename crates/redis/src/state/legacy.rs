@@ -11,11 +11,11 @@ use crate::entry::{SYSTEM_VERSION, StoreEntry};
 use crate::error::RedisError;
 use alloc::vec::Vec;
 
-/// A table has the name of its old key without this prefix.
+/// The prefix of the kernel's old keys. Each table is named after its old key, without this prefix.
 const PREFIX: &[u8] = b"rayos:";
 const JOIN_PREFIX: &[u8] = b"rayos:join:";
 pub(crate) const DISTSTORE: &[u8] = b"rayos:diststore";
-/// The order determines the versions that these keys get in a replayed flush.
+/// The kernel's old hash keys. Their order determines the versions that they get in a replayed flush.
 const HASHES: [&[u8]; 5] = [
     b"rayos:schedule:wishes",
     b"rayos:schedule:plans",
@@ -95,7 +95,7 @@ impl WriteContext<'_> {
     }
 }
 
-/// Replays an old flush, which spared the kernel's keys.
+/// Replays a flush from an old entry. Such flushes left the kernel's keys in place.
 pub(super) fn clear(keys: &mut Keyspace) {
     let spared = HASHES.map(|key| Some((key, keys.remove(key)?)));
     keys.clear();
@@ -104,7 +104,7 @@ pub(super) fn clear(keys: &mut Keyspace) {
     }
 }
 
-/// Replays an old restore, which spared the catalog.
+/// Replays a restore from an old entry. Such restores left the catalog in place.
 pub(super) fn replace(keys: &mut Keyspace, restored: Keyspace) {
     let catalog = keys.remove(DISTSTORE);
     keys.replace(restored);

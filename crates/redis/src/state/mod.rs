@@ -45,7 +45,7 @@ pub struct StoreState {
     is_migrated: bool,
     /// The clients' databases, then the system keyspace.
     databases: [Keyspace; STORE_DATABASES + 1],
-    /// The latest time of an entry; it never goes back, even if the next leader's clock is behind.
+    /// The latest timestamp of any applied entry. It never goes back, even if the next leader's clock is behind.
     clock: u64,
     parts: PartialEntries,
     pending_restore: Option<PendingRestore>,
@@ -238,7 +238,7 @@ impl StoreState {
         (data + self.parts.bytes() + pending_restore) as u64
     }
 
-    /// The latest time of an entry.
+    /// The latest timestamp of any applied entry.
     pub const fn clock_ms(&self) -> u64 {
         self.clock
     }
@@ -461,7 +461,7 @@ impl WriteContext<'_> {
         self.as_read().item(key).is_some()
     }
 
-    /// Fails if `bytes` more would exceed the quota.
+    /// Fails if adding `bytes` would exceed the quota.
     pub(crate) fn check_quota(&self, bytes: usize) -> Result<(), RedisError> {
         let is_enough = self.state.bytes().saturating_add(bytes as u64) <= self.quota;
         is_enough.then_some(()).ok_or(RedisError::Full)

@@ -19,7 +19,8 @@ use alloc::vec::Vec;
 use rayos_base::codec::{ByteReader, LITTLE_ENDIAN, ReadError};
 use rayos_base::crc32c;
 
-/// A string may be longer than a command; keys, fields and members each arrived in one command.
+/// Maximum size of a record. A string may be longer than a command, but each key, field and member arrived in a single
+/// command.
 const RECORD_BYTES_MAX: usize = STORE_STRING_BYTES_MAX + STORE_COMMAND_BYTES_MAX;
 
 /// Maximum time between chunks, so that an abandoned upload does not hold memory for ever.
@@ -57,7 +58,7 @@ struct Current {
 #[derive(Default)]
 pub struct SnapshotLoader {
     state: StoreState,
-    /// Unparsed input; less than one record after `push`.
+    /// Input that has not been parsed yet. After `push`, it holds less than one record.
     bytes: Vec<u8>,
     checksum: u32,
     has_header: bool,
@@ -65,7 +66,7 @@ pub struct SnapshotLoader {
     database: usize,
     current: Option<Current>,
     shard: Vec<u8>,
-    /// Set when loading a backup: the bytes that it may use while the current data still exists.
+    /// The memory that a backup may use while the current data still exists. `None` when loading a snapshot.
     bytes_max: Option<u64>,
 }
 

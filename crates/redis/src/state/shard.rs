@@ -3,9 +3,10 @@
 //! Invariant: a command runs only on keys that the shard owns, that are not moving, and that are not locked.
 //!
 //! Invariants: prepared work can always run. A decision to commit is kept until all participants have committed, so a
-//! transaction without one is aborted. A transaction that was once reported as aborted is never committed.
+//! transaction with no recorded decision counts as aborted. A transaction that was once reported as aborted is never
+//! committed.
 //!
-//! Invariant: at most one shard serves a block. A step of a transfer that has ended here changes nothing.
+//! Invariant: at most one shard serves a block. Once a transfer has ended here, its steps have no effect.
 
 use super::snapshot::write_item;
 use super::table::Weight;
@@ -42,9 +43,9 @@ pub(super) struct Shard {
     pub epoch: u64,
     pub is_moving: bool,
     pub transactions: ParticipantState,
-    /// Incomplete long operations: name, time of the last part, bytes.
+    /// Incomplete long operations, each with its name, the time of its latest part, and its bytes so far.
     parts: Vec<(u64, u64, Blob)>,
-    /// Only the first shard has these.
+    /// The shard directory, which only the first shard holds.
     directory: Option<ShardDirectory>,
     boots: u64,
 }
@@ -55,10 +56,10 @@ pub struct ParticipantState {
     pub prepared: BTreeMap<TransactionId, (ShardId, ShardWork)>,
     /// Transactions that were decided here, each with its other participants.
     pub committed: BTreeMap<TransactionId, Vec<ShardId>>,
-    /// A lock covers the key in all databases.
+    /// The locked keys. A lock covers its key in all databases.
     locks: BTreeSet<Vec<u8>>,
     is_all_locked: bool,
-    /// For each node, the newest transaction that can no longer commit. One number replaces a record for each abort.
+    /// For each node, the newest transaction that can no longer commit. This avoids keeping a record of each abort.
     fences: BTreeMap<u8, TransactionId>,
 }
 
@@ -463,7 +464,7 @@ impl StoreState {
         Ok(ShardResponse::Prepared { items, clock })
     }
 
-    /// Appends a key with its value, if it has one.
+    /// Appends a key and its value to `out`, if the key exists.
     pub(crate) fn dump(&self, database: u8, key: &[u8], out: &mut Vec<u8>) {
         if let Some(item) = self
             .database(database)

@@ -60,7 +60,7 @@ impl TableUpdate {
         self
     }
 
-    /// Deletes the whole table after that time. A restore neither revives nor removes such a table.
+    /// Makes the whole table expire after `ttl_ms`. A restore neither revives nor removes such a table.
     pub const fn expire_after_ms(mut self, ttl_ms: u64) -> Self {
         self.ttl_ms = Some(ttl_ms);
         self
@@ -93,7 +93,7 @@ pub enum SystemRequest {
     },
 }
 
-/// `false` if a condition did not hold.
+/// The result of a system request. It is `Ok(false)` if one of the request's conditions did not hold.
 pub type SystemResult = Result<bool, SystemError>;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -176,7 +176,7 @@ impl StoreState {
             (true, false) => reserve / 4 * 3,
             (false, _) => reserve,
         };
-        // Clients can overshoot their quota; that does not come out of the reserve.
+        // Clients can overshoot their quota, but the excess does not count against the reserve.
         let clients: usize = self.databases[..SYSTEM].iter().map(Keyspace::bytes).sum();
         let tables = &mut self.databases[SYSTEM];
         let used = quota.min(clients as u64) + tables.bytes() as u64;

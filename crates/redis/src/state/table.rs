@@ -11,7 +11,7 @@ use core::cmp::Ordering;
 use core::ops::Bound;
 use rayos_base::prng::Prng;
 
-/// JavaScript clients store cursors in numbers, which are exact only up to 53 bits.
+/// Width of a key hash. JavaScript clients store cursors in numbers, which are exact only up to 53 bits.
 const HASH_BITS: u32 = 48;
 /// Up to this length, `pick` chooses by index, which is exactly uniform.
 const COUNTED_MAX: usize = 1024;
@@ -160,7 +160,7 @@ impl<V: Weight> Table<V> {
         Some(old)
     }
 
-    /// Only for a table that is being freed: `bytes` is not updated.
+    /// Removes the first entry without updating `bytes`. Use it only on a table that is being freed.
     pub(crate) fn remove_first(&mut self) {
         self.entries.pop_first();
     }

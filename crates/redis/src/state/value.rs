@@ -126,7 +126,7 @@ impl Bytes {
 /// A key's value and metadata.
 pub struct Item {
     pub value: Value,
-    /// The number of the last change; never used twice in a database.
+    /// The sequence number of the key's last change. No number is used twice within a database.
     pub version: u64,
     /// Expiry time in milliseconds since 1970, or `NEVER`.
     pub expires: u64,

@@ -1,4 +1,4 @@
-//! Backups: they replace all data at once, or nothing.
+//! Tests that restoring a backup replaces all data at once, or none of it.
 
 use super::snapshots::{restore, snapshot};
 use super::{Rig, readable};

@@ -1,4 +1,4 @@
-//! Random bytes from clients and in entries: every one is answered or refused.
+//! Tests that random client input and entries are answered or refused.
 
 use super::Rig;
 use super::snapshots::{restore, snapshot};

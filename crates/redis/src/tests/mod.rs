@@ -23,7 +23,7 @@ pub(crate) struct Rig {
     next: ClientId,
 }
 
-/// Builds a `SessionContext`. A macro, because sessions and clients are borrowed at the same time.
+/// Builds a `SessionContext`. This is a macro because sessions and clients are borrowed at the same time.
 macro_rules! node {
     ($rig:expr) => {
         &$crate::session::SessionContext {
@@ -39,7 +39,7 @@ macro_rules! node {
     };
 }
 
-// Declared after the macro, which they use.
+// These modules use the macro, so they must be declared after it.
 mod backups;
 mod book;
 mod hostile;
@@ -141,7 +141,7 @@ impl Rig {
         output
     }
 
-    /// Sends a line and returns the reply with spaces for line ends.
+    /// Sends a line and returns the reply, with its line endings replaced by spaces.
     pub(crate) fn ask(&mut self, client: ClientId, line: &str) -> String {
         readable(&self.send(client, &[line.as_bytes(), b"\r\n"].concat()))
     }

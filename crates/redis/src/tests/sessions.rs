@@ -227,7 +227,7 @@ fn a_missed_wake_up_is_recovered_by_polling() {
     let mut rig = Rig::new();
     let (client, sender) = (rig.connect(), rig.connect());
     rig.ask(client, "BLPOP queue 0");
-    // As if another client had been woken, and could not take the element.
+    // Simulate another client that was woken but could not take the element.
     let clients = core::mem::take(&mut rig.clients);
     rig.ask(sender, "RPUSH queue a");
     rig.clients = clients;

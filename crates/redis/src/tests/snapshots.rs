@@ -176,7 +176,7 @@ fn a_long_command_is_split_into_parts_that_survive_a_snapshot() {
         rig.ask(other, "GETRANGE a 299990 -1\r\nSTRLEN a"),
         "$10 0123456789 :300000"
     );
-    // Another node gets a snapshot while only some parts are there.
+    // Another node gets a snapshot that was taken when only some of the parts had arrived.
     for known in 1..rig.log.len() {
         let mut node = StoreState::default();
         replay(&mut node, &rig.log[..known]);

@@ -425,7 +425,7 @@ fn batch(stage: &mut Stage) {
     stage.watch(QUIET_SECONDS + 40);
 }
 
-/// 30 calls of a verb, 10 ms to 5 s apart.
+/// Calls `verb` 30 times, 10 ms to 5 s apart.
 fn misbehave(stage: &mut Stage, verb: &str, arguments: Range<u64>) {
     let gap_ms = stage.pick(10..5000);
     let step = |_| call(verb, stage.pick(arguments.clone())) + &call("sleep", gap_ms);

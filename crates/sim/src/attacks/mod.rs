@@ -72,7 +72,7 @@ impl Case {
     }
 }
 
-/// Builds the drill's result tables from 1 scored run per case or, if `long`, 2 training runs and 10 scored runs.
+/// Builds the drill's result tables. Each case gets 1 scored run, or 2 training and 10 scored runs if `long`.
 pub fn report(long: bool) -> String {
     let (training, scored) = if long { (2, 10) } else { (0, 1) };
     score(
@@ -168,7 +168,7 @@ fn total(
     format!("{what}: {count} of {all}, {percent:.1} % (goal {side} {goal} %: {verdict})\n")
 }
 
-/// 1 is the gateway, 2 the node, 3 the machine that its containers talk to.
+/// A host's address. Host 1 is the gateway, 2 is the node, and 3 is the machine that its containers talk to.
 pub const fn host(number: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, 77, 0, number)
 }
@@ -338,14 +338,14 @@ impl Stage {
         self.get(from, &token)
     }
 
-    /// The store and containers need a disk.
+    /// Formats the node's disk, which the store and containers need.
     pub fn format_disk(&mut self) {
         self.world.format_disk(0, "disk0");
         self.wait(3000);
         self.began = self.world.now();
     }
 
-    /// Runs the container `actor`; `actor.wat` has the verbs of its script.
+    /// Runs `script` in the container `actor`. The script's verbs are defined in `actor.wat`.
     pub fn run(&mut self, script: &str, options: &str) {
         self.format_disk();
         let text = include_str!("actor.wat").replace("    SCRIPT", script);
@@ -365,7 +365,7 @@ pub fn call(verb: &str, number: u64) -> String {
     format!("(call ${verb} (i32.const {number}))")
 }
 
-/// Steps of a script that are repeated; they cannot be nested.
+/// Repeats `steps` in a script `count` times. Repetitions cannot be nested.
 pub fn times(count: u64, steps: &[String]) -> String {
     let again = "(br_if 0 (local.tee $round (i32.sub (local.get $round) (i32.const 1))))";
     format!(

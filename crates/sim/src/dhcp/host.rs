@@ -16,7 +16,7 @@ const UDP: u8 = 17;
 const NTP_PORT: u16 = 123;
 /// Seconds from the NTP epoch (1900) to the Unix epoch.
 const SECONDS_BEFORE_1970: u64 = 2_208_988_800;
-/// Ethernet, IP without options, UDP.
+/// The total length of the Ethernet, IP and UDP headers, without IP options.
 const HEADERS_BYTES: usize = 14 + 20 + 8;
 
 pub struct DhcpHost {
@@ -27,7 +27,7 @@ pub struct DhcpHost {
     /// Delayed replies, keyed by due time and serial number.
     waiting: BTreeMap<(Instant, u64), DhcpReply>,
     answers: u64,
-    /// Wall time at the start of the simulation; `None` ignores NTP requests.
+    /// The wall time at the start of the simulation. If it is `None`, the host ignores NTP requests.
     pub time: Option<WallTime>,
     pub ntp_requests: u64,
 }
@@ -52,7 +52,7 @@ impl DhcpHost {
         self.run_until(world, span, |_, _| false);
     }
 
-    /// Runs both for at most `span`; returns whether `is_reached` became true.
+    /// Runs the world and this host for at most `span`. Returns whether `is_reached` became true.
     pub fn run_until(
         &mut self,
         world: &mut World,

@@ -33,7 +33,7 @@ pub struct Link {
     /// One in this many frames is lost or duplicated, respectively; 0 for none.
     pub loss_one_in: u64,
     pub duplicate_one_in: u64,
-    /// Keyed by time and serial number.
+    /// Pending events, keyed by time and serial number.
     queue: BTreeMap<(Instant, u64), Event>,
     events: u64,
 }
@@ -297,7 +297,7 @@ pub struct Checker {
     /// Number of probes sent for each candidate address.
     probed: BTreeMap<Ipv4Addr, u32>,
     last_search: Option<Sent>,
-    /// Leases taken into use, renewals with changed settings included.
+    /// The number of leases taken into use, including renewals that changed the settings.
     pub configurations: u64,
     pub declines: u64,
     pub sent: Vec<(Instant, DhcpMessage)>,
@@ -455,7 +455,7 @@ impl Checker {
                 let wait = now.since(last.at);
                 let usual = 4u64 << (last.times - 1).min(4);
                 let min = Duration::from_secs(usual - 1);
-                // At most one tick late.
+                // A retransmission may be at most one tick late.
                 let max = Duration::from_millis(1000 * (usual + 1) + 1);
                 assert!(min <= wait && wait <= max, "{usual} s were {wait}");
                 times = last.times + 1;

@@ -8,7 +8,7 @@ use rayos_dhcp::{
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-/// Its network is 10.1.0.0/24.
+/// The subnet mask of the server's network, 10.1.0.0/24.
 const MASK: Ipv4Addr = Ipv4Addr::new(255, 255, 255, 0);
 /// Minimum reply delay.
 const ANSWER_TIME: Duration = Duration::from_millis(2);
@@ -34,7 +34,7 @@ pub struct DhcpServer {
 #[derive(Clone, Copy, Debug)]
 pub struct Binding {
     pub address: Ipv4Addr,
-    /// `None` for an offer that has not been requested yet.
+    /// When the lease expires, or `None` for an offer that has not been requested yet.
     pub until: Option<Instant>,
 }
 
@@ -69,7 +69,7 @@ impl DhcpServer {
         self.bindings.get(client_id).copied()
     }
 
-    /// Forgets all clients, as a server that lost its disk.
+    /// Forgets all clients, as if the server had lost its disk.
     pub fn forget(&mut self) {
         self.bindings.clear();
     }
@@ -265,9 +265,9 @@ pub enum Fault {
     Silent,
     /// Replies after this delay.
     Slow(Duration),
-    /// Offers, and never acknowledges.
+    /// Sends offers, but never acknowledges a request.
     OffersOnly,
-    /// Offers, and refuses every request.
+    /// Sends offers, but refuses every request.
     NakStorm,
     WrongTransaction,
     WrongHardwareAddress,

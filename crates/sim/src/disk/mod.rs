@@ -35,9 +35,9 @@ pub struct SimDisk {
     /// Requests in submission order, with their completion times.
     in_flight: Vec<(Instant, DiskRequest)>,
     view: DiskView,
-    /// Writes, zeroes, discards and flushes that were carried out.
+    /// The number of write, zero, discard and flush requests carried out.
     boundaries: u64,
-    /// Value of `boundaries` at which the power fails.
+    /// Value of `mutation_count` at which the power fails.
     cut_at: Option<u64>,
 }
 
@@ -91,7 +91,7 @@ impl SimDisk {
         self.store.change(sector, change);
     }
 
-    /// Writes, zeroes, discards and flushes that were carried out.
+    /// Returns the number of write, zero, discard and flush requests carried out.
     pub const fn mutation_count(&self) -> u64 {
         self.boundaries
     }
@@ -132,7 +132,7 @@ impl SimDisk {
     /// Simulates a reset without a power cut: the cache survives, and in-flight requests finish unreported.
     pub fn reset(&mut self) {
         for (_, mut request) in std::mem::take(&mut self.in_flight) {
-            // The submitter is gone.
+            // Ignore the result, because the submitter did not survive the reset.
             let _ = self.execute(&mut request);
         }
     }
@@ -170,7 +170,7 @@ impl SimDisk {
             .effect(request.operation, sectors, self.settings.sectors)
         {
             FaultEffect::Normal => self.apply(request),
-            // Reported as successful.
+            // A lost request is still reported as successful.
             FaultEffect::Lost => self.count(request),
             FaultEffect::Misdirected { sector } => {
                 let right = std::mem::replace(&mut request.sector, sector);
@@ -428,7 +428,7 @@ impl Store {
         });
     }
 
-    /// Writes, zeroes and discards.
+    /// Carries out a write, zero or discard request.
     pub fn write(&mut self, request: &DiskRequest) {
         let range = sectors(request.sector, request.sectors);
         let mut written = Vec::with_capacity(range.len());

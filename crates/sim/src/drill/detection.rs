@@ -17,9 +17,9 @@ pub const GRADUAL: [DrillFault; 7] = [
     DrillFault::DiskErrors,
     DrillFault::PacketLoss,
 ];
-/// Number of runs per fault that covers the failing forms evenly, and the benign ones too.
+/// The number of runs per fault that is needed to cover both the failing and the benign forms evenly.
 pub const RUNS_PER_ROUND: u64 = 30;
-/// Disjoint from the drill's runs, which begin at 0.
+/// The runs used for training. They do not overlap the drill's runs, which begin at 0.
 const TRAINING_RUNS: Range<u64> = 30_000..30_000 + RUNS_PER_ROUND;
 /// Valid lead times. A shorter lead counts as a late warning, a longer one as a false alarm.
 const LEAD_SECONDS: Range<u64> = 30..600;
@@ -28,10 +28,10 @@ const HORIZON_SECONDS: u64 = 180;
 
 const SIZE: usize = FEATURE_COUNT + 1;
 const ROUNDS: usize = 25;
-/// Keeps weights finite where the examples can be separated.
+/// The ridge penalty, which keeps the weights finite when the examples are separable.
 const RIDGE: f64 = 0.05;
 
-/// Every other run fails.
+/// Plans one run. Every second run ends in a failure.
 pub fn plan(fault: DrillFault, run: u64) -> Plan {
     let forms: &[CurveShape] = if run.is_multiple_of(2) {
         &CurveShape::FAILING
@@ -156,7 +156,7 @@ pub fn measure(report: &mut Report, runs: u64) -> Result<(), String> {
     Ok(())
 }
 
-/// The text of the kernel's `weights.rs`.
+/// Trains the models, and returns the text of the kernel's `weights.rs`.
 pub fn train() -> Result<String, String> {
     let mut text = String::from(
         "//! The parameters of the models; `cargo xtask train` writes this file.\n//!\n\
@@ -201,7 +201,7 @@ pub fn train() -> Result<String, String> {
     Ok(text)
 }
 
-/// Each example says whether a failure followed.
+/// Fits the weights. Each example pairs its features with whether a failure followed.
 pub fn fit(examples: &[(Features, bool)]) -> Weights {
     let mut weights = [0.0; SIZE];
     for _ in 0..ROUNDS {
@@ -231,7 +231,7 @@ pub fn fit(examples: &[(Features, bool)]) -> Weights {
     weights.map(|weight| (weight * 100.0).round() as i64)
 }
 
-/// Gauss-Jordan; the matrix is positive definite, so it needs no pivoting.
+/// Solves the system by Gauss-Jordan elimination. The matrix is positive definite, so no pivoting is needed.
 fn solve(mut system: [[f64; SIZE + 1]; SIZE]) -> [f64; SIZE] {
     for index in 0..SIZE {
         let pivot = system[index].map(|cell| cell / system[index][index]);

@@ -8,7 +8,7 @@ pub mod series;
 
 use rayos_base::report::{Report, Value};
 
-/// With `is_long`, performs three times as many runs.
+/// Runs the failure drill. If `is_long` is set, performs three times as many runs.
 pub fn failures(is_long: bool) -> Result<Report, String> {
     let runs = detection::RUNS_PER_ROUND * if is_long { 3 } else { 1 };
     let mut report = Report::new();
@@ -17,7 +17,7 @@ pub fn failures(is_long: bool) -> Result<Report, String> {
     Ok(report)
 }
 
-/// With `is_long`, simulates a week instead of a day.
+/// Runs the crash drill. If `is_long` is set, simulates a week instead of a day.
 pub fn crashes(is_long: bool) -> Result<Report, String> {
     let mut report = Report::new();
     recovery::measure_long_run(&mut report, if is_long { 7 } else { 1 })?;

@@ -3,7 +3,7 @@
 use crate::programs;
 use std::fmt::Write;
 
-/// In pages of 64 KiB: drill containers get `--memory 8M`.
+/// The memory limit of a drill container (`--memory 8M`), in pages of 64 KiB.
 pub const PAGES_MAX: u64 = 128;
 
 /// A program that grows its memory to each size in turn, pausing before each step. It traps if growing fails.

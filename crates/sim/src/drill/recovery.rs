@@ -22,7 +22,7 @@ pub const CASES: [(&str, DrillFault, bool); 7] = [
     ("kernel leaks", DrillFault::KernelLeak, false),
 ];
 
-/// Runs, failures without recovery, failures with it, and attempts.
+/// The numbers of runs, failures without recovery, failures with recovery, and recovery attempts.
 type Sums = [u64; 4];
 
 pub fn compare(plans: impl Iterator<Item = Plan>) -> Result<Sums, String> {

@@ -3,7 +3,7 @@
 //! Container memory and file space really run out. The other faults come from the simulated hardware, and count as
 //! failures where their curve ends.
 //!
-//! The benign curves are meant to be hard: some begin exactly like failures.
+//! The benign curves are meant to be hard to classify: some begin exactly like failures.
 
 use super::programs::{self, PAGES_MAX};
 use crate::peer::Peer;
@@ -29,7 +29,7 @@ use std::net::SocketAddr;
 const MEMORY_BYTES: u64 = 2 << 30;
 /// Time after which a hung disk counts as failed.
 const HANG_SECONDS: u64 = 60;
-/// Real exhaustion may occur slightly after the curve ends.
+/// Extra run time, because a resource may really run out slightly after its curve ends.
 const OVERTIME_SECONDS: u64 = 30;
 
 /// Delay before a curve begins, so that the node sees a baseline.
@@ -48,7 +48,7 @@ pub enum DrillFault {
     SlowDisk,
     DiskErrors,
     PacketLoss,
-    /// Occurs without warning.
+    /// The disk hangs without warning.
     HungDisk,
 }
 
@@ -82,7 +82,7 @@ pub struct Plan {
     pub is_curable: bool,
 }
 
-/// All times are seconds since the curve began.
+/// The record of one run. All times are in seconds since the curve began.
 #[derive(Default)]
 pub struct Record {
     pub seconds: u64,
@@ -142,7 +142,7 @@ pub fn start_container(world: &mut World, name: &str, program: &[u8]) -> Result<
     Ok(())
 }
 
-/// Programs that have ended with an error.
+/// Counts the programs that have ended with an error.
 pub fn crash_count(world: &mut World) -> u64 {
     let mut crashes = 0;
     world.kernel(0).cx().visit_without_limits(&mut |it| {
@@ -449,7 +449,7 @@ impl Readers {
     pub fn read(&mut self, world: &mut World) {
         let now = world.now();
         let storage = world.kernel(0).cx().get_mut::<Storage>();
-        // The kernel drains these only once it has run a load of its own.
+        // The kernel drains these completions only once it has run a load of its own.
         self.buffers.extend(
             storage
                 .load_completions

@@ -31,7 +31,7 @@ pub struct Peer {
 }
 
 impl Peer {
-    /// The same seed gives the same sequence numbers.
+    /// Creates a host. The same seed always gives the same TCP sequence numbers.
     pub fn new(segment: &Segment, seed: u64, addresses: &[(IpAddr, u8)], mtu: usize) -> Self {
         let port = segment.join("peer");
         let hardware_address = EthernetAddress(port.hardware_address());

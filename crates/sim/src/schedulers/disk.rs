@@ -60,7 +60,7 @@ impl Disk for ModelDisk {
         Ok(())
     }
 
-    /// Requests start on submission.
+    /// Does nothing, because requests start as soon as they are submitted.
     fn kick(&mut self) {}
 
     fn completed(&mut self) -> Option<DiskCompletion> {

@@ -24,7 +24,7 @@ pub struct Stream {
     pub tenant: usize,
     pub priority: IoPriority,
     pub pattern: AccessPattern,
-    /// Writes per eight requests.
+    /// How many of every eight requests are writes.
     pub writes: u64,
     pub sectors: u64,
     pub pace: Pace,
@@ -50,7 +50,7 @@ pub enum Pace {
     Every { hdd: Duration, ssd: Duration },
 }
 
-/// Weights of the three tenants that share.
+/// The weights of the three tenants that share the disk.
 pub const SHARES: [u64; 3] = [4, 2, 1];
 
 const USUAL: Stream = Stream {
@@ -198,7 +198,7 @@ impl Workload {
             (_, Self::Sequential | Self::SequentialMixed) => 40_000,
             (ModelKind::Hdd, Self::Shares) => 8_000,
             (ModelKind::Hdd, _) => 4_000,
-            // Several rounds of CFQ's slices.
+            // Enough requests for several rounds of CFQ's time slices.
             (ModelKind::Ssd, Self::Shares) => 64_000,
             // A few seconds, long enough for Kyber to tune its queue depths.
             (ModelKind::Ssd, Self::Background) => 100_000,

@@ -133,7 +133,7 @@ fn dependencies(history: &[Transaction]) -> Result<Vec<Edge>, Anomaly> {
     Ok(edges)
 }
 
-/// Removes nodes without predecessors until none is left (Kahn).
+/// Checks for cycles with Kahn's algorithm, which repeatedly removes nodes that have no predecessors.
 fn is_acyclic(nodes: usize, edges: &[Edge], kind: Anomaly) -> bool {
     let (mut successors, mut waiting) = (vec![Vec::new(); nodes], vec![0; nodes]);
     for (from, to, _) in edges.iter().filter(|edge| edge.2 <= kind) {

@@ -1,6 +1,6 @@
 //! Transactional clients, and checkers for the histories they observe.
 //!
-//! They know only the Redis protocol, and run against simulated and real nodes.
+//! The clients use only the Redis protocol, so they run against both simulated and real nodes.
 
 pub mod cycles;
 mod workload;

@@ -154,7 +154,7 @@ impl Workload {
         self.record(called, steps, reply)
     }
 
-    /// Appends by reading and writing back.
+    /// Appends to lists by reading each value and writing it back.
     async fn interact(&self, connection: &mut impl Connection, mut steps: Vec<Step>) -> Option<()> {
         let called = self.tick();
         let id = ask_ok(connection, "DTXN BEGIN").await?.text();
@@ -262,7 +262,7 @@ impl Workload {
         self.audit(connection).await
     }
 
-    /// Transactions on lists that were acknowledged.
+    /// The number of list transactions that were acknowledged.
     pub fn committed_count(&self) -> usize {
         self.seen()
             .transactions

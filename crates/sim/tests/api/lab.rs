@@ -72,7 +72,7 @@ impl Lab {
         stream
     }
 
-    /// Sends as much as the connection takes, which is nothing unless it is open.
+    /// Sends as many bytes as the connection accepts. Sends nothing if the connection is not open.
     pub fn send(&mut self, stream: Stream, bytes: impl AsRef<[u8]>) {
         let _ = self.socket(stream).send_slice(bytes.as_ref());
     }

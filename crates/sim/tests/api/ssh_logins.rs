@@ -113,7 +113,7 @@ fn boot() -> Lab {
     Lab::boot(&[&format!("ssh-key={first} ssh-key={second}")])
 }
 
-/// The number of shells of each key.
+/// The number of open shells for each SSH key.
 fn shells(lab: &mut Lab) -> [usize; 2] {
     let sessions = lab.run("ssh sessions");
     [1, 2].map(fingerprint).map(|key| {

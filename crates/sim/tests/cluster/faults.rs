@@ -68,7 +68,7 @@ fn send(world: &mut World, node: usize, line: &str) -> Receiver<Vec<u8>> {
     receiver
 }
 
-/// `None` if the node has crashed meanwhile.
+/// Runs a Redis command on a node. Returns `None` if the node crashes meanwhile.
 fn try_redis(world: &mut World, node: usize, line: &str) -> Option<String> {
     let receiver = send(world, node, line);
     world.run_until(Duration::from_secs(10), |_| receiver.is_ready());

@@ -6,7 +6,7 @@ use rayos_sim::{Settings, World};
 use serde_json::Value;
 
 const NODES: usize = 3;
-/// Longer than the timeouts of elections, peers, requests and commands.
+/// The length of a pause. It exceeds the timeouts of elections, peers, requests and commands.
 const PAUSE: Duration = Duration::from_secs(40);
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -231,7 +231,7 @@ fn a_tenant_gets_its_address_by_itself_once_it_may_use_the_network() {
     let output = lab.ask(0, "device audit | match forbidden | limit 1");
     assert!(output.contains("NET: not held"), "{output}");
     lab.ask(0, "cap grant tenant-1 NET 1h");
-    // The longest retransmission interval, plus the ARP probes.
+    // Wait for the longest retransmission interval, plus the time that the ARP probes take.
     lab.expect(0, 2, seconds(75));
     lab.ask(0, "cap revoke 1");
     let output = lab.ask(0, "cap check tenant-1 NET");

@@ -73,7 +73,7 @@ fn a_deny_all_rule_spares_neighbour_discovery_and_loopback() {
     let span = Duration::from_secs(9);
     let output = ask(&mut world, 0, "firewall add deny in any", span);
     assert!(output.contains("added as"), "{output}");
-    // Long enough for neighbours to be resolved again.
+    // Run for long enough that the neighbours are resolved again.
     world.run_for(Duration::from_secs(60));
     for to in ["10.77.0.2", "fe80::5054:ff:fe77:2", "127.0.0.1"] {
         let output = ask(&mut world, 0, &format!("net ping {to} 2"), span);

@@ -60,7 +60,7 @@ fn a_machine_without_a_clock_does_not_know_the_time_until_a_server_says_it() {
     );
     let output = lines(&mut world, "log | match clock");
     assert!(output.contains("set to 2025-01-02T00:00:0"), "{output}");
-    // One request is enough for a while.
+    // After one NTP request, the kernel needs no other for a while.
     host.run_for(&mut world, Duration::from_secs(600));
     assert_eq!(host.ntp_requests, 1);
 }

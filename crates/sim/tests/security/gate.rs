@@ -147,7 +147,7 @@ fn every_mutating_action_needs_a_capability() {
 fn every_read_only_command_succeeds_without_capabilities() {
     let mut rig = Rig::new();
     rig.ask("cap standing serial none");
-    // `watch` is interactive; the others show things that this machine lacks.
+    // `watch` is interactive, and the other commands here show things that this machine lacks.
     let absent = [
         "watch",
         "display",

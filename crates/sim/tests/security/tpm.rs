@@ -106,7 +106,7 @@ fn only_the_owner_writes_nv_memory_and_it_persists() {
         panic!("nothing loaded");
     };
     assert_eq!(&bytes[..], &[2; 256]);
-    // More rounds than session slots: no session leaks, even after a rejection.
+    // Run more rounds than there are session slots, to show that no session leaks, even after a rejection.
     for _ in 0..10 {
         assert!(rig.store("hunter3", 3).is_err());
         assert!(rig.store("hunter2", 3).is_ok());

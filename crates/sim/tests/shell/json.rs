@@ -7,7 +7,7 @@ use rayos_sim::World;
 use rayos_sim::scenario::{self, Item, Scenario};
 use std::path::Path;
 
-/// The lines of one answer, each parsed.
+/// Runs a command, and parses each line of its answer as JSON.
 fn run(world: &mut World, line: &str) -> (Vec<serde_json::Value>, bool) {
     let answer = world.ask(0, line);
     let parsed = answer.text.lines().map(|text| {

@@ -7,7 +7,7 @@ use rayos_sim::DiskMode;
 
 use super::interactive::{Rig, SCREEN, SERIAL};
 
-/// Longer than any operation may take.
+/// A delay that is longer than any operation may take.
 const LATE: Duration = Duration::from_secs(40);
 
 impl Rig {

@@ -51,7 +51,7 @@ impl Rig {
         self.screen.feed(&bytes);
     }
 
-    /// Types and returns what the terminal shows then.
+    /// Types `text` and returns what the terminal then shows.
     fn type_in(&mut self, text: &str) -> String {
         self.world.serial(0).feed(text.as_bytes());
         self.world.wake(0);

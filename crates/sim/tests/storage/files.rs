@@ -5,7 +5,7 @@ use rayos_base::time::Duration;
 use rayos_sim::framed::Answer;
 use rayos_sim::{DiskSettings, Settings, TextScreen, World};
 
-/// Large enough to be formatted.
+/// A disk size that is large enough for the disk to be formatted.
 const DISK_MEBIBYTES: u64 = 24;
 const CUTS: u64 = 40;
 

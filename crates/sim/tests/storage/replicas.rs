@@ -7,7 +7,7 @@ use rayos_sim::{DiskFaults, DiskSettings, Settings, SimDisk, World};
 use std::collections::BTreeMap;
 
 const MEBIBYTES: u64 = 24;
-/// Where the pool begins on disks of that size.
+/// The sector at which the pool begins on the disks of these tests.
 const POOL_FIRST: usize = 18_432;
 const KEYS: u64 = 6;
 

@@ -3,7 +3,7 @@
 use rayos_base::time::Duration;
 use rayos_sim::{DiskSettings, Settings, World};
 
-/// Large enough to be formatted.
+/// A disk size that is large enough for the disk to be formatted.
 const DISK_MEBIBYTES: u64 = 24;
 
 fn world(disks: Vec<DiskSettings>) -> World {

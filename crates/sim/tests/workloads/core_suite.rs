@@ -13,7 +13,7 @@ use wasmi::{
     Mutability, Nullable, Ref, RefType, Store, Table, TableType, Val,
 };
 
-/// More than any test needs; without fuel, each would trap at once.
+/// More fuel than any test needs. Without fuel, every test would trap at once.
 const FUEL: u64 = 1 << 40;
 
 #[test]
@@ -237,7 +237,7 @@ impl Suite {
             (Val::I64(value), WastRetCore::I64(wanted)) => value == wanted,
             (Val::F32(value), WastRetCore::F32(wanted)) => match wanted {
                 NanPattern::Value(wanted) => value.to_bits() == wanted.bits,
-                // Any quiet NaN: the payload is unspecified if an input was a NaN.
+                // Accept any quiet NaN, because the payload is unspecified if an input was a NaN.
                 NanPattern::ArithmeticNan => value.to_bits() & 0x7fc0_0000 == 0x7fc0_0000,
                 NanPattern::CanonicalNan => value.to_bits() & 0x7fff_ffff == 0x7fc0_0000,
             },

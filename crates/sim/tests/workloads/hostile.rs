@@ -93,7 +93,7 @@ fn mutants_are_refused_or_end_with_a_reason() {
             Ok("stopped") => "stopped",
             Ok(_) => "failed",
             Err(why) => {
-                // These would mean that validation panicked or the node ran out of a resource.
+                // These errors would mean that validation panicked or that the node ran out of a resource.
                 let is_own_fault =
                     ["could not be checked", "full", "disk", "job"].map(|it| why.contains(it));
                 assert!(!is_own_fault.contains(&true), "{why}: {bytes:02x?}");

@@ -39,7 +39,7 @@ fn damaged_programs_harm_nobody() {
     assert!(started > ROUNDS / 20, "only {started} have run");
 }
 
-/// Otherwise the program would monopolise a core and could not be stopped.
+/// A program that did not yield would monopolise a core and could not be stopped.
 #[test]
 fn a_program_that_only_makes_host_calls_yields_its_core() {
     let program = Program::new(&programs::compile("random").unwrap()).unwrap();

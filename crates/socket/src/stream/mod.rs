@@ -24,9 +24,9 @@ pub enum Alpn {
     None,
     Http1,
     Http2,
-    /// HTTP/2, or else HTTP/1.
+    /// HTTP/2, with HTTP/1 as the fallback.
     Http,
-    /// Only over QUIC.
+    /// HTTP/3, which is offered only over QUIC.
     Http3,
 }
 
@@ -37,7 +37,7 @@ pub enum Protection {
     None,
     /// TLS; the server must have a certificate for this name or address.
     Tls(Box<str>),
-    /// Mutual TLS to the node at that address, which passes the connection to the requested local port.
+    /// Mutual TLS to the node at the server's address. That node passes the connection to the requested local port.
     Cluster,
 }
 
@@ -70,7 +70,8 @@ pub trait Streams {
     /// another id.
     fn park(&mut self, id: StreamId, port: u16);
 
-    /// Returns a connection that has had an event since it was last returned. Each socket owner sees only its own.
+    /// Returns a connection that has had an event since it was last returned. Each socket owner sees only its own
+    /// connections.
     fn next_event(&mut self) -> Option<StreamId>;
 
     fn connect(&mut self, remote: Endpoint) -> Result<StreamId, ConnectError>;

@@ -28,11 +28,11 @@ use sha2::{Digest, Sha256};
 
 pub const VERSION: &str = "SSH-2.0-RayOS";
 const VERSION_BYTES_MAX: usize = 255;
-/// The size that every implementation must accept (RFC 4253, section 6.1).
+/// Maximum packet size. Every implementation must accept this size (RFC 4253, section 6.1).
 const PACKET_BYTES_MAX: usize = 35_000;
-/// The longest legitimate packet before login is a KEXINIT of 4 KiB.
+/// Maximum packet size before login. The longest legitimate packet at that stage is a KEXINIT of 4 KiB.
 const PREAUTH_PACKET_BYTES_MAX: usize = 8192;
-/// A legitimate client needs seven packets to log in, plus one or two per key that it tries.
+/// Maximum number of packets before login. A client needs seven, plus one or two per key that it tries.
 const PREAUTH_PACKETS_MAX: u32 = 64;
 const OUTPUT_BYTES: usize = 32 * 1024;
 /// Maximum messages held back during a key exchange.
@@ -43,7 +43,7 @@ const REKEY_BYTES: u64 = 1 << 30;
 
 const SERVICE: &str = "ssh-userauth";
 const METHOD: &str = "publickey";
-/// An agent offers all of its keys, one after the other.
+/// Maximum number of login attempts. It allows for an SSH agent that offers all of its keys in turn.
 const ATTEMPTS_MAX: u8 = 20;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -76,14 +76,14 @@ enum KexState {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum AuthState {
     NotStarted,
-    /// Holds the number of attempts so far.
+    /// Authentication is in progress. Holds the number of attempts so far.
     InProgress(u8),
     Done,
 }
 
 pub struct Connection {
     host: Arc<HostKey>,
-    /// Ratcheted on every use, so that it does not reveal past keys.
+    /// The random generator's state. It is ratcheted on every use, so that it does not reveal past keys.
     random: Hash,
     /// The client's version string; empty until received.
     version: Vec<u8>,
@@ -92,9 +92,9 @@ pub struct Connection {
     inbound: Direction,
     outbound: Direction,
     exchange: KexState,
-    /// The hash of the first exchange.
+    /// The hash of the first key exchange.
     session_id: Option<Hash>,
-    /// The first exchange has ended.
+    /// Whether the first key exchange has ended.
     is_encrypted: bool,
     is_strict: bool,
     pub(crate) rekey_bytes: u64,

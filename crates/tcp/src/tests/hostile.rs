@@ -197,7 +197,7 @@ fn hostile_segments_break_no_invariant_for_any_seed() {
     let mut states = BTreeMap::new();
     for seed in seeds(0..SHORT_SEEDS) {
         let steps = if seed < SHORT_SEEDS { 1_500 } else { 20_000 };
-        // Sometimes hardly any memory.
+        // Every second seed runs with hardly any memory.
         let memory = [2 << 20, 20 * 8192][seed as usize % 2];
         let mut attack = Attack {
             tcp: Tcp::new([3; 16], memory),

@@ -248,7 +248,7 @@ fn orphans_are_limited_evicted_first_and_time_out_on_a_zero_window() {
     let all: [_; 6] = core::array::from_fn(|index| peer(1 + index as u32 % 2, index as u16));
     all.into_iter().for_each(|it| release(&mut server, it));
     server.wait(MILLISECOND);
-    // An eighth of all slots.
+    // Orphans may use an eighth of all slots.
     assert_eq!(server.used(), [4, 4, 4]);
     assert!(server.was_reset(all[0]) && server.was_reset(all[1]));
     for port in 0..29 {

@@ -28,7 +28,7 @@ const LETTERS: [(char, u8); 5] = [
     ('A', flags::ACK),
 ];
 
-/// A listener with an open connection, no timestamps so that segments hold 1460 bytes.
+/// Sets up a listener with an open connection. Timestamps are off, so that segments hold 1460 bytes.
 macro_rules! accepted {
     ($rest:literal) => {
         concat!(

@@ -116,7 +116,7 @@ pub(crate) struct Wire {
     pub segments: u64,
     pub dropped: u64,
     free_at: [Instant; 2],
-    /// Nothing gets through.
+    /// Whether the link drops every segment.
     pub is_cut: bool,
 }
 
@@ -220,7 +220,7 @@ pub(crate) struct Simulation {
 }
 
 impl Simulation {
-    /// Side 1 listens.
+    /// Creates a simulation in which side 1 listens.
     pub(crate) fn new(seed: u64, conditions: LinkConditions) -> Self {
         Self::with_memory(seed, conditions, [16 << 20; 2])
     }

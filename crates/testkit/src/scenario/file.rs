@@ -26,7 +26,7 @@ pub enum Item {
     },
 }
 
-/// `> command`, `----`, the answer.
+/// A command step, which consists of a `> command` line, a `----` line and the expected answer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Command {
     pub line: String,

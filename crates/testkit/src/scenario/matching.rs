@@ -97,7 +97,7 @@ fn is_digits(text: &str) -> bool {
     !text.is_empty() && text.chars().all(|digit| digit.is_ascii_digit())
 }
 
-/// `1.5 us`, `0.123456 s`, `3 min 12 s`.
+/// Whether `text` is a duration such as `1.5 us`, `0.123456 s` or `3 min 12 s`.
 fn is_time(text: &str) -> bool {
     let words: Vec<&str> = text.split(' ').collect();
     let is_pair = |pair: &[&str]| match pair {

@@ -17,7 +17,7 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::UnixTime;
 use rustls::time_provider::TimeProvider;
 
-/// One provider per machine, so that simulated machines in one process stay deterministic.
+/// The provider for rustls. Each machine has its own, so simulated machines in one process stay deterministic.
 #[derive(Clone, Debug)]
 pub struct Provider {
     pub(crate) crypto: Arc<CryptoProvider>,
@@ -30,7 +30,7 @@ pub struct Provider {
 pub(crate) struct Clock(AtomicU64);
 
 impl Provider {
-    /// Call once per boot: rustls requires static references, so this leaks a few bytes.
+    /// Creates the provider. Call it once per boot, as it leaks a few bytes to give rustls static references.
     pub fn new(seed: [u8; 32]) -> Self {
         let random = Random::new(seed);
         let crypto = CryptoProvider {

@@ -43,7 +43,7 @@ impl PrivateKey {
         if let Ok(info) = PrivateKeyInfoRef::try_from(der)
             && info.algorithm.oid == ED25519
         {
-            // An octet string inside the octet string (RFC 8410, 7).
+            // The seed is an octet string nested inside the private key's octet string (RFC 8410, 7).
             let seed = info.private_key.as_bytes().strip_prefix(&[4, 32])?;
             return Some(Self::Ed25519(Arc::new(seed.try_into().ok()?)));
         }
@@ -54,7 +54,7 @@ impl PrivateKey {
             .then(|| Self::Rsa(Arc::new(key), random))
     }
 
-    /// A P-256 key from the first candidate that is in range; one in four billion is not.
+    /// Creates a P-256 key from the first candidate that is in range. Only one in four billion is out of range.
     pub fn p256(mut candidate: impl FnMut() -> [u8; 32]) -> Self {
         loop {
             if let Ok(key) = p256::ecdsa::SigningKey::from_slice(&candidate()) {

@@ -13,10 +13,10 @@ use rustls::pki_types::{
 use sha2::digest::FixedOutputReset;
 use sha2::{Digest, Sha256, Sha384, Sha512};
 
-/// Shorter keys are weak, and longer ones would let a peer keep a core busy.
+/// Accepted RSA key sizes. Shorter keys are weak, and longer ones would let a peer keep a core busy.
 pub const RSA_BITS: RangeInclusive<u32> = 2048..=4096;
 
-/// Takes the public key, the message and the signature.
+/// A function that verifies a signature, given the public key, the message and the signature.
 type Check = fn(&[u8], &[u8], &[u8]) -> Option<()>;
 
 #[derive(Debug)]

@@ -195,7 +195,7 @@ pub fn retry_tag(original_id: &[u8], packet: &[u8]) -> [u8; TAG_BYTES] {
 pub struct Secret(pub [u8; 32]);
 
 impl Secret {
-    /// For a given `purpose`, only the last of `parts` may vary in length.
+    /// Computes a tag over `parts`. For a given `purpose`, only the last part may vary in length.
     pub fn tag(&self, purpose: u8, parts: &[&[u8]]) -> [u8; TAG_BYTES] {
         let Ok(mut mac) = Hmac::<Sha256>::new_from_slice(&self.0) else {
             unreachable!("HMAC takes keys of any length");

@@ -23,7 +23,7 @@ pub const TRANSPORT_PARAMETERS: u16 = 57;
 
 pub const TLS_1_2: [u8; 2] = [3, 3];
 pub const TLS_1_3: [u8; 2] = [3, 4];
-/// More than any client sends; the search for duplicates is quadratic.
+/// Maximum extensions per message, since the search for duplicates is quadratic. No client sends this many.
 const EXTENSIONS_MAX: usize = 64;
 
 pub(crate) type Reader<'a> = ByteReader<'a, Alert, BIG_ENDIAN>;

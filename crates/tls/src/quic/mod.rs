@@ -20,7 +20,7 @@ use alloc::vec::Vec;
 
 /// The only application protocol.
 const HTTP3: &[u8] = b"h3";
-/// Longer messages are rejected; only certificate chains come close.
+/// Maximum size of a handshake message. Only certificate chains come close to it.
 const MESSAGE_BYTES_MAX: usize = 32 * 1024;
 
 /// The encryption level of a message.
@@ -74,8 +74,8 @@ enum Side {
 }
 
 impl Handshake {
-    /// Creates a client handshake if `server_name` is given, which the server's certificate must match; otherwise a
-    /// server handshake.
+    /// Creates a client handshake if `server_name` is given, and a server handshake otherwise. The server's certificate
+    /// must match `server_name`.
     pub fn new(server_name: Option<Box<str>>, parameters: Vec<u8>) -> Self {
         Self {
             side: match server_name {

@@ -22,7 +22,7 @@ pub struct KeySchedule {
 }
 
 impl KeySchedule {
-    /// `hellos` are all messages so far.
+    /// Starts the key schedule. `hellos` holds all handshake messages so far.
     pub fn new(suite: Suite, is_client: bool, hellos: &[u8], shared: &[u8]) -> Self {
         let (hkdf, hash) = (suite.hkdf_provider, suite.common.hash_provider);
         let mut transcript = hash.start();
@@ -49,7 +49,7 @@ impl KeySchedule {
         self.keys(self.secrets.clone())
     }
 
-    /// Call right after adding the server's Finished.
+    /// Derives the application keys. Call this right after adding the server's Finished message.
     pub fn application_keys(&self) -> KeyPair {
         let labels = own_first(self.is_client, [b"c ap traffic", b"s ap traffic"]);
         let transcript_hash = self.transcript.fork_finish();

@@ -53,7 +53,7 @@ fn chacha20_and_its_update_are_those_of_the_standard() {
     );
 }
 
-/// `wire` may change each flight. Returns whether both sides have finished.
+/// Runs a handshake in which `wire` may alter each flight. Returns whether both sides finished.
 fn run_handshake(
     configs: [&Config; 2],
     name: &str,

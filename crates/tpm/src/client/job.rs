@@ -28,14 +28,14 @@ pub type Nonce = Vec<u8, NONCE_BYTES_MAX>;
 
 #[derive(Clone, Debug)]
 pub enum TpmJob {
-    /// Needs a digest for each active bank.
+    /// Extends a PCR. The job needs a digest for each active bank.
     Extend {
         pcr: u32,
         digests: BankDigests,
     },
     /// Reads PCRs 0 to 15 of the SHA-256 bank as a consistent set.
     ReadPcrs,
-    /// At most `RANDOM_BYTES_MAX`.
+    /// Gets up to `RANDOM_BYTES_MAX` random bytes.
     Random {
         bytes: usize,
     },
@@ -62,7 +62,7 @@ impl TpmJob {
     /// The time limit, from the start of the job.
     pub(super) const fn duration_max(&self) -> Duration {
         match self {
-            // The key is created each time, which is slow on some TPMs.
+            // Every quote creates the attestation key again, which is slow on some TPMs.
             Self::Quote { .. } => Duration::from_secs(120),
             _ => Duration::from_secs(30),
         }
@@ -96,7 +96,7 @@ pub struct QuoteReport {
     pub nonce: Nonce,
     /// `TPMS_ATTEST`
     pub message: Vec<u8, MESSAGE_BYTES_MAX>,
-    /// `TPMT_SIGNATURE`
+    /// The signature, encoded as a `TPMT_SIGNATURE`.
     pub signature: Vec<u8, SIGNATURE_BYTES_MAX>,
     /// `TPM2B_PUBLIC`
     pub public: Vec<u8, PUBLIC_BYTES_MAX>,

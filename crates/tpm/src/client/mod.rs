@@ -1,9 +1,8 @@
 //! The TPM client: a queue of jobs, which are carried out one at a time.
 //!
-//! Limits: `TPM_JOBS_MAX` queued jobs, one running job, one pending command.
-//! Invariants: every job gets exactly one result in bounded time; keys and sessions of a job are flushed before the
-//! next job starts, even if it failed. Only a job that times out while the TPM is busy leaks them until the TPM
-//! restarts.
+//! Limits: `TPM_JOBS_MAX` queued jobs, one running job, one pending command. Invariants: every job gets exactly one
+//! result in bounded time. A job's keys and sessions are flushed before the next job starts, even after a failure. The
+//! exception is a job that times out while the TPM is busy, whose keys and sessions leak until the TPM restarts.
 
 pub(crate) mod job;
 mod nv;
@@ -90,7 +89,7 @@ pub struct TpmClient {
     last_id: u64,
     running: Option<Running>,
     exchange: Exchange,
-    /// Start attempts so far; `start_at` is the time of the next.
+    /// The number of attempts to start the TPM so far. `start_at` is the time of the next attempt.
     starts: u32,
     start_at: Instant,
     done: Option<(TpmJobId, Result<TpmOutput, TpmError>)>,
@@ -104,7 +103,7 @@ pub struct TpmClient {
 }
 
 impl TpmClient {
-    /// `seed` must be unpredictable; session nonces are derived from it.
+    /// Creates a client. `seed` must be unpredictable, because session nonces are derived from it.
     pub fn new(seed: Digest) -> Self {
         Self {
             state: TpmClientState::Absent,
@@ -153,19 +152,19 @@ impl TpmClient {
         self.port_deadline = port.next_deadline(now);
     }
 
-    /// Starts a failed TPM again. The PCRs of one that is already started keep their values.
+    /// Starts a failed TPM again. If the TPM had already started, its PCRs keep their values.
     pub fn restart(&mut self, now: Instant) {
         if matches!(self.state, TpmClientState::Failed(error) if error.is_transient()) {
             (self.state, self.starts, self.start_at) = (TpmClientState::Starting, 0, now);
         }
     }
 
-    /// Drops a job without a result, unless it has already started.
+    /// Cancels a job that has not started yet. A cancelled job yields no result.
     pub fn cancel(&mut self, job: TpmJobId) {
         self.queue.retain(|(id, _)| *id != job);
     }
 
-    /// Extends the timeouts of the running job by a pause of the machine.
+    /// Extends the running job's timeouts by the time for which the machine was paused.
     pub fn on_pause(&mut self, pause: Pause, port: &mut dyn TpmPort) {
         port.on_pause(pause);
         if let Some(running) = &mut self.running {
@@ -449,7 +448,7 @@ counters! {
     }
 }
 
-/// A self-test that continues in the background is not sent again, which would restart it.
+/// Whether a command may be retried. A self-test that is still running may not, as resending would restart it.
 pub(crate) fn may_retry(pending: EncodedCommand, code: ResponseCode) -> bool {
     let is_testing = code == ResponseCode::TESTING && pending.code == CommandCode::SelfTest;
     code.is_transient() && !is_testing && pending.retries < RETRIES_MAX

@@ -1,8 +1,8 @@
 //! Quotes: PCRs signed by the TPM (part 3, 18.4; part 2, 10.12).
 //!
 //! The attestation key that signs quotes (TPM 2.0 Library, part 3, 24.1).
-//! It is derived from the seed of the endorsement hierarchy and this template, so the same
-//! TPM creates the same key in every boot.
+//! The key is derived from the seed of the endorsement hierarchy and the template in this module, so a TPM creates the
+//! same key in every boot.
 
 use super::codes::{CommandCode, algorithm, curve, handle, tag};
 use super::packet::{HANDLES_MAX, Malformed, Reader, TpmCommand, Writer};
@@ -36,7 +36,7 @@ impl<'a> TpmCommand<'a> for Quote<'a> {
 
     fn emit_parameters(&self, out: &mut Writer<'_>) {
         out.sized(self.nonce);
-        // The key has a scheme of its own.
+        // Specify no signing scheme, because the key has its own.
         out.u16(algorithm::NULL);
         self.selection.emit(out);
     }
@@ -187,7 +187,7 @@ const QUOTE_KEY_ATTRIBUTES: u32 = attribute::SIGN
     | attribute::USER_WITH_AUTH
     | attribute::NO_DICTIONARY_ATTACK;
 
-/// The largest `TPM2B_PUBLIC` that is accepted; those of this template have 90 bytes.
+/// The largest `TPM2B_PUBLIC` that is accepted. For a key from this template, it has 90 bytes.
 pub(crate) const PUBLIC_BYTES_MAX: usize = 256;
 /// Bytes of a coordinate on the curve P-256.
 const COORDINATE_BYTES_MAX: usize = 32;

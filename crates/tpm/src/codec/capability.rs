@@ -109,7 +109,7 @@ fn emit_header(capability: u32, entries: usize, out: &mut Writer<'_>) {
     out.u32(entries as u32);
 }
 
-/// Appends the four characters of a word, without those that are not printable ASCII.
+/// Appends the four characters of a word, skipping any that are not printable ASCII.
 fn push_letters<const N: usize>(text: &mut Text<N>, word: u32) {
     for byte in word.to_be_bytes() {
         if byte.is_ascii_graphic() || byte == b' ' {

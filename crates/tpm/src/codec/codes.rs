@@ -72,7 +72,7 @@ pub mod tag {
 pub mod handle {
     pub const OWNER: u32 = 0x4000_0001;
     pub(crate) const NULL: u32 = 0x4000_0007;
-    /// A password in place of a session.
+    /// The handle that selects password authorisation instead of a session.
     pub const PASSWORD: u32 = 0x4000_0009;
     pub(crate) const ENDORSEMENT: u32 = 0x4000_000b;
     /// The first byte of HMAC session handles.
@@ -97,8 +97,7 @@ pub(crate) mod curve {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ResponseCode(pub u32);
 
-/// Format one (bit 7): the error number is in bits 0 to 5, and what it refers to in bits 6
-/// and 8 to 11.
+/// Marks a format-one code. Bits 0 to 5 then hold the error number, and bits 6 and 8 to 11 locate the error.
 const FORMAT_ONE: u32 = 1 << 7;
 const FORMAT_ONE_MASK: u32 = 0xbf;
 const IS_PARAMETER: u32 = 1 << 6;

@@ -107,7 +107,7 @@ impl NvPublic {
     }
 }
 
-/// Part 3, 31.6. The response is the public area and the name.
+/// The `NV_ReadPublic` command (part 3, 31.6). The response holds the index's public area and name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NvReadPublic {
     pub index: u32,
@@ -237,7 +237,7 @@ impl<'a> TpmCommand<'a> for NvWrite<'a> {
     }
 }
 
-/// Part 3, 31.13; the response is one `TPM2B_MAX_NV_BUFFER`.
+/// The `NV_Read` command (part 3, 31.13). The response is one `TPM2B_MAX_NV_BUFFER`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NvRead {
     /// The authorising handle: the index itself.

@@ -197,7 +197,7 @@ fn frame(bytes: &[u8], reader: &mut Reader<'_>) -> Result<(u16, u32), Malformed>
     }
 }
 
-/// An invalid field.
+/// An error that names an invalid field.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("malformed answer from the TPM: {0}")]
 pub struct Malformed(pub &'static str);
@@ -361,7 +361,7 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// The number of bytes; `None` if they did not fit.
+    /// Returns the number of bytes written, or `None` if they did not fit.
     pub(crate) fn finish(self) -> Option<usize> {
         (!self.has_overflowed).then_some(self.length)
     }

@@ -8,7 +8,7 @@ use super::packet::{HANDLES_MAX, Malformed, Reader, TpmCommand, Writer};
 use rayos_base::digest::{DIGEST_BYTES, Digest};
 use rayos_base::fixed::Vec;
 
-/// Bytes of a bit map: the 24 PCRs of a PC.
+/// The size in bytes of a selection bitmap for the 24 PCRs of a PC.
 const SELECT_BYTES: u8 = 3;
 /// Maximum number of digests in a response (`TPML_DIGEST`).
 pub const DIGESTS_PER_READ: usize = 8;

@@ -1,7 +1,8 @@
 //! HMAC sessions: prove knowledge of a secret, and authenticate responses.
 //!
-//! SHA-256, unsalted and unbound (TPM 2.0 Library, part 1, 19.6). An eavesdropper on the bus does not see the secret,
-//! and modified commands and responses are detected. A weak secret can be guessed offline, so it should be long.
+//! Sessions use SHA-256, and are unsalted and unbound (TPM 2.0 Library, part 1, 19.6). An eavesdropper on the bus does
+//! not see the secret, and modified commands and responses are detected. A weak secret can be guessed offline, so the
+//! secret should be long.
 
 use super::codes::{CommandCode, algorithm, handle};
 use super::packet::{HANDLES_MAX, Malformed, Reader, ResponseParts, TpmCommand, Writer};
@@ -17,7 +18,7 @@ const NONCE_BYTES_MIN: usize = 16;
 /// The block size of SHA-256.
 const HMAC_KEY_BYTES: usize = 64;
 
-/// Part 3, 11.1. Without salt, binding and parameter encryption.
+/// Starts a session without salt, binding or parameter encryption (part 3, 11.1).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StartAuthSession {
     pub nonce: Digest,
@@ -60,11 +61,11 @@ impl TpmCommand<'_> for StartAuthSession {
 /// The authorisation area of a session in a command or response.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AuthArea<'a> {
-    /// Absent from responses.
+    /// The session's handle. Responses do not contain it.
     pub handle: u32,
     pub nonce: &'a [u8],
     pub attributes: u8,
-    /// The password, for the password handle.
+    /// The HMAC or, if `handle` is the password handle, the password.
     pub hmac: &'a [u8],
 }
 
@@ -148,7 +149,7 @@ impl Authorisation<'_> {
         start: usize,
         out: &mut Writer<'_>,
     ) {
-        // Size, handle, nonce with its length, attributes, length.
+        // Offset of the HMAC. It follows the size, the handle, the sized nonce, the attributes and its own length.
         const HMAC_AT: usize = 4 + 4 + 2 + DIGEST_BYTES + 1 + 2;
         if let Self::Session {
             session,
@@ -220,7 +221,7 @@ impl Session {
         Self::new(handle, nonce).ok_or(Malformed("session nonce"))
     }
 
-    /// `None` for a nonce of invalid length.
+    /// Creates a session. Returns `None` if the nonce has an invalid length.
     pub fn new(handle: u32, nonce: &[u8]) -> Option<Self> {
         let mut session = Self {
             handle,
@@ -300,8 +301,8 @@ impl Session {
     }
 }
 
-/// The newer nonce comes first (part 1, 19.6.8). Without a session key, the secret is the
-/// whole key.
+/// Computes a session's HMAC. The newer nonce comes first (part 1, 19.6.8). As there is no session key, the secret is
+/// the whole HMAC key.
 fn session_hmac(secret: &[u8], hash: &Digest, nonces: [&[u8]; 2], attributes: u8) -> Hmac<Sha256> {
     // HMAC pads short keys with zeroes, and no TPM accepts a longer secret. So trailing zeroes
     // of a secret do not matter, as the specification demands.

@@ -6,7 +6,7 @@ use super::packet::{HANDLES_MAX, Malformed, Reader, TpmCommand, Writer};
 /// Part 3, 9.3: the first command after power-on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Startup {
-    /// TPM_SU_CLEAR instead of TPM_SU_STATE.
+    /// Whether to send TPM_SU_CLEAR instead of TPM_SU_STATE.
     pub is_clear: bool,
 }
 
@@ -82,7 +82,7 @@ impl TpmCommand<'_> for SelfTest {
     }
 }
 
-/// Part 3, 16.1; the response is one `TPM2B_DIGEST`.
+/// Requests random bytes (part 3, 16.1). The response is one `TPM2B_DIGEST`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct GetRandom {
     pub bytes: u16,

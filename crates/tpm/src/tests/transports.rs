@@ -13,7 +13,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_base::tpm::{TpmFault, TpmInterface, TpmPort, TpmTable, UnsupportedStartMethod};
 
 const START: Instant = Instant::from_nanos(1_000_000_000);
-/// Longer than any timeout of a short command with all its phases.
+/// Time limit for a test command. It exceeds the timeouts of all phases of a short command.
 const TIMEOUT: Duration = Duration::from_millis(8_000);
 
 fn tis() -> (TisModel, TransportPort<Tis<TisModel>>) {

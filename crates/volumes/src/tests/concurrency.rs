@@ -66,7 +66,7 @@ fn detach_waits_for_the_last_request() {
 #[test]
 fn a_read_racing_with_writes_returns_a_written_value() {
     for seed in 0..30 {
-        // Small enough that freed blocks are soon reused.
+        // The pool is small enough that freed blocks are soon reused.
         let mut rig = Rig::new(seed, 256, 1);
         assert_eq!(rig.create("db", 200), Ok(()));
         let mut values: BTreeMap<u64, std::vec::Vec<u64>> = BTreeMap::new();

@@ -77,7 +77,7 @@ impl Forger<'_> {
         &mut self.bytes[at..at + BLOCK_BYTES]
     }
 
-    /// Forges one page on a random path; gives the pointer with its new checksum.
+    /// Forges one page on a random path, and returns the pointer with its new checksum.
     fn forge(&mut self, pointer: page::BlockPointer, level: u8, root: u32) -> page::BlockPointer {
         let page = self.page(pointer.block).to_vec();
         let used: Vec<usize> = (0..page::ENTRIES)
@@ -103,7 +103,7 @@ impl Forger<'_> {
         let from = used.first().copied().unwrap_or(0);
         let entry = page::entry(page, from);
         match self.prng.below(7) {
-            // A cycle, to the page itself or to the root.
+            // Create a cycle that leads to the page itself or to the root.
             0 => page::set_entry(page, at, &own),
             1 => page::set_entry(
                 page,
@@ -113,7 +113,7 @@ impl Forger<'_> {
                     ..entry
                 },
             ),
-            // The same block twice, or very often.
+            // Refer to the same block twice, or many times.
             2 => page::set_entry(page, at, &entry),
             3 => (0..page::ENTRIES).for_each(|index| page::set_entry(page, index, &entry)),
             // An arbitrary block.

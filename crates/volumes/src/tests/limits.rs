@@ -33,7 +33,7 @@ fn a_rate_limit_applies_only_to_its_volume() {
     assert_eq!(rig.create("other", 600), Ok(()));
     limit(&mut rig, Some(50), None);
     rig.run_until_idle();
-    // Five at once, then one every fiftieth of a second.
+    // Five reads pass at once, and then one every fiftieth of a second.
     let took = seconds_for(&mut rig, "db", 105);
     assert!((1.99..2.05).contains(&took), "{took}");
     assert!(seconds_for(&mut rig, "other", 100) < 0.01);

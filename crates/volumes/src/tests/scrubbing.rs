@@ -42,7 +42,7 @@ fn a_scrub_of_an_intact_pool_checks_every_block() {
     let mut rig = populated(1);
     let progress = scrub(&mut rig);
     assert_eq!((progress.lost, progress.repaired), (0, 0));
-    // All but the header.
+    // This covers every block except the header.
     assert_eq!(
         progress.checked,
         u64::from(rig.volumes.pool.counts.used()) - 1

@@ -135,7 +135,7 @@ fn truncated_records_never_reappear() {
     let mut bench = Bench::with_batches(400, 10);
     (11..=14).for_each(|number| assert_eq!(bench.append(&record(number)), number));
     bench.append_each(10);
-    // In the middle of a batch, which is followed by others.
+    // Truncate in the middle of a batch that has other batches after it.
     bench.log.truncate(Lsn(12)).expect("it is in the log");
     assert_eq!(bench.log.next_lsn(), Lsn(13));
     assert!(!bench.log.durable().covers(Lsn(13)));
@@ -146,7 +146,7 @@ fn truncated_records_never_reappear() {
     expected.push((13, b"another 13".to_vec()));
     let mut bench = bench.reopened();
     assert_eq!(bench.recovered, expected);
-    // New batches of the same length overwrite the old ones, but do not link to their successors.
+    // New batches of the same length overwrite the old ones, but do not link to the old batches that follow.
     bench.log.truncate(Lsn(5)).expect("it is in the log");
     bench.run_until_idle();
     let mut bench = bench.reopened();

@@ -16,7 +16,7 @@ use xtask::qemu::{Boot, Exit, Machine, Medium, Payload, Shape, UEFI_MIN_MIB};
 use xtask::session::{PROMPT, SerialLine, Session, Terminal};
 use xtask::workspace::Scratch;
 
-/// Allows for emulating firmware and kernel while other tests run.
+/// Time allowed for a boot. It is enough to emulate the firmware and the kernel while other tests run.
 const BOOT_WITHIN: Duration = Duration::from_secs(180);
 const SCREEN_WITHIN: Duration = Duration::from_secs(60);
 const END_WITHIN: Duration = Duration::from_secs(60);
@@ -50,7 +50,7 @@ fn name(shape: &Shape) -> String {
     )
 }
 
-/// Boots, and uses both shells: a command over the serial line, the same one on screen and keyboard, then power off.
+/// Boots the machine, runs the same command over the serial line and on the screen console, and powers off.
 fn serves_both_shells(shape: &Shape) -> anyhow::Result<()> {
     let name = name(shape);
     let mut session = Session::boot_within(shape, BOOT_WITHIN)?;

@@ -1,6 +1,6 @@
 //! A disk whose boot sector loads the kernel and enters it as a PVH loader does.
 //!
-//! The BIOS image's loader copies the kernel byte by byte, which takes minutes in Bochs.
+//! This avoids the BIOS image's loader, which copies the kernel byte by byte and so takes minutes in Bochs.
 
 use anyhow::{Context, Result, ensure};
 
@@ -50,10 +50,10 @@ pub fn build(elf: &[u8], command_line: &str) -> Result<Vec<u8>> {
     Ok(disk)
 }
 
-/// At 0x7c80, followed by the command line at 0x7d20.
+/// The boot tables, which are placed at 0x7c80. The command line follows at 0x7d20.
 #[rustfmt::skip]
 const TABLES: [u64; 20] = [
-    // GDT: null, 32-bit code, data. At 0x7c98 its limit and base.
+    // The GDT has null, 32-bit code and data descriptors. Its limit and base follow at 0x7c98.
     0, 0x00cf_9b00_0000_ffff, 0x00cf_9300_0000_ffff, 0x7c80 << 16 | 23,
     // At 0x7ca0 `hvm_start_info`: magic and version, no modules, command line, no RSDP, memory map.
     1 << 32 | 0x336e_c578, 0, 0, 0x7d20, 0, 0x7cd8, 3,

@@ -15,7 +15,7 @@ const PROGRAMS: &str = "clients/mesh";
 /// The interpreter that has the distribution's packages.
 const PYTHON: &str = "/usr/bin/python3";
 const WITHIN: Duration = Duration::from_secs(60);
-/// Larger than any flow control window on the path.
+/// The size of the large file. It exceeds every flow control window on the path.
 const FILE_BYTES: u32 = 600_000;
 const TOKEN: &str = "correct(horse)";
 const HTTP2: &str = "--http2-prior-knowledge";

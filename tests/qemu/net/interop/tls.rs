@@ -69,7 +69,7 @@ fn other_implementations_and_hostile_clients_get_the_right_answers() -> anyhow::
     guest.check_health()
 }
 
-/// A root with RSA, an intermediate with P-384, and a certificate for each kind of key.
+/// Creates an RSA root, a P-384 intermediate, and a certificate for each kind of key.
 fn make_files(lab: &Lab) -> anyhow::Result<()> {
     let issue = |options: &str| shell(lab, &format!("openssl req -x509 -noenc {options}"));
     issue("-subj /CN=root -newkey rsa:2048 -keyout root.key -out roots.pem")?;

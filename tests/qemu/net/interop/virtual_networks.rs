@@ -277,7 +277,7 @@ fn spanning_tree(lab: &Lab, sides: &mut [Side; 2]) -> anyhow::Result<()> {
     })
 }
 
-/// tshark finds these protocols in a capture, and nothing malformed.
+/// Checks that tshark finds these protocols in a capture, and no malformed packets.
 fn dissect(lab: &Lab, file: &str, protocols: &[&str]) -> anyhow::Result<()> {
     let path = lab.scratch().path().join(file);
     let options = "-n -d tcp.port==5201,echo -d tcp.port==8080,echo -o ip.check_checksum:TRUE";

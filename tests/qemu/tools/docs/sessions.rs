@@ -73,7 +73,7 @@ fn repeat(block: &Block) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The kernel's answer, and the report of the panic when the page shows one.
+/// Returns the kernel's answer, including the panic report if the documented output shows one.
 fn answer(session: &mut Session, exchange: &Exchange) -> anyhow::Result<String> {
     // The documentation shows an interactive session, but this one is framed.
     let mut text = session

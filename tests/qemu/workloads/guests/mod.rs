@@ -90,7 +90,7 @@ impl Node {
         ])
     }
 
-    /// Repeats a command until its output contains `text`; returns the output after it.
+    /// Repeats a command until its output contains `text`, and returns the output that follows `text`.
     fn expect(&mut self, command: &str, text: &str) -> Result<String> {
         let mut output = String::new();
         let found = poll::until(&format!("{text:?} in {command}"), WITHIN, || {

@@ -25,7 +25,7 @@ use xtask::workspace::Scratch;
 const PORT: u16 = 8081;
 /// Number of functions that `FRAME` imports; the module's function indices shift by this much.
 const IMPORTS: u32 = 2;
-/// A failed assertion exits with its line number instead.
+/// The exit reason of a module that passes. A failed assertion exits with its line number instead.
 const PASSED: &str = "exit code 1000000";
 const FRAME: &str = r#"
   (import "wasi_snapshot_preview1" "proc_exit" (func $.exit (param i32)))
@@ -306,7 +306,7 @@ fn run(node: &mut Node, name: &str, script: &Script) -> anyhow::Result<()> {
         "containers run {name} --name test --port {PORT} --handler cgi --memory 64M"
     ))?;
     let cases = [&script.traps[..], &[(0, PASSED.into())]].concat();
-    // Batches of 100, so that all exit reasons fit in the container's log.
+    // Run the cases in batches of 100, so that all exit reasons fit in the container's log.
     for cases in cases.chunks(100) {
         node.lab.within(|| {
             for (line, _) in cases {

@@ -102,7 +102,7 @@ fn an_exclusive_container_never_runs_twice_when_it_migrates_or_its_node_fails() 
     let demo = &mut boot_with(&source)?;
     let run = |engine| format!("schedule run {engine} --name one --connect 10.0.2.2:{port}");
     for engine in ENGINES {
-        // Not exclusive, so a busy host cannot cause a restart through a lost lease.
+        // The service is not exclusive, so a busy host cannot cause a restart through a lost lease.
         demo.ask(&run(engine))?;
         let node = wait_until_ready(demo, 1, 0)?;
         history.wait_for_heartbeats(demo)?;
@@ -163,8 +163,8 @@ fn fail_its_node(demo: &mut Demo, is_crash: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Sends requests to `examples/counter.c` until `is_over`, and returns the highest latency. Its two counts stay equal
-/// only as long as the connection between the mesh and the container survives.
+/// Sends requests to `examples/counter.c` until `is_over`, and returns the highest latency. The program's two counts
+/// stay equal only as long as the connection between the mesh and the container survives.
 fn run_client(
     stream: &TcpStream,
     count: &mut u32,

@@ -196,7 +196,8 @@ fn sign_token(lab: &Lab) -> anyhow::Result<(String, String)> {
     ))
 }
 
-/// Pulls from a second registry with the same images; it requires a token, and the token server a password.
+/// Pulls from a second registry with the same images. That registry requires a token, and its token server requires a
+/// password.
 fn log_in(lab: &Lab, guest: &mut Guest, module: &[u8]) -> anyhow::Result<()> {
     push_image(lab, "private", "application/wasm", module)?;
     let ((token, issuer), config) = (sign_token(lab)?, path(lab, "private.yml"));

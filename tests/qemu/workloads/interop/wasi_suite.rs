@@ -26,7 +26,7 @@ fn walk(folder: &Path) -> anyhow::Result<Vec<PathBuf>> {
     Ok(all)
 }
 
-/// Leaves out custom sections: debug information is 95 % of the suite.
+/// Removes a module's custom sections, since debug information makes up 95 % of the suite.
 fn stripped(module: &[u8]) -> Vec<u8> {
     let (mut output, mut rest) = (module[..8].to_vec(), &module[8..]);
     while let [id, after @ ..] = rest {

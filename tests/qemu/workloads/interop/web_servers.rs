@@ -21,7 +21,8 @@ const LANGUAGES: [(&str, &str); 4] = [
 const POLICIES: [&str; 3] = ["always", "on-failure", "never"];
 const GREEDY_PORT: u16 = 8200;
 const LIMITS: &str = "--cpu 5% --memory 1M --volume large:/data --disk 1M --bandwidth 64K";
-/// Short windows with and without the offender alternate, so that a busy host affects both alike.
+/// The length of a measurement window. Short windows with and without the offender alternate, so that a busy host
+/// affects both alike.
 const WINDOW: Duration = Duration::from_millis(150);
 const WINDOWS: usize = 61;
 
@@ -75,7 +76,7 @@ fn rate(lab: &Lab) -> anyhow::Result<f64> {
     })
 }
 
-/// The servers' relative throughput while the offender runs, and its run time in seconds.
+/// Returns the servers' relative throughput while the offender runs, and the offender's run time in seconds.
 fn relative_throughput(node: &mut Node, name: &str) -> anyhow::Result<(f64, f64)> {
     let (mut pairs, mut ran) = ([(0.0, 0.0); WINDOWS], 0.0);
     for (with, without) in &mut pairs {

@@ -183,7 +183,7 @@ fn start(system: &System, node: &mut Node, namespace: &Namespace) -> anyhow::Res
     Ok((answered - begun).as_secs_f64())
 }
 
-/// Returns the time at which the page was received.
+/// Waits for a server's first response, and returns the time at which the page was received.
 fn first_answer(port: u16) -> anyhow::Result<Instant> {
     let mut stream = TcpStream::connect_timeout(&(GUEST, port).into(), RESPONSE_TIMEOUT)?;
     stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;

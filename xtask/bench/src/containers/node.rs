@@ -124,7 +124,7 @@ impl Node {
         }
     }
 
-    /// Returns when the port is open.
+    /// Starts a server, and returns once its port is open.
     pub fn start_server(&mut self, runtime: Runtime, port: u16) -> anyhow::Result<()> {
         self.execute(&match runtime {
             Runtime::RayOs => format!(
@@ -170,7 +170,7 @@ impl Node {
         )
     }
 
-    /// Iterations a second, by the guest's clock.
+    /// Runs CoreMark and returns its iterations per second, measured by the guest's clock.
     pub fn coremark(&mut self, runtime: Runtime) -> anyhow::Result<f64> {
         let command = match runtime {
             Runtime::RayOs => {

@@ -6,7 +6,7 @@ use std::process::Command;
 use xtask::examples::{self, run_checked};
 use xtask::{linux, workspace};
 
-/// Same major version as the kernel's engine.
+/// The Wasmtime package for Linux. It has the same major version as the kernel's engine.
 pub const WASMTIME: &str = "wasmtime==48.0.0";
 const COREMARK: &str = "-I. -Iposix -DFLAGS_STR=\"-O2\" core_list_join.c core_main.c core_matrix.c core_state.c core_util.c posix/core_portme.c";
 
@@ -15,7 +15,7 @@ pub fn coremark() -> Option<PathBuf> {
     std::env::var_os("RAYOS_COREMARK").map(PathBuf::from)
 }
 
-/// The modules by their names; both guests get the same.
+/// The WebAssembly modules with their names. Both guests run the same modules.
 pub fn modules(directory: &Path) -> anyhow::Result<Vec<(&'static str, PathBuf)>> {
     let mut all = vec![("handler", examples::build("examples/handler.c", directory)?)];
     if let Some(sources) = coremark() {

@@ -10,7 +10,7 @@ use crate::guest::{Guest, table};
 
 /// How long each load runs, each time.
 pub const SECONDS: u64 = 2;
-/// Generous, because the host may be busy.
+/// Timeout for a command in the guest. It is generous, because the host may be busy.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const DEPTHS: [u64; 2] = [1, 32];
 
@@ -80,7 +80,7 @@ impl Load {
     }
 }
 
-/// Requests a second, as RayOS measures them itself.
+/// Runs a load and returns its requests per second, as measured by RayOS itself.
 pub fn measure_rayos(guest: &mut Guest, name: &str, depth: u64) -> anyhow::Result<f64> {
     let line = format!("disk bench write disk0 force {SECONDS} {name} {depth}");
     let document = guest.run_rayos(&line, TIMEOUT)?;

@@ -17,7 +17,7 @@ use super::quantity::{RatioTarget, Unit};
 use image::Image;
 use load::{LOADS, SECONDS};
 
-/// fio needs 80 MB of libraries.
+/// The guest's memory size. It allows for the 80 MB of libraries that fio needs.
 const MEMORY_MIB: u32 = 512;
 /// 256 MiB for the load, plus 1 MiB at each end.
 const DISK_MIB: usize = 258;
@@ -58,7 +58,7 @@ pub fn bench() -> anyhow::Result<Bench> {
     })
 }
 
-/// A guest with its disk, which outlives it.
+/// A guest and its disk. The disk outlives the guest.
 struct DiskGuest {
     guest: Guest,
     _image: Image,

@@ -17,7 +17,8 @@ use crate::net::linux_guest::{MARKER, with_servers};
 
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 const RULES: u32 = 2048;
-/// Disabled offloads, so that frames arrive as from a wire; XDP would forward a partial checksum as a wrong one.
+/// Offloads that are disabled, so that frames arrive as they would from a wire. XDP would forward a partial checksum
+/// unchanged, which makes it wrong.
 const DISABLED_OFFLOADS: [&str; 5] = [
     "guest_csum",
     "guest_tso4",
@@ -144,7 +145,7 @@ fn assemble(object: &Path) -> anyhow::Result<()> {
 }
 
 pub struct Forwarder {
-    /// Paused unless it is measured.
+    /// The guest, which is paused except while it is being measured.
     pub guest: Guest,
     /// The sender is 10.0.0.2; the receiver has all of 10.9.0.0/16.
     pub sides: [Namespace; 2],

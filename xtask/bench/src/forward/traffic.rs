@@ -50,7 +50,7 @@ fn bind(address: Ipv4Addr, port: u16) -> anyhow::Result<UdpSocket> {
 }
 
 impl<'a> Traffic<'a> {
-    /// Sends one reply per flow, which a flowtable needs and from which a switch learns addresses.
+    /// Sends one reply per flow. A flowtable needs the reply, and a switch learns addresses from it.
     pub fn open(forwarder: &'a Forwarder, load: Load) -> anyhow::Result<Self> {
         let sender = forwarder.sides[0].within(|| bind(Ipv4Addr::UNSPECIFIED, PORT))??;
         let receiver = forwarder.sides[1].within(|| {
@@ -76,7 +76,7 @@ impl<'a> Traffic<'a> {
         })
     }
 
-    /// A counter of a tap; reading each frame would cost as much as forwarding it.
+    /// Reads a tap's frame counter. Reading the frames themselves would cost as much as forwarding them.
     fn counted(&self, (side, column): (usize, usize)) -> anyhow::Result<u64> {
         let process = self.forwarder.sides[side].file().ancestors().nth(2);
         let counters = fs::read_to_string(
@@ -111,7 +111,7 @@ impl<'a> Traffic<'a> {
         Ok(rate)
     }
 
-    /// P99 one-way latency of the highest class during a flood of full-size frames in the lowest.
+    /// The P99 one-way latency of the highest class while full-size frames flood the lowest class.
     pub fn latency(&self, per_second: f64, flood_per_second: f64) -> anyhow::Result<f64> {
         let flooder = self.forwarder.sides[0].within(|| bind(Ipv4Addr::UNSPECIFIED, 0))??;
         let _sink = self.forwarder.sides[1].within(|| bind(Ipv4Addr::UNSPECIFIED, PORT + 1))??;

@@ -25,7 +25,7 @@ const RUN: Duration = Duration::from_secs(5);
 const MEMORY_MIB: u32 = 256;
 const PROGRAMS: usize = 4;
 
-/// Without read-ahead, as the documentation of zram advises.
+/// The Linux guest's init script. It disables read-ahead, as zram's documentation advises.
 const INIT: &str = r#"#!/bin/busybox sh
 /bin/busybox --install -s /bin
 mkdir -p /proc /sys /dev; mount -t proc none /proc; mount -t sysfs none /sys; mount -t devtmpfs none /dev

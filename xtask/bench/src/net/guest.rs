@@ -20,7 +20,7 @@ pub const GUEST: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 2);
 pub const PREFIX_LEN: u8 = 24;
 const TAP: &str = "tap0";
 
-/// A guest with its network and its disk, which outlive it.
+/// A guest with its network and disk, both of which outlive the guest.
 pub struct TapGuest {
     pub guest: Guest,
     pub namespace: Namespace,
@@ -80,7 +80,7 @@ impl TapGuest {
         count.with_context(|| format!("`netio` counts no frames: {document}"))
     }
 
-    /// How many datagrams its discard service has taken.
+    /// The number of datagrams that the guest's discard service has received.
     pub fn discarded_datagrams(&mut self) -> anyhow::Result<u64> {
         if !self.guest.is_rayos() {
             return self.namespace.within(|| load::query_discard_count(GUEST))?;
@@ -100,7 +100,7 @@ pub fn network() -> anyhow::Result<Namespace> {
     Ok(namespace)
 }
 
-/// A machine on that network.
+/// The configuration of a machine on the network of `namespace`.
 pub fn shape(namespace: &Namespace) -> Shape {
     Shape::new(Boot::Pvh)
         .cores(1)

@@ -29,7 +29,7 @@ while /bin/busybox ip link show eth0 | /bin/busybox grep -q NO-CARRIER; do /bin/
 SERVERS
 "#;
 
-/// The length of the page comes on the kernel's command line, too.
+/// The commands that start the servers. They read the page's length from the kernel command line.
 const SERVERS: &str = r"/bin/busybox head -c $page_bytes /dev/zero | /bin/busybox tr '\0' r >/page
 /usr/sbin/nginx -c /nginx.conf
 exec /services";
@@ -58,7 +58,7 @@ pub fn prepare() -> anyhow::Result<linux::Guest> {
     })
 }
 
-/// `commands` start the `programs`; `fill` adds their files.
+/// Builds a guest that starts `programs` with `commands`. `fill` adds the files that the programs need.
 pub fn with_servers(
     name: &str,
     programs: &[&str],

@@ -23,7 +23,7 @@ pub const ROUND_TRIPS: usize = 2000;
 /// Unmeasured round trips that resolve neighbours and warm the caches.
 pub const WARM_UP_TRIPS: usize = 100;
 
-/// Small, to measure the cost per packet rather than per byte.
+/// The datagram size. It is small, so as to measure the cost per packet rather than per byte.
 const DATAGRAM_BYTES: usize = 64;
 const FLOOD_FOR: Duration = Duration::from_secs(2);
 /// Requests in flight.
@@ -60,7 +60,7 @@ pub fn send_stream(address: Ipv4Addr) -> anyhow::Result<f64> {
     Ok(TRANSFER_BYTES as f64 / started.elapsed().as_secs_f64())
 }
 
-/// Bytes a second out of the guest.
+/// Measures the throughput from the guest, in bytes per second.
 pub fn receive_stream(address: Ipv4Addr) -> anyhow::Result<f64> {
     let mut stream = connect(address, services::CHARGEN)?;
     let mut buffer = vec![0; BUFFER_BYTES];
@@ -74,7 +74,7 @@ pub fn receive_stream(address: Ipv4Addr) -> anyhow::Result<f64> {
     Ok(received as f64 / started.elapsed().as_secs_f64())
 }
 
-/// Times of round trips of one byte over one connection.
+/// Measures the round-trip times of single bytes over one connection.
 pub fn round_trips(address: Ipv4Addr) -> anyhow::Result<Vec<f64>> {
     let mut stream = connect(address, services::ECHO)?;
     let mut times = Vec::with_capacity(ROUND_TRIPS);
@@ -111,7 +111,7 @@ pub fn flood(
     Ok(arrived as f64 / elapsed.as_secs_f64())
 }
 
-/// Sends as many datagrams as this host can; returns how many, and in what time.
+/// Sends as many datagrams as this host can. Returns their number and the time taken.
 fn send_flood(address: Ipv4Addr) -> anyhow::Result<(u64, Duration)> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
     socket.connect((address, services::DISCARD))?;
@@ -223,7 +223,7 @@ pub fn measure_handshakes(namespace: &Namespace, url: &str) -> anyhow::Result<Re
 fn report(text: &str) -> Option<Report> {
     let time = |key: &str| {
         let value = value_after(text, key)?;
-        // `ms` and `us` end in `s`, too.
+        // Try `s` last, because `ms` and `us` also end in `s`.
         let units = [("ms", 1e-3), ("us", 1e-6), ("s", 1.0)];
         units.iter().find_map(|(unit, seconds)| {
             let number: f64 = value.strip_suffix(unit)?.parse().ok()?;

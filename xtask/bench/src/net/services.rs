@@ -1,6 +1,6 @@
 //! The services of the Linux guest: echo, discard and chargen.
 //!
-//! Only the standard library, because `rustc` compiles it alone for the guest.
+//! This file uses only the standard library, because `rustc` compiles it on its own for the guest.
 
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream, UdpSocket};

@@ -1,6 +1,6 @@
 //! A minimal gRPC client (HTTP/2, RFC 9113) that puts keys into etcd, one request at a time.
 //!
-//! This is cheaper for etcd than its JSON gateway, which itself uses gRPC.
+//! gRPC is cheaper for etcd than its JSON gateway, which itself uses gRPC.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -48,7 +48,7 @@ impl Client {
         self.call(b"/etcdserverpb.KV/Put", &put_request(key, value))
     }
 
-    /// A `TxnRequest` without conditions.
+    /// Puts two keys in one `TxnRequest` without conditions.
     pub fn put_pair(&mut self, keys: &[String; 2], value: &[u8]) -> anyhow::Result<()> {
         let puts = keys
             .each_ref()

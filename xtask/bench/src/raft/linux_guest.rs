@@ -39,14 +39,14 @@ echo "the server ended with $?"
 /// A callback that prepares a directory or file.
 pub type PrepareFn<'a> = &'a dyn Fn(&Path) -> anyhow::Result<()>;
 
-/// `name` is the archive's name; `command` starts `program` in the guest; `add` puts more files below its root.
+/// Builds the archive `name`. `command` starts `program` in the guest, and `add` adds files below the guest's root.
 pub fn prepare(
     name: &str,
     program: &str,
     command: &str,
     add: PrepareFn<'_>,
 ) -> anyhow::Result<linux::Guest> {
-    // The kernel itself has ext4.
+    // ext4 is built into the kernel, so it needs no module.
     let modules = [linux::NETWORK_MODULES, &["virtio_blk"]].concat();
     let name = format!("initramfs-{name}");
     let init = INIT.replace("COMMAND", command);

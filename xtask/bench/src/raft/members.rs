@@ -27,7 +27,7 @@ const SERVE: &str = "/usr/bin/etcd --name node$node --data-dir /data/etcd --list
 const ETCD_PORT: u16 = 2379;
 const REDIS_PORT: u16 = 6379;
 const WRITES_FOR: Duration = Duration::from_secs(4);
-/// Emulated code is slow when it runs for the first time, and etcd has a lot of it.
+/// The warm-up time. Emulated code is slow on its first run, and etcd has a lot of code.
 const WARM_UP_FOR: Duration = Duration::from_secs(15);
 const WARM_UP_CLIENTS: Clients = 8;
 const QMP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -56,7 +56,7 @@ pub fn comparisons() -> anyhow::Result<Vec<Comparison>> {
 
 /// The guests of a cluster, and the host ports forwarded to them.
 pub struct Members {
-    // Dropped before the switch and the disks.
+    // The guests, which must be dropped before the switch and the disks.
     guests: Guests,
     dialect: Dialect,
     ports: Vec<SocketAddr>,

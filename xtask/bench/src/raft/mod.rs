@@ -13,7 +13,7 @@ use super::comparison::Bench;
 
 use super::runs::{Metric, NamedSystem, Report, SystemUnderTest, compare};
 
-/// The store's quota follows from the size of the disk, and etcd keeps several files of 64 MiB.
+/// The disk size. It determines the store's quota, and must hold several of etcd's 64 MiB files.
 const DISK_MIB: usize = 1024;
 const MEMORY_MIB: u32 = 512;
 

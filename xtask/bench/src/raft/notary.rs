@@ -33,7 +33,7 @@ const VALUES: &[Metric] = &[
 ];
 
 struct Nodes {
-    // Dropped before the disks.
+    // The cluster, which must be dropped before the disks.
     cluster: Cluster,
     ports: Vec<SocketAddr>,
     _disks: Disks,

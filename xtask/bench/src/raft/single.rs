@@ -30,7 +30,7 @@ const LOAD_TIMEOUT: Duration = Duration::from_secs(120);
 struct Load {
     command: &'static str,
     pipeline: u32,
-    /// Enough for a second or two.
+    /// The number of requests, chosen so that a run takes a second or two.
     requests: u32,
 }
 

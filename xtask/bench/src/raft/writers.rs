@@ -16,7 +16,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// As in the benchmarks that etcd publishes.
+/// The value to write. It has the same size as in the benchmarks that etcd publishes.
 pub const VALUE: [u8; 256] = [b'v'; 256];
 const KEYS_PER_CLIENT: u32 = 100;
 
@@ -28,7 +28,7 @@ pub enum Dialect {
     RedisPairs,
     EtcdPairs,
     PostgresPairs,
-    /// A command of RayOS by HTTP, in which `KEY` and `VALUE` are replaced.
+    /// A RayOS command sent over HTTP. The placeholders `KEY` and `VALUE` are replaced for each write.
     Command(&'static str),
 }
 
@@ -54,12 +54,12 @@ impl Client {
             Dialect::Command(command) => Client::Command(BufReader::new(stream), command),
             Dialect::Etcd => Client::Etcd(grpc::Client::over(stream)?),
         };
-        // QEMU's user network accepts few connections at once; a reply confirms this one.
+        // QEMU's user network accepts few connections at once, so wait for a reply to confirm this connection.
         client.put("first")?;
         Ok(client)
     }
 
-    /// Returns when the store has acknowledged the write.
+    /// Writes a key, and returns once the store has acknowledged the write.
     fn put(&mut self, key: &str) -> anyhow::Result<()> {
         // Reverse the second key, because keys that differ only by a prefix hash to correlated slots.
         let pair = || [key.to_string(), key.chars().rev().collect()];

@@ -65,7 +65,7 @@ latency() {
 while echo 'ready for a line' && read line; do $line; done
 "#;
 
-/// A guest with its network and its disk, which outlive it.
+/// A guest with its network and disk, both of which outlive the guest.
 struct RealTimeGuest {
     guest: Guest,
     namespace: Namespace,
@@ -74,7 +74,7 @@ struct RealTimeGuest {
     average: Option<f64>,
 }
 
-/// An instruction takes 2^`shift` ns.
+/// Sets up the benchmark with a guest clock on which an instruction takes 2^`shift` ns.
 pub fn bench(seconds: u32, shift: u8) -> Result<Bench> {
     let clock = ["-icount", &format!("shift={shift},sleep=on")];
     let modules = [linux::NETWORK_MODULES, &["virtio_blk"]].concat();
@@ -187,7 +187,7 @@ impl RealTimeGuest {
         Ok(max / 1e9)
     }
 
-    /// The maximum and the average in nanoseconds, and the number of disk reads.
+    /// Returns the maximum and average wake-up latency in nanoseconds, and the number of disk reads.
     fn measure_wakeups(&mut self, seconds: u32) -> Result<[f64; 3]> {
         let timeout = TIMEOUT + Duration::from_secs(20) * seconds;
         if !self.guest.is_rayos() {
@@ -235,7 +235,7 @@ impl RealTimeGuest {
     }
 }
 
-/// Returns how many bytes came back.
+/// Keeps the connection busy until `is_over` is set. Returns the number of bytes received back.
 fn keep_busy(mut stream: TcpStream, is_over: &AtomicBool) -> Result<usize> {
     stream.set_read_timeout(Some(TIMEOUT))?;
     stream.set_nodelay(true)?;

@@ -34,7 +34,7 @@ struct PageBoundary {
 /// An error in the format of an export.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ParseExportError {
-    /// Counted from 1.
+    /// The line number, counted from 1.
     pub line: usize,
     pub reason: &'static str,
 }

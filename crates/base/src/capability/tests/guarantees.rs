@@ -77,7 +77,7 @@ fn a_right_expires_on_time_with_or_without_a_tick() {
         .events()
         .filter(|event| event.kind == CapabilityEventKind::Expire);
     assert_eq!(expired.count(), 1);
-    // Expiry needs no request, only a tick of the loop.
+    // A tick of the loop is enough to expire a right, even if no request arrives.
     grants.grant(at(20), BY, &grant_to(1, 10)).unwrap();
     grants.on_time(at(30));
     assert!(!grants.allows(tenant(1), NET));

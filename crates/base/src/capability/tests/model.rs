@@ -232,7 +232,7 @@ impl Model {
                 return Err(GrantError::NotInSource);
             }
         }
-        // A grant and three delegations.
+        // A chain is full once it has a grant and three delegations.
         if chain.len() == 4 {
             return Err(GrantError::TooManyHops);
         }
@@ -485,7 +485,7 @@ fn nearest(denials: &[CapabilityDenial]) -> CapabilityDenial {
     found.unwrap_or(CapabilityDenial::NotHeld)
 }
 
-/// A small set, so that operations collide: the kernel, the last tenants and all non-tenants.
+/// Returns the kernel, the last tenants and all non-tenants. The set is small so that operations collide.
 pub(crate) fn subjects() -> impl Iterator<Item = Subject> {
     let last = Subject::all().skip(crate::limits::TENANTS_MAX - 7);
     core::iter::once(Subject::KERNEL).chain(last)

@@ -17,8 +17,7 @@ use std::vec::Vec;
 
 /// Operations in a long test run; a short run does an eighth of them.
 const OPERATIONS: u64 = 1_050_000;
-/// The number of operations after which the pattern changes: many long-lived rights, or few
-/// short-lived ones.
+/// The test switches between many long-lived and few short-lived rights after this many operations.
 const PHASE_OPERATIONS: u64 = 10_000;
 /// Maximum number of concurrent operations.
 const TICKETS_MAX: usize = 200;

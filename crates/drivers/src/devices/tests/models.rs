@@ -2,7 +2,7 @@
 
 use super::bus::{Bus, Model, SECTORS};
 
-/// Two namespaces on the same sectors, short queues, and commands of at most four pages.
+/// An NVMe model with two namespaces on the same sectors, short queues, and commands of at most four pages.
 #[derive(Default)]
 pub(crate) struct Nvme {
     io: [u64; 2],
@@ -74,7 +74,7 @@ impl Model for Nvme {
     }
 }
 
-/// A disk at the first of two ports.
+/// An AHCI model with two ports, the first of which has a disk.
 #[derive(Default)]
 pub(crate) struct Ahci;
 
@@ -163,7 +163,7 @@ pub(crate) fn scsi(bus: &mut Bus, cdb: &[u8], done: u64, segments: &[(u64, u64)]
     true
 }
 
-/// The registers hold the last queue that was set up, which is the request queue.
+/// A virtio-scsi model. Its registers describe the queue that was set up last, which is the request queue.
 #[derive(Default)]
 pub(crate) struct VirtioScsi(u16);
 
@@ -244,7 +244,7 @@ impl Model for E1000 {
     }
 }
 
-/// Holds the positions in the transmit and receive rings.
+/// A model of a Realtek NIC. It holds its positions in the transmit and receive rings.
 #[derive(Default)]
 pub(crate) struct Realtek([u64; 2]);
 
@@ -287,7 +287,7 @@ impl Model for Realtek {
     }
 }
 
-/// The second BAR is at 0x4000.
+/// A model of a vmxnet3 NIC. Its second BAR is at 0x4000.
 #[derive(Default)]
 pub(crate) struct Vmxnet3(u32);
 

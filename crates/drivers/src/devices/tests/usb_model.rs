@@ -1,7 +1,7 @@
 //! A register model of an xHCI controller with a hub on its one port.
 //!
-//! Covers features that QEMU's lacks: 64-byte contexts, scratchpad pages, firmware ownership, and a high-speed hub,
-//! which must be set as the transaction translator of its full-speed devices.
+//! The model covers features that QEMU's controller lacks: 64-byte contexts, scratchpad pages, firmware ownership and a
+//! high-speed hub. The driver must set that hub as the transaction translator of its full-speed devices.
 
 use super::bus::{Bus, Model};
 use super::models::scsi;
@@ -28,7 +28,7 @@ pub(crate) struct Usb {
     rings: BTreeMap<(u64, u64), u64>,
     setups: BTreeMap<u64, [u8; 8]>,
     events: u64,
-    /// The disk's command, the bytes of it that are done, and whether it has failed.
+    /// The disk's current command, the number of bytes transferred so far, and whether the command has failed.
     command: (Vec<u8>, u64, bool),
 }
 
@@ -230,7 +230,7 @@ impl Model for Usb {
             .filter(|_| bus.get(0x44) == 0)
             .collect();
         for key in keys {
-            // Enough for a link TRB and a control transfer.
+            // Four steps are enough for a link TRB and a control transfer.
             (0..4).try_for_each(|_| self.advance(bus, key));
         }
     }

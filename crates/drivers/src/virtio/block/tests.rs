@@ -309,7 +309,7 @@ fn invalid_completions_are_reported_and_buffers_are_returned() {
         assert!(!done.request.data.is_empty());
         error.field()
     };
-    // No bytes written; data without a status; undefined statuses.
+    // The device writes nothing, then data without a status, and then undefined statuses.
     assert_eq!(error(&[]), "request length");
     let mut status = [0; 513];
     assert_eq!(error(&status[..512]), "request status");

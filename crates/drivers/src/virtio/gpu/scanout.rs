@@ -230,7 +230,7 @@ impl AsMut<[u8]> for PictureMemory {
 }
 
 impl Picture {
-    /// `None` if there is not enough memory, or no text would fit.
+    /// Creates a picture. Returns `None` if there is not enough memory or if no text would fit.
     pub(crate) fn new(wanted: Size, size: Size, resource: u32) -> Option<Self> {
         if size.bytes() > GPU_DISPLAY_BYTES_MAX as u64 {
             return None;

@@ -290,7 +290,7 @@ fn keys_produce_input_and_update_the_leds() {
         value,
     };
     driver.set_keymap(Keymap::De);
-    // The key right of T, held until it repeats.
+    // Hold the key to the right of T until it repeats.
     for value in [1, 2, 0] {
         driver.on_key(&key(21, value));
     }

@@ -1,7 +1,7 @@
 //! The buffer pools of a port, for small and large frames.
 //!
-//! Invariant: a free buffer is either needed by the receive queue or available for sending;
-//! receiving goes first, so heavy sending never stops reception.
+//! Invariant: a free buffer is available for sending only if the receive queue does not need it. Heavy sending
+//! therefore never stops reception.
 
 use super::header;
 use alloc::vec::Vec;

@@ -4,8 +4,8 @@
 //! 64 KiB, are contiguous; frames are sent from the buffer in which they were built.
 //! Invariant: every buffer is in a pool, in one of the two queues, or with the caller.
 //!
-//! Virtio 1.2, 5.1.6.5.6 and 5.1.6.5.7. Pairs outlive resets; they get buffers when they are first used.
-//! Invariant: no flow is steered to a pair before it has buffers.
+//! See virtio 1.2, 5.1.6.5.6 and 5.1.6.5.7. Queue pairs outlive resets, and get their buffers when first used.
+//! Invariant: no flow is steered to a pair before the pair has buffers.
 
 pub(crate) mod frames;
 mod header;
@@ -46,9 +46,9 @@ const CLASS_PAIRS: u8 = 4;
 const SET_PAIRS: u8 = 0;
 const SET_RSS: u8 = 1;
 const TABLE_ENTRIES_MAX: u16 = 128;
-/// Addresses, and ports of TCP and UDP, for IPv4 and IPv6.
+/// The fields that the device hashes: the addresses and the TCP or UDP ports, for both IPv4 and IPv6.
 const HASH_TYPES: u32 = 0x3f;
-/// Gives both directions of a connection the same hash (Woo and Park, 2012), and so the same core.
+/// A key that hashes both directions of a connection alike, so they reach the same core (Woo and Park, 2012).
 const KEY: [[u8; 2]; 20] = [[0x6d, 0x5a]; 20];
 /// Offset of the device's acknowledgement, after the longest command.
 const ACK_AT: usize = 512;
@@ -61,7 +61,7 @@ struct Session {
     sender: VirtioTxQueue,
     /// The protocol error that ended the session; the device table then resets the device.
     error: Option<ProtocolError>,
-    /// The device must not be accessed any more.
+    /// Whether the session has stopped, after which the device must not be accessed.
     is_stopped: bool,
 }
 
@@ -539,8 +539,8 @@ impl NetworkPort for NetworkCard {
     }
 }
 
-/// Builds the steering command. With RSS, IP traffic goes to the additional pairs and the rest to the first; otherwise
-/// the device chooses among all.
+/// Builds the steering command. With RSS, IP traffic goes to the additional pairs and other traffic to the first pair.
+/// Without RSS, the device chooses among all pairs.
 fn command(settings: &VirtioNetConfig, extra_pairs: u16) -> Vec<u8> {
     let Some(rss) = settings.rss else {
         return [[CLASS_PAIRS, SET_PAIRS], (extra_pairs + 1).to_le_bytes()].concat();

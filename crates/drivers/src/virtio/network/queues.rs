@@ -11,7 +11,7 @@ use core::ops::Range;
 use rayos_base::network_port::{Frame, NicCounters};
 use rayos_platform::memory::device_address_of;
 
-/// Buffers that are published together.
+/// The number of receive buffers that are published to the device at a time.
 const BATCH: u16 = 16;
 
 /// Maximum fragments of one frame, including its headers.
@@ -31,8 +31,9 @@ pub(crate) struct VirtioRxQueue {
     pub lent: usize,
     pub is_polled: bool,
     unpublished: u16,
-    /// The pairs to notify after this ring has run empty. With RSS that is all of them: QEMU holds a frame at the pair
-    /// on which it arrived, whichever ring is exhausted, and resumes only when that pair is notified.
+    /// The queue pairs to notify after this ring has run empty. With RSS, all pairs are notified. QEMU holds a frame at
+    /// the pair on which it arrived, even if another pair's ring is the empty one, and resumes only when the holding
+    /// pair is notified.
     notified: Range<u16>,
     reports_checksums: bool,
     /// Whether an interrupt has been requested since the last frame.
@@ -149,7 +150,7 @@ impl VirtioRxQueue {
         Ok(None)
     }
 
-    /// Enables the interrupt for the next frame; true if there is one already.
+    /// Enables the interrupt for the next frame. Returns true if a frame has already arrived.
     pub(crate) fn prepare_sleep(&mut self) -> Result<bool, ProtocolError> {
         if self.is_polled {
             self.is_armed = false;
@@ -164,7 +165,7 @@ impl VirtioRxQueue {
         Ok(has_more)
     }
 
-    /// Takes back all buffers; the device cannot access them any more.
+    /// Reclaims all buffers. The device must no longer be able to access them.
     pub(crate) fn drain(&mut self, frames: &mut FramePools) {
         while let Some(token) = self.queue.drain() {
             if let Some(buffer) = self.buffers.remove(token) {

@@ -21,7 +21,7 @@ const RSS: u64 = 1 << 60;
 
 const NEEDS_LARGE_BUFFERS: &str = "needs checksum offload and memory for buffers of 64 KiB";
 const ONE_CORE: &str = "one core serves this card; see netio dedicate";
-/// Each offload with its features, and why it may be unused though it is offered.
+/// Each offload with its feature bits, and the reason why it may go unused even if the device offers it.
 const OFFLOADS: [(&str, u64, &str); 7] = [
     ("send checksum", CHECKSUM, ""),
     ("receive checksum", GUEST_CHECKSUM, ""),
@@ -72,7 +72,7 @@ impl VirtioNetConfig {
         has_large_buffers: bool,
     ) -> Result<Self, StartError> {
         let mut wanted = EVENT_INDEX | CHECKSUM | GUEST_CHECKSUM | MTU | STATUS;
-        // These depend on each other (virtio 1.2, 5.1.3.1).
+        // The offload features depend on each other (virtio 1.2, 5.1.3.1).
         if offered & CHECKSUM != 0 {
             wanted |= HOST_TSO4 | HOST_TSO6;
         }

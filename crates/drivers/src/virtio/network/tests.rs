@@ -20,7 +20,7 @@ const STATUS: u64 = 1 << 16;
 const ALL: u64 = CHECKSUM | GUEST_CHECKSUM | MTU | MAC | GUEST_TSO | HOST_TSO | STATUS;
 const NOW: Instant = Instant::ZERO;
 
-/// Address, status, pairs of queues, MTU.
+/// The card's configuration space: its address, status, number of queue pairs and MTU.
 const CONFIG: [u8; 12] = [0x52, 0x54, 0, 1, 2, 3, 1, 0, 1, 0, 0xdc, 5];
 
 fn device(features: u64) -> FakeDevice {

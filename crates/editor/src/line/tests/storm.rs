@@ -10,7 +10,7 @@ use std::boxed::Box;
 use std::string::String;
 use std::vec::Vec;
 
-/// Bytes per generator; all six total ten million. Short runs use a fifth.
+/// The number of bytes from each of the six generators, about ten million in all. Short runs use a fifth.
 const STORM_BYTES: usize = 1_750_000;
 /// How often, in bytes, the terminal is compared with the editor.
 const CHECK_INTERVAL: u64 = 5;

@@ -65,7 +65,7 @@ impl Terminal {
         self.column
     }
 
-    /// The text of the cursor's row before and from the cursor.
+    /// Returns the text of the cursor's row, split at the cursor.
     pub(crate) fn around_cursor(&self) -> (String, String) {
         let row = &self.rows[self.row];
         (text(&row[..self.column]), text(&row[self.column..]))

@@ -37,9 +37,9 @@ pub(crate) struct FatContext<'a> {
     pub search: &'a mut ClusterSearch,
     pub free: &'a mut Option<u32>,
     pub reclaimed: &'a mut Option<ReclaimedClusters>,
-    /// Incremented when a directory changes.
+    /// A counter that is incremented whenever a directory changes.
     pub generation: u64,
-    /// Incremented on any change.
+    /// A counter that is incremented by every change to the volume.
     pub changes: u64,
 }
 
@@ -62,13 +62,13 @@ enum Phase {
     /// Clearing the new entry's `MOVING` mark, before freeing the clusters of the replaced file.
     EndingMove(SlotLocation, u32),
     Counting(FreeClusterCounter),
-    /// `None` until the first step.
+    /// Freeing lost clusters. The reclaimer is created in the first step.
     Reclaiming(Option<Box<ClusterReclaimer>>),
     Freeing(ChainToFree),
     Ended,
 }
 
-/// The last phase of an operation that leaves the chain at `first` unreferenced; 0 for none.
+/// Returns the final phase, which frees the unreferenced chain at `first`. `first` is 0 if there is no chain.
 const fn freeing(first: u32) -> Phase {
     match first {
         0 => Phase::Ended,
@@ -77,7 +77,7 @@ const fn freeing(first: u32) -> Phase {
 }
 
 pub(crate) struct FileOperation {
-    /// `None` once no caller waits for the operation.
+    /// The ID by which the caller refers to the operation, or `None` once no caller is waiting for it.
     pub id: Option<FileId>,
     /// Signalled when there is output.
     pub notifier: Option<Sender<()>>,
@@ -235,8 +235,8 @@ impl FileOperation {
         self.committed_chain = self.new_chain;
     }
 
-    /// Handles a partly written transaction. The clusters it allocated may still be free on disk and go to other
-    /// operations, so only those committed earlier are freed.
+    /// Handles a partly written transaction. Only clusters from earlier commits are freed, because the clusters of this
+    /// transaction may still be free on disk and be given to other operations.
     pub(crate) fn on_commit_failed(&mut self, error: FileError) {
         self.is_committing = false;
         self.new_chain = self.committed_chain;
@@ -532,8 +532,9 @@ impl FileOperation {
         }
     }
 
-    /// Starts reading, or resumes if only other files have changed. A replacement is always detected: to get its old
-    /// clusters back, the file would have to be replaced twice between two steps, which cannot happen.
+    /// Starts reading the file, or resumes if only other files have changed. A replaced file is always detected by its
+    /// new clusters. To get its old ones back it would have to be replaced twice between two steps, which cannot
+    /// happen.
     fn begin_reading(&mut self, item: &FatEntry) -> Phase {
         let paused = self.paused.take();
         if let Some(reading) = paused.filter(|reading| reading.is_reading(item)) {
@@ -644,7 +645,7 @@ impl FileOperation {
         Ok(())
     }
 
-    /// Uses the otherwise unused buffer as the mark bitmap.
+    /// Runs one step of freeing lost clusters. The operation's otherwise unused buffer serves as the mark bitmap.
     fn reclaim(&mut self, cx: &mut FatContext<'_>) -> Result<(), FatAbort> {
         let Phase::Reclaiming(reclaim) = &mut self.phase else {
             unreachable!("not reclaiming");

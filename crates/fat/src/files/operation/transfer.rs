@@ -1,7 +1,7 @@
 //! Copy and move: operations with a second path.
 //!
-//! The source is resolved first, then the destination. If that is a directory, the source's name is appended. Both are
-//! resolved again after any directory changes.
+//! The source is resolved first, then the destination. If the destination is a directory, the source's name is
+//! appended. Both paths are resolved again whenever a directory changes.
 
 use super::{FatContext, FileOperation, Phase, freeing};
 use crate::files::client::FileAction;
@@ -14,10 +14,10 @@ use alloc::format;
 
 /// The state of a copy or move.
 pub(crate) struct CopyOrMove {
-    /// The destination, with the source's name appended if it is a directory.
+    /// The destination path. If it names a directory, the source's name is appended.
     pub to: Box<str>,
     is_in_directory: bool,
-    /// `None` until the source was located.
+    /// The source's entry, or `None` until it has been located.
     source: Option<Box<FatEntry>>,
 }
 

@@ -9,7 +9,7 @@ use std::vec::Vec;
 /// The contents of a volume.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub(crate) struct Contents {
-    /// Directories end in a slash and have no bytes.
+    /// The contents of each file by path. A directory's path ends in a slash, and its contents are empty.
     pub files: BTreeMap<String, Vec<u8>>,
     /// Allocated clusters that are unreachable.
     pub lost: usize,

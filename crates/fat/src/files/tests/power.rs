@@ -72,7 +72,7 @@ impl Recording {
         self.run(from, action(to.into()));
     }
 
-    /// Copies and moves: within a sector, to another one, over a file, and directories.
+    /// Copies and moves entries within a sector, between sectors and over an existing file. Also moves directories.
     fn transfers(&mut self) {
         let (copy, rename) = (|to| FileAction::Copy { to }, |to| FileAction::Move { to });
         self.receive("big", 70_000);
@@ -137,7 +137,7 @@ impl Recording {
 struct PowerCut {
     /// The durable contents.
     disk: Vec<u8>,
-    /// Written since the last flush, sector by sector.
+    /// The sectors written since the last flush.
     pending: Vec<(usize, Vec<u8>)>,
 }
 

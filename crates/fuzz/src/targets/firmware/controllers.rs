@@ -1,4 +1,4 @@
-//! The drivers of AHCI, NVMe and USB on scripted devices. Accepted if a unit is driven at the end.
+//! Fuzzes the AHCI, NVMe and USB drivers with scripted devices.
 
 use crate::messages;
 use rayos_base::registers::Registers;
@@ -118,9 +118,9 @@ pub fn nvme(input: &[u8]) -> Option<()> {
     disk(&nvme::KIND, 0x2000, input)
 }
 
-/// An xHCI controller with one port. The first message is the port's speed. Each later message holds a completion code,
-/// a slot or residue, and data. It completes the pending command, or else a pending transfer, trying the newest device
-/// first.
+/// Simulates an xHCI controller with one port. The first message is the port's speed. Each later message holds a
+/// completion code, a slot or residue, and data. Such a message completes the pending command. If there is none, it
+/// completes a pending transfer, trying the newest device first.
 pub fn usb_device(input: &[u8]) -> Option<()> {
     let port = u32::from(*input.first()?) << 10 | 3;
     // Capabilities, the status before and after the start, the page size, and the port.

@@ -37,7 +37,7 @@ impl ConfigSpace for Bus {
     fn write_u16(&self, _: PciAddress, _: u8, _: u16) {}
 }
 
-/// A message is the address of a function, in two bytes, and its words. Accepted if registers were mapped.
+/// Each message is a function's two-byte address followed by its words. Returns `Some` if registers were mapped.
 pub fn bus(input: &[u8]) -> Option<()> {
     let functions = messages(input).filter_map(<[u8]>::split_first_chunk);
     let functions = functions.take(64).map(|(address, bytes)| {

@@ -54,8 +54,8 @@ fn endpoint(input: &[u8], role: &Role) -> Option<()> {
     accepted(buffers.outgoing)
 }
 
-/// A client and a server take turns. In the first byte, bits 0 and 1 select the cipher suite (3 is the null cipher),
-/// bit 2 client certificates, and bit 3 resumption.
+/// Runs a session in which a client and a server take turns. Bits 0 and 1 of the first byte select the cipher suite (3
+/// is the null cipher). Bit 2 enables client certificates, and bit 3 enables resumption.
 fn session(mut input: &[u8]) -> Option<()> {
     thread_local!(static OWN: Provider = Provider::new([0; 32]));
     let mode = usize::from(*input.split_off_first()?);
@@ -78,8 +78,8 @@ fn session(mut input: &[u8]) -> Option<()> {
     talk(&config, &roles, input, mode & 3 != 3)
 }
 
-/// A message is one turn: an action, a 16-bit offset into that side's flight, and bytes. Five undisturbed turns follow.
-/// Accepted if the handshake completes and all application data arrives.
+/// Each message describes one turn with an action, a 16-bit offset into that side's flight, and some bytes. Five
+/// undisturbed turns follow. Returns `Some` if the handshake completes and all application data arrives.
 fn talk(config: &Config, roles: &[Role; 2], input: &[u8], is_encrypted: bool) -> Option<()> {
     let begin = |side: usize| config.begin(&roles[side], PEER.into()).ok();
     let mut connections = [begin(0)?, begin(1)?];

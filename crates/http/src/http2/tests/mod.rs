@@ -62,7 +62,7 @@ impl Rig {
         }
     }
 
-    /// The peer is a client.
+    /// Creates a rig in which we are the server and the peer is a client.
     fn server() -> Self {
         let mut rig = Self::new();
         rig.dial(1);
@@ -76,7 +76,7 @@ impl Rig {
         self.handshake();
     }
 
-    /// The peer is a server and has received these requests.
+    /// Creates a rig in which the peer is a server that has received `requests`.
     fn client<const N: usize>(requests: [&str; N]) -> (Self, [StreamId; N]) {
         let mut rig = Self::new();
         let ids = requests.map(|_| rig.connect());

@@ -145,7 +145,7 @@ impl Rig {
         }
     }
 
-    /// Sends, advances to the next event, and receives. Returns whether there was an event.
+    /// Sends datagrams, advances time to the next event, and delivers them. Returns whether there was an event.
     fn tick(&mut self) -> bool {
         for side in [CLIENT, SERVER] {
             let (quic, mut sent) = (&mut self.sides[side].quic, Vec::new());

@@ -35,11 +35,11 @@ const FRAME_BYTES_MAX: usize = 1 + 8 + 8 + 2;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum SendState {
     Open,
-    /// FIN is yet to be sent; it is in flight in `Finished` and acknowledged in `Delivered`.
+    /// The FIN has yet to be sent. The state becomes `Finished` once it is sent, and `Delivered` once acknowledged.
     Finishing,
     Finished,
     Delivered,
-    /// Holds the error code.
+    /// The stream is being reset with this error code.
     Resetting(u64),
     Reset,
 }
@@ -112,7 +112,7 @@ impl QuicStream {
 
 pub struct StreamTable {
     all: BTreeMap<u64, Box<QuicStream>>,
-    /// The lowest bit of our own ids.
+    /// The lowest bit of the ids of the streams that we open.
     side: u64,
     /// Streams opened so far, indexed like `allowed` by the two lowest id bits.
     opened: [u64; 4],
@@ -154,7 +154,7 @@ impl StreamTable {
         }
     }
 
-    /// Returns `None` once the stream is released.
+    /// Returns a stream, or `None` once it has been released.
     pub(crate) fn get(&self, id: u64) -> Option<&QuicStream> {
         self.all
             .get(&id)
@@ -167,7 +167,7 @@ impl StreamTable {
         self.opened[self.side as usize] > 0
     }
 
-    /// `kind` is `UNIDIRECTIONAL` or 0. Returns `None` at the peer's stream limit.
+    /// Opens a stream. `kind` is `UNIDIRECTIONAL` or 0. Returns `None` if the peer's stream limit is reached.
     pub(crate) fn open(&mut self, kind: u64, shared: &mut QuicShared) -> Option<u64> {
         let kind = (kind | self.side) as usize;
         (self.opened[kind] < self.allowed[kind]).then(|| self.add(kind, shared))

@@ -8,7 +8,7 @@ use rayos_base::evidence::{Suspect, SuspectAction};
 use rayos_base::report::{Report, Value};
 use rayos_ssh::Fingerprint;
 
-/// Enough for user@host.
+/// The maximum length of a key's comment, which is enough for user@host.
 const COMMENT_CHARACTERS_MAX: usize = 48;
 const KEY: Argument = required("KEY", ArgumentKind::Text);
 
@@ -121,7 +121,7 @@ fn remove(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRe
     Ok(CommandOutcome::Done)
 }
 
-/// `[TYPE] KEY [COMMENT...]`, quoted as one word or not.
+/// Parses `[TYPE] KEY [COMMENT...]`, given either as separate words or as one quoted word.
 fn parse(call: &Call) -> Result<(Fingerprint, String), Failure> {
     let line = call.arguments.join(" ");
     let mut words = line.split_whitespace().peekable();

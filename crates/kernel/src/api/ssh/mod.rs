@@ -259,7 +259,7 @@ impl Ssh {
             SshNotice::LoginAbandoned(from, key) => {
                 return report(cx, from, SuspectAction::WrongSecret(tag(key)));
             }
-            // Omit the key, so that a flood coalesces into one entry per second.
+            // Omit the key, so that a flood of refused logins is merged into one audit entry per second.
             SshNotice::Refused(from) => login(&client_prefix(from).to_string())
                 .by(Subject::Anonymous)
                 .level(audit::Level::Warning)
@@ -325,7 +325,7 @@ impl Ssh {
     }
 }
 
-/// Unlike other services, SSH may use the heap's reserve: an operator must get in to free memory.
+/// Whether `bytes` fit in the heap. SSH may use the heap's reserve, so an operator can log in to free memory.
 fn fits_heap(cx: &KernelContext, bytes: usize) -> bool {
     cx.machine.heap_free_bytes() >= bytes as u64
 }

@@ -1,7 +1,8 @@
 //! The SSH server: admits clients and moves their bytes to their sessions.
 //!
-//! Invariants: a new connection always gets a slot, displacing an unauthenticated client from the address that has the
-//! most. A logged-in client is displaced only by a key with fewer connections or sessions.
+//! Invariants: a new connection always gets a slot. If necessary, it displaces an unauthenticated client from the
+//! address with the most such clients. A logged-in client is displaced only in favour of a key with fewer connections
+//! or sessions.
 
 use super::{PORT, SSH_SESSIONS_MAX, SSH_STRANGERS_MAX, SshCounters};
 use crate::subsystem::SharedPipe;
@@ -21,12 +22,12 @@ use rayos_ssh::{
     Connection, Event, Fingerprint, HostKey, Outcome, Program, Size, SshError, Stream, Work,
 };
 
-/// Small, so that a new connection is served before a flood can displace it.
+/// The connections accepted per step. It is small, so that each is served before a flood can displace it.
 const ACCEPTS_PER_STEP: usize = 4;
 /// Clients that may be logging in while the node has no spare memory.
 const RESERVED_UNAUTHENTICATED: usize = 8;
 
-/// Long enough to type a key's passphrase.
+/// The time allowed for logging in. It is long enough to type a key's passphrase.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// An idle client gets a keepalive after this long, and is dropped after `KEEPALIVE_TIMEOUT`.
 const PING_AFTER: Duration = Duration::from_secs(60);
@@ -164,7 +165,7 @@ impl SshServer {
         Some((client.number, client.connection.take_work()?))
     }
 
-    /// `outcome` is `None` if the work could not be run.
+    /// Passes a job's outcome to its client. `outcome` is `None` if the work could not be run.
     pub fn on_outcome(
         &mut self,
         number: u64,
@@ -204,9 +205,9 @@ impl SshServer {
             .then(|| self.clients[client].channels[channel].is_admitted = true)
     }
 
-    /// Returns whether `key` may have another login or session, as measured by `count`. At the limit, evicts the
-    /// longest-idle connection of the key with the highest count, if that count exceeds the count of `key` by at least
-    /// two.
+    /// Returns whether `key` may have another login or session, as measured by `count`. At the limit, this finds the
+    /// key with the highest count. If that key has at least two more than `key`, its longest-idle connection is
+    /// evicted.
     fn ensure_slot(&mut self, key: Fingerprint, count: fn(&SshClient) -> usize) -> bool {
         if self.clients.iter().map(count).sum::<usize>() < SSH_SESSIONS_MAX {
             return true;
@@ -266,7 +267,7 @@ pub struct SshStepContext<'a> {
 pub enum SshNotice {
     LoggedIn(IpAddr, Fingerprint),
     Refused(IpAddr),
-    /// The client left without logging in; holds its first rejected key.
+    /// The client left without logging in. The fingerprint is that of its first rejected key.
     LoginAbandoned(IpAddr, Fingerprint),
     Failed(IpAddr, SshError),
     /// A session started; the flag says whether it has a terminal.
@@ -312,7 +313,7 @@ pub struct SessionChannel {
     channel: u32,
     /// Input bytes still counted against the window.
     unconsumed: usize,
-    /// When data last moved; reset on every step while no file is open.
+    /// When data was last transferred. While no file is open, every step resets this time.
     last_progress: Instant,
 }
 
@@ -642,7 +643,7 @@ pub fn refuse(pipe: &SharedPipe, reason: &str) {
     pipe.verdict = Some(Verdict::Failed);
 }
 
-/// Exit statuses follow the POSIX shell.
+/// Converts a verdict to an exit status, following the conventions of the POSIX shell.
 const fn exit_status(verdict: Verdict) -> u32 {
     match verdict {
         Verdict::Succeeded => 0,

@@ -64,7 +64,7 @@ pub struct Rig {
 }
 
 impl Rig {
-    /// With `api=open`.
+    /// Creates a rig with the setting `api=open`.
     pub fn new(token: &str, respond: Responder) -> Self {
         Self::with_access(token, true, respond)
     }
@@ -127,7 +127,7 @@ impl Rig {
             shell.line.pop();
             let line = String::from_utf8(core::mem::take(&mut shell.line)).unwrap();
             self.lines.push((line.clone(), caller));
-            // None: the command never ends.
+            // A response of `None` simulates a command that never ends.
             if let Some((body, digit)) = (self.respond)(&line, caller) {
                 shell.output.push(2);
                 shell.output.extend_from_slice(body.as_bytes());

@@ -13,7 +13,7 @@ use rayos_base::limits::DISKS_MAX;
 use rayos_base::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// An interrupt ends the wait sooner.
+/// The longest wait between polls. An interrupt ends the wait sooner.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The `key=value` settings of the first disk labelled `cidata`.

@@ -1,7 +1,7 @@
 //! Converts the files of a NoCloud disk into `key=value` settings.
 //!
-//! Unsupported syntax is skipped, because most of a cloud-config is meant for other software. So are scalars with a
-//! path longer than `PATH_BYTES_MAX`, or after the first `SCALARS_MAX`.
+//! Unsupported syntax is skipped, because most of a cloud-config is meant for other software. A scalar is also skipped
+//! if its path is longer than `PATH_BYTES_MAX`, or if `SCALARS_MAX` have been collected.
 
 use super::volume::NoCloudFiles;
 use alloc::format;
@@ -18,7 +18,7 @@ const REPEATED: [&str; 2] = ["alert", "ssh-key"];
 const PATH_BYTES_MAX: usize = 128;
 const SCALARS_MAX: usize = 2048;
 
-/// Later settings override earlier ones.
+/// Translates the files into a list of settings, in which later settings override earlier ones.
 pub fn translate([meta, network, user]: &NoCloudFiles) -> Result<Vec<String>, &'static str> {
     let user = user.trim_start_matches('\u{feff}');
     if !user.trim().is_empty() && !user.starts_with("#cloud-config") {

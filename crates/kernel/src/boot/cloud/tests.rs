@@ -121,7 +121,7 @@ fn an_iso_of_random_bytes_gives_no_files_or_an_error() {
     let mut prng = Prng::new(1);
     for _ in 0..2000 {
         let found = volume::read(1000, &mut |number| {
-            // Mostly zeroes, so that sizes are small enough to be read.
+            // Fill the sector mostly with zeroes, so that the sizes in it are small enough for the data to be read.
             let mut sector = [0; 512].map(|_| {
                 if prng.one_in(3) {
                     prng.below(80) as u8

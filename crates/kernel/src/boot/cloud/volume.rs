@@ -29,7 +29,7 @@ const TOO_LONG: &str = "a file of the disk with the label cidata is longer than 
 pub type NoCloudFiles = [String; 3];
 pub type ReadSector<'a> = &'a mut dyn FnMut(u64) -> Option<Sector>;
 
-/// `None` if this is not a NoCloud disk.
+/// Reads the NoCloud files from a disk. Returns `None` if it is not a NoCloud disk.
 pub fn read(sectors: u64, read: ReadSector<'_>) -> Option<Result<NoCloudFiles, &'static str>> {
     let is_label = |label: &[u8]| label.trim_ascii_end().eq_ignore_ascii_case(b"cidata");
     if let Ok(geometry) = FatGeometry::parse(&read(0)?, sectors) {
@@ -59,7 +59,7 @@ fn contents(read: ReadSector<'_>, record: &[u8]) -> Result<Vec<u8>, &'static str
     extent(read, block, bytes as usize)
 }
 
-/// The names are too long for plain ISO 9660, so they are those of Rock Ridge or Joliet.
+/// Reads the files from an ISO 9660 volume by their Rock Ridge or Joliet names, as plain names are too short.
 fn read_iso(read: ReadSector<'_>) -> Result<NoCloudFiles, &'static str> {
     let mut files = NoCloudFiles::default();
     for block in DESCRIPTORS {

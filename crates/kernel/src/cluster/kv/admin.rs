@@ -11,7 +11,7 @@ use rayos_base::oneshot::Sender;
 use rayos_base::time::{Duration, Instant};
 use rayos_raft::{MembershipChange, NodeId, Raft, RaftError};
 
-/// Covers both the request and the reply, each of which the transport drops after one second.
+/// The timeout of an admin request. The transport drops the request and the reply after one second each.
 pub const ADMIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

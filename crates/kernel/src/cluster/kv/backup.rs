@@ -24,7 +24,7 @@ use rayos_raft::{Index, Raft, SnapshotReader};
 use rayos_redis::resp::{RespValue, encode_request};
 use rayos_redis::state::system::SystemRequest;
 
-/// Long enough for a full store on slow disks.
+/// The timeout of a backup or restore. It is long enough for a full store on slow disks.
 const TIMEOUT: Duration = Duration::from_secs(600);
 const FILE: Argument = required("FILE", ArgumentKind::File);
 const FORCE: Argument = optional("FORCE", ArgumentKind::Keyword(&[overwrite::FORCE]));
@@ -62,7 +62,7 @@ impl Backup {
         self.reader.is_none()
     }
 
-    /// Whether a new snapshot of `bytes`, which the log needs, fits in memory beside this one.
+    /// Whether a new snapshot of `bytes`, which the log needs, fits in memory alongside the backup's snapshot.
     pub fn allows_snapshot(&self, raft: &Raft, bytes: u64) -> bool {
         let reader = self.reader.as_ref();
         reader.is_none_or(|reader| raft.snapshot_fits_beside(reader.snapshot(), bytes))
@@ -180,7 +180,7 @@ fn restore_keys(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandR
     restore(call, cx, false)
 }
 
-/// A separate command, so that the policy and the audit trail can distinguish it from `kv restore`.
+/// Runs `raft restore`. It is separate from `kv restore`, so that policy and audit trail can tell them apart.
 fn restore_all(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     if call.text(1).is_none() {
         return Err("this replaces the data and the services on all nodes; add force".into());
@@ -229,7 +229,7 @@ fn restore(call: &Call, kernel: &mut KernelContext, includes_system: bool) -> Co
             let request = SystemRequest::Restore {
                 name: id,
                 bytes: size,
-                // The catalog describes the disks, which are not rolled back.
+                // Do not restore the catalog, because it describes the disks, which are not rolled back.
                 except: CATALOG.into(),
             };
             let restored = cx.request(|kernel, reply| {

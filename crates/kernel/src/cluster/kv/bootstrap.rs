@@ -15,7 +15,7 @@ use rayos_raft::{
     RaftError,
 };
 
-/// Announcement periods: this one for an empty node, `MEMBER_PERIOD` for a member.
+/// The interval between announcements of a node with an empty disk. Members use `MEMBER_PERIOD`.
 const JOIN_PERIOD: Duration = Duration::from_millis(200);
 /// Every empty node announces itself to all others. To bound that load, the announcement period is scaled by `peers /
 /// BACKOFF_PEERS`.
@@ -79,8 +79,8 @@ impl ClusterBootstrap {
         others.fold(self.quota, u64::min)
     }
 
-    /// Bootstraps or adds members if due. Returns whether to send an announcement: to all nodes while this one is
-    /// empty, afterwards to the leader.
+    /// Bootstraps the cluster or adds members, if due. Returns whether to send an announcement. An empty node sends it
+    /// to all nodes, and a member sends it to the leader.
     pub fn step(&mut self, now: Instant, raft: &mut Raft) -> bool {
         if now < self.due {
             return false;

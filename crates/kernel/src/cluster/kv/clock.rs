@@ -1,10 +1,10 @@
 //! The store's clock, which expires keys and which no single node can move.
 //!
-//! It is this node's monotonic clock plus an offset. Every node polls the voters for their store clock and their wall
-//! clock, and follows only what a quorum reports. Wall clocks step it forward only while the whole cluster starts,
-//! which accounts for the time that the cluster was off. Later they only slew it, so TTLs keep their length.
+//! The store clock is this node's monotonic clock plus an offset. Every node polls the voters for their store clocks
+//! and wall clocks, and follows only what a quorum reports. While the whole cluster is starting, wall clocks may step
+//! the store clock forward to account for the downtime. After that they only slew it, so TTLs keep their length.
 //!
-//! Invariant: it is never behind an entry that any shard is known to have committed.
+//! Invariant: the store clock is never behind the time of an entry that any shard is known to have committed.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -18,7 +18,7 @@ const ADJUST_PERIOD: Duration = Duration::from_millis(100);
 const SAMPLE_AGE_MAX: Duration = Duration::from_secs(3);
 /// How long requests wait for a quorum of clocks. Nodes of older versions never report theirs.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
-/// Long enough for NTP to correct the real-time clocks.
+/// The length of the start-up phase. It is long enough for NTP to correct the real-time clocks.
 const STARTUP: Duration = Duration::from_secs(60);
 /// How far this node may run ahead of the quorum's store clocks.
 const LEAD_MS_MAX: i64 = 100;
@@ -30,7 +30,7 @@ const SLEW_MS_MAX: i64 = 100;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ClockReading {
     wall_ms: Option<i64>,
-    /// `None` until a quorum has replied.
+    /// The node's store clock, or `None` until a quorum has replied to it.
     store_ms: Option<i64>,
     /// The latest time of a committed entry.
     committed_ms: i64,
@@ -164,7 +164,8 @@ impl StoreClock {
         }
     }
 
-    /// Stays close to the store time that a quorum has reached. If fewer voters report one, follows the lowest.
+    /// Keeps the clock close to the store time that a quorum has reached. If fewer voters than a quorum report a time,
+    /// the clock follows the lowest.
     fn follow_store_clocks(&mut self, quorum: usize) {
         let reached = |offsets: Vec<i64>| offsets.iter().rev().take(quorum).min().copied();
         let lower = self.offsets(|it| (it.reading.store_ms, it.received));
@@ -206,7 +207,7 @@ const fn millis(at: Instant) -> i64 {
 
 impl ClockReading {
     const UNKNOWN: u64 = u64::MAX;
-    /// Beyond any wall clock, and small enough that sums cannot overflow.
+    /// The largest time accepted. It is beyond any wall clock, but small enough that sums cannot overflow.
     const TIME_MAX: u64 = 1 << 48;
 
     pub fn emit<'a, 'b>(&self, out: &'a mut WireWriter<'b>) -> &'a mut WireWriter<'b> {

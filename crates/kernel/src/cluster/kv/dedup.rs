@@ -11,7 +11,7 @@ use rayos_raft::Member;
 
 #[derive(Default)]
 pub struct DedupTable {
-    /// Ordered from least to most recently used.
+    /// The known proposers, ordered from least to most recently used.
     known: Vec<Origin, DATABASE_ORIGINS_MAX>,
 }
 
@@ -106,7 +106,7 @@ mod tests {
         let mut table = DedupTable::parse(&bytes).unwrap();
         assert!(!table.insert(&id(1, 7, 5)));
         assert!(table.insert(&id(1, 6, 6)));
-        // Below the low-water mark: the sender has abandoned it.
+        // This proposal is below the low-water mark, which means that its sender has abandoned it.
         assert!(!table.insert(&id(1, 4, 4)));
     }
 

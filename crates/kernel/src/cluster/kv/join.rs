@@ -28,7 +28,7 @@ const TOKEN_TTL_MS: u64 = 3_600_000;
 /// Each token is stored as an expiring single-field table, named with this prefix followed by the token ID.
 const TABLE_PREFIX: &str = "join:";
 const UNUSED: &str = "unused";
-/// Covers the time that a node waits for a leader.
+/// The timeout of a token operation. It covers the time that a node waits for a leader.
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(16);
 const JOIN_TIMEOUT: Duration = Duration::from_secs(12);
 
@@ -44,7 +44,7 @@ pub const COMMANDS: CommandTable = &[extend_command(
     },
 )];
 
-/// Raft's records have version 1.
+/// The version byte of a credential record. It distinguishes the record from Raft's, which have version 1.
 const VERSION: u8 = 2;
 
 /// A joining machine that waits for its token to be consumed.
@@ -152,7 +152,7 @@ fn tokens(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     }))
 }
 
-/// Takes a whole token, or its ID: the part before the dot.
+/// Revokes a token. The argument is either the whole token or its ID, which is the part before the dot.
 fn revoke(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let id = call.text(0).and_then(|token| token.split('.').next());
     let id = String::from(id.unwrap_or_default());

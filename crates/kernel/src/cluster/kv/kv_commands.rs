@@ -10,7 +10,7 @@ use rayos_base::time::Duration;
 use rayos_redis::resp::{RespValue, encode_request};
 
 const KEY: Argument = required("KEY", ArgumentKind::Text);
-/// Longer than probing a disk, and than the node's own wait for a leader.
+/// The timeout of a `kv` command. It exceeds both the time to probe a disk and the node's wait for a leader.
 pub const TIMEOUT: Duration = Duration::from_secs(16);
 
 pub const COMMANDS: CommandTable = &[command(

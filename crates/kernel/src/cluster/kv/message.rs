@@ -115,7 +115,7 @@ pub struct ProposalId {
     /// The proposing node, with a random per-boot identity.
     pub origin: Member,
     pub number: u64,
-    /// The origin will not resend any lower number.
+    /// The lowest proposal number that the origin may still resend.
     pub low_water: u64,
 }
 

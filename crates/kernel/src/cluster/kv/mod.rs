@@ -138,7 +138,7 @@ impl Database {
         Ok(self.running_mut()?.admin.add(now, request, reply)?)
     }
 
-    /// The reason why a running store is unavailable, if it is.
+    /// Returns why the running store is unavailable, or `None` if it is available.
     pub fn problem(&self) -> Option<&'static str> {
         let RunningStore {
             replica, sharding, ..

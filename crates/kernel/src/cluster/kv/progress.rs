@@ -7,9 +7,9 @@ use rayos_base::time::{Duration, Instant};
 use rayos_raft::{RAFT_MEMBERS_MAX, RaftPeerStatus, ReplicationState};
 
 const VERSION: u8 = 1;
-/// Tolerates two lost reports.
+/// The age at which a progress report expires. It allows for two lost reports.
 const AGE_MAX: Duration = Duration::from_secs(3);
-/// Several heartbeat periods.
+/// How long a peer may be silent and still count as responsive. This is several heartbeat periods.
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Encodes a duration that has not been measured.
 const UNKNOWN: u64 = u64::MAX;

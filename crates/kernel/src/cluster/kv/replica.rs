@@ -1,7 +1,8 @@
 //! This node's replica of the store, and its Raft instance.
 //!
-//! A replica stops at an entry that has crashed the kernel twice, but still votes and stores entries. An operator's
-//! decision to skip that entry is itself an entry, so every replica skips it, or stops if it has applied it already.
+//! A replica stops applying the log at an entry that has crashed the kernel twice, but still votes and stores entries.
+//! An operator's decision to skip the bad entry is itself a log entry. Every replica therefore skips the bad entry,
+//! except that a replica that has already applied it stops.
 
 use super::backup::Backup;
 
@@ -24,10 +25,11 @@ use rayos_redis::state::{EntryOutcome, RestoreError, SnapshotLoader, StoreState}
 
 /// Snapshot bytes written per step; small, to keep client latency low.
 const SNAPSHOT_STEP_BYTES: usize = 64 * 1024;
-/// First byte of a skip entry, followed by an index. It takes the position of the `ProposalId` version, so that older
-/// kernels stop there.
+/// The first byte of a skip entry, followed by an index. Other entries have the `ProposalId` version there, so older
+/// kernels stop at a skip entry.
 const SKIP: u8 = 2;
-/// If all replicas have stopped, one of them has to lead for long enough to accept `raft skip`.
+/// How often a stopped replica gives up leadership. If all replicas have stopped, one of them must lead for long enough
+/// to accept `raft skip`.
 const STEP_DOWN_PERIOD: Duration = Duration::from_secs(60);
 
 pub struct Replica {
@@ -273,7 +275,7 @@ impl Replica {
         };
         match self.state.next_snapshot_chunk(SNAPSHOT_STEP_BYTES) {
             None => self.raft.save_snapshot(builder),
-            // An oversized snapshot is abandoned; the quota prevents that.
+            // An oversized snapshot would be abandoned, but the quota keeps snapshots small enough.
             Some(chunk) => self.snapshot_builder = builder.write(&chunk).is_ok().then_some(builder),
         }
     }

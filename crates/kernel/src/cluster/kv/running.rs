@@ -44,15 +44,16 @@ use rayos_redis::sharding::{FIRST_SHARD, ShardId};
 use rayos_socket::stream::Streams;
 use rayos_wal::Log;
 
-/// The data may use this fraction of free memory. A backup being restored, two snapshots of both, the log and unsent
-/// replies may all need memory at the same time.
+/// The data quota is at most the free memory divided by this number. The rest is needed because a backup being
+/// restored, two snapshots of both data and backup, the log and unsent replies may all be in memory at once.
 const MEMORY_DIVISOR: u64 = 8;
-/// The data may use this fraction of the on-disk log area, which has to hold two snapshots and the entries after them.
+/// The data quota is at most the on-disk log area divided by this number. The area must hold two snapshots and the
+/// entries after them.
 const AREA_DIVISOR: u64 = 4;
 const EXPIRE_PERIOD: Duration = Duration::from_millis(100);
-/// How much of the store's time a restart may lose if the wall clocks are behind it.
+/// How far a restart may set the store clock back if the wall clocks are behind it.
 const CLOCK_CHECKPOINT_MS: u64 = 5000;
-/// Rounds per tick; in each, clients that got a reply can send their next command.
+/// The number of rounds per tick. In each round, clients that got a reply can send their next command.
 const ROUNDS: usize = 4;
 
 pub struct RunningStore {
@@ -77,7 +78,7 @@ pub struct RunningStore {
     prng: Prng,
 }
 
-/// What it takes to answer this node's clients.
+/// The state needed to reply to this node's clients.
 pub struct ReplyContext<'a> {
     pub server: &'a mut RedisServer,
     pub clients: &'a mut RedisClients,
@@ -245,7 +246,7 @@ impl RunningStore {
         info.now_ms = self.clock.now_ms(info.now);
     }
 
-    /// `None` if there are no other members.
+    /// Returns when to poll the voters' clocks next, or `None` if there are no other members.
     fn next_clock_poll(&self) -> Option<Instant> {
         (self.replica.raft.members().configs().len() > 1).then(|| self.clock.next_poll())
     }
@@ -263,7 +264,7 @@ impl RunningStore {
         }
     }
 
-    /// When the leader writes an entry without commands: to delete expired keys, or to persist the time.
+    /// Returns when the leader next writes an entry with no commands, to delete expired keys or persist the time.
     fn next_expiry(&self) -> Option<u64> {
         let state = &self.replica.state;
         let expiry = state.next_expiry();
@@ -380,7 +381,7 @@ impl RunningStore {
         }
     }
 
-    /// Whether no write is pending and no other node has this one as its leader.
+    /// Whether no write is pending and this node is not leading any other node.
     pub fn is_quiesced(&self) -> bool {
         let is_needed = self.is_leader() && self.replica.raft.peers().next().is_some();
         self.writes.is_empty() && self.system.writes.is_empty() && !is_needed

@@ -23,7 +23,7 @@ use rayos_redis::session::{
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 
 pub const REDIS_PORT: u16 = 6379;
-/// Bounds accepts, so that new connections cannot starve established ones.
+/// The maximum number of connections accepted per step, so that new ones cannot starve established ones.
 const ACCEPTS_PER_STEP: usize = 256;
 /// Maximum unauthenticated connections; the limit is lower on small machines. A client that sends the password first is
 /// never counted.

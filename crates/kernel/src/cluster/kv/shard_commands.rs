@@ -15,7 +15,7 @@ const fn number(name: &'static str, min: u64, max: u64) -> Argument {
 }
 
 const SHARD: Argument = number("SHARD", 0, ShardId::MAX as u64);
-/// How long the command waits; the change itself continues afterwards.
+/// How long the command waits for a change to complete. After a timeout, the change still continues.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 pub const COMMANDS: CommandTable = &[command(

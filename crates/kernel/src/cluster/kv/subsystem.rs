@@ -22,7 +22,7 @@ use rayos_redis::clients::RedisClients;
 use rayos_tcp::ServicePorts;
 use rayos_wal::{Log, LogArea, Lsn};
 
-/// Terms, votes, entries and snapshots.
+/// The log area for Raft's terms, votes, entries and snapshots.
 const LOG: LogArea = LogArea::large("raft", 16, 8);
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {

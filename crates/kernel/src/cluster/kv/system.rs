@@ -1,6 +1,7 @@
 //! How subsystems read and change their tables in the system keyspace.
 //!
-//! Their requests share neither sessions nor the write buffer with clients, and are offered to the log first.
+//! Requests from subsystems do not share sessions or the write buffer with clients, and are offered to the log before
+//! client requests.
 
 use super::message::{KvMessage, PROPOSAL_ID_BYTES};
 use super::reads::ReadQueue;
@@ -61,12 +62,13 @@ pub async fn update(cx: &mut TaskContext, update: TableUpdate) -> Result<bool, F
 
 pub struct SystemQueue {
     pub writes: WriteQueue,
-    /// A request without an entry is a read barrier.
+    /// The pending requests. A request without an entry is a read barrier.
     pending: BTreeMap<ClientId, (Option<EntryBuilder>, Sender<SystemResult>)>,
     /// Requests that are new, or whose next part is due.
     ready: Vec<ClientId>,
     next_id: ClientId,
-    /// Entries from followers, with their IDs. Dropping them while the log is busy would let clients starve them.
+    /// System entries forwarded by followers, with their IDs. They are queued while the log is busy, because dropping
+    /// them would let client writes starve them.
     forwarded: Vec<Vec<u8>>,
     /// `poll` has work to do.
     pub is_due: bool,

@@ -14,7 +14,7 @@ use rayos_redis::entry::Budget;
 use rayos_redis::glob;
 use rayos_redis::state::StoreState;
 
-/// A working day; Ctrl-C ends it earlier.
+/// The time limit of a watch, which is one working day. Ctrl-C ends it earlier.
 const TIMEOUT: Duration = Duration::from_secs(8 * 3600);
 
 pub const COMMANDS: CommandTable = &[extend_command(
@@ -25,7 +25,7 @@ pub const COMMANDS: CommandTable = &[extend_command(
     },
 )];
 
-/// Key names are truncated to bound memory; they can be as long as a command.
+/// The length to which key names are truncated, to bound memory. A name can be as long as a command.
 const NAME_BYTES: usize = 128;
 
 /// A key, and the type of its current value.

@@ -13,7 +13,7 @@ use rayos_base::span::{OpenSpan, SpanKind, SpanRecorder, TraceContext};
 use rayos_base::time::{Duration, Instant};
 use rayos_raft::{LogPosition, NodeId, Raft, RaftStatus};
 
-/// A member that is gone must not keep a trace open.
+/// How long an entry is traced at most, so that an unresponsive member cannot keep a trace open.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
@@ -42,11 +42,11 @@ struct EntrySpans {
     has_local_client: bool,
     since: Instant,
     is_appended: bool,
-    /// Ends when the entry is durable on this node.
+    /// The span that ends when the entry is durable on this node.
     persist: Option<OpenSpan>,
-    /// Ends when this node has applied the entry for its client.
+    /// The span that ends when this node has applied the entry for its client.
     apply: Option<OpenSpan>,
-    /// Leader only: `propose` ends at the commit, and each of `replicate` when that member has the entry.
+    /// The leader's spans. `propose` ends at the commit, and each `replicate` span when its member has the entry.
     propose: Option<OpenSpan>,
     replicate: Vec<(NodeId, OpenSpan)>,
 }

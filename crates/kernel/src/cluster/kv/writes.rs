@@ -16,9 +16,9 @@ use rayos_raft::{Member, NodeId, Term};
 use rayos_redis::clients::ClientId;
 use rayos_redis::session::Failure;
 
-/// How long a request waits for a leader before it fails: several elections, but less than clients' usual timeouts.
+/// How long a request waits for a leader. It covers several elections, but is below clients' usual timeouts.
 pub const TIMEOUT: Duration = Duration::from_secs(3);
-/// The transport drops a message after this time.
+/// The interval between resends. It matches the time after which the transport drops a message.
 pub const RESEND_PERIOD: Duration = Duration::from_secs(1);
 
 /// Client ID of the entries that this node proposes itself.
@@ -263,7 +263,7 @@ mod tests {
         assert_eq!(sent(&mut writes, at(1100), leader(3, 2)), [2]);
         assert_eq!(writes.expire(at(3000)), Some((2, Failure::Unknown)));
         assert!(writes.is_empty());
-        // An earlier leader may have appended it, even if sending to the next one fails.
+        // An earlier leader may have appended the write, even if sending it to the next leader fails.
         writes.add(at(3000), 4, b"d", None).unwrap();
         assert_eq!(sent(&mut writes, at(3001), leader(3, 2)), [3]);
         assert_eq!(sent(&mut writes, at(3002), leader(1, 3)), [3]);

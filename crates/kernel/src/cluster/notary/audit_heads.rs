@@ -1,7 +1,8 @@
 //! Records audit trail heads and TPM quotes in the ledger.
 //!
-//! Each anchor of the trail (`audit anchors`) becomes an entry. Its text names the boot, since each boot starts a new
-//! trail. A quote follows, attesting to the booted software and that the anchor was in the TPM.
+//! Each anchor of the audit trail (`audit anchors`) becomes a ledger entry. The entry names the boot, since each boot
+//! starts a new trail. It is followed by a quote, which attests to the booted software and proves that the anchor was
+//! in the TPM.
 
 use super::{RunningLedger, sealing};
 use crate::security::Security;
@@ -49,7 +50,7 @@ impl AuditHeads {
         format!("node {node}, boot {}", Hex(&self.boot))
     }
 
-    /// Submits the newest anchor once. A rejected one is not retried; the next covers it.
+    /// Submits the newest anchor once. A rejected anchor is not retried, because the next anchor covers it.
     pub fn submit(&mut self, cx: &mut KernelContext, running: &mut RunningLedger) {
         self.submit_quote(cx.now(), running);
         let anchors = cx.get::<Security>().audit.anchors();

@@ -69,11 +69,11 @@ pub const AUDIT_COMMANDS: CommandTable = &[extend_command(
     },
 )];
 
-/// Long enough for several leaders to fail in a row.
+/// The timeout of a notary command. It is long enough for several leaders to fail in a row.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 const FILE_BYTES_MAX: usize = 1 << 20;
 const DEFAULT_ROWS: u64 = 16;
-/// Longer texts are truncated; the certificate has them in full.
+/// The number of bytes shown of an entry's text. The certificate has the full text.
 const TEXT_BYTES_SHOWN: usize = 128;
 
 type Render = fn(Option<u64>, &KernelContext, &mut Report) -> Result<(), Failure>;

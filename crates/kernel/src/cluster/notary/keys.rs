@@ -16,9 +16,9 @@ pub struct Ed25519Keyring(pub Option<SigningKey>);
 struct Keys {
     own: Option<SigningKey>,
     domain: Digest,
-    /// `None` for an invalid key, whose owner's signatures are all rejected.
+    /// The members' public keys. An invalid key is `None`, and all signatures of its owner are rejected.
     members: Vec<Option<VerifyingKey>>,
-    /// One for each other member.
+    /// The MAC key shared with each other member.
     macs: Vec<Option<Hmac<Sha256>>>,
 }
 
@@ -27,7 +27,7 @@ impl Keyring for Ed25519Keyring {
         let members = epoch.members.list().iter();
         let members = members.map(|member| VerifyingKey::from_bytes(&member.key).ok());
         let members: Vec<_> = members.collect();
-        // X25519 on the signing keys, so that members need no further key material.
+        // Derive the MAC keys by X25519 from the signing keys, so that members need no further key material.
         let mac = |other: &Option<VerifyingKey>| {
             let own = self.0.as_ref()?;
             let other = other.filter(|other| *other != own.verifying_key())?;
@@ -45,8 +45,8 @@ impl Keyring for Ed25519Keyring {
 }
 
 impl StatementVerifier for Keys {
-    /// Verifies individually: batch verification accepts signatures that this rejects, and a faulty member could get
-    /// one into a certificate.
+    /// Verifies a single signature. Batch verification is not used, because it accepts some signatures that this check
+    /// rejects, and a faulty member could get such a signature into a certificate.
     fn is_valid(&self, signer: Signer, statement: &Statement, signature: &Signature) -> bool {
         let key = self.members.get(signer.index()).and_then(Option::as_ref);
         let signature = ed25519_dalek::Signature::from_bytes(signature);
@@ -56,7 +56,7 @@ impl StatementVerifier for Keys {
 }
 
 impl MemberKeys for Keys {
-    /// Without a secret key, returns zeros, which never verify.
+    /// Signs a statement. Without a secret key, this returns zeros, which never verify.
     fn sign(&self, statement: &Statement) -> Signature {
         let bytes = statement.bytes(&self.domain);
         let own = self.own.as_ref();

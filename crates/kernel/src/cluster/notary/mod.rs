@@ -43,10 +43,11 @@ use rayos_wal::{Log, Lsn};
 use sealing::NotaryKey;
 use subsystem::NotaryReplay;
 
-/// Consensus records have version 1.
+/// The version byte of the notary's records. It distinguishes them from consensus records, which have version 1.
 const VERSION: u8 = 2;
 
-/// Retained entries may use 1/N of the log area: they are logged twice, alongside the open batches.
+/// Retained entries may use the log area divided by this number. They are logged twice, and the open batches need space
+/// too.
 const AREA_DIVISOR: u64 = 6;
 /// Simulated cost of verifying one signature.
 const SIGNATURE_NANOS: u64 = 50_000;

@@ -19,7 +19,7 @@ pub struct NotaryKey {
 }
 
 impl NotaryKey {
-    /// Logs the key, which must precede announcing it. `None` if the log rejects the record.
+    /// Writes the key to the log, which must happen before it is announced. Returns `None` if the log rejects it.
     pub fn write(key: SigningKey, is_in_tpm: bool, log: &mut Log) -> Option<Self> {
         let mut secret = Self {
             key,

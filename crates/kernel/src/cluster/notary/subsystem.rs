@@ -24,7 +24,7 @@ use rayos_peer::{ClusterChannel, PeerState};
 use rayos_wal::limits::LOG_SMALL_BATCH_BYTES;
 use rayos_wal::{Log, LogArea, Lsn};
 
-/// The key, the members, votes and the newest entries.
+/// The log area for the key, the members, the votes and the newest entries.
 const LOG: LogArea = LogArea::small("notary", 30, 2);
 /// A record holds a batch, a state and the signatures of a quorum.
 const _: () = assert!(BFT_BATCH_BYTES + 4096 <= LOG_SMALL_BATCH_BYTES);

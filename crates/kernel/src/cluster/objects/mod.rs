@@ -2,7 +2,8 @@
 //!
 //! Connects the engine in `rayos_objects` to its peers, pool, catalog and clients in each tick.
 //!
-//! It is as large as the address space and sparse, so its block map is the only index, and none is kept in memory.
+//! The volume is sparse and as large as the address space. Its block map is therefore the only index needed, and no
+//! index is kept in memory.
 
 mod commands;
 
@@ -60,7 +61,7 @@ type PendingSwap = (Receiver<SystemResult>, Sender<ObjectStoreResult<bool>>);
 
 #[derive(Default)]
 pub struct ObjectStore {
-    /// `None` until the catalog has a map.
+    /// The running engine, or `None` until the catalog has a map.
     running: Option<Box<Running>>,
     local: ReplicaVolume,
     refresh_at: Instant,
@@ -265,7 +266,7 @@ impl Running {
             });
     }
 
-    /// Uses at most half of the transport's queue capacity.
+    /// Sends pending messages, using at most half of the transport's queue capacity.
     fn transmit(&self, cluster: &mut Cluster) {
         let (Some(transport), peers) =
             (cluster.transport_mut(), &mut self.engine.node.state().peers)
@@ -457,7 +458,7 @@ pub struct ReplicaVolume {
     volume: Option<(VolumeId, u32)>,
     /// A disk that is unwritable because a page of its block map is damaged.
     broken: Option<u32>,
-    /// Allocated on first use, then reused.
+    /// The I/O buffers, which are allocated on first use and then reused.
     buffers: Vec<Buffer>,
     replies: [Option<ReplicaIoSender>; LOCKS_MAX],
 }

@@ -1,6 +1,6 @@
 //! Distributed tracing: context propagation and span collection.
 //!
-//! Trace contexts travel separately from their writes, so that nodes without tracing understand all other messages.
+//! Trace contexts are sent in separate messages, so that nodes without tracing still understand the writes.
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -26,10 +26,10 @@ limits! {
 
 /// Maximum number of spans that a node returns; a longer trace is truncated.
 const REPLY_SPANS_MAX: usize = 96;
-/// A span has four attributes and four events, with short names.
+/// The maximum size of an encoded span. It allows for four attributes and four events with short names.
 const SPAN_BYTES_MAX: usize = 640;
 const _: () = assert!(REPLY_SPANS_MAX * SPAN_BYTES_MAX < CLUSTER_MESSAGE_BYTES_MAX);
-/// A node that has not answered by then is left out.
+/// The timeout of a trace query. A node that has not answered by then is left out of the result.
 const TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The spans of a trace that other nodes have returned.
@@ -200,7 +200,7 @@ pub struct NodeSpan {
     pub name: String,
     pub kind: SpanKind,
     pub start: Instant,
-    /// `None` while the span is open.
+    /// When the span ended, or `None` while it is open.
     pub end: Option<Instant>,
     pub error: Option<String>,
     pub attributes: Vec<(String, String)>,

@@ -44,7 +44,7 @@ pub const COMMANDS: CommandTable = &[command(
 )];
 
 const BLOCK_BYTES: usize = 64 << 10;
-/// Limits per sample, to bound the length of a tick and the memory for a file.
+/// The most memory consumed per sample. The limits per sample bound a tick's length and a file's memory.
 const MEMORY_STEP_MAX: u64 = 128 << 20;
 const FILE_STEP_MAX: u64 = 1 << 20;
 pub const FILE_TIMEOUT: Duration = Duration::from_secs(60);

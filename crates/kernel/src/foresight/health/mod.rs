@@ -50,7 +50,7 @@ pub struct Health {
 }
 
 impl Health {
-    /// Updates the watches, and calls `notify` for each whose warning begins or ends.
+    /// Updates the watches, and calls `notify` for each watch whose warning begins or ends.
     pub fn sample(
         &mut self,
         now: Instant,

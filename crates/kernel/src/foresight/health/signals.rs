@@ -65,7 +65,7 @@ macro_rules! signals {
                 [$( $kind, )+][self as usize]
             }
 
-            /// `None` for a signal without a model, which warns on reaching its limit.
+            /// Returns the signal's model family. A signal without one warns only when it reaches its limit.
             pub const fn family(self) -> Option<Family> {
                 [$( $family, )+][self as usize]
             }

@@ -15,7 +15,7 @@ use rayos_base::time::{Duration, Instant};
 const WARN_FROM: i64 = ONE * 3 / 4;
 const WARN_UNTIL: i64 = ONE / 4;
 const CRITICAL_WITHIN: Duration = Duration::from_secs(60);
-/// One event in a leaky bucket.
+/// The amount that one event adds to a leaky bucket.
 const EVENT: u64 = 1_000_000;
 /// The link flapping limit: 4 changes in about 60 samples (five minutes).
 const LINK_CHANGES: (u64, u64) = (4, 60);
@@ -33,7 +33,7 @@ pub const FEATURE_COUNT: usize = 7;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WatchKey {
     pub signal: Signal,
-    /// Such as `disk0`; empty for the node.
+    /// What the signal is about, such as `disk0`. It is empty for the node itself.
     pub subject: Name,
 }
 
@@ -87,10 +87,10 @@ named_enum! {
 pub struct SignalTracker {
     pub key: WatchKey,
     pub trend: Trend,
-    /// In the signal's own unit.
+    /// The signal's limit, in the signal's own unit.
     pub limit: u64,
     pub confidence: i64,
-    /// When its warning began.
+    /// When the signal's current warning began.
     pub warned_at: Option<Instant>,
     pub(super) read_at: Instant,
     /// The totals of the previous reading.
@@ -334,7 +334,7 @@ impl Trend {
         (slope > 0).then(|| ((ONE - self.newest()) * WINDOW as i64 / slope) as u64)
     }
 
-    /// `None` if there are too few samples, or the level is not rising.
+    /// Returns the model's input features, or `None` if there are too few samples or the level is not rising.
     pub fn features(&self) -> Option<Features> {
         let count = self.levels.len();
         if count < SAMPLES_MIN || self.rise() <= 0 {

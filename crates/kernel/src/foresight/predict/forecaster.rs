@@ -3,7 +3,7 @@
 //! All models forecast at every sample. The naive model (`Now`) is used unless the one with the lowest recent error is
 //! clearly better. All arithmetic is in integers, because the kernel has no floating-point unit.
 //!
-//! Invariant: an error is always that of a forecast made before its sample was known.
+//! Invariant: a forecast is scored only against a sample that was unknown when the forecast was made.
 
 use crate::foresight::push_bounded;
 use alloc::collections::VecDeque;
@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 
 /// Fractional bits of fixed-point values.
 const FRACTION_BITS: u32 = 8;
-/// Larger samples are clamped, so that no sum overflows.
+/// The largest sample value. Larger samples are clamped to it, so that no sum overflows.
 const VALUE_MAX: u64 = 1 << 42;
 /// Number of samples that the linear model is fitted to.
 const LINE_SAMPLES: usize = 24;
@@ -68,7 +68,7 @@ pub struct Anomaly {
     pub score: u64,
 }
 
-/// Forecasts that wait for their sample.
+/// Forecasts that cannot be scored yet, because the sample that they predict has not arrived.
 struct Pending {
     values: [i64; Model::ALL.len()],
     model: Model,
@@ -252,12 +252,12 @@ impl Forecaster {
     }
 }
 
-/// Additive, with the weights 1/2 for the level, 1/64 for the trend and 1/4 for the season.
+/// An additive Holt-Winters model, with weights of 1/2 for the level, 1/64 for the trend and 1/4 for the season.
 #[derive(Default)]
 struct HoltWinters {
     level: i64,
     trend: i64,
-    /// Empty until a whole season was seen.
+    /// The seasonal components. They are empty until a whole season has been seen.
     seasons: Vec<i64>,
 }
 

@@ -1,7 +1,7 @@
 //! Forecasts of the node's resources, a minute and two hours ahead.
 //!
-//! Limits: `RESOURCES_MAX` resources, each with `FORECAST_SAMPLES` samples on two scales, which are allocated as they
-//! come; `ANOMALIES_MAX` anomalies.
+//! Limits: `RESOURCES_MAX` resources and `ANOMALIES_MAX` anomalies. Each resource keeps `FORECAST_SAMPLES` samples on
+//! each of two time scales. Memory is allocated as the samples arrive.
 
 pub mod commands;
 pub mod forecaster;
@@ -32,7 +32,7 @@ pub struct Scale {
     pub lengths: SeriesLengths,
 }
 
-/// The short season fits patterns that repeat every 1 or 5 minutes; the long one is a day.
+/// The two time scales. The short season fits patterns that repeat every 1 or 5 minutes, and the long one is a day.
 pub const SCALES: [Scale; 2] = [Scale::new("1m", 1, 12, 60), Scale::new("2h", 360, 4, 48)];
 
 impl Scale {
@@ -82,7 +82,7 @@ pub struct AnomalyRecord {
 
 #[derive(Default)]
 pub struct Predictor {
-    /// Allocated at the first sample of each resource.
+    /// The series of each resource, allocated when its first sample arrives.
     series: [Option<Box<[Series; SCALES.len()]>>; RESOURCES_MAX],
     before: Option<(Instant, Totals)>,
     pub anomalies: VecDeque<AnomalyRecord>,

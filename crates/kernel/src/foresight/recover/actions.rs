@@ -20,7 +20,7 @@ use rayos_drivers::pci::config::PciAddress;
 use rayos_platform::memory::control::control;
 
 pub const ACTION_TIMEOUT: Duration = Duration::from_secs(60);
-/// Containers keep at least an eighth of their share.
+/// How often the containers' CPU share may be halved. They keep at least an eighth of it.
 const HALVINGS_MAX: u32 = 3;
 /// For how long the CPU time of throttled containers is measured.
 const THROTTLE_CHECK: Duration = Duration::from_millis(500);
@@ -215,7 +215,7 @@ async fn throttle(cx: &mut TaskContext) -> Result<(), Failure> {
     }
 }
 
-/// The devices that a strategy resets: the one with that name or address, or all of its kind.
+/// Returns the devices to reset: the one whose name or address is `target`, or else all of the strategy's kind.
 fn devices(strategy: RecoveryStrategy, target: &str, cx: &KernelContext) -> Vec<PciAddress> {
     let view = cx.devices();
     let prefix = if strategy == ResetNetwork {

@@ -31,8 +31,8 @@ limits! {
     RECOVERIES_MAX = 64;
 }
 
-/// An action is ineffective if its signal is worse or at its limit after the first timeout, or still warns after the
-/// second.
+/// The two times at which an action is evaluated. The action is ineffective if, at the first, its signal is worse or at
+/// its limit. It is also ineffective if the signal still warns at the second.
 const EFFECT_TIMEOUTS: [Duration; 2] = [Duration::from_secs(30), Duration::from_secs(150)];
 /// A warning that recurs within this time belongs to the same incident. Restrictions stay this long after a warning.
 const QUIET_PERIOD: Duration = Duration::from_secs(300);
@@ -66,9 +66,9 @@ pub struct Attempt {
     pub at: Instant,
     pub strategy: RecoveryStrategy,
     pub target: Name,
-    /// `None` if started by a command.
+    /// The signal whose warning caused the attempt, or `None` if a command started it.
     pub cause: Option<WatchKey>,
-    /// From the decision until the effect was verified.
+    /// The time from the decision until the action's effect was verified.
     pub took: Option<Duration>,
     pub outcome: Outcome,
 }
@@ -116,7 +116,7 @@ impl Recovery {
         }
     }
 
-    /// Call after each sample of `health`. `finish` must follow an `Act`.
+    /// Decides what to do after each sample of `health`. If the decision is `Act`, the caller must later call `finish`.
     pub fn step(
         &mut self,
         now: Instant,
@@ -301,7 +301,8 @@ pub const fn remedies(signal: Signal) -> &'static [RecoveryStrategy] {
     }
 }
 
-/// Minimum time between two uses on the same target; for reboot and shutdown, also since the node started.
+/// Returns the minimum time between two uses of a strategy on the same target. A reboot or shutdown also waits this
+/// long after the node has started.
 pub const fn cool_down(strategy: RecoveryStrategy) -> Duration {
     Duration::from_secs(match strategy {
         Throttle | Degrade | ShedLoad | Shutdown => 30,

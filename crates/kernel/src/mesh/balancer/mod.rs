@@ -28,7 +28,7 @@ use rayos_socket::packet::Endpoint;
 use rayos_socket::stream::{ConnectError, SocketOwner, StreamId, StreamState, Streams};
 use rayos_tcp::ServicePorts;
 
-/// Long enough for one retransmission of the SYN.
+/// The timeout for connecting to a back end. It is long enough for one retransmission of the SYN.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time to wait for the client to close after it has received the whole response.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -60,7 +60,7 @@ counters! {
 }
 
 pub struct Balancer {
-    /// Never reused, even after deletion.
+    /// The balancer's id. It is never reused, even after the balancer is deleted.
     id: u32,
     pub name: Name,
     pub port: u16,
@@ -305,7 +305,7 @@ impl Session {
             Err(ConnectError::Unreachable) => {
                 self.try_another(now, backend, "network is unreachable", balancer);
             }
-            // The limit is local, so another back end would not help.
+            // This node has run out of connections, so trying another back end would not help.
             Err(ConnectError::Full) => {
                 group.get(backend)?.on_connection_closed();
                 balancer.counters.refused += 1;

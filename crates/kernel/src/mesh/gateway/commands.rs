@@ -18,7 +18,7 @@ use rayos_proxy::gateway::routes::{MeshRoute, explain};
 use rayos_proxy::gateway::{INSTANCES_MAX, MESH_PORT, ROUTES_MAX, SERVICES_MAX};
 use rayos_proxy::settings::{self, ProxySettings, SERVICE_OPTIONS, SHARED_OPTIONS};
 
-/// Longer than the store waits for a leader.
+/// The timeout of a `mesh` command. It is longer than the store's own wait for a leader.
 const TIMEOUT: Duration = Duration::from_secs(16);
 
 const SERVICE: Argument = required("SERVICE", ArgumentKind::Text);

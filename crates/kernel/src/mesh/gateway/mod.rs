@@ -43,7 +43,7 @@ const TABLE: &str = "mesh";
 const SOCKET_OWNER: SocketOwner = 2;
 
 const DNS_PORT: u16 = 53;
-/// Short, so that clients soon fail over to another node.
+/// The TTL of an answer. It is short, so that clients soon fail over to another node.
 const TTL_SECS: u32 = 5;
 
 /// Connects the gateway to this node's ports and to the services in the store.

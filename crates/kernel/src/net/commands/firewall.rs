@@ -83,7 +83,7 @@ fn report_flows(firewall: &Firewall, report: &mut Report) {
         .value("followed", flows.used())
         .value("capacity", flows.capacity())
         .counters(&counts)
-        // Always zero now that old flows are evicted; programs still read these keys.
+        // These counts are always zero now that old flows are evicted, but programs still read the keys.
         .count("refused_for_room", 0)
         .count("refused_for_tenant", 0);
     let mut stages = report.table("flows by stage", columns![stage flows time_out_ns]);

@@ -21,7 +21,7 @@ const COLUMNS: &[&str] = columns![
     ignored last_bytes last_sum
 ];
 
-/// Starts one more service, or stops all.
+/// Starts an additional service, or stops all services.
 fn serve(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let name = call.arguments.first().copied().unwrap_or_default();
     let wanted = match TestService::parse(name) {

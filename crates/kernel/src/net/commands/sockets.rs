@@ -19,7 +19,7 @@ pub const COMMANDS: CommandTable = &[extend_command(
     },
 )];
 
-/// Maximum rows shown; a filter finds the others.
+/// The maximum number of connections listed. Use a filter to find the others.
 const CONNECTIONS_SHOWN: usize = 100;
 const PEERS_SHOWN: usize = 10;
 

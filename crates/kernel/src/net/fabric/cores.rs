@@ -2,9 +2,9 @@
 //!
 //! Invariant: once the control loop leaves the data path, no core holds an invalidated verdict.
 //!
-//! Frames without a verdict wait for the control loop, which returns them with one or forwards them itself. While too
-//! many wait, the core stops reading the receive rings.
-//! Invariant: the core never reorders the frames of a flow.
+//! A frame without a cached verdict waits for the control loop, which either returns it with a verdict or forwards it
+//! itself. While too many frames are waiting, the core stops reading the receive rings. Invariant: the core never
+//! reorders the frames of a flow.
 
 use super::flows::{CachedFlow, FlowAction, FlowCache, FlowVerdict};
 use super::headers::{ETHERNET_BYTES, FrameHeaders, FrameKey, TAG_BYTES};
@@ -106,7 +106,8 @@ fn poll(shared: &Weak<Shared>, clock: &Clock) -> PollOutcome {
 }
 
 impl Fabric {
-    /// Call before a rule changes, so that the change applies on all cores when the command returns.
+    /// Invalidates cached verdicts. Call this before changing a rule, so that the change applies on all cores by the
+    /// time the command returns.
     pub(in crate::net) fn invalidate_verdicts(&mut self) {
         self.flows.invalidate();
         self.sync_cores();
@@ -246,7 +247,7 @@ impl DataPath<'_> {
 /// A core's snapshot of the NIC configuration.
 #[derive(Clone, Copy, Default)]
 pub struct FastPathConfig {
-    /// `None` if frames must leave through the control loop, because the NIC is down or shaped.
+    /// Each NIC's egress settings. `None` means that it is down or shaped, so the control loop must send its frames.
     pub egress: [Option<EgressConfig>; NIC_COUNT],
     pub ingress: [IngressMode; NIC_COUNT],
     /// Networks with a mirror port or a limit.
@@ -265,7 +266,7 @@ pub enum IngressMode {
     #[default]
     SlowPath,
     ByVerdict,
-    /// All frames leave on that NIC, unparsed.
+    /// All frames leave on the given NIC without being parsed.
     Direct(usize),
 }
 

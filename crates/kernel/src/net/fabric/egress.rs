@@ -1,7 +1,7 @@
 //! Egress: VLAN tagging, flooding, software offloads and queueing.
 //!
-//! Invariant: a NIC lends only some of its buffers, so that a slow port never stops it from receiving. At that limit,
-//! the longest queue drops its oldest packet.
+//! Invariant: a NIC lends only some of its buffers, so that a slow port never stops the NIC from receiving. When the
+//! NIC has lent all that it may, the longest queue drops its oldest packet.
 
 use super::headers::{
     ETHERNET_BYTES, FrameHeaders, IPV4, IPV6, Mac, TAG_BYTES, VLAN_TAG, array_at, word_at,
@@ -20,11 +20,11 @@ use rayos_socket::packet::protocol::TCP;
 
 /// Maximum frames in a device; the rest wait in the scheduler's queues.
 const IN_FLIGHT_MAX: usize = 128;
-/// A busy device is polled again after as long as it has been stalled, within these bounds.
+/// The bounds on the delay before a busy device is polled again. The delay equals the time it has been stalled.
 const BUSY_BACKOFF: (Duration, Duration) = (Duration::from_micros(50), Duration::from_millis(10));
-/// A TSO frame that would occupy a shaped port for longer is segmented, so that other frames can interleave.
+/// The longest that a TSO frame may occupy a shaped port. Longer ones are segmented, so others can interleave.
 const TSO_DURATION_MAX: Duration = Duration::from_micros(250);
-/// As in Linux; smaller segments only serve to multiply frames.
+/// The minimum segment size, as in Linux. Smaller segments would only multiply the number of frames.
 const SEGMENT_BYTES_MIN: u16 = 48;
 
 impl DataPath<'_> {

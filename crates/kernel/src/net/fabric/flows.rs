@@ -53,7 +53,7 @@ pub struct CachedFlow {
     pub seen_at: Instant,
     pub packets: u64,
     pub bytes: u64,
-    /// Frames sent; the next two fields are their latency on the data path.
+    /// The number of frames sent. The next two fields record their latency on the data path.
     pub sent: u64,
     pub total_latency: Duration,
     pub max_latency: Duration,
@@ -360,7 +360,7 @@ impl DataPath<'_> {
             .ok_or(FabricDrop::Blocked)
     }
 
-    /// `None` if the frame is not for the gateway.
+    /// Computes the verdict for a frame addressed to the gateway. Returns `None` for any other frame.
     fn decide_at_gateway(
         &mut self,
         network: usize,

@@ -61,7 +61,7 @@ pub struct FrameKey {
     pub origin: PortPeer,
     pub to: Mac,
     pub from: Mac,
-    /// 0 without a tag.
+    /// The VLAN ID, or 0 if the frame has no tag.
     pub vlan: u16,
     pub ether_type: u16,
     source: u128,
@@ -97,7 +97,7 @@ impl FrameKey {
         }
     }
 
-    /// Meaningful for IPv4 only.
+    /// Returns the frame's NAT tuple, which is meaningful only for IPv4.
     pub fn tuple(&self) -> NatTuple {
         let end = |address: u128, port| SocketAddrV4::new((address as u32).into(), port);
         NatTuple {
@@ -145,7 +145,7 @@ impl FrameHeaders {
         self.key.origin = origin;
         self.read_ethernet(frame.bytes())
             .ok_or(FabricDrop::Malformed)?;
-        // The next switch would take an inner tag for the frame's VLAN.
+        // Reject a second VLAN tag, because the next switch would mistake it for the frame's VLAN.
         if matches!(self.key.ether_type, VLAN_TAG | SERVICE_TAG) {
             return Err(FabricDrop::StackedTags);
         }

@@ -42,7 +42,7 @@ const SERVER_ID: u8 = 54;
 const END: u8 = 255;
 
 pub struct ServerLease {
-    /// Zero if a client has declined the address.
+    /// The client's MAC address, or zero if a client has declined the IP address.
     pub mac: Mac,
     /// The host name; may be empty.
     pub name: String,
@@ -187,7 +187,7 @@ impl LeasePool {
 
     /// Reserves a permanent lease for a container.
     pub fn reserve(&mut self, now: Instant, name: &str) -> Option<Ipv4Addr> {
-        // Stable across restarts, and multicast so that no client can have it.
+        // Derive a MAC address from the name. It is stable across restarts, and multicast so that no client has it.
         let [a, b, c, d, e, ..] = sha256(&[name.as_bytes()]);
         let mac = Mac::of([3, a, b, c, d, e]);
         let address = self

@@ -1,7 +1,7 @@
 //! Virtual networks: switches, a router, tunnels and queues on one data path.
 //!
-//! `path` receives frames in batches and looks up their flow; on a cache miss `decide` and `router` compute the
-//! verdict; `egress` applies it. Nothing is allocated until first use.
+//! `path` receives frames in batches and looks up their flow. On a cache miss, `decide` and `router` compute the
+//! verdict. `egress` then applies the verdict. Nothing is allocated until first use.
 //!
 //! Invariant: a packet has one owner, and its memory returns to the NIC or pool that it came from.
 
@@ -63,7 +63,8 @@ limits! {
     OVERLAY_PEERS_MAX = 64;
 }
 
-/// The first ports are the node's NICs. To the stack, the gateway of network `n` is port `NICS + n`.
+/// The number of ports reserved for the node's NICs, which come first. The stack sees the gateway of network `n` as
+/// port `NICS + n`.
 pub const NIC_COUNT: usize = rayos_drivers::limits::NETWORK_PORTS_MAX;
 /// The owner index of buffers that belong to no NIC.
 pub const POOL_OWNER: usize = NIC_COUNT;
@@ -89,7 +90,7 @@ counters! {
 /// Per-NIC state of the data path.
 #[derive(Default)]
 struct NicState {
-    /// Passed to the device at the end of the batch.
+    /// The packets to pass to the device at the end of the batch.
     outbox: Vec<FabricPacket>,
     /// Frames in the outbox, and borrowed ones in the device.
     in_flight: usize,
@@ -118,7 +119,7 @@ pub struct Fabric {
     /// Frames held in queues or NICs, by owner; `lendable` is the limit.
     lent: [usize; POOL_OWNER + 1],
     lendable: [usize; POOL_OWNER + 1],
-    /// Empty between batches.
+    /// The frames of the current batch. It is empty between batches.
     batch: Vec<Frame>,
     returned: Vec<(u8, Frame)>,
     /// Measures flow latency and the time budget of a tick.

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use core::net::Ipv4Addr;
 
 pub const PORT: u16 = 53;
-/// Reserved for private use.
+/// The top-level domain of virtual networks. It is reserved for private use.
 pub const DOMAIN: &str = "internal";
 
 const HEADER_BYTES: usize = 12;

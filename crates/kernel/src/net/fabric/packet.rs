@@ -11,7 +11,7 @@ use rayos_base::time::Instant;
 use rayos_platform::memory::{allocate_buffer, release_buffer};
 use rayos_socket::packet_buffer::PacketBuffer;
 
-/// For jumbo and TSO frames.
+/// The number of large buffers, which hold jumbo and TSO frames.
 const LARGE_BUFFERS: usize = 32;
 /// Size and maximum count of each buffer class.
 const SIZES: [(usize, usize); 2] = [

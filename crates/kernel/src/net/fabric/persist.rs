@@ -27,7 +27,7 @@ enum Setting {
     },
     Port(String, PortSettings),
     Peer(Ipv4Addr),
-    /// Host names are omitted; clients send them again when they renew.
+    /// The DHCP leases. Host names are omitted, because clients send them again when they renew.
     Leases(Vec<(Ipv4Addr, [u8; 6])>),
     Forward(PortForward),
     Queues(

@@ -65,7 +65,7 @@ pub struct ClassShare {
 #[derive(Clone, Copy, Default)]
 struct Queue {
     packets: PacketList,
-    /// WFQ: the virtual time at which its first packet starts.
+    /// The virtual time at which the queue's first packet starts, for WFQ.
     start: u64,
     deficit: i64,
     is_listed: bool,
@@ -81,7 +81,7 @@ pub enum Dequeued {
 
 #[derive(Default)]
 pub struct PortQueues {
-    /// May change only while the queues are empty.
+    /// The scheduling discipline. It may change only while the queues are empty.
     pub discipline: QueueDiscipline,
     pub shaper: RateShaper,
     pub shares: [ClassShare; PORT_QUEUES],
@@ -252,7 +252,7 @@ impl PortQueues {
         queue.start + ((bytes as u64) << 8) / u64::from(self.shares[index].weight)
     }
 
-    /// Some class must be ready.
+    /// Returns the next class to serve in the round. At least one class must be ready to send.
     fn next_in_round(&mut self, now: Instant) -> usize {
         loop {
             if self.is_ready(now, self.cursor) {
@@ -344,7 +344,7 @@ const BURST: Duration = Duration::from_millis(100);
 /// A rate limiter. Unlike a token bucket it admits a frame of any size and charges for it afterwards.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub struct RateShaper {
-    /// `None` is unlimited; never 0.
+    /// The rate limit, or `None` if the rate is unlimited. It is never 0.
     pub bytes_per_s: Option<u64>,
     #[serde(skip)]
     paid_at_ns: u64,

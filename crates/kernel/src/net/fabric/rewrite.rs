@@ -11,7 +11,7 @@ use rayos_base::network_port::{Frame, Offload};
 use rayos_socket::checksum::checksum;
 use rayos_socket::packet::protocol::{ICMP, TCP, UDP};
 
-/// Ethernet, IPv4 and UDP.
+/// The total size of the Ethernet, IPv4 and UDP headers.
 pub const DATAGRAM_HEAD_BYTES: usize = ETHERNET_BYTES + IPV4_HEADER_BYTES + UDP_BYTES;
 const IP_CHECKSUM: usize = 10;
 pub const TTL_OFFSET: usize = 8;

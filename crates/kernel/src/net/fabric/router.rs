@@ -2,8 +2,8 @@
 //!
 //! Routes and neighbours are those of the node's stack.
 //!
-//! Limits: a switch port may own as many entries as remain free, so at most half the table.
-//! Invariant: `replies` has exactly one entry for each connection.
+//! Limits: a switch port may own only as many entries as remain free, which is at most half the table. Invariant:
+//! `replies` has exactly one entry for each connection.
 
 use super::flows::{FlowAction, FlowVerdict, tuple_of};
 use super::headers::{ECHO_REQUEST, FIN, FrameHeaders, Mac, RST, SYN, UDP_BYTES};
@@ -31,7 +31,7 @@ const UNREACHABLE: u8 = 3;
 const TIME_EXCEEDED: u8 = 11;
 const PARAMETER_PROBLEM: u8 = 12;
 const FRAGMENTATION_NEEDED: u8 = 4;
-/// So that an error has at most 576 bytes (RFC 1812, 4.3.2.3).
+/// The most bytes that an ICMP error quotes, so that the error fits in 576 bytes (RFC 1812, 4.3.2.3).
 const QUOTED_BYTES_MAX: usize = 548;
 
 /// NAT ports range from here up to the node's own ephemeral ports.
@@ -321,7 +321,7 @@ impl DataPath<'_> {
         is_within.then_some(()).ok_or(FabricDrop::RateLimit)
     }
 
-    /// Queues a copy during address resolution, since a NIC cannot spare its buffer for seconds.
+    /// Queues a copy of the packet during address resolution, because a NIC cannot lend its buffer for seconds.
     pub(super) fn resolve(&mut self, hop: Option<NextHop>, packet: FabricPacket) {
         if let Some(NextHop {
             egress: (interface, tuple),
@@ -417,7 +417,7 @@ impl RoutedConnection {
 }
 
 pub struct Conntrack {
-    /// Keyed by the ingress tuple of the first packet.
+    /// The connections, keyed by the ingress tuple of their first packet.
     pub entries: BTreeMap<InterfaceTuple, RoutedConnection>,
     replies: BTreeMap<InterfaceTuple, InterfaceTuple>,
     owned: [u16; 1 << u8::BITS],

@@ -32,10 +32,10 @@ use smoltcp::wire::EthernetAddress;
 pub const NO_NETWORK: &str = "no network has that name; see network list";
 pub const NO_NIC: &str = "no card has that name; see net interfaces";
 pub const NO_PORT: &str = "no port has that name; see network ports";
-/// The same limit as for interface names.
+/// The maximum length of a name, which is the same as for interface names.
 const NAME_BYTES_MAX: usize = 15;
 
-/// An address outlasts its container, so that its last bytes are still sent.
+/// How long an address is kept after its container ends, so that the container's last bytes are still sent.
 const LINGER: Duration = Duration::from_secs(10);
 
 /// The options of `network create`.
@@ -162,7 +162,7 @@ impl DataPath<'_> {
         (switch.is_direct, switch.limit) = (spec.is_direct, spec.limit);
         switch.ageing = spec.ageing_ms.map_or(switch.ageing, Duration::from_millis);
         switch.spec = spec.clone();
-        // Locally administered.
+        // Generate a random, locally administered MAC address.
         let mac = Mac(2 << 40 | self.rx.tx.stack.prng.next_u64() >> 24);
         switch.tree = spec
             .priority

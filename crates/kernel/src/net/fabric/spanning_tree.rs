@@ -388,7 +388,7 @@ impl SpanningTree {
     }
 }
 
-/// Ignores the bridge priority, which may change.
+/// Whether two BPDUs have the same sender. The bridge priority is ignored, because it may change.
 fn is_same_sender(one: &Bpdu, other: &Bpdu) -> bool {
     one.path.bridge << 16 == other.path.bridge << 16 && one.path.port == other.path.port
 }

@@ -96,7 +96,7 @@ impl Fabric {
         }
     }
 
-    /// Switches a frame from a VM in the network of the stack's port `gateway`; false if no buffer is free.
+    /// Switches a frame from a VM. `gateway` is the stack's port for its network. Returns false if no buffer is free.
     pub(in crate::net) fn switch_from_workload<'a>(
         &'a mut self,
         rx: Rx<'a>,

@@ -18,14 +18,14 @@ use rayos_base::wall_clock::WallClock;
 use rayos_socket::address::Prefix;
 use serde::{Deserialize, Serialize};
 
-/// The NICs, plus the tunnel.
+/// The number of possible uplinks: one for each NIC and one for the tunnel.
 pub const UPLINK_COUNT: usize = NIC_COUNT + 1;
 
 pub const MIRROR_BYTES: usize = 128 << 10;
 const FRAMES_MAX: usize = 1024;
 /// The snapshot length; only jumbo and TSO frames are truncated.
 const SNAP_BYTES: usize = 1600;
-/// Times in nanoseconds, version 2.4, no time zone, Ethernet.
+/// The pcap file header: nanosecond timestamps, version 2.4, no time zone, and Ethernet frames.
 const FILE_HEADER: [u32; 6] = [0xa1b2_3c4d, 0x0004_0002, 0, 0, SNAP_BYTES as u32, 1];
 
 /// The uplink index of a NIC or tunnel port.
@@ -218,14 +218,14 @@ impl Fabric {
 
 #[derive(Default)]
 pub struct MacTable {
-    /// By VLAN and address: where and when it was last seen.
+    /// Where and when each MAC address was last seen, keyed by VLAN and address.
     pub entries: BTreeMap<(u16, Mac), (PortPeer, Instant)>,
     pub counts: [usize; UPLINK_COUNT],
     pub refused: u64,
 }
 
 impl MacTable {
-    /// Returns whether the address has moved.
+    /// Records where an address was seen. Returns whether it has moved from somewhere else.
     pub fn learn(&mut self, now: Instant, key: (u16, Mac), at: PortPeer) -> bool {
         let has_moved = match self.entries.get_mut(&key) {
             Some((known, seen)) if *known == at => {
@@ -338,12 +338,12 @@ impl PortSettings {
 pub struct SwitchPort {
     pub kind: PortKind,
     pub name: String,
-    /// `None` marks a free slot, unless the port is a NIC.
+    /// The port's network. `None` marks a free slot, unless the port is a NIC.
     pub network: Option<usize>,
     /// The only source address that a workload or gateway may use.
     pub mac: Option<Mac>,
     pub is_up: bool,
-    /// Configured by a command; the port remains while its workload is off.
+    /// Whether a command configured the port. Such a port remains while its workload is off.
     pub is_persistent: bool,
     pub settings: PortSettings,
     pub queues: PortQueues,

@@ -51,7 +51,7 @@ pub struct OverlayHost {
 
 pub struct OverlayPeer {
     pub address: Ipv4Addr,
-    /// `None` for a peer added by a command.
+    /// The peer's node number, or `None` if the peer was added by a command.
     pub node: Option<u8>,
     pub cipher: Option<Box<dyn TunnelCipher>>,
     pub hosts: Vec<OverlayHost>,
@@ -61,7 +61,7 @@ pub struct Tunnel {
     pub(super) port: usize,
     pub vni: u32,
     pub is_encrypted: bool,
-    /// Keyed by the peer index used in the MAC table and the flow cache.
+    /// The peers, keyed by the index that the MAC table and the flow cache use.
     pub peers: BTreeMap<u8, OverlayPeer>,
 }
 
@@ -309,8 +309,8 @@ impl DataPath<'_> {
             .grow(OUTER_HEADER_BYTES as u8, tunnel.seal_bytes())
             .ok_or(FabricDrop::TooLarge)?;
         let bytes = frame.bytes_mut();
-        // The source port spreads flows over paths. Encrypted tunnels use a fixed one, to hide flows and avoid
-        // reordering.
+        // Varying the source port spreads flows over paths. Encrypted tunnels use a fixed port instead, to hide their
+        // flows and avoid reordering.
         let mut source = SocketAddrV4::new(
             ipv4(path.source).ok_or(FabricDrop::NoRoute)?,
             0xc000 | metadata.flow.hash as u16,

@@ -9,7 +9,7 @@ use rayos_dns::{DnsRecordType, DomainName};
 pub const TTL_SECS: u32 = 120;
 const IS_REPLY: u16 = 0x8000;
 const AUTHORITATIVE: u16 = 0x0400;
-/// The opcode and the error code, which must be 0.
+/// The header bits for the opcode and the error code, which must all be 0.
 const UNUSED: u16 = 0x780f;
 const CLASS_IN: u16 = 1;
 /// The top bit of the class: "unicast response" in a question, "cache flush" in a record.
@@ -84,7 +84,7 @@ pub fn parse(bytes: &[u8], own: &DomainName, label: &str) -> Result<MdnsMessage,
     Ok(message)
 }
 
-/// Reads a name. One that is not a valid host name, such as a printer's with spaces, yields the root.
+/// Reads a name. If it is not a valid host name, such as a printer's name with spaces, returns the root.
 fn any_name<'a>(reader: &mut Reader<'a>, message: &'a [u8]) -> Result<DomainName, DnsReplyError> {
     let start = reader.0;
     read_name(reader, message).or_else(|_| {

@@ -73,7 +73,7 @@ pub struct MdnsResponder {
     pub name: DomainName,
     pub state: MdnsState,
     pub counters: Counters,
-    /// The first label of the preferred name. After a conflict, `number` (above 1) is appended.
+    /// The first label of the preferred name. A conflict raises `number` above 1, and it is then appended.
     label: String,
     number: u32,
     conflicts_in_a_row: u32,
@@ -256,7 +256,7 @@ impl MdnsResponder {
         }))
     }
 
-    /// `send` multicasts on an interface.
+    /// Sends the messages that are due. `send` multicasts one message on an interface.
     pub fn step(&mut self, now: Instant, send: &mut dyn FnMut(usize, &[u8])) {
         if self.next_deadline().is_none_or(|at| at > now) {
             return;

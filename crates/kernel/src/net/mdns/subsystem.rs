@@ -14,9 +14,9 @@ use rayos_drivers::limits::NETWORK_PORTS_MAX;
 use rayos_socket::address::MDNS_GROUP;
 use rayos_socket::packet::Endpoint;
 
-/// Shows receivers that a packet has passed no router (RFC 6762, 11).
+/// The hop limit of mDNS packets. It shows receivers that a packet has passed no router (RFC 6762, 11).
 const HOP_LIMIT: u8 = 255;
-/// Leaves room for the number that is added after a conflict.
+/// The maximum length of the name's label. It leaves room for the number that is added after a conflict.
 const LABEL_BYTES_MAX: usize = 48;
 
 pub enum Mdns {
@@ -108,7 +108,7 @@ impl Mdns {
     }
 }
 
-/// The kernel's addresses on the NICs that have IPv4, the only transport used.
+/// Returns the kernel's addresses on the NICs that have IPv4, because the responder runs only over IPv4.
 fn addresses(stack: &Stack) -> impl Iterator<Item = (usize, IpAddr)> + Clone {
     let all =
         (0..stack.interfaces.len()).filter_map(|index| Some((index, stack.interfaces.get(index)?)));

@@ -15,7 +15,7 @@ const UNSYNCHRONIZED: u8 = 3;
 const STRATUM_MAX: u8 = 15;
 /// 1900 to 1970.
 const SECONDS_BEFORE_1970: u64 = 2_208_988_800;
-/// 16 s in units of 1/65536 s; a server with a larger root distance is unusable (RFC 5905, MAXDISP).
+/// The largest root distance of a usable server: 16 s, in units of 1/65536 s (RFC 5905, MAXDISP).
 const ROOT_DISTANCE_MAX: u64 = 16 << 16;
 
 /// The reply of a synchronized server.
@@ -66,7 +66,7 @@ pub fn signed(message: &[u8; MESSAGE_BYTES], key: Option<&NtpKey>) -> Vec<u8> {
     bytes
 }
 
-/// With a key, even a kiss-o'-death must be authenticated.
+/// Authenticates and parses a reply. If there is a key, even a kiss-o'-death must be authenticated.
 pub fn parse_signed(bytes: &[u8], cookie: u64, key: Option<&NtpKey>) -> Result<NtpReply, NtpError> {
     let is_authentic =
         |message| key.is_none() || Secret::constant_time_eq(&signed(message, key), bytes);

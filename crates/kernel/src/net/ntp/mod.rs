@@ -24,7 +24,7 @@ use rayos_socket::stream::Streams;
 
 const PORT: u16 = 123;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
-/// The delay after a request could not be sent: there is no address yet, or a neighbour is being resolved.
+/// The retry delay when a request cannot be sent because the node has no address or is resolving a neighbour.
 const SEND_RETRY_DELAY: Duration = Duration::from_secs(1);
 const INTERVAL_MIN: Duration = Duration::from_secs(16);
 const INTERVAL_MAX: Duration = Duration::from_secs(1024);
@@ -185,7 +185,7 @@ impl NtpClient {
         }
     }
 
-    /// `None` if the client waits for an external event.
+    /// Returns when to step the client next, or `None` if it is waiting for an external event.
     pub fn next_deadline(&self) -> Option<Instant> {
         match self.phase {
             Phase::Idle if !self.has_server => None,

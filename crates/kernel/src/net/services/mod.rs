@@ -1,8 +1,8 @@
 //! Echo, discard and chargen (RFC 862, 863, 864), for tests and benchmarks.
 //!
-//! Off by default, since they answer anyone. Datagrams from well-known ports are ignored, or two such services could
-//! loop for ever.
-//! Limits: `SERVICE_CONNECTIONS_MAX` connections in total; at the limit, the client with the most loses one.
+//! These services are off by default, because they answer anyone. Datagrams from well-known ports are ignored, because
+//! two such services could otherwise answer each other for ever. Limits: `SERVICE_CONNECTIONS_MAX` connections in
+//! total. At the limit, the client with the most connections loses one.
 
 mod pattern;
 
@@ -33,7 +33,7 @@ pub const CHARGEN_DATAGRAM_BYTES: usize = 512;
 /// Lower ports belong to services, which might answer a reply and cause a loop.
 const WELL_KNOWN_PORTS_END: u16 = 1024;
 
-/// Connections that wait to be served.
+/// The maximum number of connections that may wait to be served.
 const BACKLOG: usize = SERVICE_CONNECTIONS_MAX / 4;
 
 /// Opens and closes the services' ports.

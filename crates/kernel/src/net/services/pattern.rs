@@ -1,16 +1,16 @@
 //! The chargen stream and a stream sum, which both ends can compute.
 //!
-//! The period is prime, so an offset error of a segment, page or buffer size cannot yield the same bytes.
+//! The pattern's period is prime, so data that is off by a segment, page or buffer size never looks correct.
 //!
-//! Fletcher-style: two running sums over little-endian words. The second depends on the order, so lost, duplicated or
-//! reordered bytes change it. It costs two additions per eight bytes, so benchmarks measure the network. It detects
-//! accidents, not tampering.
+//! Like Fletcher's checksum, this keeps two running sums over little-endian words. The second sum depends on the order,
+//! so it changes if bytes are lost, duplicated or reordered. The checksum costs only two additions per eight bytes, so
+//! it does not distort network benchmarks. It detects accidents, not tampering.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rayos_base::prng::Prng;
 
-/// The largest prime below 32 KiB.
+/// The period of the pattern, which is the largest prime below 32 KiB.
 const PERIOD_BYTES: usize = 32_749;
 /// The length of the slice that `chunk` returns.
 pub const CHUNK_BYTES: usize = 16 * 1024;
@@ -60,7 +60,7 @@ impl StreamSum {
         Self::default()
     }
 
-    /// The result does not depend on how the stream is split across calls.
+    /// Adds bytes to the sum. The result does not depend on how the stream is split across calls.
     pub fn add(&mut self, mut bytes: &[u8]) {
         let held = self.held();
         self.bytes += bytes.len() as u64;

@@ -34,7 +34,7 @@ fn a_ping_flood_does_not_lock_out_other_hosts() {
     rig.port.are_checksums_trusted = true;
     rig.introduce_peer();
     let flows = rig.network.firewall().flows().capacity() as u16;
-    // Twice, so that the flows count as established.
+    // Send everything twice, so that the flows count as established.
     for _ in 0..2 {
         for identifier in 0..2 * flows {
             assert_eq!(rig.inject(&ping(PEER_IP, identifier)).len(), 1);

@@ -206,7 +206,7 @@ fn segment<'a>(payload: &'a [&'a [u8]], header: &'a [u8]) -> OutgoingSegment<'a>
     }
 }
 
-/// Ports 80 and 5000, sequence 1000, ACK, PSH and FIN.
+/// Builds a TCP header with ports 80 and 5000, sequence number 1000, and the flags ACK, PSH and FIN.
 fn tcp_header() -> Vec<u8> {
     let mut header = std::vec![0; 20];
     header[..4].copy_from_slice(&[0, 80, 0x13, 0x88]);

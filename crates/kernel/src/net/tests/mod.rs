@@ -36,7 +36,7 @@ const FRAME_BYTES: usize = 2048;
 
 #[test]
 fn a_network_fits_on_the_stack_that_builds_it() {
-    // The value passes through a few stack frames before it is boxed.
+    // The value must stay small, because it passes through a few stack frames before it is boxed.
     assert!(
         size_of::<Network>() <= 12 * 1024,
         "{}",

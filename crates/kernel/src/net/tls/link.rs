@@ -17,18 +17,18 @@ use rayos_socket::stream::{SocketOwner, StreamId, StreamState};
 use rayos_tcp::Tcp;
 use rayos_tls::{Buffers, Connection, Role, TlsError};
 
-/// rustls accepts handshake messages of up to 64 KiB; the remainder allows for record headers.
+/// The limit on buffered input. It fits rustls's largest handshake message (64 KiB) and the record headers.
 const INCOMING_BYTES_MAX: usize = 96 * 1024;
-/// Added per record, so that a flood of empty records also exhausts the tick's budget.
+/// The extra bytes charged for each record, so that a flood of empty records also exhausts the tick's budget.
 const RECORD_COST_BYTES: usize = 512;
 /// An estimate of what rustls holds for a connection: keys, state, the peer's certificate.
 const STATE_BYTES: usize = 4096;
-/// Bytes that a connection may encrypt per tick; `SMALL_SHARE_BYTES` once the tick's budget is spent.
+/// The bytes that a connection may encrypt per tick. Once the tick's budget is spent, `SMALL_SHARE_BYTES` applies.
 const SHARE_BYTES: usize = 64 * 1024;
 pub const SMALL_SHARE_BYTES: usize = 4096;
 
 const HEADER_BYTES: usize = 5;
-/// From `change_cipher_spec` to `application_data`.
+/// The valid record content types, from `change_cipher_spec` to `application_data`.
 const CONTENT_TYPES: RangeInclusive<u8> = 20..=23;
 /// RFC 8446, 5.2.
 const BODY_BYTES_MAX: usize = (1 << 14) + 256;
@@ -44,18 +44,18 @@ pub enum LinkStage {
     /// it is open.
     Forwarding(Box<Connection>),
     Open(Box<Connection>),
-    /// Holds the reason; `None` after an abort.
+    /// The connection has failed for the given reason, which is `None` after an abort.
     Failed(Option<Reason>),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum LinkOwner {
-    /// New or parked, with no data for its service yet.
+    /// The connection is new or parked, and has no data for its service yet.
     Port,
     /// Waiting to be accepted.
     Backlog,
     User(SocketOwner),
-    /// Released, but TCP has not yet taken the last record.
+    /// The service has released the connection, but TCP has not yet accepted its last record.
     Released,
 }
 
@@ -297,7 +297,7 @@ impl RecordFraming {
 
 #[derive(Default)]
 pub struct TlsLinks {
-    /// Indexed by the connection's TCP slot.
+    /// The connections, indexed by their TCP slot.
     slots: Vec<Option<Box<Slot>>>,
     woken: VecDeque<StreamId>,
     count: usize,

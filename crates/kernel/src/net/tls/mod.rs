@@ -80,7 +80,8 @@ counters! {
 
 #[derive(Default)]
 pub struct Tls {
-    /// `None` until the certificates are loaded, which handshakes wait for; `Err` if they are unavailable.
+    /// The TLS configuration, or `Err` if the certificates are unavailable. Until they are loaded, this is `None` and
+    /// handshakes wait.
     pub config: Option<Result<Arc<Config>, &'static str>>,
     pub counters: Counters,
     pub last_failure: Option<(Endpoint, &'static str)>,
@@ -115,11 +116,11 @@ struct Tick {
 /// Where a TLS port delivers its connections.
 #[derive(Clone, Copy)]
 pub enum TlsPort {
-    /// To the service of the given plaintext port, which must be open.
+    /// Connections go to the service of the given plaintext port, which must be open.
     SharedWith(u16, Alpn),
-    /// To the TLS port's own number, as soon as the handshake completes.
+    /// Connections are accepted on the TLS port itself, as soon as their handshake completes.
     Standalone(Alpn),
-    /// To the port that the connecting node requests.
+    /// Connections go to the port that the connecting node requests.
     Nodes,
 }
 
@@ -173,7 +174,7 @@ impl Tls {
         Ok(())
     }
 
-    /// Aborts a stopped service's unaccepted connections. Closes its TLS port and returns the number.
+    /// Aborts a stopped service's unaccepted connections, closes its TLS port and returns that port's number.
     pub fn unlisten(&mut self, tcp: &mut Tcp, port: u16) -> Option<u16> {
         self.backlogs.remove(&port);
         for id in self.select(|it| {
@@ -250,7 +251,7 @@ impl Tls {
             .insert(TlsLink::new(self.tick.now, id, peer, role, owner, service));
     }
 
-    /// Reads the port that another node requests, or its response.
+    /// Reads the port that another node requests or, as a client, that node's response to our request.
     fn forward(&mut self, id: StreamId, tcp: &Tcp) -> Result<(), Reason> {
         let link = self.links.get(id).ok_or(REFUSED)?;
         let requested = link

@@ -1,7 +1,7 @@
 //! Per-tick work: runs handshakes; serves, expires and evicts connections.
 //!
-//! Addresses are served round-robin, so a flood from one delays another by only a few jobs. Within an address the
-//! oldest connection goes first, so handshakes in progress finish before new ones start.
+//! Addresses are served round-robin, so a flood from one address delays the others by only a few jobs. Within an
+//! address the oldest connection goes first, so handshakes in progress finish before new ones start.
 
 use super::link::{LinkOwner, LinkStage, Reason, TlsLink};
 use super::{TIMEOUT, TLS_BYTES_A_TICK, TLS_JOBS_MAX, TLS_OWNER, Tick, Tls};
@@ -25,7 +25,7 @@ const LINKS_PER_STEP: usize = 128;
 /// How often deadlines are checked.
 const SWEEP_PERIOD: Duration = Duration::from_secs(1);
 
-/// Even a node with a full heap accepts a few connections, so that it can be administered.
+/// The memory that TLS may always use, so that a node with a full heap can still be administered.
 const BYTES_MIN: usize = 256 << 10;
 
 /// Approximate time for a key exchange and a signature.
@@ -63,7 +63,7 @@ impl Handshakes {
 }
 
 impl Tls {
-    /// Called before the services run.
+    /// Serves the connections that are ready. Call this before the services run.
     pub fn step(&mut self, now: Instant, tcp: &mut Tcp) {
         self.tick = Tick {
             number: self.tick.number + 1,
@@ -122,7 +122,7 @@ impl Tls {
         Ok(())
     }
 
-    /// Flushes a connection's output if `result` is `Ok`, or else fails it.
+    /// Flushes a connection's output if `result` is `Ok`, and fails the connection otherwise.
     pub(super) fn flush_or_fail(
         &mut self,
         id: StreamId,
@@ -267,8 +267,9 @@ impl Tls {
         }
     }
 
-    /// Evicts connections until memory use is at most 7/8 of `allowed`. Starts with the address that uses the most
-    /// memory: first its handshakes, then its connections, ranked by memory multiplied by idle time.
+    /// Evicts connections until memory use is at most 7/8 of `allowed`, starting with the address that uses the most.
+    /// That address's handshakes go first. Its established connections follow, ranked by memory multiplied by idle
+    /// time.
     fn evict(&mut self, allowed: usize, tcp: &mut Tcp) {
         let mut held = BTreeMap::<ClientKey, usize>::new();
         for link in self.links.iter() {

@@ -11,7 +11,7 @@ use rayos_tls::Role;
 
 /// Maximum plaintext size of a record.
 const RECORD_BYTES: usize = 16 * 1024;
-/// Headers and tags of all records that a connection may write in a tick.
+/// The space needed for the headers and tags of all the records that a connection may write in one tick.
 const OVERHEAD_BYTES: usize = 192;
 
 /// Borrows the TLS layer for one step of a stream user.

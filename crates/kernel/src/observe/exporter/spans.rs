@@ -1,6 +1,6 @@
 //! Sends ended spans to an OpenTelemetry collector (OTLP/HTTP), in batches.
 //!
-//! Invariant: every span before `next` was accepted or rejected by the collector, or dropped.
+//! Invariant: every span before `next` has been accepted by the collector, rejected by it, or dropped.
 
 use super::otlp;
 use crate::clients::delivery::{DeliveryOutcome, HttpDelivery};
@@ -20,7 +20,7 @@ const PATH: &str = "/v1/traces";
 /// Longest wait for a batch to fill.
 const BATCH_DELAY: Duration = Duration::from_secs(5);
 const BATCH_SPANS: u64 = 256;
-/// Fits a full batch of typical spans; larger spans make the batch shorter.
+/// The size of a batch buffer. It fits a full batch of typical spans, or fewer spans if they are larger.
 const BATCH_BYTES: usize = 64 * 1024;
 
 counters! {

@@ -79,7 +79,7 @@ pub struct HistoryRow {
 }
 
 pub struct History {
-    /// In order of first appearance; series are never removed.
+    /// The series in order of first appearance. A series is never removed.
     pub series: Vec<HistorySeries>,
     refused: u64,
     rows: Box<[HistoryRow; SLOTS]>,
@@ -256,7 +256,7 @@ impl SeriesKind {
 
 pub struct HistorySeries {
     pub name: &'static str,
-    /// Which core, disk or interface; empty when there is only one.
+    /// The core, disk or interface that the series is about. It is empty if there is only one.
     pub label: Text<LABEL_BYTES>,
     pub kind: SeriesKind,
     /// The counter at the end of the previous row.

@@ -7,7 +7,7 @@ const VALUE_MAX: u64 = 1 << 57;
 pub struct PackedU64(u32);
 
 impl PackedU64 {
-    /// Greater than the encoding of any number.
+    /// The marker for an unknown value. It is greater than the encoding of any number.
     pub const UNKNOWN: Self = Self(u32::MAX);
 
     pub fn of(value: Option<u64>) -> Self {

@@ -37,7 +37,7 @@ pub enum SampleValue {
 
 #[derive(Default)]
 pub struct MetricsSnapshot {
-    /// Sorted by name, so that samples of one metric are adjacent.
+    /// The samples, sorted by name so that those of one metric are adjacent.
     pub all: Vec<MetricSample>,
     /// The concatenated labels of all samples, in the form `disk="disk0",core="1"`.
     labels: String,
@@ -117,7 +117,7 @@ impl fmt::Display for Seconds {
 }
 
 impl SampleValue {
-    /// The type, and the unit if it is not a part of the name yet.
+    /// Returns the metric's type, and its unit unless the name already includes it.
     const fn kind(&self) -> (&'static str, &'static str) {
         match self {
             Self::Counter(_) => ("counter", ""),
@@ -130,7 +130,7 @@ impl SampleValue {
 }
 
 impl LazyLines for Exposition {
-    /// One per sample, plus the EOF marker.
+    /// Returns the number of lines: one for each sample, plus the EOF marker.
     fn count(&self) -> usize {
         self.samples.all.len() + usize::from(self.format == ExpositionFormat::OpenMetrics)
     }

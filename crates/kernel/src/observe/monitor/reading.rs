@@ -109,7 +109,7 @@ const fn increase(now: u64, before: u64) -> u64 {
 }
 
 impl TimedSample {
-    /// Computes the reading; `None` if it lacks a previous sample, elapsed time or events.
+    /// Computes the reading. Returns `None` if it needs a previous sample, elapsed time or events, and has none.
     pub fn read(&self, scale: &ThresholdScale, before: Option<&Self>) -> Option<AlertReading> {
         let sample = &self.sample;
         let (of, to, unit) = match (scale, sample.events) {

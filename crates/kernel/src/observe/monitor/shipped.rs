@@ -2,7 +2,7 @@
 
 use crate::config::alert_rule::AlertRule;
 
-/// `docs/guide/alerts.md` explains them.
+/// The built-in rules, which `docs/guide/alerts.md` explains.
 const RULES: [&str; 19] = [
     "memory-low memory_free_bytes < 5% of memory_total_bytes for 1m until 8% critical after 10m",
     "heap-full heap_used_bytes > 90% of heap_total_bytes for 30s until 85% critical after 10m",

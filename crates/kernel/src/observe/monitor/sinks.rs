@@ -135,7 +135,7 @@ impl AlertSinks {
     }
 }
 
-/// Consoles show warnings and errors at once.
+/// Maps an alert's severity to a log level. Consoles show warnings and errors immediately.
 const fn level_of(severity: Severity) -> Level {
     match severity {
         Severity::Info => Level::Info,

@@ -45,7 +45,7 @@ fn new(cx: &mut KernelContext) -> Box<dyn Subsystem> {
 }
 
 impl Monitor {
-    /// Checks the units of configured rules once. This cannot happen at boot, before any metric exists.
+    /// Checks the units of the configured rules once. This cannot be done at boot, when no metrics exist yet.
     fn maybe_check_settings(&mut self, cx: &KernelContext) {
         if core::mem::replace(&mut self.is_checked, true) {
             return;

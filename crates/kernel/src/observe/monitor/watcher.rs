@@ -1,6 +1,7 @@
 //! Evaluates alert rules against measurements, and emits events.
 //!
-//! An evaluation is `maybe_begin`, `record` for each measurement, and `end`. This module uses no clock, log or network.
+//! To run an evaluation, call `maybe_begin`, then `record` for each measurement, and finally `end`. This module uses no
+//! clock, log or network.
 //!
 //! Limits: `ALERT_RULES_MAX` rules and `ALERT_SERIES_MAX` series.
 //! Invariant: every series belongs to an existing rule.
@@ -355,7 +356,7 @@ fn find_or_add<'s>(
 pub type AlertLabels = Text<48>;
 
 pub struct AlertSeries {
-    /// The number of its rule.
+    /// The number of the rule that the series belongs to.
     pub rule: u64,
     pub labels: AlertLabels,
     /// The sample of the current evaluation.
@@ -383,7 +384,7 @@ pub struct Firing {
     pub is_acknowledged: bool,
     /// Whether a notification was sent. Silenced rules send no notifications.
     pub is_notified: bool,
-    /// When the reading recovered, while the quiet period is still running.
+    /// When the reading recovered. This is set only while the quiet period is running.
     recovered_at: Option<Instant>,
 }
 
@@ -515,7 +516,7 @@ impl Firing {
     }
 }
 
-/// Whether a sample needs a series; counters at 0 get none unless the rule needs them.
+/// Whether a sample needs its own series. A counter at 0 gets one only if the rule requires it.
 pub fn needs_series(rule: &AlertRule, sample: &RawSample) -> bool {
     match &rule.condition {
         AlertCondition::Absent => true,

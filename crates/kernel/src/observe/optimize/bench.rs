@@ -1,8 +1,8 @@
 //! Benchmarks the work done for every packet, operation and measurement.
 //!
-//! A sample times a batch of operations between two clock reads, so that the cost of the
-//! clock, which is measured as well, is spread over the batch. Capability checks use the
-//! live grants; everything else works on copies made for the benchmark.
+//! Each sample times a batch of operations between two clock reads, which spreads the cost of reading the clock over
+//! the batch. That cost is also measured separately. Capability checks use the live grants. Everything else works on
+//! copies made for the benchmark.
 //!
 //! Limits: one benchmark at a time; `BENCH_SAMPLES` samples per operation, one operation
 //! per tick.
@@ -64,7 +64,7 @@ impl Series {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Percentiles {
     series: Series,
-    /// In picoseconds, because a check takes only a few nanoseconds.
+    /// The median time. It is in picoseconds, because a check takes only a few nanoseconds.
     p50: u64,
     p90: u64,
     p99: u64,
@@ -108,7 +108,7 @@ const SAMPLED: &[u8] = b"00-00000000000000000000000000000001-0000000000000001-01
 /// Packets of one sample.
 const PACKETS: usize = 64;
 
-/// Small, so that most samples measure a full ring.
+/// The capacity of the benchmark's audit trail. It is small, so that most samples measure a full ring.
 const TRAIL_ENTRIES: usize = 256;
 /// A subject with all capabilities, and one without any.
 const SUBJECTS: [Subject; 2] = [Subject::KERNEL, Subject::Anonymous];
@@ -157,7 +157,7 @@ impl Bench {
         }
     }
 
-    /// A running benchmark continues in the next tick.
+    /// Whether a benchmark is running, in which case it continues in the next tick.
     pub const fn is_running(&self) -> bool {
         self.running.is_some()
     }

@@ -63,11 +63,11 @@ pub struct Profile {
 /// The profile being recorded.
 struct Recording {
     profile: Profile,
-    /// `None` if the profile runs until it is stopped.
+    /// When the profile ends, or `None` if it runs until it is stopped.
     until: Option<Instant>,
     /// When samples are fetched next.
     due: Instant,
-    /// `None` if the profile was started manually.
+    /// The rule that decides whether to retain the profile, or `None` if it was started manually.
     rule: Option<ProfileTrigger>,
     before: Baseline,
 }
@@ -184,8 +184,8 @@ impl Profiles {
         self.retained.iter().map(|profile| profile.bytes()).sum()
     }
 
-    /// The profile with that number, or else the newest, preferring a finished one while the current one has no
-    /// samples.
+    /// Returns the profile with the given number, or by default the newest. If the current profile has no samples yet,
+    /// a finished one is preferred.
     fn find(&self, number: Option<u64>) -> Option<Rc<Profile>> {
         let is_wanted = |it: &Profile| number.is_none_or(|number| it.number == number);
         let retained = self.retained.iter().rfind(|it| is_wanted(it));

@@ -32,10 +32,10 @@ const SAMPLES_COUNT: [u64; 2] = [1, 2];
 const CPU_NANOSECONDS: [u64; 2] = [3, 4];
 
 const INITIAL_BYTES: usize = 64 * 1024;
-/// Enough for all functions, even with the longest names.
+/// The maximum size of an encoded profile. It is enough for all functions, even with the longest names.
 const BYTES_MAX: usize = 16 << 20;
 
-/// `started` is the time of day, where it is known.
+/// Encodes a profile. `started` is the wall time at which it began, if known.
 pub fn encode(profile: &Profile, names: Symbolizer, started: Option<WallTime>) -> Vec<u8> {
     let mut bytes = INITIAL_BYTES;
     loop {
@@ -119,7 +119,7 @@ fn write(
     Ok(())
 }
 
-/// The format of RFC 1952, with stored blocks of RFC 1951, 3.2.4.
+/// Wraps `bytes` in the gzip format (RFC 1952), using stored blocks (RFC 1951, 3.2.4).
 fn gzip(bytes: &[u8]) -> Vec<u8> {
     const HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 255];
     let mut out = Vec::with_capacity(bytes.len() + bytes.len() / 1024 + 32);

@@ -49,7 +49,7 @@ pub struct CallTree {
 pub struct Hotspot {
     pub function: u32,
     pub self_samples: u32,
-    /// Includes callees; a sample counts once even if the function recurses.
+    /// The samples in the function or its callees. A sample counts once even if the function recurses.
     pub total: u32,
 }
 
@@ -106,7 +106,7 @@ impl CallTree {
             first_callee: NONE,
             next_sibling: first,
         });
-        // There are fewer nodes than 2^16.
+        // The cast is lossless, because there are fewer than 2^16 nodes.
         self.nodes[usize::from(caller)].first_callee = new as u16;
         Some(new as u16)
     }
@@ -224,7 +224,7 @@ impl LazyLines for FoldedStacks {
         let depth = callers.clone().count();
         for level in (0..depth).rev() {
             if let Some(node) = callers.clone().nth(level) {
-                // The separator also occurs in types such as `[u8; 4]`.
+                // Replace semicolons, which separate frames but also occur in types such as `[u8; 4]`.
                 f.write_str(
                     &self
                         .names

@@ -174,7 +174,7 @@ fn find(digits: &str, spans: &SpanRecorder) -> Result<TraceId, Failure> {
 pub struct AlignedSpan<'a> {
     pub span: &'a NodeSpan,
     pub depth: usize,
-    /// From the start of the trace.
+    /// The span's start, measured from the start of the trace.
     pub start: Duration,
 }
 
@@ -190,7 +190,7 @@ impl AlignedSpan<'_> {
     }
 }
 
-/// A span to align, with its depth, and its parent's start and span.
+/// A span waiting to be aligned, with its depth and, if it has a parent, the parent's start time and span.
 type Next<'a> = (&'a NodeSpan, usize, Option<(i128, &'a NodeSpan)>);
 
 #[derive(Default)]
@@ -214,7 +214,7 @@ pub fn arrange(spans: &[NodeSpan]) -> Vec<AlignedSpan<'_>> {
             None => next.push((span, 0, None)),
         }
     }
-    // The root request first, then orphans; reversed because `next` is a stack.
+    // Process the root request first and orphaned spans after it. The sort is reversed because `next` is a stack.
     next.sort_by_key(|(root, ..)| Reverse((root.parent.is_some(), root.start)));
     let mut aligned = Vec::new();
     while let Some(span) = next.pop() {
@@ -320,7 +320,7 @@ fn add_data(aligned: &[AlignedSpan<'_>], report: &mut Report) {
     }
 }
 
-/// A machine outside of any cluster has no number.
+/// Returns the number of a span's node. A machine outside any cluster has no number.
 fn node(span: &NodeSpan) -> Value<'static> {
     match span.node {
         0 => Value::Unknown,

@@ -1,7 +1,7 @@
 //! Keeps the audit trail and the kernel log on disk across boots.
 //!
-//! Entries and messages wait in memory until a disk is in use, and are written as fast as its
-//! logs accept them; nothing blocks. Audit entries that are dropped from memory before that are counted.
+//! Audit entries and log messages wait in memory until a disk is in use. They are then written as fast as the disk's
+//! logs accept them, without blocking. Audit entries that are dropped from memory before they are written are counted.
 //!
 //! Limits: one command reads the disk at a time; `CHRONICLE_SHOWN_MAX` records per response.
 
@@ -178,7 +178,7 @@ fn range(
 pub struct KernelLogWriter {
     /// The newest boot with messages on the disk.
     last: Option<Boot>,
-    /// The number of that boot's newest message; `before` is the boot that preceded it.
+    /// The number of the newest message of the boot `last`. `before` is the boot that preceded `last`.
     newest: Option<u64>,
     before: Option<Boot>,
     /// The number of this boot, once the log is open.
@@ -201,7 +201,7 @@ struct Boot {
 /// A log message as stored on disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PersistedMessage<'a> {
-    /// Boot numbers start at 1.
+    /// The number of the boot that logged the message, counting from 1.
     pub boot: u64,
     pub number: u64,
     pub at: Instant,
@@ -333,7 +333,7 @@ impl KernelLogWriter {
     pub fn previous_boot_range(&self, log: &Log) -> Option<(Lsn, Lsn)> {
         let last = self.last?;
         let shown = last.last.0.saturating_sub(CHRONICLE_SHOWN_MAX as u64 - 1);
-        // The oldest may have been overwritten since.
+        // The oldest of that boot's messages may have been overwritten in the meantime.
         let first = last.first.max(Lsn(shown)).max(log.first_lsn());
         (first <= last.last).then_some((first, last.last))
     }

@@ -39,7 +39,7 @@ enum QueryError {
 }
 
 pub struct LogQuery {
-    /// `None` once the result was sent or the caller has gone.
+    /// The channel for the result, or `None` once the result was sent or the caller has left.
     pub(super) reply: Option<Sender<Self>>,
     request: LogQueryRequest,
     is_reading: bool,
@@ -147,7 +147,7 @@ impl LogQuery {
             LogQueryRequest::Check => 0,
             LogQueryRequest::Trail { .. } | LogQueryRequest::Messages => CHRONICLE_ANSWER_BYTES,
         };
-        // Allocate first: a started read that is never consumed would block all others.
+        // Allocate before starting the read, because a read that is never consumed would block all other reads.
         let reserved = self.records.try_grow_exact(capacity);
         reserved.map_err(|_| QueryError::Log(LogError::NoMemory))?;
         log.read(from, through).map_err(QueryError::Log)

@@ -10,8 +10,7 @@ use rayos_base::fixed::Ring;
 use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 
-/// An anchor is due after this many entries: half of the ring, so that no entry leaves it
-/// unanchored.
+/// An anchor is due after this many entries. This is half of the ring, so no entry is evicted unanchored.
 pub const ANCHOR_ENTRIES: u64 = AUDIT_ENTRIES_MAX as u64 / 2;
 /// An anchor is due when the oldest unanchored entry is this old.
 pub const ANCHOR_PERIOD: Duration = Duration::from_secs(3600);

@@ -1,8 +1,7 @@
 //! Copies the records of the device handlers into the trail, each once.
 //!
-//! The handlers count repeated denials in one record. The trail copies such a record when it appears, and adds one more
-//! entry for the repeats once the record is closed.
-//! Limits: as many open records as the handlers keep.
+//! The handlers count repeated denials in one record. The trail copies such a record when it appears, and adds another
+//! entry for the repeats once the record is closed. Limits: the trail tracks as many open records as the handlers keep.
 //! Invariant: entries and open records together account for every denial.
 
 use super::AuditTrail;
@@ -30,8 +29,8 @@ struct OpenRecord {
     copied: u64,
 }
 
-/// Converts a record. It has only names and numbers, so no secrets. Console lines have
-/// entries of their own and give `None`.
+/// Converts a device record, which holds only names and numbers and so no secrets. Returns `None` for a console line,
+/// which gets its own entry.
 pub fn from_device_record(record: &AuditRecord) -> Option<TrailEvent> {
     let subject = Subject::Tenant(record.tenant);
     match &record.event {

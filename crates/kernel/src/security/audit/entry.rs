@@ -17,7 +17,7 @@ const ELLIPSIS: &str = "...";
 pub type AuditObject = ShortText<AUDIT_OBJECT_MAX>;
 pub type AuditText = ShortText<AUDIT_TEXT_MAX>;
 
-/// Immutable once it is in the chain.
+/// An entry of the audit trail. It never changes once it is in the chain.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AuditEntry {
     /// Sequence number since boot, from 0.
@@ -117,7 +117,7 @@ macro_rules! words {
 
         impl $type {
             pub const ALL: &'static [Self] = &[ $( Self::$word, )+ ];
-            /// In the order of `ALL`.
+            /// The names of the variants, in the order of `ALL`.
             pub const NAMES: &'static [&'static str] = &[ $( $name, )+ ];
             /// The names, for error messages.
             pub const ONE_OF: &'static str = concat!("one of:", $( " ", $name, )+);
@@ -194,7 +194,7 @@ impl Verb {
     }
 }
 
-/// At most `N` bytes (below 256); a longer text is truncated and ends in dots.
+/// A text of at most `N` bytes, where `N` is below 256. A longer text is truncated and ends in dots.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct ShortText<const N: usize> {
     length: u8,

@@ -23,8 +23,8 @@ pub struct HeadLine {
 }
 
 impl AuditChain {
-    /// Writes a page that starts at entry `from` and has at most `bytes_max` bytes, but at
-    /// least one entry if there is one. `from` is clamped to the entries in the ring.
+    /// Writes a page of at most `bytes_max` bytes, starting at entry `from`. The page always includes one entry if any
+    /// exists. `from` is clamped to the entries in the ring.
     pub fn export(&self, from: u64, bytes_max: usize, line: &mut dyn FnMut(fmt::Arguments<'_>)) {
         let from = from.clamp(self.base().entries, self.head().entries);
         let hash = self.hash_at(from).copied().unwrap_or(self.base().hash);

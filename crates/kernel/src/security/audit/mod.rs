@@ -89,8 +89,8 @@ impl AuditTrail {
         }
     }
 
-    /// Records an event and returns its entry number. Identical denials or failures within a second share the number of
-    /// the first; their count gets its own entry later.
+    /// Records an event and returns its entry number. Identical denials or failures within a second return the first
+    /// one's number, and a later entry records how many there were.
     pub fn append(&mut self, now: Instant, event: TrailEvent) -> u64 {
         let event = event.without_secrets();
         self.flush_repeats(now);
@@ -108,7 +108,7 @@ impl AuditTrail {
         }
     }
 
-    /// The only place where entries are created; the event has been redacted.
+    /// Appends an entry for an event that has already been redacted. This is the only place that creates entries.
     fn seal(&mut self, now: Instant, event: &TrailEvent) -> u64 {
         let number = self.chain.head().entries;
         self.counts.add(event);
@@ -247,7 +247,7 @@ pub struct SealedEntry {
     pub hash: Digest,
 }
 
-/// Never grows beyond its initial capacity.
+/// The newest audit entries with their hashes. The chain never grows beyond its initial capacity.
 pub struct AuditChain {
     entries: VecDeque<SealedEntry>,
     capacity: usize,
@@ -365,7 +365,7 @@ struct Repeat {
     until: Instant,
     /// Entry number of the first occurrence.
     number: u64,
-    /// Repeats without an entry so far.
+    /// The number of repeats that have not been recorded in an entry yet.
     times: u32,
 }
 
@@ -420,8 +420,7 @@ impl RepeatMerger {
     }
 }
 
-/// Equal except for the time. The text of a denial is ignored, because the requester
-/// controls it.
+/// Whether two events are equal apart from their time. A denial's text is ignored, as the requester controls it.
 fn is_same(one: &TrailEvent, other: &TrailEvent) -> bool {
     let key = |event: &TrailEvent| {
         (

@@ -22,7 +22,7 @@ const SLICE_ENTRIES: usize = 64;
 const PAUSE: Duration = Duration::from_millis(10);
 /// The period of automatic verification.
 pub const VERIFY_PERIOD: Duration = Duration::from_secs(300);
-/// The first automatic verification, after boot.
+/// The delay between boot and the first automatic verification.
 const VERIFY_FIRST: Duration = Duration::from_secs(1);
 /// The time limit of an `audit verify`.
 pub const VERIFY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -70,7 +70,7 @@ pub enum ChainFinding {
     #[error(fmt = fmt_inserted)]
     Inserted {
         number: u64,
-        /// The entry before it.
+        /// The number of the preceding entry.
         after: Option<u64>,
     },
     /// The base hash does not match the first entry.
@@ -314,7 +314,7 @@ pub struct VerificationResult {
     pub number: u64,
     /// Completion time.
     pub at: Instant,
-    /// The number of slices it took.
+    /// The number of slices that the verification took.
     pub slices: u32,
     pub result: Result<IntactChain, ChainFinding>,
 }
@@ -407,14 +407,14 @@ impl Verification {
 /// The ways to corrupt an entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Tamper {
-    /// Changes its text.
+    /// Changes the entry's text.
     Change,
     Drop,
-    /// Swaps it with the next entry (the last one with the one before).
+    /// Swaps the entry with the next one, or with the previous one if it is the last.
     Reorder,
-    /// Inserts a forged entry with the same number before it.
+    /// Inserts a forged entry with the same number before the entry.
     Insert,
-    /// Changes its text and all hashes from there on, as an attacker who can write kernel memory could.
+    /// Changes the entry's text and recomputes all hashes from there on, like an attacker who can write kernel memory.
     Rewrite,
 }
 

@@ -38,7 +38,7 @@ pub const COMMANDS: CommandTable = &[extend_command(
 /// Entries that fit into one report.
 pub const SHOWN_MAX: usize = 256;
 const SHOWN_DEFAULT: u64 = 16;
-/// Leaves space in the report's text buffer for a separator byte per line.
+/// The size of an export page. It leaves space in the report's text buffer for one separator byte per line.
 const EXPORT_BYTES: usize = REPORT_TEXT_BYTES - 1024;
 
 fn tail(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {

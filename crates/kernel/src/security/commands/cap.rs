@@ -129,7 +129,7 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
     Ok(())
 }
 
-/// `all` for the full set.
+/// Formats a capability set, showing the full set as `all`.
 fn set_value<'a>(set: CapabilitySet, names: &'a core::fmt::Arguments<'a>) -> Value<'a> {
     match set == CapabilitySet::ALL {
         true => Value::Text("all"),
@@ -309,7 +309,7 @@ pub fn parse_subject(word: &str) -> ParseResult<Subject> {
     })
 }
 
-/// Names separated by commas or bars, `all`, or `none`.
+/// Parses `all`, `none`, or capability names separated by commas or bars.
 pub fn parse_capabilities(word: &str) -> ParseResult<CapabilitySet> {
     match word {
         "all" => return Ok(CapabilitySet::ALL),

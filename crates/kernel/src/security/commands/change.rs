@@ -218,7 +218,7 @@ fn remove_transition(call: &Call, cx: &mut KernelContext, report: &mut Report) -
     apply(cx, PolicyChange::RemoveTransition { from, object })
 }
 
-/// The catalog has checked the name.
+/// Reads a sensitivity level argument, whose name the command catalog has already validated.
 fn read_level(call: &Call, index: usize) -> SensitivityLevel {
     let level = call.text(index).and_then(SensitivityLevel::parse);
     level.unwrap_or(SensitivityLevel::Isolated)

@@ -73,7 +73,7 @@ fn contexts(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
     Ok(())
 }
 
-/// Long enough for the names of all consoles.
+/// A list of subject names. It is long enough for the names of all consoles.
 type Names = Text<64>;
 
 fn subjects_in(policy: &Policy, id: ContextId) -> Names {

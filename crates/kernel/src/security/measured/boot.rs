@@ -1,10 +1,9 @@
 //! Measured boot: extends PCRs with what was booted, and logs every event.
 //!
-//! The boot has six phases; with a TPM, commands are accepted only after the last. Every
-//! measurement takes the same path: the TPM extends the PCR, then the event is logged. So
-//! log and PCRs always agree. Without a TPM, or while it is failing, the PCRs are emulated
-//! by replaying the log, which every report calls `software (not attested)`. When
-//! the TPM answers again, it is extended with the events that it has missed.
+//! The boot has six phases. With a TPM, commands are accepted only after the last phase. For every measurement, the TPM
+//! first extends the PCR and then the event is logged, so the log and the PCRs always agree. Without a working TPM, the
+//! PCRs are emulated by replaying the log, and reports show `software (not attested)`. When the TPM responds again, it
+//! is extended with the events that it missed.
 //!
 //! Limits: `EVENT_LOG_BYTES_MAX`; `TPM_JOBS_MAX` pending measurements.
 //! Invariants: no PCR is extended unless the log has space for the event; events are logged in measurement order.
@@ -38,7 +37,7 @@ pub enum RootOfTrust {
     /// Not known yet.
     Unknown,
     Tpm,
-    /// Emulated in memory, with the reason.
+    /// The PCRs are emulated in memory, for the given reason.
     Software(Reason),
 }
 
@@ -103,7 +102,7 @@ pub struct MeasuredBoot {
     unattested_reason: Option<&'static str>,
     is_lost: bool,
     recovery: Option<Recovery>,
-    /// Never reset, so that a TPM that keeps failing does not flood the log.
+    /// The delay before retrying the TPM. It is never reset, so a TPM that keeps failing cannot flood the log.
     retry_delay: Duration,
     /// Version and digest of the policy in force.
     active_policy: Option<(u64, Digest)>,
@@ -488,8 +487,8 @@ impl MeasuredBoot {
         self.recovery.is_some()
     }
 
-    /// Whether commands can be accepted. With a TPM, only after everything is measured; otherwise the quote would cover
-    /// changes made by earlier commands.
+    /// Whether commands can be accepted. With a TPM, they must wait until everything is measured, or the quote would
+    /// cover changes that early commands had made.
     pub fn accepts_commands(&self) -> bool {
         self.is_complete() || matches!(self.root, RootOfTrust::Software(_))
     }

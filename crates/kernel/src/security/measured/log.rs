@@ -5,7 +5,7 @@
 //! Invariants: an event is logged completely or not at all; a separate hash of each event
 //! reveals which one was changed later.
 //!
-//! The texts are a contract: `cargo xtask attest` and other verifiers rebuild them.
+//! The event texts must not change, because `cargo xtask attest` and other verifiers rebuild them.
 
 use super::boot::MeasuredPhase;
 use super::format::{
@@ -51,9 +51,9 @@ pub struct EventLog {
 pub enum AdoptError {
     Damaged(EventLogError),
     TooLong,
-    /// It has a bank that this kernel cannot compute.
+    /// The firmware's log has a bank whose hash this kernel cannot compute.
     UnknownBank,
-    /// The kernel needs this bank to compare PCRs.
+    /// The firmware's log has no SHA-256 bank, which the kernel needs to compare PCRs.
     NoSha256,
 }
 
@@ -308,7 +308,7 @@ pub mod pcr {
 pub struct Measurement {
     pub pcr: u8,
     pub kind: u32,
-    /// Hashed as a whole, so no part of it can be changed later.
+    /// The event data. All of it is hashed, so no part can be changed later.
     data: Data,
     /// The boot phase that ends when this is logged.
     pub ends: Option<MeasuredPhase>,
@@ -330,7 +330,7 @@ impl Measurement {
         }
     }
 
-    /// `rayos NAME sha256=DIGEST bytes=BYTES`; a verifier can rebuild it from the file.
+    /// Creates the event `rayos NAME sha256=DIGEST bytes=BYTES`, which a verifier can rebuild from the file.
     pub fn of(pcr: u8, name: &str, measured: &SizedDigest) -> Self {
         let (digest, bytes) = (Hex(&measured.digest), measured.bytes);
         Self::new(
@@ -434,8 +434,8 @@ pub enum EventLogMismatch {
     ChangedEvent { event: usize, pcr: u32 },
     /// The log has fewer or more events than were extended.
     WrongLength { logged: usize, read: usize },
-    /// The log is consistent, but the PCR was extended by something else, after this event
-    /// (`None`: the log has no event for this PCR).
+    /// The log is consistent, but something else extended the PCR after the event `after`. `after` is `None` if the log
+    /// has no event for this PCR.
     ForeignExtend { pcr: u32, after: Option<usize> },
 }
 
@@ -485,7 +485,7 @@ pub fn verify(log: &EventLog, live: &[Digest; PCRS_SHOWN]) -> Result<(), EventLo
         let event = event.map_err(|error| damaged(index, error))?;
         let pcr = event.pcr;
         if let Some(digest) = event.digest(&banks, HashAlgorithm::Sha256)
-            // Not checked for events of the firmware, whose data is often only a name.
+            // Skip this check for the firmware's events, whose data is often only a name.
             && index >= log.firmware_event_count()
             && digest != HashAlgorithm::Sha256.hash(&[event.data]).as_bytes()
         {

@@ -1,7 +1,6 @@
 //! The policy record in the TPM's NV memory.
 //!
-//! It survives reboots and changes of disks, so it reveals a machine that boots with a
-//! different or older policy.
+//! The record survives reboots and disk changes, so it reveals a boot with a different or older policy.
 
 use core::fmt;
 use rayos_base::codec::{ByteReader, LITTLE_ENDIAN, ReadError};
@@ -17,7 +16,7 @@ const CHECKSUM_AT: usize = TPM_NV_BYTES - DIGEST_BYTES;
 pub struct PolicyRecord {
     pub policy_version: u64,
     pub policy_digest: Digest,
-    /// The head of the audit trail, and its length, at that time.
+    /// The head and length of the audit trail when the record was stored.
     pub audit_head: Digest,
     pub audit_entries: u64,
     /// Number of times a record was stored, over all boots.

@@ -16,9 +16,9 @@ use rayos_base::token::Secret;
 use rayos_tpm::client::{Nonce, QuoteReport, TpmError, TpmJob, TpmJobId, TpmOutput};
 use rayos_tpm::limits::{PCRS_SHOWN, TPM_NV_BYTES};
 
-/// A quote can take long: TPMs are slow, and other requests may be ahead of it.
+/// The timeout of a request. It is long because TPMs are slow, and a quote may queue behind other requests.
 pub const TPM_TIMEOUT: Duration = Duration::from_secs(60);
-/// From the range for owner indices (TCG Registry of Reserved TPM 2.0 Handles, 2.2).
+/// The NV index of the policy record, from the owner range (TCG Registry of Reserved TPM 2.0 Handles, 2.2).
 pub const NV_INDEX: u32 = 0x0180_5250;
 const KEY_MAGIC: &[u8; 8] = b"RAYOSKEY";
 
@@ -60,7 +60,7 @@ pub struct TpmExchange {
 struct PendingRequest {
     reply: Sender<TpmExchange>,
     kind: TpmRequest,
-    /// `None` if the emulated PCRs will answer it.
+    /// The TPM job, or `None` if the emulated PCRs will answer the request.
     job: Option<TpmJobId>,
 }
 
@@ -150,7 +150,7 @@ impl MeasuredBoot {
         Ok(())
     }
 
-    /// Emulated PCRs can be reported once the boot is measured.
+    /// Answers pending requests from the emulated PCRs, once the boot has been measured.
     pub(super) fn complete_emulated(&mut self) {
         while self.is_complete()
             && let Some(request) = self.requests.take(None)

@@ -133,7 +133,7 @@ fn an_invalid_log_is_rejected_and_the_old_one_remains() {
     ] {
         assert_eq!(log.adopt(bytes), Err(error));
     }
-    // SHA-256 with 20-byte digests: events after that could not be parsed.
+    // The header claims 20-byte SHA-256 digests, which would make all later events unparsable.
     let mut short_digests = EventLog::new(0).bytes().to_vec();
     short_digests[32 + 30] = 20;
     let wrong = AdoptError::Damaged(EventLogError::WrongBanks);

@@ -75,8 +75,8 @@ fn list_group(group: Group, report: &mut Report) {
     }
 }
 
-/// Lists the subcommands whose name and summary contain all of `words`. If none of a command's do, tries its own
-/// summary and details.
+/// Lists the subcommands whose name and summary contain all of `words`. If a command has no matching subcommand, its
+/// own summary and details are searched instead.
 fn search(words: &[&str], report: &mut Report) -> Result<(), Failure> {
     if words.is_empty() {
         return Err(Failure::malformed(format_args!(

@@ -18,7 +18,7 @@ pub const COMMANDS: CommandTable = &[command(
     )],
 )];
 
-/// Reached only by a misplaced `watch`.
+/// Runs only for a misplaced `watch`, because the parser strips a valid one.
 fn run(_: &Call, _: &KernelContext, _: &mut Report) -> Result<(), Failure> {
     let text = format_args!("watch must be the first word of a command");
     Err(Failure::malformed(text))

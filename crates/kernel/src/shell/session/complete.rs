@@ -10,7 +10,7 @@ use rayos_base::report::Report;
 use rayos_base::subject::Subject;
 use rayos_editor::line::{Candidates, Complete};
 
-/// Created for each key. Borrows the report, which is unused while a line is being typed.
+/// The session's completer, created for each key. It borrows the report, which is unused during typing.
 pub struct SessionCompleter<'a> {
     cx: &'a KernelContext,
     report: RefCell<&'a mut Report>,

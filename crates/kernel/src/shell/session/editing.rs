@@ -17,7 +17,7 @@ use rayos_editor::line::TerminalWriter;
 use rayos_editor::text_editor::{EditorAction, TextEditor};
 use rayos_fat::files::{FileAction, FileRequest};
 
-/// Short, because the user cannot type on while a completion is pending.
+/// The timeout for listing a directory. It is short, because the user cannot type while a completion is pending.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An open text editor, and the command to resume when it exits.

@@ -9,7 +9,7 @@ use rayos_base::metric::Usage;
 
 pub const READY: &[u8] = b"\x05";
 pub const START: &[u8] = b"\x02";
-/// Followed by a status digit; see `base::verdict`.
+/// The byte that ends a response. A status digit follows it; see `base::verdict`.
 pub const END: u8 = 0x03;
 
 /// Why a line was rejected.

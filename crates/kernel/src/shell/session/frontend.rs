@@ -66,7 +66,7 @@ impl ShellFrontend {
         matches!(self, Self::Editor(_))
     }
 
-    /// For a console that knows its size.
+    /// Sets the terminal size, for a console that already knows it.
     pub fn set_size(&mut self, size: TerminalSize) {
         if let Self::Editor(editor) = self {
             editor.set_size(size);

@@ -43,7 +43,7 @@ use run::{CommandExecution, CommandInvocation, Script, notify_failure};
 const CTRL_C: u8 = 0x03;
 /// Bytes of a report rendered per step.
 const CHUNK: usize = 256;
-/// Kept free for prompts and frames while a report is printed.
+/// The output space that is kept free for prompts and frames while a report is printed.
 const OUTPUT_RESERVE: usize = 2 * LINE_MAX;
 const _: () =
     assert!(SESSION_OUTPUT_BYTES >= 2 * (SessionOutput::output_bytes_max(CHUNK) + OUTPUT_RESERVE));
@@ -55,7 +55,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval for polling whether the console has drained.
 const DRAIN_POLL: Duration = Duration::from_micros(500);
 
-/// Ctrl-], as in telnet.
+/// The key that detaches the session. It is Ctrl-], as in telnet.
 const DETACH_KEY: u8 = 0x1d;
 
 enum State {
@@ -325,7 +325,7 @@ impl ShellSession {
 
     /// Takes one step; returns whether there may be more to do now.
     fn maybe_step(&mut self, now: Instant, cx: &mut ContextOwner) -> bool {
-        // Fast path: by far the most common state, and it need not be moved out.
+        // Handle the most common state first, without moving it out of `self`.
         if let State::Editing = self.state {
             self.maybe_show_notices(cx);
             return self.take_input(now, cx);
@@ -566,7 +566,7 @@ impl ShellSession {
         true
     }
 
-    /// Resets the session after its console disconnects, so that the next one starts afresh.
+    /// Resets the session after its console disconnects, so that the next console starts afresh.
     pub fn disconnect(&mut self) {
         if let State::Disconnected = self.state {
             return;

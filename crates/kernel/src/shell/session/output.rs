@@ -179,8 +179,8 @@ impl ShellSession {
         });
     }
 
-    /// A pager, if the report is too long for the terminal. `None` while input is pending, since type-ahead and pasted
-    /// text are not meant for the pager.
+    /// Returns a pager if the report is too long for the terminal. Returns `None` while input is pending, because
+    /// type-ahead and pasted text are not meant for the pager.
     pub(super) fn pager_for(
         &self,
         mode: RenderMode,
@@ -277,7 +277,7 @@ impl LogNotices {
         }
     }
 
-    /// Whether such a record has yet to be shown.
+    /// Whether any record of level warn or worse has not been shown yet.
     pub fn has_pending(&mut self, log: &Log) -> bool {
         let written = log.view().written;
         if written == self.seen {

@@ -60,7 +60,7 @@ impl ShellSession {
         self.output.space() >= self.frontend.space_per_byte()
     }
 
-    /// Processes bytes until one does more than edit the line.
+    /// Processes input bytes, and stops after the first byte that does more than edit the line.
     pub(super) fn take_input(&mut self, now: Instant, cx: &mut KernelContext) -> bool {
         if self.has_space_for_byte()
             && let Some(outcome) = self.frontend.take_pasted(&mut self.output)

@@ -1,7 +1,7 @@
 //! Benchmarks a disk: standard loads on the disk itself, through its queue.
 //!
-//! Writing needs an `OverwritePermit`. It is refused on a disk that RayOS has formatted, and stops if the disk's
-//! contents change.
+//! A write benchmark needs an `OverwritePermit`. It is refused on a disk that RayOS has formatted, and it stops if
+//! something else changes the disk's contents.
 //!
 //! Limits: one disk at a time, `MEASURE_DEPTH_MAX` requests at the same time.
 //!
@@ -44,7 +44,7 @@ pub struct DiskBenchConfig {
     /// Restrict the benchmark to one load and one depth.
     pub load: Option<&'static str>,
     pub depth: Option<usize>,
-    /// If `None`, only read loads are run.
+    /// The permission to write to the disk. Without it, only read loads are run.
     pub permission: Option<OverwritePermit>,
     /// If set, runs with each scheduler in turn and then restores this one.
     pub compared_with: Option<IoPolicy>,
@@ -68,7 +68,7 @@ pub struct DiskBenchmark {
 
 /// A running benchmark and its results.
 pub struct DiskBenchRun {
-    /// `None` once the result was sent or the caller has gone.
+    /// The channel for the result, or `None` once the result was sent or the caller has left.
     reply: Option<Sender<Box<Self>>>,
     config: DiskBenchConfig,
     name: &'static str,
@@ -108,7 +108,7 @@ struct Load {
 }
 
 struct TaskResult {
-    /// Set only in a comparison.
+    /// The scheduler in use. It is set only when schedulers are being compared.
     scheduler: Option<IoPolicy>,
     task: DiskBenchTask,
     done: u64,
@@ -180,7 +180,7 @@ impl DiskBenchmark {
         Some((run.config.disk, comparison.take_change()?))
     }
 
-    /// `state_of` returns a disk's current state.
+    /// Advances the benchmark. `state_of` returns a disk's current state.
     pub fn step(
         &mut self,
         now: Instant,
@@ -217,7 +217,7 @@ impl DiskBenchmark {
         self.maybe_end();
     }
 
-    /// Needed only with nothing in flight; otherwise completions drive the benchmark.
+    /// Returns a deadline only if nothing is in flight. Otherwise, disk completions drive the benchmark.
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         let run = self.run.as_ref()?;
         let is_idle = run.load.in_flight == 0 && !run.is_over();
@@ -400,7 +400,7 @@ impl DiskBenchRun {
 
     /// Submits the flush that follows a synchronous write.
     fn maybe_flush(&mut self, now: Instant, io: &mut dyn SubmitIo) {
-        // Wait if the queue is full, but not if the disk is gone and so never has space.
+        // Wait if the queue is full. Do not wait for a disk that was removed, because it will never have space.
         let disk = self.config.disk;
         let may_submit = io.space(disk) > 0 || io.facts(disk).is_none();
         let Some(number) = self.load.flush_due.take_if(|_| may_submit) else {

@@ -13,7 +13,7 @@ use rayos_base::time::Duration;
 use rayos_block::overwrite::{self, OverwritePermit};
 use rayos_block::{IoOwner, IoRequest};
 
-/// Long enough for any disk, even one that has to spin up first.
+/// The timeout of a disk command. It is long enough even for a disk that has to spin up first.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 const COUNT: Argument = required(
@@ -117,7 +117,7 @@ fn bench(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
 }
 
 fn bench_writes(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    // Reject disks that are in use or read-only before asking for `force`, which cannot override that.
+    // Reject a disk that is in use or read-only before asking for `force`, because `force` would not help.
     let disk = disk_of(call, cx)?;
     let is_ours = cx.get::<Storage>().layouts.state(disk).layout().is_some();
     let is_read_only = facts_of(disk, cx).is_some_and(|facts| facts.is_read_only);

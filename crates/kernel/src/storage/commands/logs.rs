@@ -97,7 +97,7 @@ pub fn visit_problems(storage: &Storage, visit: &mut dyn FnMut(&'static str, fmt
     }
 }
 
-/// Shows the lost records and a confirmation code; given that code, deletes them.
+/// Shows the lost records and a confirmation code. When called with that code, deletes the records.
 fn accept_loss(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let given = call.text(1).map(super::disks::parse_code).transpose()?;
     let storage = cx.get::<Storage>();

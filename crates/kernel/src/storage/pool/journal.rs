@@ -96,7 +96,7 @@ impl Journal for DiskPool {
         }
         if behind > 0 {
             self.pending_record.clear();
-            // Preallocated for the longest record.
+            // This does not allocate, because the buffer was preallocated for the longest record.
             self.pending_record.extend_from_slice(record);
         }
         self.next += 1;
@@ -108,7 +108,7 @@ impl Journal for DiskPool {
             let own = lsn.0.wrapping_add(joined.offset?);
             Some(log.durable().covers(rayos_wal::Lsn(own)))
         });
-        // Requires at least one started log, and durability in all of them.
+        // The record is durable if at least one log has started and every started log has made it durable.
         begun.next() == Some(true) && begun.all(|is_durable| is_durable)
     }
 
@@ -151,9 +151,9 @@ pub struct JournalCopy {
 }
 
 pub enum JournalCopyState {
-    /// Recovering, recovered or damaged.
+    /// The log is open. It may still be recovering, have recovered, or be damaged.
     Open(Box<Log>, JournalReplay),
-    /// Receives the pool's records.
+    /// The log has joined the pool and receives its records.
     Joined(Box<Log>, Joined),
     /// The disk is gone, but requests are still in flight.
     Closing(Box<Log>),
@@ -165,7 +165,7 @@ pub enum JournalCopyState {
 
 /// State built from the recovered records.
 pub struct JournalReplay {
-    /// Taken when the pool is mounted.
+    /// The replayed volume table. It is moved out when the pool is mounted.
     pub table: Option<Box<VolumeTable>>,
     pub pool: Option<PoolRow>,
     pub generation: u64,
@@ -247,7 +247,7 @@ impl JournalCopy {
         }
     }
 
-    /// Includes failed and closing logs, which still receive completions.
+    /// Returns the log, even if it has failed or is closing, because such a log still receives completions.
     pub const fn log_mut(&mut self) -> Option<&mut Log> {
         match &mut self.state {
             JournalCopyState::Open(log, _) | JournalCopyState::Joined(log, _) => Some(log),

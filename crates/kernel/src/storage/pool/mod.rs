@@ -175,8 +175,8 @@ impl DiskPool {
                 self.mount(now, volumes, system_disk, new_id, memory);
             }
         } else if volumes.view().failure == Some(PoolFailure::Journal) {
-            // The last up-to-date member is gone, and the others are useless without it. Replay all logs and wait for
-            // it.
+            // The last up-to-date member is gone, and the others cannot be used alone. Replay all logs and await its
+            // return.
             (0..DISKS_MAX).for_each(|disk| self.leave(disk));
             volumes.force_unmount();
         } else if is_joined {
@@ -187,7 +187,7 @@ impl DiskPool {
         }
     }
 
-    /// Whether a journal failed to replay. That must be reported, not hidden by a new pool.
+    /// Whether a journal failed to replay. Such a failure must be reported, not hidden by creating a new pool.
     fn has_replay_error(&self) -> bool {
         let mut known = self
             .copies
@@ -285,7 +285,8 @@ impl DiskPool {
                 let (log, replay) = copy.recovered()?;
                 let (own, pool) = (replay.pool.as_ref()?, volumes.pool()?);
                 let is_ours = own.id == pool.id && is_member(pool, log.identity());
-                // Split brain: the disk continued without any of the members that are up to date here.
+                // It is a split brain if the returning disk was used without any of the members that are up to date
+                // here.
                 let is_split_brain =
                     own.disks == pool.disks && own.stale | pool.stale == member_mask(pool.members);
                 copy.location().filter(|_| is_ours && !is_split_brain)
@@ -501,8 +502,8 @@ where
         member.is_none_or(|member| entry.pool.stale >> member & 1 != 0)
     };
     let own = ours().filter(|(_, entry)| !marks_itself_stale(entry));
-    // If two disks consider themselves current, they have diverged. If only one does, it was marked by a disk that is
-    // itself stale but may have newer data.
+    // If two disks each consider themselves current, they have diverged. If only one does, it was marked as stale by
+    // another disk, which is itself stale but may have newer data.
     match own.count() > 1 {
         true => MountDecision::SplitBrain,
         false => MountDecision::AllStale,

@@ -118,7 +118,8 @@ impl Update {
         }
     }
 
-    /// Returns the failures. Unlike with `run`, a container that cannot start is kept, and its restart policy applies.
+    /// Applies the update and returns its failures. Unlike with `run`, a container that cannot start is kept, and its
+    /// restart policy applies.
     async fn perform(&mut self, cx: &mut TaskContext) -> Vec<String> {
         // Remove first, because new containers may reuse the ports.
         for (old, _) in &self.outdated {
@@ -127,7 +128,7 @@ impl Update {
                 cx.print_line(format_args!("removed {}", old.name));
             }
         }
-        // Add all before starting any, so that each finds the volumes of its pod.
+        // Add all containers before starting any, so that each one finds the volumes of its pod.
         let mut states = Vec::new();
         for (service, _) in &self.services {
             let known = cx.with(|kernel, _| find(kernel, &service.name).map(|it| it.state));
@@ -153,7 +154,7 @@ impl Update {
         failures
     }
 
-    /// Starts a service unless it is running or a completed job. Returns the action taken.
+    /// Starts a service, unless it is already running or is a job that has completed. Returns the action taken.
     async fn start(
         &self,
         cx: &mut TaskContext,
@@ -220,7 +221,7 @@ fn add(cx: &mut TaskContext, settings: &ContainerSettings, state: State) -> Resu
 /// Stops and removes a container, but leaves its program on disk.
 async fn remove(cx: &mut TaskContext, name: &str) {
     halt(cx, name).await;
-    // It may never have been added.
+    // Ignore the error, because the container may never have been added.
     let _ = cx.with(|kernel, _| kernel.get_mut::<Containers>().table.remove(name));
 }
 
@@ -242,7 +243,7 @@ async fn wait_for(
 }
 
 impl Container {
-    /// `None` while the container may still meet the condition.
+    /// Returns whether the container has met the condition, or `None` while that is still undecided.
     fn outcome(&self, now: Instant, condition: DependencyCondition) -> Option<Result<(), String>> {
         match self.state {
             State::Starting | State::Stopping => None,

@@ -253,7 +253,7 @@ fn stop(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
 pub async fn halt(cx: &mut TaskContext, name: &str) {
     cx.with(|kernel, _| {
         let now = kernel.now();
-        // It may have ended already.
+        // Ignore the error, because the container may have ended already.
         let _ = kernel
             .get_mut::<Containers>()
             .table

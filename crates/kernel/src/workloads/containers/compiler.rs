@@ -1,7 +1,7 @@
 //! The compiler: a sandboxed program that turns modules into machine code.
 //!
-//! It reads the module from one file and writes the code to another. That code becomes part of the kernel, so the
-//! compiler must match the digest in the `compiler` setting.
+//! The compiler reads a module from one file and writes machine code to another. That code becomes part of the kernel,
+//! so the compiler must match the digest in the `compiler` setting.
 
 use super::native::Program;
 use super::program::{EngineModule, ProgramError, SliceOutcome};
@@ -45,7 +45,7 @@ fn run(compiler: &Program, module: &[u8]) -> Result<Vec<u8>, ProgramError> {
         mounts: Vec::new(),
         file_bytes: module.len() * (1 + CODE_EXPANSION) + CODE_OVERHEAD_BYTES,
         seed: [0; 32],
-        // The output must depend only on the module.
+        // Use a fixed clock, because the output must depend only on the module.
         clock: Box::new(|| Instant::ZERO),
         wall: WallClock::default(),
     });

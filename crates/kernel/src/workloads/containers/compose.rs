@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 use rayos_base::failure::Failure;
 use rayos_base::yaml::{self, YamlEvent, YamlSegment};
 
-/// Enough for more services than a node can run.
+/// The maximum size of a Compose file. It is enough for more services than a node can run.
 pub const FILE_BYTES_MAX: usize = 64 << 10;
 
 /// The keys below `deploy` with their values.
@@ -41,7 +41,7 @@ struct Service {
     error: Option<Failure>,
     deploy: DeployOptions,
     dependencies: Dependencies,
-    /// Keyed by option name.
+    /// The service's probes, keyed by option name.
     probes: BTreeMap<&'static str, ProbeKeys>,
 }
 
@@ -83,7 +83,7 @@ impl ProbeKeys {
     }
 }
 
-/// All services, each after those that it depends on. Errors name the line or the service.
+/// Parses all services and orders each after its dependencies. An error names the line or the service.
 pub fn parse(text: &str) -> Result<Vec<(ContainerSettings, Dependencies)>, String> {
     let (mut rest, mut sorted) = (read(text)?, Vec::<(ContainerSettings, Dependencies)>::new());
     while let Some(first) = rest.first() {
@@ -171,7 +171,7 @@ fn on_event(
             let service = services.last_mut().ok_or("a service is missing")?;
             return service.set(key, subkeys, value);
         }
-        // Accepted for compatibility with other tools.
+        // These keys are ignored. They are accepted for compatibility with other tools.
         (["services" | "version" | "name" | "volumes", ..], _) => return Ok(()),
         (["secrets"] | ["secrets", _] | ["secrets", _, "external"], _) => return Ok(()),
         (["secrets", ..], _) => "secrets are external; see containers secrets",

@@ -30,7 +30,7 @@ const STARTUP_CPU_TIME: Duration = Duration::from_millis(100);
 /// Uptime after which the restart backoff is reset.
 const BACKOFF_RESET: Duration = Duration::from_secs(60);
 
-/// A few hundred lines.
+/// The amount of output that is retained, which is enough for a few hundred lines.
 const RETAINED_BYTES: usize = 16 << 10;
 
 named_enum! {
@@ -88,7 +88,7 @@ pub type StartSender = Sender<Result<(), ProgramError>>;
 #[derive(Default)]
 pub struct Container {
     pub settings: ContainerSettings,
-    /// `None` until loaded.
+    /// The container's program, or `None` until it has been loaded.
     pub program: Option<Program>,
     pub state: State,
     pub instance: InstanceSlot,
@@ -98,7 +98,7 @@ pub struct Container {
     pub stdout: StdoutBuffer,
     /// Deadline of the next slice; `None` if only an event can wake the program.
     pub due: Option<Instant>,
-    /// The CPU share is used up until this time, regardless of events.
+    /// The container has used up its CPU share and may not run before this time, even if an event arrives.
     pub(super) throttled_until: Instant,
     pub started: Instant,
     pub restarts: u32,
@@ -121,7 +121,7 @@ pub struct Container {
     pub mounts: Vec<Mount>,
     /// Another program currently holds one of the volumes.
     pub lacks_volume: bool,
-    /// The container's and its pod's volumes, as of the start.
+    /// The volumes of the container and of its pod, as they were when the container started.
     pub volumes: Vec<(Name, String)>,
     pub probes: Probes,
     /// Receives the result, if this container is an exec probe.
@@ -135,7 +135,7 @@ pub struct Container {
     pub attachment: Option<Box<NetworkAttachment>>,
     /// The caller waiting for the start.
     pub starter: Option<StartSender>,
-    /// The first start failed and the caller has the error; to be removed.
+    /// Whether the container is to be removed, because its first start failed and the caller has the error.
     pub is_discarded: bool,
     pub has_run: bool,
     /// Created by `run`, and discarded if it cannot start.
@@ -410,7 +410,7 @@ impl StdoutBuffer {
         self.bytes.drain(..surplus);
     }
 
-    /// Returns up to `max_bytes` from `offset`, and advances it. Output that has been evicted is skipped.
+    /// Returns up to `max_bytes` from `offset`, and advances `offset`. Output that has been evicted is skipped.
     pub fn read_from(&self, offset: &mut u64, max_bytes: usize) -> Vec<u8> {
         let first = self.total - self.bytes.len() as u64;
         let skipped = offset.saturating_sub(first) as usize;

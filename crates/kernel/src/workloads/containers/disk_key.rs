@@ -1,6 +1,7 @@
 //! The key that protects secrets and compiled code on the disk.
 //!
-//! It is derived from the setting `disk-key`, or else kept in the TPM, which is asked only when the key is first needed.
+//! The key is derived from the setting `disk-key`. Without that setting it is kept in the TPM, which is asked only when
+//! the key is first needed.
 //!
 //! Invariant: a key in the TPM is never replaced.
 
@@ -33,7 +34,7 @@ impl DiskKey {
         Self(Hkdf::<Sha256>::extract(Some(&self.0), purpose).0.into())
     }
 
-    /// Each value gets a key of its own, so no nonce is needed.
+    /// Encrypts a value. Each value has its own key, so no nonce is needed.
     pub fn encrypt(self, value: &[u8]) -> Vec<u8> {
         let salt = self.derive(b"salt").derive(value).0;
         let mut sealed = [&salt, value].concat();
@@ -72,7 +73,7 @@ pub enum DiskKeyLookup {
     Unavailable,
     /// The TPM works, but does not store or return the key.
     Refused(TpmError),
-    /// `None` only if the machine has no TPM, or `tpm=off` is set.
+    /// The lookup has finished. The key is `None` only if the machine has no TPM or `tpm=off` is set.
     Done(Option<DiskKey>),
 }
 
@@ -92,7 +93,7 @@ impl DiskKeyLookup {
         matches!(self, Self::Requested(receiver, _) if receiver.is_ready())
     }
 
-    /// Fails if the machine should have a key, so that nothing falls back to plain text.
+    /// Returns the key. Fails if the machine should have one but lacks it, so nothing falls back to plain text.
     pub fn key(&self) -> Result<Option<DiskKey>, String> {
         match self {
             Self::Done(key) => Ok(*key),

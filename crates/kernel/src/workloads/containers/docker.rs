@@ -9,7 +9,7 @@ use rayos_base::quantity::parse_duration;
 use rayos_base::report::Report;
 use rayos_base::time::Duration;
 
-/// Containers always run in the background.
+/// Docker's detach options. They have no effect, because containers always run in the background.
 pub const DETACH: [&str; 2] = ["-d", "--detach"];
 const FORCE: [&str; 2] = ["-f", "--force"];
 

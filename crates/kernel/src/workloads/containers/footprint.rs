@@ -20,7 +20,7 @@ const FEATURES: WasmFeatures = WasmFeatures::WASM2
 
 /// Peak memory factor of a growing vector, which briefly holds both its old buffer and one of twice the size.
 const GROWTH: usize = 3;
-/// An empty engine, and the linker.
+/// The memory used by an empty engine and the linker.
 const ENGINE_BYTES: usize = 64 << 10;
 /// Cost of an open block, an operand and a local, in validator and translator together.
 const FRAME_BYTES: usize = 160;
@@ -92,7 +92,7 @@ impl From<BinaryReaderError> for ScanError {
 struct Scan {
     budget_bytes: usize,
     module_bytes: usize,
-    /// The peak of each buffer. wasmi reuses them for all functions and never shrinks them.
+    /// The peak size of each buffer. wasmi reuses the buffers for all functions and never shrinks them.
     buffer_bytes: [usize; 6],
 }
 
@@ -236,7 +236,8 @@ fn section_bytes(module: &[u8], payload: &Payload<'_>) -> Result<usize, ScanErro
     Ok(count as usize * item_bytes + content_bytes)
 }
 
-/// wasmparser allocates for the declared size of a recursion group before it finds that those are disabled.
+/// Checks the type section first, because wasmparser allocates memory for a recursion group's declared size before it
+/// notices that recursion groups are disabled.
 fn check_types(mut reader: BinaryReader<'_>) -> Result<(), ScanError> {
     const FUNCTION: u8 = 0x60;
     for _ in 0..reader.read_var_u32()? {

@@ -21,7 +21,7 @@ use rayos_base::time::Duration;
 use rayos_fat::files::FileAction;
 use rayos_policy::{Object, Verb};
 
-/// Long enough for a large program on a slow disk.
+/// The timeout of an image command. It is long enough for a large program on a slow disk.
 pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 /// Bytes of a digest that are shown; enough to tell programs apart.
 pub const SHOWN_BYTES: usize = 6;
@@ -82,7 +82,7 @@ impl Images {
         self.all.iter().find(|image| image.name == name)
     }
 
-    /// Adds an image, or replaces the one of that name and returns its digest.
+    /// Adds an image. If it replaces an image of the same name, returns the old image's digest.
     pub fn set(&mut self, image: Image) -> Result<Option<Digest>, &'static str> {
         if let Some(old) = self.all.iter_mut().find(|old| old.name == image.name) {
             let old = core::mem::replace(old, image);

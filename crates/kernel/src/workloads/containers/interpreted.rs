@@ -41,7 +41,7 @@ pub struct Program {
 struct Instance {
     program: Program,
     store: Store<HostState>,
-    /// Instantiated in the first slice.
+    /// The module's instance, which is created in the first slice.
     instantiated: Option<wasmi::Instance>,
     next: Next,
 }

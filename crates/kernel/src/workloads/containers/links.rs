@@ -261,7 +261,7 @@ impl Link {
     }
 }
 
-/// One end. Dropping it closes the connection; the other end can still read what was written.
+/// One end of a pipe. Dropping it closes the connection, but the other end can still read what was written.
 pub struct Pipe {
     own: Rc<Side>,
     peer: Rc<Side>,
@@ -284,7 +284,7 @@ impl Pipe {
         (Self { own, peer }, other)
     }
 
-    /// Writes as many bytes as fit, and returns the count. Without a reader they are dropped.
+    /// Writes as many bytes as fit, and returns the count. If there is no reader, the bytes are discarded.
     pub fn write(&self, bytes: &[u8]) -> usize {
         if self.is_closed() {
             return bytes.len();
@@ -349,7 +349,7 @@ impl Pipe {
         has_changed || before != (connection.is_ended, connection.is_broken)
     }
 
-    /// Closes the end of a program that has exited. Its last bytes stay readable, even if the pipe is full.
+    /// Closes this end after its program has exited. The last bytes stay readable, even if the pipe is full.
     pub fn close_after(self, connection: &WasiConnection) {
         self.own.written.borrow_mut().extend(connection.sent.iter());
     }

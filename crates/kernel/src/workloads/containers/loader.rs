@@ -30,7 +30,7 @@ pub const CHECK_ESTIMATE: Duration = Duration::from_millis(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// A disk that is not ready within this time counts as missing.
 const DISK_TIMEOUT: Duration = Duration::from_secs(10);
-/// The timeout of a loading task. It is no real limit, because compiling may take very long.
+/// The timeout of a loading task. It is in effect unlimited, because compiling may take very long.
 pub const LOAD_TIMEOUT: Duration = Duration::from_secs(365 * 86_400);
 
 const CHECK_FAILED: &str = "the program could not be checked";
@@ -192,7 +192,7 @@ impl Load {
         }
     }
 
-    /// Returns `None` if the job queue is full.
+    /// Starts a job that validates the program. Returns `None` if the job queue is full.
     fn check(
         &self,
         cx: &mut KernelContext,

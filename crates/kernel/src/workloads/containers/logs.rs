@@ -63,7 +63,7 @@ impl Terminal for Follower {
         capacity: usize,
     ) -> Option<TerminalOutput> {
         let container = cx.get_mut::<Containers>().table.find(&self.name).ok()?;
-        // Any byte may be a newline, which expands to two.
+        // Read only half the capacity, because any byte may be a newline, which expands to two bytes.
         let output = container.stdout.read_from(&mut self.offset, capacity / 2);
         let is_over = !container.state.is_alive() && output.is_empty() && capacity > 1;
         let is_leaving = is_over || keys.contains(&CTRL_C);

@@ -1,7 +1,7 @@
 //! Containers: isolated WebAssembly programs.
 //!
-//! A program runs in time slices, as jobs on worker cores. Between slices its instance is back in this subsystem, which
-//! serves its output and connections. It can reach only what its own WASI context holds.
+//! A program runs in time slices, as jobs on worker cores. Between slices, its instance returns to this subsystem,
+//! which serves the program's output and connections. A program can reach only what its own WASI context holds.
 //!
 //! Limits: `CONTAINERS_MAX`; a share of the heap for all interpreted programs, and a share of the remaining memory for
 //! compiled ones.

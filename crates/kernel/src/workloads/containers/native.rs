@@ -34,7 +34,7 @@ use wasmtime::{
 
 /// Fiber stack size; half is available for the program's own call frames.
 const STACK_BYTES: usize = 256 << 10;
-/// The compiler's functions are large and call each other deeply.
+/// The compiler's stack size. It is larger because the compiler has large functions and deep call chains.
 const COMPILER_STACK_BYTES: usize = 2 << 20;
 /// Slice length in ticks of `slices`; the first tick may come at once.
 pub const SLICE_TICKS: u64 = 2;
@@ -67,7 +67,7 @@ pub struct Program {
 struct Instance {
     program: Program,
     memory_bytes_max: usize,
-    /// `None` only while the program runs.
+    /// The WASI context. It is `None` only while the program is running.
     wasi: Option<Box<WasiContext>>,
     shared: Arc<Mutex<Shared>>,
     /// The fiber that runs the entry point; `None` before the start and after the end.
@@ -78,7 +78,7 @@ struct Instance {
 /// State shared between the fiber and its `Instance`.
 #[derive(Default)]
 struct Shared {
-    /// Set while the program runs.
+    /// The WASI context, which is held here while the program is running.
     wasi: Option<Box<WasiContext>>,
     /// Why the program has stopped.
     stop: Option<WasiStop>,

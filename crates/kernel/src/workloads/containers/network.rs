@@ -135,7 +135,7 @@ impl Container {
         Some(())
     }
 
-    /// Opens the ports; they stay open across restarts.
+    /// Opens a container's ports. They stay open when the container restarts.
     pub fn open_ports(
         &mut self,
         now: Instant,
@@ -241,7 +241,7 @@ impl ContainerNetwork {
         }
     }
 
-    /// The loopback address is the pod's, never the node's.
+    /// Opens a loopback connection. A loopback address always refers to the pod, never to the node.
     fn open_pipe(all: &mut [Container], from: usize, port: u16) -> Result<Pipe, Errno> {
         let own = &all[from].settings;
         let found = all.iter().enumerate().find_map(|(index, other)| {

@@ -56,7 +56,7 @@ impl ContainerPersistence {
         }
     }
 
-    /// The next record, unless all is written.
+    /// Returns the next log record to write, or `None` if everything has been written.
     fn next_record(&self) -> Option<Vec<u8>> {
         let (text, written) = self.writing.as_ref()?;
         let count = text.len().div_ceil(PART_BYTES).max(1);

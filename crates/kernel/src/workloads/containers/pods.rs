@@ -44,7 +44,7 @@ impl ContainerSettings {
         self.owner() == other.owner() || (self.pod.is_some() && self.pod == other.pod)
     }
 
-    /// Why the two cannot be in one pod.
+    /// Returns the reason, if any, why this container cannot share a pod with `other`.
     fn conflict_with(&self, other: &Self) -> Option<String> {
         if self.tenant != other.tenant && other.tenant == Tenant::KERNEL {
             return Some("has a tenant of its own; leave out --tenant".into());

@@ -1,6 +1,6 @@
 //! Start-up, liveness and readiness probes.
 //!
-//! Invariant: a probe has one attempt at a time, and each attempt has a verdict by its timeout.
+//! Invariant: a probe makes one attempt at a time, and each attempt has a result by the time it times out.
 //!
 //! An exec probe runs in an unlisted container, which is removed when it ends.
 
@@ -102,14 +102,14 @@ impl Probes {
         })
     }
 
-    /// Drops the attempts: the program has ended or is paused.
+    /// Cancels the attempts in progress, because the program has ended or is paused.
     pub fn cancel(&mut self) {
         for probe in &mut self.0 {
             (probe.attempt, probe.draining) = (None, None);
         }
     }
 
-    /// Returns the number of attempts that failed.
+    /// Runs the probes, and returns the number of attempts that failed.
     pub fn step(&mut self, now: Instant, begin: &mut BeginAttempt<'_>) -> u64 {
         let (is_starting, mut failed) = (self.is_starting(), 0);
         for probe in &mut self.0 {
@@ -247,13 +247,13 @@ impl ProbeIo for Pipe {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ProbeKind {
-    /// Clients and the other probes wait for its first success.
+    /// Holds back clients and the other probes until it has passed once.
     Startup,
-    /// The program is ended if it fails.
+    /// If this probe fails, the program is ended.
     Liveness,
-    /// The program gets no new clients while it fails.
+    /// While this probe fails, the program gets no new clients.
     Readiness,
-    /// Start-up and liveness in one.
+    /// Acts as both a start-up probe and a liveness probe.
     Health,
 }
 
@@ -288,7 +288,7 @@ pub struct ProbeSettings {
     /// The option's value as it was typed.
     pub text: String,
     pub action: ProbeAction,
-    /// The container's port; `None` for its first one.
+    /// The container port to probe. `None` selects the container's first port.
     pub port: Option<u16>,
     pub delay: Duration,
     pub period: Duration,
@@ -337,14 +337,14 @@ impl ProbeSettings {
         Some(settings)
     }
 
-    /// The index of the listener that it connects to.
+    /// The index of the listener that the probe connects to.
     pub fn listener(&self, mut ports: impl Iterator<Item = u16>) -> Option<usize> {
         ports.position(|port| self.port.is_none_or(|wanted| wanted == port))
     }
 }
 
 impl ContainerTable {
-    /// Returns the number of attempts that failed.
+    /// Advances the probes, and returns the number of attempts that failed.
     pub(super) fn probe(&mut self, now: Instant) -> u64 {
         let (mut added, mut failed) = (Vec::new(), 0);
         for container in &mut self.all {

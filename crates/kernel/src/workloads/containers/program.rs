@@ -45,7 +45,7 @@ enum Kind {
 
 /// An engine's representation of a program.
 pub(super) trait EngineModule: Send + Sync {
-    /// The digest of its machine code, if it was compiled.
+    /// The digest of the program's machine code, if the program was compiled.
     fn code(&self) -> Option<Digest>;
     /// Initial size of the linear memory.
     fn memory_bytes(&self) -> usize;
@@ -96,7 +96,7 @@ impl Program {
         Self::of(Hashed::new(bytes), 32 << 20).map(|(program, _)| program)
     }
 
-    /// Loads a program. If this node has the compiler, compiles it, which is slow, and also returns the code.
+    /// Loads a program. A node that has the compiler also compiles the program, which is slow, and returns the code.
     pub fn of(
         file: Hashed<'_>,
         budget_bytes: usize,
@@ -111,7 +111,7 @@ impl Program {
         #[cfg(target_os = "none")]
         match native::Program::new(file) {
             Some(Ok((program, code))) => return Ok((Self(Arc::new(program)), code)),
-            // A program that is too large for the compiler can still run.
+            // A program that is too large for the compiler can still run in the interpreter.
             Some(Err(error)) => return interpret().map_err(|_: ProgramError| error),
             None => {}
         }
@@ -139,7 +139,7 @@ impl Program {
         self.code_digest().is_some()
     }
 
-    /// The digest of its machine code, if it was compiled.
+    /// The digest of the program's machine code, if the program was compiled.
     pub fn code_digest(&self) -> Option<Digest> {
         self.0.code()
     }

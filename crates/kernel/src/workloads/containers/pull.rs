@@ -39,7 +39,7 @@ pub const COMMANDS: CommandTable = &[extend_command(
 
 pub const MANIFEST_TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
 pub const INDEX_TYPE: &str = "application/vnd.oci.image.index.v1+json";
-/// The manifest of a single-layer artefact is under 1 KiB.
+/// Maximum size of a manifest. The manifest of a single-layer artefact is under 1 KiB.
 pub const MANIFEST_BYTES_MAX: usize = 16 << 10;
 /// The configuration of an artefact that has none.
 pub const EMPTY_CONFIG: &[u8] = b"{}";
@@ -162,7 +162,7 @@ impl ImageDownload {
         Ok(parse_manifest(&bytes)?)
     }
 
-    /// The body goes through a file, so a server cannot fill the memory.
+    /// Downloads a response body by way of a file, so that a server cannot exhaust the node's memory.
     async fn fetch(
         &mut self,
         cx: &mut TaskContext,

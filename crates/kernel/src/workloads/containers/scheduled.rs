@@ -59,7 +59,7 @@ impl ContainerTable {
 
     /// Stops the container, and removes it once it has ended. Returns whether it was removed.
     pub fn maybe_unschedule(&mut self, now: Instant, name: &str) -> bool {
-        // It may be stopping already.
+        // The container may be stopping already.
         let _ = self.find(name).and_then(|it| it.stop(now));
         self.has_ended(name) && self.remove(name).is_ok()
     }
@@ -76,7 +76,7 @@ impl Images {
         self.iter().filter(is_free).map(|it| &it.name)
     }
 
-    /// Pins a program if this node has it. Returns whether it does.
+    /// Pins a program if this node has it. Returns `true` if the node has the program.
     pub fn maybe_pin(&mut self, digest: &Digest) -> bool {
         let named = self.iter().filter(|it| it.digest == *digest);
         let known = named
@@ -89,7 +89,7 @@ impl Images {
         known.is_some()
     }
 
-    /// The program's file must be on the disk.
+    /// Pins a program. Its file must already be on the disk.
     pub fn pin(&mut self, digest: Digest, size: u64) -> Result<(), &'static str> {
         let name = ImageName::format(format_args!("{PIN_PREFIX}{}", Hex(&digest[..8])));
         self.set(Image { name, digest, size }).map(drop)

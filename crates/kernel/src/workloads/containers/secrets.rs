@@ -1,6 +1,6 @@
 //! Secrets: values that programs read in `/run/secrets` and no command shows.
 //!
-//! A value never appears on a command line, because those are recorded in the history and the audit trail.
+//! A secret's value never appears on a command line, because commands are recorded in the history and the audit trail.
 //!
 //! Limits: `CONTAINER_SECRETS_MAX`, each of `SECRET_BYTES_MAX`.
 
@@ -27,7 +27,7 @@ limits! {
     CONTAINER_SECRETS_MAX = 32;
 }
 
-/// An RSA key of 4096 bits in PEM fits.
+/// Maximum size of a secret. It is large enough for a 4096-bit RSA key in PEM format.
 pub const SECRET_BYTES_MAX: usize = 4096;
 const NO_KEY: &str = "this node has no disk key; boot with its TPM or disk-key";
 const NAME: Argument = required("NAME", ArgumentKind::Text);
@@ -120,7 +120,7 @@ impl ContainerTable {
 }
 
 impl Containers {
-    /// Returns whether the secret is encrypted.
+    /// Stores a secret, and returns whether it is encrypted.
     fn set_secret(&mut self, name: &str, value: Vec<u8>) -> Result<bool, ProgramError> {
         let encrypted = self.secrets.key_of(name)?.map(|key| key.encrypt(&value));
         let is_encrypted = encrypted.is_some();

@@ -5,8 +5,8 @@ use alloc::format;
 
 const HEADER: &[u8] = b"\0asm\x01\0\0\0";
 const DATA: u8 = 11;
-/// Go emits up to 100,000 data segments. One is allowed per this many bytes of file, since only large nodes accept
-/// large files.
+/// A module may have one data segment per this many bytes of its file. Go emits up to 100,000 segments, and only large
+/// nodes accept large files.
 const BYTES_PER_SEGMENT: usize = 32;
 /// Section ID, maximum count and name; ordinary compilers stay far below these.
 const COUNT_LIMITS: [(u8, u32, &str); 8] = [
@@ -60,7 +60,7 @@ mod tests {
     fn a_few_bytes_cannot_declare_a_million_things() {
         let module = |section: &[u8]| [HEADER, section].concat();
         assert!(check(&module(&[])).is_ok());
-        // 300 functions, and 2 million.
+        // The first module declares 300 functions, and the second 2 million.
         assert!(check(&module(&[3, 2, 0xac, 0x02])).is_ok());
         assert!(check(&module(&[3, 3, 0x80, 0x89, 0x7a])).is_err());
         for cut in [&[3][..], &[3, 9, 1], &[3, 0x80]] {

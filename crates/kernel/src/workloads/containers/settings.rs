@@ -104,7 +104,7 @@ pub struct ContainerSettings {
     pub project: Option<String>,
     /// The container that this `exec` or probe container belongs to. Such containers are not persisted.
     pub parent: Option<Name>,
-    /// Placed by the cluster scheduler. Such containers are not persisted either.
+    /// Whether the cluster scheduler placed this container. Such containers are not persisted.
     pub is_scheduled: bool,
     /// The container-side port for each entry of `ports`.
     pub inner_ports: Vec<u16>,
@@ -122,7 +122,7 @@ pub struct ContainerSettings {
     /// Volume names and their mount paths.
     pub volumes: Vec<(Name, String)>,
     pub secrets: Vec<Name>,
-    /// At most one of each kind.
+    /// The container's probes, at most one of each kind.
     pub probes: Vec<ProbeSettings>,
     pub arguments: Vec<String>,
     /// Memory limit; 0 selects the default.
@@ -182,7 +182,7 @@ impl ContainerOptions {
         }
     }
 
-    /// Includes `--`, if the program's arguments may follow.
+    /// The names of the options. They include `--` if the program's arguments may follow.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
         let names = self.tables().iter().copied().flatten().map(|it| it.name);
         names.chain((self == Self::All).then_some("--"))
@@ -446,7 +446,7 @@ fn parse_port(text: &str) -> Option<u16> {
 
 fn parse_size(text: &str) -> Option<u64> {
     let parse = |text: &str| Quantity::parse(text, Unit::Bytes);
-    // Docker writes 32m.
+    // Also accept Docker's notation for sizes, such as `32m`.
     let bytes = parse(text)
         .or_else(|| parse(&text.to_ascii_uppercase()))?
         .integer_part();

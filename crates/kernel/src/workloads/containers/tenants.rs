@@ -3,8 +3,8 @@
 //! A container without `--pod` counts as a pod. The tenant holds the capabilities that the pod's options need, and is
 //! released together with the pod's last container.
 //!
-//! They are checked at each start, and again when the policy or the tenant's capabilities change. `meter.rs` checks the
-//! traffic.
+//! Rights are checked at each start, and again when the policy or the tenant's capabilities change. `meter.rs` checks
+//! the traffic.
 
 use super::container::{Container, InstanceSlot, State};
 use super::program::ProgramError;
@@ -21,7 +21,7 @@ use rayos_base::tenant::Tenant;
 use rayos_policy::{Object, ObjectClass, Verb};
 use rayos_socket::packet::Endpoint;
 
-/// Shared by the containers of a pod and the list of leases.
+/// A leased tenant. The containers of a pod and the list of leases each hold a reference to it.
 pub type TenantLease = Arc<Tenant>;
 
 /// The inputs of a rights check: the policy's epoch and the tenant's capabilities.

@@ -16,7 +16,7 @@ pub struct ContainerThrottle {
     pub reserve_bytes: u64,
     /// Percent of a core that the cluster's scheduler must leave free.
     pub reserve_cpu_percent: u64,
-    /// No new container starts.
+    /// Whether new containers are refused.
     pub is_closed: bool,
     /// Number of times every container's CPU share is halved.
     pub halvings: u32,
@@ -109,7 +109,7 @@ impl Containers {
         commands::start_container(cx, name).await
     }
 
-    /// Removes the `unused_images`.
+    /// Removes the unused images.
     pub async fn prune(cx: &mut TaskContext) {
         let names = cx.with(|kernel, _| {
             let Self { images, table, .. } = kernel.get();

@@ -198,7 +198,7 @@ enum SyncError {
     NoMemory,
 }
 
-/// FAT restricts names and ignores case.
+/// Checks that a name can be stored on FAT, which restricts names and ignores case.
 fn check_name(name: &str, entries: &BTreeMap<Box<str>, InodeId>) -> Result<(), Errno> {
     let name = LongName::parse(name).map_err(|_| Errno::NameTooLong)?;
     name.check_new().map_err(|_| Errno::Invalid)?;
@@ -211,7 +211,7 @@ fn check_name(name: &str, entries: &BTreeMap<Box<str>, InodeId>) -> Result<(), E
 
 pub struct ContainerVolume {
     pub name: Name,
-    /// `None` while lent to a program.
+    /// The volume's files, or `None` while they are lent to a program.
     pub tree: Option<Box<FileTree>>,
     /// Why loading failed.
     pub failure: Option<String>,

@@ -75,7 +75,7 @@ fn show(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
     Ok(())
 }
 
-/// Unknown before any time has passed.
+/// Converts `amount` to a rate. Returns `None` if no time has passed yet.
 fn per_second(view: &LoadView, amount: u64) -> Option<u64> {
     let nanos = u128::from(view.elapsed.as_nanos());
     let per_s = (u128::from(amount) * 1_000_000_000).checked_div(nanos)?;

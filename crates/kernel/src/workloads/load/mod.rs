@@ -84,7 +84,7 @@ impl Loads {
         self.buffers_total += usize::from(self.buffers.push(buffer).is_ok());
     }
 
-    /// Starts a load; replaces the tenant's last one.
+    /// Starts a load, which replaces the tenant's previous load.
     pub fn start(&mut self, now: Instant, spec: LoadSpec) -> Result<(), &'static str> {
         if self.is_busy(spec.tenant) {
             return Err(Self::ALREADY_RUNNING);
@@ -211,7 +211,7 @@ pub enum LoadKind {
 }
 
 impl LoadKind {
-    /// In the order of the command's argument.
+    /// The names of the kinds, in the order in which the command's argument lists them.
     pub const NAMES: [&'static str; 5] = ["network", "block", "gpu", "input", "console"];
 
     pub const fn name(self) -> &'static str {
@@ -296,12 +296,12 @@ impl LoadRun {
         self.is_running() || self.in_flight > 0
     }
 
-    /// Ends at the next step.
+    /// Makes the load end at the next step.
     pub const fn stop(&mut self) {
         self.is_stopped = true;
     }
 
-    /// Releases everything when its time is over; the counters stay.
+    /// Releases the load's resources once its time is over. The counters are kept.
     pub fn maybe_end(&mut self, now: Instant, tx: &mut Tx<'_>) {
         let is_over = self.is_stopped || now.since(self.started_at) >= self.spec.duration;
         if !self.is_running() || !is_over {
@@ -324,7 +324,7 @@ impl LoadRun {
         self.pace.take(now, self.spec.work.cost()).is_ok()
     }
 
-    /// Tries an operation if one is due; true if one was.
+    /// Attempts an operation if one is due. Returns whether an operation was due.
     pub fn maybe_operate(&mut self, now: Instant, tx: &mut Tx<'_>) -> bool {
         if !self.is_due(now) {
             return false;
@@ -392,7 +392,7 @@ impl LoadRun {
         }
     }
 
-    /// Submits a read if one is due; true if one was.
+    /// Submits a read if one is due. Returns whether a read was due.
     pub fn maybe_read(
         &mut self,
         now: Instant,

@@ -52,7 +52,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     })
 };
 
-/// Misses are polled: waking the control loop would delay a late task further.
+/// How often deadline misses are polled. Waking the control loop instead would delay a late task further.
 const COLLECT_EVERY: Duration = Duration::from_millis(250);
 
 counters! {

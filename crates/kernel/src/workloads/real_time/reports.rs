@@ -13,7 +13,7 @@ use rayos_realtime::analysis::{SchedulabilityCheck, SchedulabilityTest};
 use rayos_realtime::spec::{PERIOD_MAX, RealTimeWork, Resource, SchedulingAlgorithm};
 use rayos_realtime::task::RealTimeStatistics;
 
-/// The middle of a longer computation is elided.
+/// The number of computation steps that are shown. The middle of a longer computation is left out.
 const STEPS_SHOWN: usize = 6;
 
 pub fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {

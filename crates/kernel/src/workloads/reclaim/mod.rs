@@ -54,7 +54,7 @@ struct Pass {
     goal: SweepMode,
     job: Option<Receiver<SweepProgress>>,
     sum: SweepProgress,
-    /// `None` if the policy started the pass.
+    /// Where to send the result. `None` if the pass was started by the policy instead of a command.
     reply: Option<Sender<SweepProgress>>,
 }
 
@@ -110,7 +110,7 @@ impl Reclaim {
         Ok(())
     }
 
-    /// Returns the pass unless it is over.
+    /// Advances the pass and returns it, or returns `None` if the pass has finished.
     fn advance(&mut self, cx: &mut KernelContext, mut pass: Pass) -> Option<Pass> {
         if let Some(job) = pass.job.take_if(|job| job.is_ready()) {
             let swept = job.try_recv()?.ok()?;
@@ -195,11 +195,11 @@ impl Subsystem for Reclaim {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReclaimPolicy {
-    /// While more than this percentage of memory is in use.
+    /// Compresses pages while more than this percentage of memory is in use.
     Threshold(u64),
-    /// Pages unused for this many seconds.
+    /// Compresses pages that have been unused for this many seconds.
     Time(u64),
-    /// Only when memory has run out.
+    /// Compresses pages only when memory has run out.
     Demand,
 }
 

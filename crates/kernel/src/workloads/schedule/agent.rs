@@ -23,9 +23,9 @@ use rayos_tcp::Tcp;
 /// Minimum uptime for readiness, so that a program that fails at once never counts as ready.
 const READY_AFTER: Duration = Duration::from_millis(300);
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Other nodes may still send requests until they have seen the plan.
+/// Minimum time to drain a replica. Other nodes may still send it requests until they have seen the plan.
 const DRAIN_MIN: Duration = Duration::from_secs(1);
-/// Equal to the mesh's default response timeout.
+/// Maximum time to drain a replica. It equals the mesh's default response timeout.
 pub const DRAIN_MAX: Duration = Duration::from_secs(15);
 /// Limits on a failed program's output in a report.
 const OUTPUT_LINES: usize = 4;

@@ -25,7 +25,7 @@ use rayos_base::report::Report;
 use rayos_base::subject::Subject;
 use rayos_base::time::Duration;
 
-/// Images may have to be read first.
+/// Timeout of these commands. It is long because images may have to be read first.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 /// A plan has up to three versions of each service, and a node has several copies of the plan.
 const SERVICES_HEAP_DIVISOR: usize = 1024;
@@ -60,9 +60,9 @@ const OPTIONS: &[OptionSpec<ServiceSpec>] = choices! { it, word;
 };
 const DEPLOY_KEYS: &str =
     "replicas, group, placement, node, priority, gpus or exclusive as a key of deploy";
-/// Leaves space for the replica number in a container's name.
+/// Maximum length of a service name. It leaves space for the replica number in a container's name.
 const NAME_BYTES_MAX: usize = name::NAME_BYTES_MAX - 11;
-/// Enough for a small program with the 1 MiB stack that Rust gives it.
+/// Default memory size, which is enough for a small Rust program with its 1 MiB stack.
 const DEFAULT_MEMORY_BYTES: usize = 2 << 20;
 const VOLUMES_STAY: &str = "volumes stay on their node; add --node NUMBER";
 
@@ -157,7 +157,7 @@ async fn deploy(
 ) -> Result<(), Failure> {
     cx.wait_until(files::is_ready).await;
     cx.with(|kernel, _| kernel.get::<Database>().check_running())?;
-    // Nothing changes unless all images are there.
+    // Nothing is changed unless all the images are available.
     for ServiceSpec { settings, .. } in services.iter_mut().filter(|it| !it.needs.is_machine()) {
         if let Err(failure) = containers::resolve(cx, subject, settings).await {
             // Only the node that received an image has its tag; the others find it through the services that use it.
@@ -204,7 +204,7 @@ async fn deploy(
     Ok(())
 }
 
-/// Lists the options that an update drops; it is easy to forget that it replaces all of them.
+/// Lists the options that an update drops. Users easily forget that an update replaces all options.
 fn dropped_options(old: Option<&Service>, new: &Service) -> String {
     let has =
         |service: &Service, option: &str| service.template.options.iter().any(|it| it == option);
@@ -365,7 +365,7 @@ pub struct ServiceSpec {
     /// `None` keeps the service's current count.
     pub replicas: Option<usize>,
     pub needs: Requirements,
-    /// The options of `vm create`; of `settings`, a virtual machine uses only name and image.
+    /// The options of `vm create`. A virtual machine uses only the name and the image from `settings`.
     machine: Option<Vec<String>>,
 }
 

@@ -24,7 +24,7 @@ use rayos_fat::files::{FileAction, FileTask};
 use rayos_peer::ClusterChannel;
 use serde::{Deserialize, Serialize};
 
-/// Small enough not to delay the leader's heartbeats.
+/// Size of each transferred part of an image. It is small enough not to delay the leader's heartbeats.
 const PART_BYTES: usize = 16 << 10;
 const RESEND_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum consecutive unanswered requests.
@@ -39,7 +39,7 @@ pub enum Message {
         digest: Digest,
         offset: usize,
     },
-    /// The bytes follow.
+    /// A part of an image. The part's bytes follow this message.
     Part {
         digest: Digest,
         offset: usize,
@@ -144,7 +144,7 @@ impl ImageReplicator {
         cx.with(|cluster: &mut Cluster, cx| {
             while let Some((from, message)) = cluster.take(ClusterChannel::Images) {
                 if let Some(response) = self.on_message(message, cx) {
-                    // The other node asks again.
+                    // If sending fails, the other node repeats its request.
                     let _ = cluster.send(from, ClusterChannel::Images, &response);
                 }
             }
@@ -226,7 +226,7 @@ impl ImageReplicator {
 }
 
 impl Fetch {
-    /// Returns whether the image is stored.
+    /// Advances the download, and returns whether the image has been stored.
     fn step(
         &mut self,
         digest: Digest,

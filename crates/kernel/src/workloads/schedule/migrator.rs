@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 /// Migrates one kind of workload to another node.
 pub trait Mover {
     fn has(&self, replica: &Replica) -> bool;
-    /// Returns whether the migration has begun; if not, it is called again.
+    /// Tries to begin the migration, and returns whether it has begun. If not, this method is called again.
     fn maybe_begin(
         &mut self,
         replica: &Replica,
@@ -52,7 +52,7 @@ pub struct Migrator {
 }
 
 impl Migrator {
-    /// Without a lease, the plan may be outdated, and nothing begins.
+    /// Advances the migrations. None begins while this node has no lease, because the plan may be outdated.
     pub fn step(
         &mut self,
         node: NodeNumber,

@@ -12,7 +12,7 @@ use rayos_base::oneshot::channel;
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Duration;
 
-/// Other migrations may come first.
+/// Timeout of these commands. It is long because other migrations may have to finish first.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 const NODE: Argument = required("NODE", ArgumentKind::Number { min: 1, max: 254 });
 

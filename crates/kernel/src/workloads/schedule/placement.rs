@@ -73,7 +73,7 @@ impl<'a> PlacementRequest<'a> {
         nodes.iter().find(|it| it.node == node)?.rejection
     }
 
-    /// All nodes, as if the replicas that are `ignored` had stopped.
+    /// Evaluates all nodes as if the `ignored` replicas had stopped.
     pub fn candidates(
         self,
         state: &ScheduleState,
@@ -193,7 +193,7 @@ impl<'a> PlacementRequest<'a> {
             .find_map(|(fails, rejection)| fails.then_some(rejection))
     }
 
-    /// Lower is better; of equal nodes, the first wins.
+    /// Ranks a node for this request. A lower rank is better, and the first node wins a tie.
     fn rank(self, strategy: PlacementStrategy, node: &CandidateNode) -> (i64, bool, i64) {
         const WHOLE: i64 = 1 << 16;
         let share = |of: Dimension, measured: u64| {

@@ -24,7 +24,7 @@ const HISTORY_MAX: usize = 16;
 /// Failed migrations after which a replica that must leave its node is replaced.
 const TRIES_MAX: u8 = 2;
 
-/// `None` if the plan stays as it is.
+/// Computes the next plan, or returns `None` if the current plan needs no change.
 pub fn next_plan(state: &ScheduleState) -> Option<Plan> {
     let mut planner = Planner {
         state: state.clone(),
@@ -34,7 +34,7 @@ pub fn next_plan(state: &ScheduleState) -> Option<Plan> {
     planner.end_migrations();
     planner.choose_versions();
     let mut services: Vec<_> = state.desired.services.iter().collect();
-    // Within a priority, large ones go first: small ones fill the gaps.
+    // Within a priority, place large services first, so that small ones can fill the gaps.
     services.sort_by_key(|(name, _)| {
         let needs = &planner.state.plan.rollouts[*name].target.needs;
         Reverse((needs.priority, needs.resources.memory_bytes))
@@ -229,7 +229,7 @@ impl Planner {
         }
     }
 
-    /// Adds missing replicas; replacements one at a time.
+    /// Adds missing replicas. Replacements for old replicas are added one at a time.
     fn grow(&mut self, service: &str, wanted: usize, template: &ServiceTemplate) {
         let request = PlacementRequest {
             service,
@@ -365,7 +365,8 @@ impl Planner {
         }
     }
 
-    /// Starts with all lower-priority replicas, and spares each one that need not go, highest priority first.
+    /// Chooses the replicas to evict. Starts with all lower-priority replicas, then leaves out each one that can stay,
+    /// highest priority first.
     fn victims(&self, request: PlacementRequest<'_>, node: NodeNumber) -> Vec<Replica> {
         let on_node = self
             .state

@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 const DESIRED_STATE: &str = "schedule:wishes";
 const PLANS: &str = "schedule:plans";
 const REPORTS: &str = "schedule:reports";
-/// The first byte of every value. Change it with the types in `state.rs`.
+/// The format version, stored as the first byte of every value. Change it when the types in `state.rs` change.
 const FORMAT: u8 = 2;
 
 pub type NodeNumber = u8;
@@ -144,7 +144,7 @@ impl Requirements {
 /// One version of a service.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ServiceTemplate {
-    /// Random; replicas of any other revision are replaced.
+    /// A random ID of this version. Replicas of any other revision are replaced.
     pub revision: u32,
     pub needs: Requirements,
     pub image: String,
@@ -200,7 +200,7 @@ pub struct Replica {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PlannedMigration {
-    /// All nodes run migrations in this order, which prevents deadlock.
+    /// The sequence number. All nodes run migrations in this order, which prevents deadlock.
     pub number: u32,
     pub to: NodeNumber,
     pub request_id: Option<u32>,
@@ -319,7 +319,7 @@ pub enum ReplicaStatus {
     /// The node does not have the image yet.
     Pulling,
     Starting,
-    /// Holds the reason, such as a probe's error.
+    /// The replica is not ready for the given reason, such as a probe's error.
     Unready(String),
     Ready,
     Failed(ReplicaCrash),
@@ -347,7 +347,7 @@ pub struct NodeReport {
     pub savable: BTreeSet<ReplicaId>,
     /// Outcomes by migration number; `None` for the one in progress.
     pub migrations: BTreeMap<u32, Option<MigrationOutcome>>,
-    /// Every replica that may be running there.
+    /// The status of every replica that may be running on the node.
     pub replicas: BTreeMap<ReplicaId, ReplicaStatus>,
     /// Digest prefixes of the needed images that the node has.
     pub images: BTreeSet<u64>,
@@ -483,8 +483,8 @@ pub struct ScheduleReader {
 }
 
 impl ScheduleReader {
-    /// Returns whether anything but heartbeats has changed. `None` if a value has an unknown format; then no lease is
-    /// renewed.
+    /// Reads the state, and returns whether anything but heartbeats has changed. If a value has an unknown format,
+    /// returns `None` and renews no lease.
     pub fn read<'a>(
         &mut self,
         now: Instant,

@@ -103,7 +103,7 @@ enum Planning {
     Writing(Receiver<SystemResult>),
 }
 
-/// A machine outside of any cluster is its own node 1.
+/// Returns this node's number. A machine that is not in a cluster counts as node 1.
 pub(super) fn node(cx: &KernelContext) -> NodeNumber {
     cx.get::<Cluster>().node().unwrap_or(1)
 }
@@ -289,7 +289,7 @@ impl Scheduler {
         };
     }
 
-    /// Any node could plan; the leader does, so that the others need not.
+    /// Starts computing a plan. Any node could do this, but only the leader does, to avoid duplicate work.
     fn begin_planning(&mut self, cx: &mut KernelContext) -> Option<Planning> {
         if !self.leases.may_plan(cx.now()) || !cx.get::<Database>().is_leader() {
             return None;

@@ -24,7 +24,7 @@ use rayos_base::time::Duration;
 use rayos_platform::memory::guest::PAGE_BYTES;
 use rayos_volumes::BLOCK_BYTES;
 
-/// Long enough to read two large files from a slow disk.
+/// Command timeout. It is long enough to read two large files from a slow disk.
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a guest has to shut down.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);

@@ -1,6 +1,6 @@
 //! The CPUID leaves that a guest sees.
 //!
-//! They are the host's, with unsupported features masked.
+//! The guest sees the host's leaves, with unsupported features masked.
 
 /// KVM's signature, which Linux recognises.
 const SIGNATURE: [u32; 4] = [0x4000_0001, 0x4b4d_564b, 0x564b_4d56, 0x4d];
@@ -16,7 +16,7 @@ pub fn filter(processor: u32, leaf: u32, subleaf: u32, host: [u32; 4]) -> [u32; 
     let [a, b, c, d] = host;
     match leaf {
         0 => [a.min(0xb), b, c, d],
-        // No MONITOR, FMA, XSAVE, AVX, F16C; no machine checks, no MTRR; one processor in each socket.
+        // Hide MONITOR, FMA, XSAVE, AVX, F16C, machine checks and MTRR. Report one processor per socket.
         1 => [
             a,
             b & 0x0000_ffff | 1 << 16 | processor << 24,
@@ -35,7 +35,7 @@ pub fn filter(processor: u32, leaf: u32, subleaf: u32, host: [u32; 4]) -> [u32; 
         0x4000_0000 => SIGNATURE,
         0x4000_0001 => [KVM_FEATURES, 0, 0, 0],
         0x8000_0000 => [a.min(0x8000_0008), b, c, d],
-        // No AMD-V, instruction sampling, XOP, FMA4, topology, performance counters, MWAITX, RDTSCP.
+        // Hide AMD-V, instruction sampling, XOP, FMA4, topology, performance counters, MWAITX and RDTSCP.
         0x8000_0001 => [
             a,
             b,

@@ -38,7 +38,7 @@ const REBOOT_UPTIME_MIN: Duration = Duration::from_secs(10);
 /// Estimated time to clear a VM's memory.
 const CLEAR_DURATION: Duration = Duration::from_millis(50);
 
-/// Long enough to move gigabytes to a slow disk or over a slow network.
+/// Timeout for copying a VM. It is long enough to move gigabytes to a slow disk or over a slow network.
 pub const COPY_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Poll interval for events that trigger a tick anyway.
 pub const SLOW_POLL: Duration = Duration::from_millis(20);
@@ -190,7 +190,7 @@ impl Guest {
 pub struct VmLaunch {
     by: Subject,
     reply: Option<Sender<Result<(), Failure>>>,
-    /// The kernel comes first, then the RAM disk.
+    /// Number of boot files read so far. The kernel is read first, then the RAM disk.
     files_read: usize,
     file: Option<(FileId, Receiver<()>)>,
     parts: Option<VmParts>,

@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 /// The standard base address.
 pub const ADDRESS: u64 = 0xfec0_0000;
 pub const BYTES: u64 = 0x1000;
-/// Just enough for the serial port and devices: Linux reads each pin several times at boot.
+/// Number of pins. There are just enough for the serial port and the devices, because Linux reads each pin several
+/// times at boot.
 pub const PIN_COUNT: usize = 12;
 
 const SELECT: u64 = 0;

@@ -116,7 +116,7 @@ impl LinuxLoader {
         if initrd_address > end {
             return Err(TOO_SMALL);
         }
-        // All of this lies below the kernel.
+        // Everything that is written here lies below the kernel in guest memory.
         let mut put = |at: usize, bytes: &[u8]| memory.write(at as u64, bytes);
         put(BOOT_PARAMS + HEADER, &self.head[HEADER..]);
         // A boot loader without an assigned ID.

@@ -65,7 +65,7 @@ pub struct MigrationStats {
 pub struct OutgoingMigration {
     claim: VmClaim,
     stream: BulkId,
-    /// The stream is closed when this is dropped.
+    /// Keeps the stream open. Dropping this receiver closes the stream.
     _open: Receiver<()>,
     disk: Option<SizedVolume>,
     unsent: VmRecordBuffer,
@@ -100,7 +100,7 @@ pub fn migrate(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> Comma
     }))
 }
 
-/// Builds the manifest. The VM keeps its zone, and takes its parents' rules as its own.
+/// Builds the manifest. The VM keeps its zone, and rules inherited from parent VMs become its own.
 fn manifest(guests: &Guests, claim: &VmClaim, disk_blocks: u64) -> VmManifest {
     let (name, mut options) = (&claim.settings.name, claim.settings.options.clone());
     options.retain(|option| !option.starts_with("parent="));
@@ -306,7 +306,7 @@ impl OutgoingMigration {
         })
     }
 
-    /// Forwards frames that arrived while the VM was stopped, to spare their senders a timeout.
+    /// Forwards frames that arrived while the VM was stopped, so that their senders need not wait for a timeout.
     async fn forward_frames(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
         let frames = self.claim.with(cx, |running, board, kernel| {
             Some(running.link.as_mut()?.take_undelivered(kernel, board))

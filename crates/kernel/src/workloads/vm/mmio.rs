@@ -20,7 +20,7 @@ pub struct RegisterOperand {
     /// Width of the access; `register_bytes` is the width of the register.
     bytes: u8,
     register_bytes: u8,
-    /// One of AH, CH, DH, BH.
+    /// Whether the register is AH, CH, DH or BH.
     is_high_byte: bool,
 }
 
@@ -51,7 +51,7 @@ fn decode_bytes(code: &[u8], general: &[u64; 16]) -> Option<MmioInstruction> {
     loop {
         match *code.get(at)? {
             0x66 => is_16_bit = true,
-            // Segment and address-size prefixes: the address is already known.
+            // Skip segment and address-size prefixes, because the address is already known.
             0x26 | 0x2e | 0x36 | 0x3e | 0x64 | 0x65 | 0x67 => {}
             _ => break,
         }

@@ -183,7 +183,7 @@ impl Guests {
         self.is_changed = true;
     }
 
-    /// Opens a VM's disk unless another VM is using it, since sharing would corrupt it.
+    /// Opens a VM's disk. Fails if another VM is using the disk, because sharing would corrupt the data.
     fn open_disk(
         &self,
         cx: &KernelContext,
@@ -296,7 +296,7 @@ impl Guests {
         Ok(())
     }
 
-    /// Kills a machine, or starts it without waiting for the result.
+    /// Kills or starts a machine. Does not wait for the result of a start.
     pub fn set_stopped(
         &mut self,
         by: Subject,

@@ -84,7 +84,7 @@ impl VmRecordBuffer {
         self.bytes.extend_from_slice(bytes);
     }
 
-    /// Encodes the lines of a page that differ from the reader's copy, or all lines if that is unknown.
+    /// Encodes the lines of a page that differ from the reader's copy, or all lines if that copy is unknown.
     pub fn put_page(
         &mut self,
         number: u32,

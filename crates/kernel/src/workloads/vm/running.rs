@@ -51,7 +51,7 @@ pub struct VmStatistics {
 }
 
 enum VcpuSlot {
-    /// Not running; includes how and when the last slice ended.
+    /// The vCPU is not running. The fields record how and when its last slice ended.
     Idle(Vcpu, SliceOutcome, Instant),
     /// Queued or running as a job.
     OnWorker(Receiver<(Vcpu, SliceOutcome, Duration)>),
@@ -189,7 +189,7 @@ impl RunningVm {
             && self.is_quiescent()
     }
 
-    /// All vCPUs, unless one is on a worker.
+    /// Returns all vCPUs, or `None` if any of them is on a worker.
     pub fn processors(&mut self) -> Option<Vec<&mut Vcpu>> {
         self.processors
             .iter_mut()

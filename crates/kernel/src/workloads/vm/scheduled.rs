@@ -61,7 +61,7 @@ impl Guests {
         Some((state, guest.since))
     }
 
-    /// Creates the VM unless it exists, and starts it. Fails unless it is off.
+    /// Starts the VM, creating it first if necessary. Fails if the VM exists and is not off.
     pub fn schedule(&mut self, now: Instant, mut settings: VmSettings) -> Result<(), Failure> {
         let name = settings.name.clone();
         if self.find_scheduled(&name).is_none() {
@@ -74,7 +74,7 @@ impl Guests {
         Ok(())
     }
 
-    /// Shuts the VM down or kills it, and deletes it once it is off. Returns whether it is gone.
+    /// Shuts down or kills the VM, and deletes it once it is off. Returns `true` if the VM no longer exists.
     pub fn maybe_unschedule(&mut self, name: &str, is_graceful: bool) -> bool {
         match self.find_scheduled(name).map(|it| &mut it.phase) {
             None => {}
@@ -128,7 +128,8 @@ impl Guests {
         }
     }
 
-    /// Rejects scheduled VMs: the scheduler would replace one that leaves, and may delete them at any time.
+    /// Fails if the scheduler manages the VM. The scheduler would replace such a VM if it left the node, and may delete
+    /// it at any time.
     pub(super) fn check_unscheduled(&self, name: &str) -> Result<(), &'static str> {
         match self.get(name).is_ok_and(|it| it.settings.is_scheduled) {
             true => Err("that machine belongs to the scheduler; see help schedule"),

@@ -98,7 +98,7 @@ impl GuestUart {
         cause | if self.is_fifo_enabled { 0xc0 } else { 0 }
     }
 
-    /// Whether to raise an interrupt; true only once until all causes are cleared.
+    /// Returns whether to raise an interrupt. After that, returns `false` until all causes have been cleared.
     pub fn poll_interrupt(&mut self) -> bool {
         let is_asserted = self.has_pending_interrupt();
         let was_asserted = core::mem::replace(&mut self.is_asserted, is_asserted);

@@ -17,7 +17,7 @@ use rayos_platform::memory::guest::{BYTES_MAX, PAGE_BYTES};
 
 const MEMORY_DEFAULT: usize = 128 << 20;
 const MEMORY_MIN: usize = 8 << 20;
-/// An I/O APIC destination has one bit per vCPU.
+/// Maximum number of vCPUs. The limit comes from the I/O APIC, whose destinations have one bit per vCPU.
 const PROCESSORS_MAX: usize = 8;
 const COMMAND_LINE_DEFAULT: &str = "console=ttyS0";
 
@@ -39,7 +39,7 @@ pub const OPTIONS: &[OptionSpec<VmSettings>] = choices! { it, word;
 pub struct VmSettings {
     pub name: Name,
     pub kernel: String,
-    /// Empty if there is none.
+    /// The file that holds the initial RAM disk, or empty if there is none.
     pub initrd: String,
     pub memory_bytes: usize,
     /// The volume that backs the disk; empty if there is none.
@@ -67,7 +67,7 @@ pub fn parse_name(word: &str) -> Result<Name, Failure> {
     })
 }
 
-/// A number without a unit is MiB.
+/// Parses a size. A number without a unit is in MiB.
 pub fn parse_size(word: &str) -> Option<usize> {
     let unit = if word.bytes().all(|byte| byte.is_ascii_digit()) {
         1 << 20

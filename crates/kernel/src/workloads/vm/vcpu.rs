@@ -266,7 +266,7 @@ impl Vcpu {
     fn write_msr(&mut self, board: &mut VmBoard) {
         /// Length of `wrmsr`; a fault must point at the instruction.
         const WRMSR_BYTES: u64 = 2;
-        /// Read-only for software.
+        /// The "long mode active" bit, which software cannot change.
         const LONG_MODE_ACTIVE: u64 = 1 << 10;
         let state = self.inner.state();
         let register = state.general[RCX] as u32;

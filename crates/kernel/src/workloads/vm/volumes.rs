@@ -48,7 +48,7 @@ impl VolumeTransfer {
         }
     }
 
-    /// The last chunk of a volume may be short.
+    /// Creates the transfer for chunk `number`. The last chunk of a volume may be short.
     pub fn chunk(volume: SizedVolume, operation: VolumeOperation, number: u64) -> Self {
         let block = number.saturating_mul(CHUNK_BLOCKS);
         Self {
@@ -104,7 +104,7 @@ impl VmVolumeClient {
         !free.is_empty() && cx.get::<Storage>().volumes.space() > 0
     }
 
-    /// Submits a transfer; `fill` provides the data of a write. Without capacity, the result is an error.
+    /// Submits a transfer. `fill` provides the data for a write. Fails if there is no capacity for the request.
     pub fn submit(
         &mut self,
         cx: &mut KernelContext,

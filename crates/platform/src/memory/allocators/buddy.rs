@@ -30,7 +30,7 @@ impl<'a> Buddy<'a> {
         units.div_ceil(4 * 64).next_power_of_two() * 5
     }
 
-    /// Starts without free units; `storage` has the length that `words_for` gives.
+    /// Creates an allocator with no free units. `storage` must have the length that `words_for` returns.
     pub fn new(storage: &'a mut [u64]) -> Self {
         storage.fill(0);
         let (words, tree) = storage.split_at_mut(storage.len() / 5 * 4);

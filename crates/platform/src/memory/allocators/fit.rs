@@ -10,16 +10,16 @@ use core::alloc::Layout;
 const BINS_PER_LEVEL: usize = 32;
 const LEVELS: usize = 29;
 const NONE: u32 = u32::MAX;
-/// Number of blocks that TLSF tries before it skips to one that is certain to fit.
+/// The number of blocks that TLSF tries before it skips to a block that is certain to fit.
 const TRIES: usize = 3;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FitPolicy {
-    /// A good fit in constant time.
+    /// Finds a good fit in constant time.
     Tlsf,
-    /// The smallest block.
+    /// Chooses the smallest block that fits.
     Best,
-    /// The lowest block.
+    /// Chooses the block with the lowest address that fits.
     First,
 }
 
@@ -32,7 +32,7 @@ struct Node {
     bin: u32,
 }
 
-/// Sizes are rounded up to `UNIT` bytes, a power of two of at least 16.
+/// An allocator for blocks of any size. Sizes are rounded up to `UNIT` bytes, a power of two of at least 16.
 pub struct FitAllocator<'a, const UNIT: usize> {
     /// The address of unit 0, which is never free, so that every block has a neighbour.
     base: usize,
@@ -53,7 +53,7 @@ impl<'a, const UNIT: usize> FitAllocator<'a, UNIT> {
         (bytes / UNIT + 2).div_ceil(64)
     }
 
-    /// Has no memory until `free` gives it some. `edges` has the length that `words_for` gives.
+    /// Creates an empty allocator; `free` adds memory to it. `edges` must have the length that `words_for` returns.
     pub fn new(start: usize, edges: &'a mut [u64]) -> Self {
         edges.fill(0);
         Self {
@@ -190,7 +190,7 @@ impl<'a, const UNIT: usize> FitAllocator<'a, UNIT> {
         }
     }
 
-    /// Returns the size of the block.
+    /// Removes a block from its free list, and returns its size.
     #[inline(always)]
     fn remove(&mut self, block: u32) -> u32 {
         let Node {

@@ -7,7 +7,7 @@ use core::alloc::Layout;
 
 pub const OBJECT_BYTES_MAX: usize = 4096;
 pub const CLASS_COUNT: usize = 36;
-/// Also the largest alignment of an object.
+/// The size of a slab's header, which is also the largest alignment that an object can have.
 const HEADER_BYTES: usize = 64;
 /// Cache limits per size class.
 const CACHED_BYTES: usize = 8192;
@@ -22,7 +22,7 @@ pub struct SizeClass {
     pub slab_bytes: usize,
 }
 
-/// Steps of 8 bytes up to 128, then four steps for each power of two.
+/// Returns a size class. Sizes grow in steps of 8 bytes up to 128, then in four steps per power of two.
 pub const fn class(index: usize) -> SizeClass {
     let object_bytes = match index {
         0..16 => 8 * (index + 1),
@@ -136,7 +136,7 @@ impl Pool {
         Some(object)
     }
 
-    /// Returns the slab if it is empty now.
+    /// Frees an object. Returns the address of its slab if the slab is now empty.
     ///
     /// # Safety
     ///
@@ -184,7 +184,7 @@ impl Pool {
     }
 }
 
-/// Slabs for small objects, TLSF for the others.
+/// An allocator that uses slabs for small objects and TLSF for all others.
 pub struct Slabs<'a> {
     pub blocks: Blocks<'a>,
     pub pools: [Pool; CLASS_COUNT],
@@ -264,11 +264,11 @@ impl Cache {
         list.pop().inspect(|_| *count -= 1)
     }
 
-    /// Returns whether the object was cached.
+    /// Tries to put an object in the cache, and returns whether it was cached.
     ///
     /// # Safety
     ///
-    /// As for `Slabs::free`.
+    /// The requirements of `Slabs::free` apply.
     #[inline]
     pub unsafe fn maybe_put(&mut self, object: usize, layout: Layout) -> bool {
         let Some(index) = class_of(layout) else {
@@ -284,7 +284,7 @@ impl Cache {
         has_space
     }
 
-    /// Leaves the class of this layout half full, so that the next calls need no slabs.
+    /// Leaves the cache for this layout's size class half full, so that the next calls need not access the slabs.
     ///
     /// # Safety
     ///
@@ -298,7 +298,7 @@ impl Cache {
 
     /// # Safety
     ///
-    /// As for `balance`.
+    /// The requirements of `balance` apply.
     pub unsafe fn resize(&mut self, slabs: &mut Slabs<'_>, index: usize, wanted: usize) {
         let (list, count) = &mut self.0[index];
         while *count > wanted

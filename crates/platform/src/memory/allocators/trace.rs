@@ -10,7 +10,7 @@ use core::alloc::Layout;
 
 /// Number of calls timed together for the median; a single call takes less time than reading the clock.
 const GROUP: usize = 32;
-/// Each call's fastest round is used, which filters out interrupts.
+/// The number of timing rounds. Only each call's fastest round counts, which filters out interrupts.
 const ROUNDS: usize = 5;
 const PAGE_BYTES: usize = 4096;
 
@@ -24,7 +24,7 @@ pub fn encode_event(address: usize, allocated: Option<Layout>) -> u64 {
 
 #[derive(Default)]
 pub struct Trace {
-    /// Slot and layout of each call: it frees the slot's block if there is one, and allocates otherwise.
+    /// The slot and layout of each call. A call frees the slot's block if there is one, and allocates otherwise.
     calls: Vec<(usize, Layout)>,
     /// Number of recorded calls; the rest only free the remaining blocks.
     pub recorded: usize,
@@ -34,7 +34,7 @@ pub struct Trace {
 
 pub struct Cost {
     pub median_ps: u64,
-    /// This includes reading the clock.
+    /// The duration of the slowest call, including the time taken to read the clock.
     pub worst_ns: u64,
     /// All pages that have held a block.
     pub touched_bytes: usize,

@@ -68,7 +68,7 @@ impl Drop for Backing {
     }
 }
 
-/// Unlimited: the size of the host's heap is unknown.
+/// Reports unlimited free memory, because the size of the host's heap is unknown.
 pub const fn free_bytes() -> u64 {
     u64::MAX
 }
@@ -82,7 +82,7 @@ fn is_reachable(runs: &BTreeMap<usize, usize>, address: u64, bytes: usize) -> bo
     })
 }
 
-/// Reads memory as a device; false outside of live allocations.
+/// Reads memory as a device would. Returns `false` if the range is not inside a live allocation.
 pub fn read_as_device(address: u64, bytes: &mut [u8]) -> bool {
     let runs = runs();
     if !is_reachable(&runs, address, bytes.len()) {
@@ -96,7 +96,7 @@ pub fn read_as_device(address: u64, bytes: &mut [u8]) -> bool {
     true
 }
 
-/// Writes memory as a device; false outside of live allocations.
+/// Writes memory as a device would. Returns `false` if the range is not inside a live allocation.
 pub fn write_as_device(address: u64, bytes: &[u8]) -> bool {
     let runs = runs();
     if !is_reachable(&runs, address, bytes.len()) {

@@ -40,7 +40,7 @@ fn chunk_for(rest: usize) -> (usize, usize, usize) {
     }
 }
 
-/// Returns the first chunk. Builds the chain backwards, so that it is valid at every step.
+/// Stores `bytes` in a chain and returns its first chunk. The chain is built backwards, so it is always valid.
 pub fn write(bytes: &[u8]) -> Option<usize> {
     let (mut first, mut length) = (0, 0);
     for part in bytes.chunks(LINKED_BYTES).rev() {
@@ -76,7 +76,7 @@ pub unsafe fn read(mut chunk: usize, mut into: &mut [u8]) {
 
 /// # Safety
 ///
-/// As for `read`; the chain must not be used again.
+/// The requirements of `read` apply, and the chain must not be used again.
 pub unsafe fn free(mut chunk: usize, mut length: usize) {
     while length > 0 {
         let (pool, _, count) = chunk_for(length);

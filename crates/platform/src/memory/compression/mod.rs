@@ -49,7 +49,7 @@ pub(super) fn count(change: impl FnOnce(&mut CompressionStatistics)) {
     STATISTICS.with(|it| change(it.get_or_insert_default()));
 }
 
-/// `None` until compression is used.
+/// Returns the compression statistics, or `None` if compression has not been used yet.
 pub fn statistics() -> Option<CompressionStatistics> {
     STATISTICS.with(|it| it.clone())
 }
@@ -65,7 +65,7 @@ impl Compressor {
         Self(Encoder::new(level))
     }
 
-    /// `None` if the page does not shrink enough, or memory runs out.
+    /// Compresses and stores a page. Returns `None` if the page does not shrink enough or memory runs out.
     pub fn store(&mut self, page: &PageBytes) -> Option<CompressedPage> {
         let Some((kind, bytes)) = self
             .0
@@ -148,7 +148,7 @@ impl PageEncoding {
 }
 
 pub struct Encoder {
-    /// Deflate is tried if LZ4 leaves more than this.
+    /// Deflate is tried if the output of LZ4 is longer than this.
     deflate_threshold: usize,
     lz4: [u8; lz4::get_maximum_output_size(PAGE_BYTES)],
     deflated: PageBytes,

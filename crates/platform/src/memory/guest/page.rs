@@ -8,7 +8,7 @@ pub struct Page {
 }
 
 impl Page {
-    /// The caller must hold a reservation.
+    /// Allocates a page. The caller must hold a reservation for it.
     pub fn allocate() -> Option<Self> {
         let page = Self {
             physical: source::allocate()?,
@@ -21,7 +21,7 @@ impl Page {
         source::to_direct(self.physical) as *mut u8
     }
 
-    /// Moves the page to a higher frame if one is free. No vCPU may have access to it.
+    /// Moves the page to a higher frame if one is free. No vCPU may have access to the page.
     pub fn maybe_move_up(&mut self) -> bool {
         let Some(higher) = source::allocate_above(self.physical) else {
             return false;

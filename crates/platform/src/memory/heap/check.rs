@@ -15,14 +15,14 @@ use rayos_base::sync::IrqLock;
 const SITES: usize = 16 * 1024;
 const PROBES: usize = 32;
 const QUARANTINE: usize = 256;
-/// Larger blocks are freed at once.
+/// The size of the largest block that is quarantined. Larger blocks are freed at once.
 const QUARANTINED_BYTES_MAX: usize = 16 << 10;
 const CANARY: [u8; 16] = [0xcb; 16];
 const POISON: u8 = 0xdf;
 const LIVE: u64 = 0x11fe_b10c_5afe_c0de;
 const FREED: u64 = !LIVE;
 
-/// Right before the block.
+/// Metadata stored immediately before each block.
 #[derive(Clone, Copy)]
 #[repr(C)]
 struct Header {
@@ -66,7 +66,7 @@ pub fn is_on() -> bool {
     with(|_| ()).is_some()
 }
 
-/// Metadata stored immediately before each block.
+/// Returns the layout with room for the header and the canary, and the block's offset within it.
 fn padded(layout: Layout) -> Option<(Layout, usize)> {
     let offset = layout.align().max(size_of::<Header>());
     let bytes = layout.size().checked_add(offset + CANARY.len())?;
@@ -104,7 +104,7 @@ impl Checker {
             .unwrap_or(0)
     }
 
-    /// The header may be damaged.
+    /// Returns the allocation site that `header` names. The header may be damaged.
     fn site(&mut self, header: &Header) -> &mut AllocationSite {
         &mut self.sites[Some(header.site as usize)
             .filter(|it| *it < SITES)
@@ -192,7 +192,7 @@ pub fn mark() -> Option<()> {
     })
 }
 
-/// Checks the quarantine first.
+/// Checks the quarantined blocks, then visits the allocation sites.
 pub fn visit_sites(visit: &mut dyn FnMut(&AllocationSite)) -> Option<()> {
     (0..QUARANTINE)
         .filter_map(|index| with(|it| it.quarantine[index].take())?)

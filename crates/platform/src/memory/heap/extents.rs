@@ -15,14 +15,14 @@ use rayos_base::fixed::Vec;
 use rayos_base::late::LateInit;
 use rayos_base::sync::IrqLock;
 
-/// Below this size, a half-used huge page wastes too much.
+/// On a machine with less memory than this, a half-used huge page wastes too much.
 const SMALL_MACHINE_BYTES: u64 = 96 << 20;
 const SMALL_EXTENT_BYTES: u64 = 256 << 10;
 const HUGE_PAGE_FRAMES: u64 = HUGE_PAGE_BYTES / PAGE_BYTES;
 
 struct Addresses {
     unused: Buddy<'static>,
-    /// Unmapped, but possibly still in a TLB.
+    /// Extents that are unmapped, but may still be cached in a TLB.
     stale: Buddy<'static>,
 }
 
@@ -43,7 +43,8 @@ pub fn start(span_bytes: usize, total_bytes: u64) -> Result<(), MemoryError> {
     unused.mark(0..count, true);
     ADDRESSES.with(|it| it.set(Addresses { unused, stale }));
     if extent == SMALL_EXTENT_BYTES {
-        // Page tables are never freed. If created on demand, one would pin every 2 MiB block that the heap releases.
+        // Page tables are never freed. If they were created on demand, each would pin a 2 MiB block that the heap
+        // releases.
         for address in
             (HEAP_BASE..HEAP_BASE + total_bytes / 4 * 3).step_by(HUGE_PAGE_BYTES as usize)
         {

@@ -36,7 +36,7 @@ const SHRINK_EXTENTS: usize = 4;
 #[repr(align(64))]
 struct Local {
     cache: Cache,
-    /// Not yet added to `Shared::used_bytes`.
+    /// The change in used bytes that has not been added to `Shared::used_bytes` yet.
     used_bytes: isize,
 }
 
@@ -115,7 +115,7 @@ pub fn set_reserved_bytes(bytes: u64) {
     }
 }
 
-/// Withholds the frames that the heap may need from containers and virtual machines.
+/// Reserves the frames that the heap may need, so that containers and virtual machines cannot take them.
 fn update_reserve() {
     let margin = LAST_RESERVE_BYTES + RESERVED_BYTES.load(Relaxed) + extent_bytes() as u64;
     owner::with(|memory| memory.frames.set_heap_reserve(share_bytes(), margin));
@@ -167,8 +167,8 @@ impl Local {
     }
 }
 
-/// Returns 0 if out of memory. If the thread migrates during the call, it uses its previous core's cache, which is
-/// protected by a lock.
+/// Allocates a block, or returns 0 if out of memory. A thread that migrates during the call uses its previous core's
+/// cache, which is protected by a lock.
 #[inline]
 fn allocate(layout: Layout) -> usize {
     let found = LOCALS[cores::index()].with(|local| {
@@ -231,7 +231,7 @@ unsafe fn free(address: usize, layout: Layout) {
     });
 }
 
-/// Returns the number of extents unmapped.
+/// Unmaps up to `count_max` free extents, and returns how many it unmapped.
 fn unmap_free(count_max: usize) -> usize {
     // Drain the caches: each cached object could pin an extent.
     for (local, index) in LOCALS
@@ -260,7 +260,7 @@ pub(super) fn shrink() {
     extents::reuse_addresses();
 }
 
-/// Bytes in use, their maximum, and refused allocations.
+/// Returns the bytes in use, the peak bytes in use, and the number of refused allocations.
 pub(super) fn usage() -> (u64, u64, u64) {
     let local: isize = LOCALS
         .iter()

@@ -118,7 +118,7 @@ const FORMS: &[(&str, &str)] = &[
     ("publish", "value value"),
 ];
 
-/// Commands on data that are not compared.
+/// The data commands that are not compared with Redis.
 const OTHERS: [(&str, &str); 5] = [
     ("randomkey", "answers by chance"),
     ("object", "tells how Redis stores a value"),

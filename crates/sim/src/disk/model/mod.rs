@@ -80,7 +80,7 @@ impl ModelKind {
 }
 
 impl DiskModel {
-    /// The completion time of a request submitted at `now`, which must never decrease.
+    /// Returns the completion time of a request submitted at `now`. `now` must not decrease between calls.
     pub fn service(&mut self, now: Instant, request: &DiskRequest) -> Instant {
         let access = &Access {
             operation: request.operation,
@@ -109,7 +109,7 @@ pub struct HardDisk {
     /// The track under the head.
     track: u64,
     free_at: Instant,
-    /// The sector after the last read, and when the head reached it. Read-ahead continues from there until another
+    /// The sector after the last one read, and when the head reached it. Read-ahead continues from there until another
     /// request arrives.
     read_to: Option<(u64, Instant)>,
 }

@@ -12,10 +12,10 @@ use std::cell::{Cell, RefCell};
 
 const CLIENTS: u64 = 5;
 const EVENTS: usize = 8;
-/// Small, so that snapshots and images are frequent.
+/// The disk size. It is small, so that snapshots and images are written frequently.
 const DISK_BYTES: usize = 128 * 1024;
 
-/// Coverage counters of the runs; those of crashed nodes are lost.
+/// Coverage counters of the runs. A node's counters are lost when it crashes.
 #[derive(Default, Debug)]
 pub struct Tally {
     committed: usize,
@@ -101,7 +101,7 @@ async fn run_client(world: &RefCell<World>, workload: &Workload, is_over: &Cell<
     }
 }
 
-/// Checks safety under faults, then that all pending work completes without them.
+/// Checks safety under faults, then checks that all pending work completes once the faults stop.
 pub fn run(seed: u64, bug: Option<Bug>, tally: &mut Tally) -> Result<(), String> {
     let mut world = World::new(seed, 3 + (seed % 3) as usize, DISK_BYTES);
     world.request(ShardAdminRequest::Split(0)).unwrap();

@@ -134,7 +134,7 @@ impl World {
         while self.advance(end) {}
     }
 
-    /// Runs until a client receives output (true), or until `end`.
+    /// Runs until a client receives output or `end` is reached. Returns `true` if a client received output.
     pub fn advance(&mut self, end: Instant) -> bool {
         loop {
             let due = self.machines.iter().enumerate().filter_map(|(index, it)| {

@@ -139,7 +139,7 @@ fn a_hundred_thousand_mutated_frames_at_each_kind_of_port_do_no_harm() {
         site.count_copies(machine, &sample_frame(mac(1), BROADCAST_MAC), Wire(1)),
         1
     );
-    // Otherwise a BPDU is always waiting for address resolution.
+    // Remove the peer. Otherwise a BPDU would always be waiting for address resolution.
     site.ask(0, "network peers remove lan 192.0.2.99");
     site.assert_no_buffers_leaked();
 }

@@ -11,7 +11,7 @@ type Stream = (u8, usize, u64);
 const FLOOD: Stream = (8, 1514, 3);
 const CONTROL: Stream = (48, 100, 37);
 
-/// Returns each stream's share of the port's rate and its P99 in microseconds, once the queues are full.
+/// Returns each stream's share of the port's rate and its P99 latency in microseconds, once the queues are full.
 fn offer<const N: usize>(commands: &[&str], streams: [Stream; N]) -> [(f64, u64); N] {
     let mut site = Site::single(
         &[

@@ -19,7 +19,7 @@ pub const fn mac(number: u32) -> Mac {
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Host {
-    /// The test's own port on that segment.
+    /// The test's own port on the segment with this index.
     Wire(usize),
     /// A virtual machine: its node, and the number from which its MAC address is derived.
     Machine(usize, u32),

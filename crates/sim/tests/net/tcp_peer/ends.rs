@@ -7,7 +7,7 @@ use rayos_kernel::config::values::TestService;
 use smoltcp::socket::tcp::State;
 use std::net::SocketAddr;
 
-/// A kernel that sends as fast as the peer reads.
+/// Sets up a kernel that sends as fast as the peer reads.
 fn flooded() -> (Lab, PatternStream) {
     let mut lab = Lab::new(1);
     let call = lab.connect(socket(5_000, 5_000), TestService::Chargen.port());

@@ -19,7 +19,7 @@ const KERNEL_IPV6: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0x5054, 0xff, 0xfe7
 const PEER_IPV6: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0x5054, 0xff, 0xfe77, 2);
 /// Time for duplicate address detection.
 const BOOT_TIME: Duration = Duration::from_secs(3);
-/// Allows for exponential backoff; anything slower counts as a hang.
+/// How long a test waits before it reports a hang. The limit allows for exponential backoff.
 const TIMEOUT: Duration = Duration::from_secs(1800);
 /// Loss rates of 0, 1 % and 5 %, as one frame in n.
 pub const LOSSES: [u64; 3] = [0, 100, 20];
@@ -87,7 +87,7 @@ impl Lab {
         socket
     }
 
-    /// Connects to the kernel, by IPv4 or IPv6 as the seed says.
+    /// Connects to the kernel over IPv4 or IPv6, depending on the seed.
     pub fn connect(&mut self, socket: Socket<'static>, port: u16) -> SocketHandle {
         let addresses: [IpAddr; 2] = [KERNEL.into(), KERNEL_IPV6.into()];
         let remote = SocketAddr::new(pick(&mut self.prng, &addresses), port);

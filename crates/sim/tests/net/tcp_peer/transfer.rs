@@ -68,7 +68,7 @@ fn a_peer_that_reads_now_and_then_gets_everything_for_any_seed() {
         let mut stream = PatternStream::new(lab.connect(socket, TestService::Chargen.port()));
         let mut total = 0;
         for _ in 0..5 {
-            // Long enough for the window to close and the kernel to probe it.
+            // Pause for long enough that the receive window closes and the kernel probes it.
             let pause = Duration::from_millis(lab.prng.below(100_000));
             lab.run_for(pause);
             total += lab.prng.below(BYTES_MAX / 5);

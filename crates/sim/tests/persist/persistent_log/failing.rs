@@ -31,7 +31,7 @@ fn a_temporary_disk_failure_loses_nothing_acknowledged() {
         rig.0.machine(0).disks[0].set_mode(DiskMode::Healthy);
         rig.0.run_for(Duration::from_secs(70));
         let logs = rig.run("storage logs").text;
-        // Rows without the heading.
+        // Count the rows, excluding the heading.
         let all = logs.trim_end().lines().count() - 1;
         assert_eq!(count(&logs, " open "), all, "{logs}");
         let got = rig.run("storage get box before");

@@ -84,7 +84,7 @@ pub fn settings(tears_writes: bool) -> DiskSettings {
 }
 
 impl Bench {
-    /// A fresh log on that disk.
+    /// Creates an empty log on `disk`.
     pub fn fresh(mut disk: SimDisk) -> Self {
         Log::format(&setup(), 0xfeed, &mut |sector, bytes| {
             disk.tamper(sector, |old| old.copy_from_slice(bytes));

@@ -69,7 +69,7 @@ impl Model {
         self.keep_from = self.keep_from.max(keep_from as usize);
     }
 
-    /// Marks records up to `through` as durable; `is_truncated` if no truncation is pending.
+    /// Marks records up to `through` as durable. `is_truncated` means that no truncation is still pending.
     pub fn on_durable(&mut self, through: u64, is_truncated: bool) {
         self.durable = through as usize;
         if is_truncated {

@@ -8,7 +8,7 @@ use rayos_sim::segment::{Faults, Segment};
 use rayos_sim::{World, programs};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The program runs on the first machine as `one-1`.
+/// Creates a cluster in which `program` runs on the first machine as `one-1`.
 fn cluster_with(lan: &Segment, program: &[u8], options: &str) -> World {
     let mut world = empty_cluster(lan);
     world.put_file(2, "one.wasm", program).unwrap();
@@ -79,8 +79,8 @@ fn messages(world: &mut World) -> u64 {
     sent.iter().sum()
 }
 
-/// Injects `failure` at the given tick, counting only those in which source or destination sends. Returns the machine
-/// on which the container survived, if any, or `Err` with the tick count if the migration ended first.
+/// Injects `failure` at the given tick, counting only ticks in which the source or the destination sends. Returns the
+/// machine on which the container survived, if any. If the migration ends first, returns `Err` with the tick count.
 fn fail_at(failure: Failure, tick: usize) -> Result<Option<usize>, usize> {
     println!("{failure:?} at {tick}");
     let (lan, mut history) = (Segment::new(0), History::default());
@@ -133,8 +133,8 @@ fn fail_at(failure: Failure, tick: usize) -> Result<Option<usize>, usize> {
 fn a_container_never_runs_twice_whenever_a_node_fails_in_its_migration() {
     let ticks: Vec<_> = (0..fail_at(Failure::Cut, usize::MAX).unwrap_err()).collect();
     let host = |failure, tick: &usize| fail_at(failure, *tick).unwrap();
-    // Early cuts leave the container on the source, a cut at the hand-over loses it, and later ones find it on the
-    // destination.
+    // After an early cut, the container stays on the source. A cut at the hand-over loses it. After a later cut, it
+    // runs on the destination.
     let handed = ticks.partition_point(|it| host(Failure::Cut, it) == Some(0));
     assert!(
         handed > 0

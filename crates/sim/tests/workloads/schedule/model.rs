@@ -260,7 +260,7 @@ impl Node {
         }
     }
 
-    /// Containers take a random time to start and to drain. Those of the image `bad` fail.
+    /// Containers take a random time to start and to drain. Containers of the image `bad` fail.
     fn follow(&mut self, now: Instant, number: NodeNumber, prng: &mut Prng, bug: Option<Bug>) {
         let mut before = std::mem::take(&mut self.running);
         for replica in self

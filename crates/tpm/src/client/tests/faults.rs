@@ -236,7 +236,7 @@ fn a_modified_response_is_detected() {
 
 #[test]
 fn a_foreign_index_is_left_alone() {
-    // The attributes come after header, length, index and hash.
+    // The attributes follow the header, the length, the index and the hash algorithm.
     let mut port = ReplayPort::changed(Box::new(|command, mut response: Vec<u8>| {
         if is(command, Code::NvReadPublic) {
             response[10 + 2 + 4 + 2 + 3] ^= 4;
@@ -392,6 +392,6 @@ fn every_job_completes_whatever_the_tpm_responds() {
             TpmClientState::Ready | TpmClientState::Failed(_)
         ));
     }
-    // Both must happen often, or the test proves nothing.
+    // Successes and failures must both be frequent, or the test proves nothing.
     assert!(good > 1000 && bad > 1000, "{good} good, {bad} bad");
 }

@@ -58,7 +58,7 @@ pub(crate) fn quote(nonce: &[u8]) -> TpmJob {
     TpmJob::Quote { nonce: copy }
 }
 
-/// The digest of the text in each bank, padded or cut.
+/// Builds an extend job with the digest of `text`, padded or truncated to fit each bank.
 pub(crate) fn extend(pcr: u32, text: &[u8]) -> TpmJob {
     let digest = rayos_base::digest::sha256(&[text]);
     let mut longest = [0; 64];

@@ -12,7 +12,7 @@ use rayos_fat::FatError;
 use rayos_fat::files::{FileAction, FileError, Files, listing};
 use rayos_ssh::sftp::{Attributes, Name};
 
-/// A listing restarts if any directory changes meanwhile.
+/// The number of attempts to list a directory. A listing restarts if any directory changes while it runs.
 const LISTING_TRIES: usize = 8;
 /// Free memory required to extend a listing by one more chunk of names.
 const CHUNK_NAMES_BYTES: usize = 512 * 1024;

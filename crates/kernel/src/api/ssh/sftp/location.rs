@@ -169,7 +169,7 @@ impl SftpLocation {
                     .await
                     .map(drop)
             }
-            // A directory of a volume exists while it has keys.
+            // There is nothing to do, because a volume's directory exists exactly as long as it contains keys.
             _ => Ok(()),
         }
     }

@@ -31,7 +31,7 @@ use rayos_fat::files::FileAction;
 use rayos_ssh::sftp::{Attributes, Mode, Name, REQUEST_BYTES_MAX, Request, Response, Status};
 use transfer::{SftpDownload, SftpUpload};
 
-/// A session lasts as long as its client.
+/// The session timeout, which is in effect unlimited. A session lasts until its client leaves.
 const NO_LIMIT: Duration = Duration::from_secs(10 * 365 * 86_400);
 /// Time allowed for freeing the space of an unfinished upload.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -47,7 +47,7 @@ type OpenPaths = Rc<RefCell<Vec<String>>>;
 #[derive(Default)]
 pub struct SftpTransfers {
     running: Vec<Transfer>,
-    /// Allocated by the first session.
+    /// The paths of the open files. The first session allocates the list.
     open: Option<OpenPaths>,
 }
 
@@ -223,7 +223,7 @@ impl SftpSession {
         }))
     }
 
-    /// OpenSSH shows only the status, so the reason goes to the standard error as well.
+    /// Builds an error response. OpenSSH shows only the status, so the reason is also sent to standard error.
     fn error_response(&mut self, failure: SftpError, is_quiet: bool) -> Response {
         let (status, text) = (failure.status(), failure.to_string());
         if status != Status::NotFound && !is_quiet && text != self.last_error {

@@ -121,7 +121,7 @@ pub struct SftpUpload {
     location: SftpLocation,
     operation: Option<files::SftpFileOperation>,
     pub received: u64,
-    /// The latest bytes for a volume, held back until it is known whether they are the last.
+    /// The most recent bytes for a volume. They are held back until it is known whether more will follow.
     pending: Vec<u8>,
     /// The minimum final size that the client expects.
     expected: u64,
@@ -162,7 +162,7 @@ impl SftpUpload {
         })
     }
 
-    /// `scp` truncates after its last write, not on open.
+    /// Sets the file's size. `scp` does this after its last write, rather than truncating on open.
     pub fn set_size(&mut self, size: u64) -> Result<(), SftpError> {
         if size < self.received {
             return self.record_failure(Err(unsupported(ONLY_WHOLE)));
@@ -250,7 +250,7 @@ impl SftpUpload {
         Ok(())
     }
 
-    /// Returns once all data is durable.
+    /// Closes the file and waits until all its data is durable.
     pub async fn close(mut self, cx: &mut TaskContext) -> Result<(), SftpError> {
         let finished = self.finish(cx).await;
         if finished.is_err() {

@@ -1,4 +1,4 @@
-//! SFTP view of volumes: block volumes are files, the others directories.
+//! Shows block volumes as SFTP files, and other volumes as directories.
 
 use super::error::SftpError;
 use super::location::{SftpLocation, directory};
@@ -37,7 +37,7 @@ pub async fn all(cx: &mut TaskContext) -> Vec<Name> {
     names
 }
 
-/// `path` is `VOLUME` or `VOLUME/KEY`.
+/// Resolves `path`, which has the form `VOLUME` or `VOLUME/KEY`.
 pub async fn find(cx: &mut TaskContext, path: &str) -> Result<SftpLocation, SftpError> {
     let (name, key) = path.split_once('/').unwrap_or((path, ""));
     let volume = all(cx).await.into_iter().find(|it| it.name == name);
@@ -85,7 +85,7 @@ pub async fn submit_object(
     .await
 }
 
-/// `None` for a directory.
+/// Returns the size in bytes, or `None` for a directory.
 pub async fn size(
     cx: &mut TaskContext,
     volume: &pool::VolumeName,
@@ -132,7 +132,7 @@ pub async fn list(
         rest.split_once('/')
             .map_or(file(rest, *size), |(name, _)| directory(name))
     });
-    // No path can refer to these names.
+    // Omit the names that no path can refer to.
     let mut names: Vec<Name> = names
         .filter(|it| !["", ".", ".."].contains(&&*it.name))
         .collect();

@@ -21,7 +21,7 @@ use rayos_raft::Member;
 use rayos_redis::session::Failure;
 use rayos_redis::sharding::{Blob, ShardDirectory, ShardId, ShardOperation, ShardResponse};
 
-/// Applies to one call, and to a client request with all its attempts.
+/// The timeout of a single call, and also of a client request including all its attempts.
 pub const TIMEOUT: Duration = Duration::from_secs(3);
 const RESEND_PERIOD: Duration = Duration::from_millis(700);
 /// How long a node's report stays valid.
@@ -124,8 +124,8 @@ impl ShardHub {
         }
     }
 
-    /// Reserves memory for a request or a long response. The last reservation may exceed the limit, so any size can
-    /// succeed.
+    /// Reserves memory for a request or a long response. The last reservation may exceed the limit, so that no size is
+    /// too large to ever succeed.
     pub(super) const fn try_reserve(&mut self, bytes: usize) -> bool {
         let fits = self.reserved_bytes < self.config.buffer_bytes;
         self.reserved_bytes += if fits { bytes } else { 0 };

@@ -1,8 +1,9 @@
 //! All replicas of a node in one log, so that one flush serves all of them.
 //!
 //! A record of any shard but the first consists of version 3, a kind, the replica ID (4 bytes) and a Raft record. The
-//! log is retained from the oldest record that any replica needs. When it is half full, that replica writes a snapshot.
-//! If it has applied nothing new, it writes an image instead: a copy of all its records, valid once complete.
+//! log is retained from the oldest record that any replica needs. When the log is half full, the replica that needs
+//! that record writes a snapshot. If the replica has applied nothing new, it writes an image instead. An image is a
+//! copy of all the replica's records, and is valid only once it is complete.
 
 use super::{Replica, Shards};
 use alloc::collections::{BTreeMap, VecDeque};
@@ -18,7 +19,7 @@ const PLAIN: u8 = 0;
 const IMAGE: u8 = 1;
 const BEGINS: u8 = 2;
 const ENDS: u8 = 4;
-/// Above this usage, only the replica that can free the log may write: the remaining space is for its snapshot.
+/// Above this log usage, only the replica that can free log space may write. The rest is kept for its snapshot.
 const HIGH_WATER_PERCENT: u64 = 65;
 
 pub struct SharedLog<'a> {

@@ -153,7 +153,7 @@ impl ShardOutbox {
             self.long_responses.pop_front();
             self.dropped += 1;
         }
-        // Parts of two responses to a repeated read must not be mixed.
+        // If a read is repeated, keep the first response, so that parts of two responses are never mixed.
         if self.index_of(&to.1, to.1.number).is_none() {
             self.long_responses.push_back((to.1, now, bytes));
         }

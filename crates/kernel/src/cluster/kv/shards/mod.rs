@@ -1,12 +1,13 @@
 //! The store sharded over Raft groups, with cross-shard transactions.
 //!
-//! `Shards` is one node, without I/O. Its two halves communicate only by messages. One keeps this node's replicas
-//! (`group`) in a shared log (`journal`). The other runs tasks that call shard leaders (`hub`): client requests
-//! (`router`), two-phase commit (`commit`), and directory changes (`planner`).
+//! `Shards` is the sharding state of one node, and does no I/O. Its two halves communicate only by messages. One half
+//! keeps this node's replicas (`group`) in a shared log (`journal`). The other half runs tasks that call shard leaders
+//! (`hub`). These tasks handle client requests (`router`), two-phase commit (`commit`) and directory changes
+//! (`planner`).
 //!
-//! The first shard's replica belongs to the caller, who steps it as in a store that is not split.
-//! Invariant: replicas start only when the directory is known to be newer than this boot. So a deleted replica, whose
-//! votes are forgotten, never comes back.
+//! The caller owns the first shard's replica, and steps it as in an unsplit store. Invariant: replicas start only once
+//! the directory is known to be newer than this boot. This ensures that a deleted replica, which has forgotten its
+//! votes, never starts again.
 
 mod hub;
 mod journal;
@@ -113,7 +114,7 @@ pub struct ShardsConfig {
 #[derive(Clone, Copy)]
 pub struct ShardTick {
     pub now: Instant,
-    /// The store's clock, which only expires keys. Calls wait while it is not usable.
+    /// The store's clock, which is used only to expire keys. Calls wait while the clock is not usable.
     pub now_ms: u64,
     pub is_clock_usable: bool,
     pub durable: Durable,
@@ -213,7 +214,7 @@ impl Shards {
             .then_some("a shard has no leader; see shard list")
     }
 
-    /// A shard that would lose its majority without this node.
+    /// Returns a shard that would lose its majority without this node, if there is one.
     pub fn shard_at_risk(&self) -> Option<ShardId> {
         let hub = self.view();
         let is_other =
@@ -496,7 +497,7 @@ pub fn align_to_heartbeat(at: Instant) -> Instant {
 
 pub struct ShardGroup {
     pub replica_id: u32,
-    /// `None` for the first shard.
+    /// The replica, or `None` for the first shard, whose replica belongs to the caller.
     pub replica: Option<Box<Replica>>,
     pub calls: ShardCallQueue,
     pub retention: LogRetention,

@@ -12,7 +12,7 @@ use rayos_redis::sharding::{
     ShardReplica, ShardResponse, SlotTransfer, TransferChunk,
 };
 
-/// Approximate amount of data per slot transfer, during which its keys are frozen.
+/// The approximate amount of data in one slot transfer. The keys being moved are frozen until it ends.
 const TRANSFER_BYTES: u64 = 512 * 1024;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -205,7 +205,7 @@ impl ShardHub {
             .min_by_key(|member| self.load(next, &|it| it.is_on(member.node.0)))
     }
 
-    /// Idle shards count too, so that they are spread evenly.
+    /// Returns a shard's weight for balancing. Idle shards have some weight too, so that they are spread evenly.
     fn weight(&self, shard: ShardId) -> u64 {
         let rate = self.status(shard).map_or(0, |it| it.rate);
         self.directory
@@ -233,7 +233,8 @@ impl ShardHub {
             .or_else(|| self.balance())
     }
 
-    /// Replaces replicas whose node was removed, has a new disk or stays silent, and deletes those that have left.
+    /// Replaces a replica if its node was removed, has a new disk or stays silent. Also deletes replicas that have left
+    /// the shard.
     fn repair(&self, shard: ShardId, placement: &ShardPlacement) -> Option<ShardDirectory> {
         let (voters, since) = (&self.status(shard)?.voters, self.planner_since?);
         let count = placement.staying_replicas().count();
@@ -398,7 +399,7 @@ impl SharedShardHub {
         }
     }
 
-    /// Returns `false` if the directory was changed concurrently.
+    /// Publishes the next directory. Returns `false` if the directory was changed concurrently.
     async fn try_publish(&self, mut next: ShardDirectory) -> Result<bool, Failure> {
         next.version += 1;
         Ok(self

@@ -239,7 +239,7 @@ fn id_of(node: u8) -> String {
 }
 
 impl ShardHub {
-    /// The shard's leader or, if there is none, this node, which forwards commands after the election.
+    /// Returns the shard's leader. Without one, returns this node, which forwards commands after the election.
     fn master(&self, shard: ShardId) -> Option<(u8, SocketAddr)> {
         let mut nodes = self
             .leader(shard)

@@ -1,11 +1,12 @@
 //! Transactions that this node coordinates: two-phase commit and `DTXN`.
 //!
-//! The participant with the highest shard ID is the primary. The others prepare; then a single entry on the primary
-//! executes its part and records the decision; then the others commit. The coordinator stores nothing: if it dies, the
-//! participants ask the primary (`recover`).
+//! The participant with the highest shard ID is the primary. First the other participants prepare. Then a single entry
+//! on the primary executes the primary's part and records the decision. Finally the other participants commit. The
+//! coordinator stores nothing, so if it dies, the participants ask the primary (`recover`).
 //!
-//! There are no deadlocks: the first attempt prepares everywhere at once and waits only at the primary, and later ones
-//! lock shard by shard. So a transaction waits only for a higher shard than those in which it has locks.
+//! Deadlock is impossible, because a transaction waits only for a shard whose ID is higher than those of all shards in
+//! which it holds locks. The first attempt prepares on all shards at once and waits only at the primary. Later attempts
+//! lock one shard at a time.
 //!
 //! Writes are buffered on this node until the commit. A serializable transaction also records the versions that it has
 //! read, and commits only if they are still current.
@@ -27,7 +28,7 @@ use rayos_redis::sharding::{
     ShardId, ShardOperation, ShardResponse, TransactionId, TransactionPlan,
 };
 
-/// Long enough for a human user; an open transaction holds no locks.
+/// The idle timeout of a transaction. It is long enough for a person, as an open transaction holds no locks.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 const NOT_OPEN: RedisError = RedisError::Other("ERR no such open transaction; see dtxn log");
@@ -73,7 +74,7 @@ pub struct TransactionSummary {
 
 /// The read and write sets of an interactive transaction.
 pub struct TransactionBuffer {
-    /// `None` for the shell, whose sessions share their transactions.
+    /// The client that owns the transaction, or `None` for the shell, whose sessions share their transactions.
     pub client: Option<ClientId>,
     pub database: u8,
     pub last_used: Instant,
@@ -94,7 +95,7 @@ pub struct TransactionTable {
     log: VecDeque<TransactionSummary>,
     last_number: u64,
     attempts: u64,
-    /// Decisions that their primary may forget; sent along with the next decision.
+    /// Commit decisions that their primary shard may now forget. They are sent along with the next decision.
     finished: Vec<(ShardId, TransactionId)>,
 }
 
@@ -136,7 +137,7 @@ impl ShardHub {
         self.transactions.log.iter()
     }
 
-    /// Opens a transaction. Interactive ones have a separate limit, so that idle ones cannot starve `MULTI`.
+    /// Opens a transaction. Interactive transactions have their own limit, so they cannot starve `MULTI` by idling.
     pub(super) fn begin(
         &mut self,
         isolation: Isolation,
@@ -192,7 +193,7 @@ impl ShardHub {
         }
     }
 
-    /// Aborts the pending transactions of the disconnected client `gone`, and idle ones.
+    /// Aborts pending transactions that are idle or that belong to the disconnected client `gone`.
     pub(super) fn abort_abandoned(&mut self, gone: Option<ClientId>) {
         let ended = self.transactions.open.iter().filter_map(|(number, it)| {
             let buffer = it
@@ -258,7 +259,7 @@ impl ShardHub {
 }
 
 pub enum CommitVerdict {
-    /// Carries the replies, unless some were lost in a leader change.
+    /// The transaction committed. Its replies are included unless some were lost in a leader change.
     Committed(Option<Vec<u8>>),
     Conflict,
     Refused(RedisError),
@@ -271,7 +272,7 @@ struct Attempt<'a> {
     plan: TransactionPlan<'a>,
     since: Instant,
     is_first: bool,
-    /// Shards that may have locks.
+    /// The shards in which the transaction may hold locks.
     locked: Vec<ShardId>,
 }
 

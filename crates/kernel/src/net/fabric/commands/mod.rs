@@ -131,7 +131,7 @@ impl Fabric {
         found.ok_or("no such port; use a card such as eth0, or NETWORK/PORT")
     }
 
-    /// `eth0`, or `NETWORK/PORT`.
+    /// Returns a port's full name, which is either a NIC name such as `eth0` or `NETWORK/PORT`.
     pub(super) fn full_name(&self, index: usize) -> String {
         let port = &self.ports[index];
         match port.network.filter(|_| index >= NIC_COUNT) {

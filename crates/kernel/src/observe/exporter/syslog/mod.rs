@@ -67,7 +67,7 @@ impl SyslogTarget {
         Ok(Self { host, port, levels })
     }
 
-    /// The audit trail records user activity, so it is sent only if its level is set explicitly.
+    /// Whether to send an audit entry. The trail records user activity, so its level must be set explicitly.
     fn wants(&self, entry: &AuditEntry) -> bool {
         let min = self.levels.level_of(AUDIT);
         min.is_some_and(|min| line::level_of(entry.level) <= min)

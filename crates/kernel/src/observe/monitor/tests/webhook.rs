@@ -100,7 +100,7 @@ fn a_full_queue_forgets_the_oldest_and_counts_it() {
     assert_eq!(begin(&mut webhook, at(0)), Some(1));
     webhook.push(notice(count + 1, AlertTransition::Fired));
     assert_eq!(webhook.usage().refused, Some(1));
-    // The notice in flight was dropped; its response must not remove another one.
+    // The notice in flight was dropped from the queue, so its response must not remove a different notice.
     on_response(&mut webhook, at(0), Ok(&response(200, None)));
     assert_eq!(
         (webhook.queued_count(), begin(&mut webhook, at(0))),

@@ -19,12 +19,12 @@ const STEP_PERIOD_MIN: Duration = Duration::from_secs(1);
 /// The longest time between two evaluations.
 const STEP_PERIOD_MAX: Duration = Duration::from_secs(10);
 
-/// The last verification may be as old as three periods.
+/// The maximum age of the last verification, which is three verification periods.
 const VERIFIED_WITHIN: Duration = Duration::from_nanos(VERIFY_PERIOD.as_nanos() * 3);
 /// Grace period for an anchor that is due, and how many entries may arrive meanwhile.
 const ANCHOR_GRACE: Duration = Duration::from_secs(120);
 const ANCHOR_GRACE_ENTRIES: u64 = ANCHOR_ENTRIES / 8;
-/// Shorter secrets can be brute-forced.
+/// The minimum length of a secret. A shorter one could be guessed by brute force.
 pub const SECRET_BYTES_MIN: usize = 16;
 
 /// The current state of a requirement, and its history.
@@ -44,13 +44,13 @@ pub struct Violation {
     pub requirement: Requirement,
     pub reason: &'static str,
     pub began: Instant,
-    /// `None` while the violation is ongoing.
+    /// When the violation ended, or `None` while it is ongoing.
     pub ended: Option<Instant>,
 }
 
 pub struct Compliance {
     rows: [RequirementState; Requirement::ALL.len()],
-    /// Oldest first; never grows beyond its initial capacity.
+    /// The recent violations, oldest first. The queue never grows beyond its initial capacity.
     violations: VecDeque<Violation>,
     stepped_at: Option<Instant>,
 }
@@ -206,9 +206,9 @@ pub struct ComplianceFacts {
 /// Denied operations.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Denials {
-    /// As counted by the gate and the device handlers.
+    /// The number of denials that the gate and the device handlers have counted.
     pub counted: u64,
-    /// As found in the trail: `AuditTrail::operations_denied`.
+    /// The number of denials found in the trail, from `AuditTrail::operations_denied`.
     pub recorded: u64,
 }
 

@@ -23,7 +23,7 @@ fn is_same_boot(from: &TrailPosition, before: Option<&TrailPosition>) -> bool {
 /// A point in the trail of a boot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TrailPosition {
-    /// Counts from 1; 0 if the number of the boot was dropped from the log.
+    /// The boot number, counting from 1. It is 0 if the record with the number was dropped from the log.
     pub boot: u64,
     pub link: ChainLink,
 }
@@ -142,7 +142,7 @@ impl StoredTrailCheck {
         let number = bytes.number;
         let boot = self.at.map_or(0, |at| at.boot);
         match self.at {
-            // The oldest stored entry: the one before it was dropped.
+            // This is the oldest stored entry. Its predecessor was dropped from the log.
             None => self.boots += 1,
             Some(at) if at.link.entries != number => {
                 let number = at.link.entries;

@@ -48,7 +48,7 @@ pub struct EntryBytes<'a> {
 pub type RecordBytes = Vec<u8, RECORD_BYTES_MAX>;
 
 impl<'a> TrailRecord<'a> {
-    /// `None` for anything that is not a valid record.
+    /// Parses a record, or returns `None` if the bytes are not a valid one.
     pub fn parse(bytes: &'a [u8]) -> Option<Self> {
         let (tag, rest) = bytes.split_first()?;
         match *tag {

@@ -1,7 +1,8 @@
 //! HTTP handlers: a new instance of the program answers each request.
 //!
-//! To the rest of the subsystem a handler is a server like any other. One instance runs at a time, so the container's
-//! limits hold as they are. Requests and responses are buffered whole, so no instance waits for a slow client.
+//! To the rest of the subsystem, a handler is a server like any other. Only one instance runs at a time, so the
+//! container's limits apply unchanged. Requests and responses are buffered whole, so no instance waits for a slow
+//! client.
 //!
 //! Limits: `RUN_TIME_MAX` for an instance; `Handler::buffer_bytes` for all requests and responses.
 //!
@@ -26,9 +27,9 @@ use rayos_wasi::{DescriptorTable, WasiConnection, WasiContext};
 use serde::{Deserialize, Serialize};
 
 const RUN_TIME_MAX: Duration = Duration::from_secs(10);
-/// Above this, requests are refused until clients have read their responses.
+/// The largest buffer budget. Beyond its budget, a handler refuses requests until clients read their responses.
 const BUFFERED_BYTES_MAX: usize = 2 << 20;
-/// Enough for a request head and a small page.
+/// The smallest buffer budget, which is enough for a request head and a small page.
 const BUFFERED_BYTES_MIN: usize = 16 << 10;
 
 const FAILED: HttpError = HttpError {
@@ -57,13 +58,13 @@ const BUSY: HttpError = HttpError {
 pub type HandlerClients = VecDeque<HandlerConnection>;
 
 pub struct HttpHandler {
-    /// `None` only while the instance is being replaced.
+    /// The program's instance. It is `None` only while it is being replaced.
     instance: Option<Box<dyn EngineInstance>>,
     /// The descriptors that each instance starts with.
     descriptors: DescriptorTable,
     /// Number of environment variables that belong to the container, not the request.
     variables: usize,
-    /// Served round-robin.
+    /// The handler's clients, which are served round-robin.
     pub clients: HandlerClients,
     /// A migration is pending, so no new request is started.
     pub is_held: bool,
@@ -90,7 +91,7 @@ impl HttpHandler {
         (spare_bytes / 2).clamp(BUFFERED_BYTES_MIN, BUFFERED_BYTES_MAX)
     }
 
-    /// The instance must not have run yet.
+    /// Creates a handler from an instance that has not run yet.
     pub(super) fn new(mut instance: Box<dyn EngineInstance>, buffer_bytes: usize) -> Self {
         let wasi = instance.wasi_mut();
         let variables = &mut wasi.environment;
@@ -119,7 +120,7 @@ impl HttpHandler {
         }
     }
 
-    /// Serves each client once, or until one has a request that can be started.
+    /// Serves each client once, stopping early at a client whose request can be started.
     fn serve(&mut self, now: Instant) {
         let wasi = expect_instance(&mut self.instance).wasi_mut();
         let exchange = &wasi.exchange;
@@ -288,12 +289,12 @@ pub struct HandlerConnection {
 #[derive(Serialize, Deserialize)]
 enum Stage {
     Head,
-    /// Number of bytes remaining.
+    /// The body is being received, and this many bytes remain.
     Body(usize),
     Chunks(ChunkedDecoder),
     /// The request is queued or running.
     Complete,
-    /// Number of bytes sent.
+    /// The response is being sent, and this many bytes have gone out.
     Response(usize),
 }
 
@@ -337,7 +338,7 @@ impl HandlerConnection {
             connection.received.skip(count);
         }
         if self.deadline().is_some_and(|deadline| now >= deadline) {
-            // Otherwise a client that does not read would keep its slot.
+            // Break the connection, or a client that does not read would keep its slot.
             connection.is_broken = true;
         }
         connection.is_closed |=

@@ -1,6 +1,6 @@
 //! Live migration of a running container to another node.
 //!
-//! The scheduler starts it on both nodes, and each reports whether it ends up with the container.
+//! The scheduler starts a migration on both nodes, and each node reports whether it ends up with the container.
 //!
 //! Limits: a node takes part in one migration at a time.
 //! Invariant: at most one of the two nodes ever runs the program again (see `source` and `destination`).
@@ -44,7 +44,7 @@ const SHORT_OF_MEMORY: &str = "its node is short of memory";
 const CONVERGED_PAGES: usize = 8;
 /// Pass limit for a program that dirties memory faster than it is copied.
 const PASSES_MAX: u32 = 6;
-/// Maximum time without progress; longer than a handler's request may take.
+/// How long a migration may go without progress. This is longer than a handler's request may take.
 const TIMEOUT: Duration = Duration::from_secs(12);
 /// Maximum time without progress while the program is stopped and clients wait.
 const STOPPED_TIMEOUT: Duration = Duration::from_secs(2);
@@ -63,7 +63,7 @@ pub struct MigrationTicket {
 pub enum MigrationOutcome {
     /// The source still has the container, for this reason.
     Kept(String),
-    /// The source has handed the container over; with statistics if the destination acknowledged that it runs.
+    /// The source has handed the container over. There are statistics if the destination confirmed that it runs.
     Left(Option<MigrationStats>),
     /// The destination runs the container; `broken` connections were lost.
     Arrived { broken: usize },
@@ -112,7 +112,7 @@ impl MigrationSlot {
         self.0.is_none()
     }
 
-    /// At the destination, the container must have been added in this tick.
+    /// Begins a migration. At the destination, the container must have been added in this tick.
     pub fn begin(&mut self, now: Instant, ticket: MigrationTicket) {
         let side = match ticket.is_source {
             true => Side::Source(MigrationSource::default()),

@@ -66,7 +66,7 @@ impl Links {
         }
     }
 
-    /// Returns the number of connections that did not fit.
+    /// Restores the saved connections, and returns the number that did not fit.
     pub(super) fn restore(&mut self, now: Instant, saved: &SavedLinks, tcp: &mut Tcp) -> usize {
         let before = self.streams.len();
         for &(slot, port, ref connection) in &saved.used {
@@ -169,7 +169,7 @@ impl Container {
         Ok((bytes, links))
     }
 
-    /// Returns the number of broken connections.
+    /// Restores a saved container, and returns the number of connections that were broken.
     pub(super) fn restore(&mut self, now: Instant, saved: SavedContainer, tcp: &mut Tcp) -> usize {
         let (wasi, clients, links, metadata) = saved;
         self.links.reset_all(tcp);

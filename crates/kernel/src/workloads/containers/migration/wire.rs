@@ -10,11 +10,11 @@ use rayos_wasi::transit::PageBatch;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// Increment when any saved type changes.
+/// The protocol version. Increment it whenever a saved type changes.
 pub const VERSION: u32 = 1;
 /// Size of each message's length prefix.
 const LENGTH_BYTES: usize = 4;
-/// A container's state is in memory several times while it is encoded or decoded.
+/// The number of copies of a container's state that are in memory while it is encoded or decoded.
 pub const STATE_COPIES: usize = 4;
 pub const UNEXPECTED: &str =
     "the other node has sent an unexpected message; do both run the same version of RayOS?";

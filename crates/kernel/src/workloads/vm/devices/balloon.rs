@@ -9,13 +9,13 @@ use serde::{Deserialize, Serialize};
 pub const FEATURES: u64 = 1;
 const INFLATE: usize = 0;
 const DEFLATE: usize = 1;
-/// 256 page numbers, as Linux sends them.
+/// Maximum size of a request. Linux sends 256 page numbers at a time.
 const MESSAGE_BYTES_MAX: usize = 1024;
 
 #[derive(Default, Serialize, Deserialize)]
 pub struct Balloon {
     pub target_pages: u32,
-    /// As reported by the guest; a false report only costs the guest its own reservation.
+    /// The balloon's size, as reported by the guest. A false report only costs the guest its own reservation.
     pub pages: u32,
 }
 

@@ -16,7 +16,7 @@ const RECEIVE: usize = 0;
 const SEND: usize = 1;
 /// Size of the input buffer here, and of the one in the serial port.
 const INPUT_BYTES: usize = 4096;
-/// Longer output in one chain is truncated.
+/// Maximum output per descriptor chain. Longer output is truncated.
 const MESSAGE_BYTES_MAX: usize = 16 << 10;
 
 #[derive(Default)]

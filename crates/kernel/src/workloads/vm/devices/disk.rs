@@ -1,6 +1,6 @@
 //! The guest's disk (virtio 1.2, 5.2), on a volume of the node.
 //!
-//! Data is copied once: a volume checksums it, so the guest must not be able to change it meanwhile.
+//! Data is copied once, because the guest must not be able to change it while the volume checksums it.
 
 use super::virtio::DescriptorChain;
 use super::{Admitted, BATCH_CHAINS, VmAccount, VmDenial, VmDeviceKind};

@@ -14,12 +14,12 @@ use core::ops::Range;
 use rayos_platform::memory::guest::GuestMemory;
 use serde::{Deserialize, Serialize};
 
-/// No events, one screen.
+/// The configuration space, which reports no events and one screen.
 pub const CONFIGURATION: [u32; 3] = [0, 0, 1];
 pub const PIXEL_BYTES: usize = 4;
 pub const SIDE_MAX: u32 = 2048;
 const RESOURCES_MAX: usize = 8;
-/// Enough to back the largest resource with single pages.
+/// Maximum runs of memory per resource. This is enough to back the largest resource with single pages.
 const RUNS_MAX: usize = 4096;
 const HEADER_WORDS: usize = 6;
 
@@ -220,7 +220,8 @@ impl GpuResourceQuota {
         account.retry_soon(cx);
     }
 
-    /// Updates the charges to match the GPU's resources and removes those over quota; returns whether all fit.
+    /// Updates the charges to match the GPU's resources, and removes resources that exceed the quota. Returns whether
+    /// all resources fit.
     fn charge(
         &mut self,
         cx: &mut KernelContext,

@@ -87,7 +87,7 @@ pub struct VmDevices {
     keyboard_select: [u8; 2],
     /// The guest's last output came from the virtio console, so input goes there instead of the serial line.
     pub uses_console: bool,
-    /// Whether `work` has anything to do.
+    /// Whether `process` has anything to do.
     pub has_work: bool,
     /// Whether the control loop has anything to serve.
     pub needs_service: bool,
@@ -207,7 +207,7 @@ pub struct Admitted(Operation, Option<ConcurrencyTicket>);
 
 #[derive(PartialEq, Eq)]
 pub enum VmDenial {
-    /// May be retried at `retry_at`.
+    /// The operation was throttled, and may be retried at `retry_at`.
     Throttled,
     Refused,
 }

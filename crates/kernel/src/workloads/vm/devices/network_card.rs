@@ -82,7 +82,7 @@ impl NetworkCard {
     /// Delivers received frames and collects transmitted ones; returns whether work remains.
     pub fn process(&mut self, transport: &mut GuestTransport, memory: &mut GuestMemory) -> bool {
         if !self.received.is_empty() {
-            // Enable before checking the queue, or a buffer added by another vCPU could be missed.
+            // Enable notifications before checking the queue, or a buffer added by another vCPU could be missed.
             transport.set_notification(RECEIVE, memory, true);
             while self.receive(transport, memory).is_some() {}
             transport.set_notification(RECEIVE, memory, !self.received.is_empty());

@@ -10,7 +10,7 @@ use rayos_socket::packet::protocol::{TCP, UDP};
 
 pub const ETHERNET_BYTES: usize = 14;
 pub const FRAME_BYTES_MAX: usize = 1514;
-/// Smaller segments would multiply the work.
+/// Minimum segment size. Smaller segments would multiply the work of segmentation.
 const SEGMENT_BYTES_MIN: usize = 256;
 
 pub fn ip_header(frame: &[u8]) -> Option<IpHeader> {

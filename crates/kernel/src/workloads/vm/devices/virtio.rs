@@ -17,7 +17,7 @@ const NEEDS_RESET: u32 = 64;
 const BUFFERS_USED: u32 = 1;
 const CONFIGURATION_CHANGED: u32 = 2;
 
-/// Enough for a disk's in-flight requests at their maximum length.
+/// Descriptors per queue. This is enough for a disk's in-flight requests at their maximum length.
 pub const QUEUE_SIZE: u16 = 512;
 /// Descriptors per chain; the longest disk request has 34.
 const CHAIN_LENGTH_MAX: usize = 40;
@@ -106,7 +106,7 @@ impl GuestTransport {
         }
     }
 
-    /// Whether to raise an interrupt; true only once until the guest acknowledges it.
+    /// Returns whether to raise an interrupt. After that, returns `false` until the guest acknowledges it.
     pub const fn poll_interrupt(&mut self) -> bool {
         let was_asserted = core::mem::replace(&mut self.is_asserted, self.interrupt != 0);
         self.is_asserted && !was_asserted

@@ -48,7 +48,7 @@ pub struct Zones {
     /// `(name, parent)` pairs; the parent may be empty.
     pub all: Vec<(String, String)>,
     pub rules: BTreeMap<String, Vec<ZoneRule>>,
-    /// Recent changes, as the rules' owner and the time.
+    /// Recent rule changes. Each entry holds the owner of the rules and the time of the change.
     queue: VecDeque<(String, Instant)>,
     /// The number of changes since boot.
     pub changes: u64,
@@ -88,7 +88,7 @@ impl Zones {
 }
 
 impl Guests {
-    /// `None` if no zone and no machine has that name.
+    /// Returns the parent of a zone or VM, or `None` if no zone or VM has that name.
     pub(super) fn parent_of(&self, name: &str) -> Option<&str> {
         let zone = self
             .zones
@@ -291,7 +291,7 @@ impl Guests {
 pub enum ZoneRule {
     Capability(Capability, bool),
     Quota(Resource, Option<u64>),
-    /// Percent of one core.
+    /// The CPU limit, in percent of one core.
     Processor(Option<u64>),
     Packets(Rule),
 }
@@ -362,7 +362,7 @@ impl fmt::Display for ZoneRule {
 #[derive(Default)]
 pub struct VmPolicy {
     pub capabilities: CapabilitySet,
-    /// `None` where the default applies.
+    /// The quota for each resource, or `None` where the default applies.
     pub quotas: [Option<Option<u64>>; Resource::ALL.len()],
     pub processor_percent: Option<u64>,
     pub packets: Vec<Rule>,
