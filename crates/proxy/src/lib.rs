@@ -1,6 +1,6 @@
 //! A reverse proxy: routing, load balancing and health checks.
 //!
-//! A [`group::BackendGroup`] checks the health of equivalent back ends and chooses among them with an [`algorithm`].
+//! A [`group::BackendGroup`] checks the health of equivalent back ends and chooses among them.
 //! [`gateway::Gateway`] routes HTTP requests to such groups, and [`pipe`] relays plain byte streams. All I/O goes
 //! through the caller's `Streams`.
 //!

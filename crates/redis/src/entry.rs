@@ -40,7 +40,7 @@ const STAMP: core::ops::Range<usize> = 4..HEADER_BYTES;
 
 const RESP3: u8 = 1;
 const TRANSACTION: u8 = 2;
-/// Flags for a part of a longer entry (`parts.rs`), and for its last part.
+/// Flags for a part of a longer entry, and for its last part.
 pub(crate) const PART: u8 = 4;
 pub(crate) const PART_END: u8 = 8;
 /// The entry holds a shard operation instead of commands; since version 4.

@@ -1,6 +1,6 @@
 //! Modules for both stages of the boot loader, which load an updated kernel.
 //!
-//! They are strings because they are compiled into the loader, not xtask. The kernel's side is `update/state.rs`.
+//! They are strings because they are compiled into the loader, not xtask. The kernel's side is `update/area.rs`.
 
 /// Code shared by both stages; each appends its own part.
 const CHOICE: &str = r#"

@@ -1,6 +1,6 @@
 //! `update`: signs the kernel as an update for installed nodes.
 //!
-//! The kernel's code for reading the signed file is in `update/package.rs`.
+//! The kernel's code for reading the signed file is in `update/mod.rs`.
 
 use std::fs::{self, File};
 use std::io::{Read, Write};

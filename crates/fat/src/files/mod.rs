@@ -5,7 +5,7 @@
 //!
 //! Limits: `FILE_WORKS_MAX` commands at a time, plus the kernel's reclaim operation. Invariants: only one transaction
 //! runs at a time, and operations see the volume as of the last complete one. After a power cut, a transaction has
-//! either taken effect or not, apart from lost clusters, which `reclaiming` frees.
+//! either taken effect or not, apart from lost clusters, which are reclaimed later.
 //!
 //! Reclaiming is an ordinary operation, except that no other operation may change the volume or hold unpublished
 //! clusters while it runs. It has priority for at most a second after a mount. After that, it yields to every command

@@ -2,7 +2,7 @@
 //!
 //! Failures arrive as evidence in the tick in which they happen; rates are sampled without causing extra ticks.
 //!
-//! Limits: those below and in `tally.rs`.
+//! Limits: those below and in `signs.rs`.
 //! Invariant: evidence that can be forged leads to no action.
 
 mod actions;

@@ -1,7 +1,7 @@
 //! Types for spreading the keys over several Raft groups, or shards.
 //!
-//! `slots` maps keys to blocks, and `directory` blocks to shards. `operation` defines the requests to a shard. `plan`
-//! divides a client's commands among the shards, and `replies` merges their responses. `Shards` sends the requests.
+//! `directory` maps keys to blocks, and blocks to shards. `operation` defines the requests to a shard. `plan`
+//! divides a client's commands among the shards, and merges their responses. `Shards` sends the requests.
 
 mod directory;
 mod operation;

@@ -45,7 +45,7 @@ const UNITS = [
 
 const unitOf = (key) => UNITS.find(([suffix]) => key.endsWith(suffix) || key === suffix.slice(1));
 
-// Headings of keys that JSON has to keep, though their names read badly; as in `crates/editor/src/render/human.rs`.
+// Headings of keys that JSON has to keep, though their names read badly; as in `crates/editor/src/render/text.rs`.
 const HEADINGS = {
   acts_in_ns: "next action in", anchors_that_fit: "anchors verified", anchors_that_left: "anchors expired",
   at_once: "per sample", average_ns: "avg", because: "reason", begun: "created", body_bytes_per_s: "speed",

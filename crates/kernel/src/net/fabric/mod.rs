@@ -1,6 +1,6 @@
 //! Virtual networks: switches, a router, tunnels and queues on one data path.
 //!
-//! `path` receives frames in batches and looks up their flow. On a cache miss, `decide` and `router` compute the
+//! `path` receives frames in batches and looks up their flow. On a cache miss, `flows` and `router` compute the
 //! verdict. `egress` then applies the verdict. Nothing is allocated until first use.
 //!
 //! Invariant: a packet has one owner, and its memory returns to the NIC or pool that it came from.

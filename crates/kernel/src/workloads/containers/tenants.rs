@@ -3,7 +3,7 @@
 //! A container without `--pod` counts as a pod. The tenant holds the capabilities that the pod's options need, and is
 //! released together with the pod's last container.
 //!
-//! Rights are checked at each start, and again when the policy or the tenant's capabilities change. `meter.rs` checks
+//! Rights are checked at each start, and again when the policy or the tenant's capabilities change. `links.rs` checks
 //! the traffic.
 
 use super::container::{Container, InstanceSlot, State};

@@ -1,9 +1,9 @@
 //! The store sharded over Raft groups, with cross-shard transactions.
 //!
 //! `Shards` is the sharding state of one node, and does no I/O. Its two halves communicate only by messages. One half
-//! keeps this node's replicas (`group`) in a shared log (`journal`). The other half runs tasks that call shard leaders
-//! (`hub`). These tasks handle client requests (`router`), two-phase commit (`commit`) and directory changes
-//! (`planner`).
+//! keeps this node's replicas in a shared log (`journal`). The other half runs tasks that call shard leaders
+//! (`hub`). These tasks handle client requests (`router`), two-phase commit (`transactions`) and directory changes
+//! (`placement`).
 //!
 //! The caller owns the first shard's replica, and steps it as in an unsplit store. Invariant: replicas start only once
 //! the directory is known to be newer than this boot. This ensures that a deleted replica, which has forgotten its

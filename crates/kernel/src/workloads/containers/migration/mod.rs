@@ -3,7 +3,7 @@
 //! The scheduler starts a migration on both nodes, and each node reports whether it ends up with the container.
 //!
 //! Limits: a node takes part in one migration at a time.
-//! Invariant: at most one of the two nodes ever runs the program again (see `source` and `destination`).
+//! Invariant: at most one of the two nodes ever runs the program again.
 //!
 //! Invariant: after a failure before `Commit`, the program resumes here; after `Commit`, it never does.
 //!
