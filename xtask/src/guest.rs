@@ -143,7 +143,7 @@ fn make_ram_disk(version: &str, modules: &[&str]) -> anyhow::Result<PathBuf> {
 
 /// Builds the small guest, if its sources have changed.
 pub fn build_program() -> anyhow::Result<PathBuf> {
-    let toolchain::Search::Found(toolchain) = toolchain::search() else {
+    let toolchain::SearchOutcome::Found(toolchain) = toolchain::search() else {
         bail!("no compiler for bare metal; run `cargo xtask doctor --install`");
     };
     let mut cargo = toolchain.cargo("build");

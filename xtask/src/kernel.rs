@@ -173,8 +173,8 @@ fn is_of_checkout(stamp: &str, root: &Path) -> bool {
 /// modification times, which are meaningless in a copy.
 fn run_cargo(build: Build, is_own: bool) -> anyhow::Result<()> {
     let toolchain = match toolchain::search() {
-        Search::Found(toolchain) => toolchain,
-        Search::LinkerMissing(_) | Search::CoreMissing => {
+        SearchOutcome::Found(toolchain) => toolchain,
+        SearchOutcome::LinkerMissing(_) | SearchOutcome::CoreMissing => {
             doctor::require(&[Purpose::Build])?;
             // The toolchain appeared between the two checks; the next build finds it.
             bail!(UserError(

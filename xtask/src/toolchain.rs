@@ -129,7 +129,7 @@ fn choose(
             without_linker.get_or_insert(origin);
             continue;
         }
-        return Search::Found(Toolchain {
+        return SearchOutcome::Found(Toolchain {
             origin,
             cargo: compiler.cargo.clone(),
             rustc: compiler.rustc.clone(),
@@ -137,7 +137,7 @@ fn choose(
             linker,
         });
     }
-    without_linker.map_or(Search::CoreMissing, Search::LinkerMissing)
+    without_linker.map_or(SearchOutcome::CoreMissing, SearchOutcome::LinkerMissing)
 }
 
 impl Compiler {

@@ -20,7 +20,11 @@ fn seconds(count: u64) -> Duration {
 fn a_linear_failure_of_each_kind_is_announced_and_a_steady_run_is_not() {
     for fault in GRADUAL {
         let mut tally = Tally::default();
-        for (run, form) in [(0, Form::Linear), (6, Form::Linear), (1, Form::Steady)] {
+        for (run, form) in [
+            (0, CurveShape::Linear),
+            (6, CurveShape::Linear),
+            (1, CurveShape::Steady),
+        ] {
             tally.add(
                 fault,
                 &rig::run(Plan {

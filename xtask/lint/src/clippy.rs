@@ -45,7 +45,7 @@ fn host(root: &Path) -> Command {
 
 /// The clippy command for the kernel's bare-metal build.
 fn bare_metal() -> anyhow::Result<Command> {
-    let Search::Found(toolchain) = toolchain::search() else {
+    let SearchOutcome::Found(toolchain) = toolchain::search() else {
         bail!(UserError(format!(
             "no toolchain can build for {}; `cargo xtask doctor --install` installs one",
             toolchain::TARGET

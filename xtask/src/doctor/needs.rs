@@ -134,11 +134,11 @@ pub static NEEDS: &[RequiredTool] = &[
         ],
         serves: "compiles the kernel",
         probe: || match toolchain::search() {
-            Search::Found(toolchain) => Some(toolchain.description()),
-            Search::LinkerMissing(_) | Search::CoreMissing => None,
+            SearchOutcome::Found(toolchain) => Some(toolchain.description()),
+            SearchOutcome::LinkerMissing(_) | SearchOutcome::CoreMissing => None,
         },
         remedy: |system| match toolchain::search() {
-            Search::LinkerMissing(_) => system.packages(&[system.lld()]),
+            SearchOutcome::LinkerMissing(_) => system.packages(&[system.lld()]),
             _ => system.bare_metal_toolchain(),
         },
     },
@@ -207,7 +207,7 @@ pub static NEEDS: &[RequiredTool] = &[
         serves: "checks the kernel as the machine runs it",
         probe: bare_metal_clippy,
         remedy: |system| match toolchain::search() {
-            Search::Found(toolchain) if toolchain.origin == CoreOrigin::DebianSource => {
+            SearchOutcome::Found(toolchain) if toolchain.origin == CoreOrigin::DebianSource => {
                 system.packages(&["rust-web-clippy"])
             }
             _ => system.component("clippy"),
@@ -354,7 +354,7 @@ pub fn cargo_component(subcommand: &str, before: &str) -> Option<String> {
 }
 
 pub fn bare_metal_clippy() -> Option<String> {
-    let Search::Found(toolchain) = toolchain::search() else {
+    let SearchOutcome::Found(toolchain) = toolchain::search() else {
         return None;
     };
     // `--version` also works after the build arguments.

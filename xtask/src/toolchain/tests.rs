@@ -26,7 +26,7 @@ const SOURCE: &str = "src/rust/library/core/Cargo.toml";
 
 fn found(search: SearchOutcome) -> Toolchain {
     match search {
-        Search::Found(toolchain) => toolchain,
+        SearchOutcome::Found(toolchain) => toolchain,
         other => panic!("expected a toolchain, not {other:?}"),
     }
 }
@@ -68,11 +68,11 @@ fn a_missing_linker_is_distinguished_from_a_missing_core() {
     let bare = compiler_with(&scratch, "bare", &[LINKER]);
     assert!(matches!(
         choose(None, Some(&source_only), &[]),
-        Search::LinkerMissing(CoreOrigin::DebianSource)
+        SearchOutcome::LinkerMissing(CoreOrigin::DebianSource)
     ));
     assert!(matches!(
         choose(Some(&bare), None, &[]),
-        Search::CoreMissing
+        SearchOutcome::CoreMissing
     ));
 }
 

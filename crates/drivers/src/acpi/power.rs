@@ -116,12 +116,12 @@ fn power_button(table: &Table) -> Option<PowerButton> {
 /// A generic address (5.2.3.2) in memory or I/O space.
 fn register_at(table: &Table, offset: usize) -> Option<Register> {
     let space = match table.u8_at(offset)? {
-        0 => Space::Memory,
-        1 => Space::Port,
+        0 => AddressSpace::Memory,
+        1 => AddressSpace::Port,
         _ => return None,
     };
     let address = table.u64_at(offset + 4)?;
-    let is_valid = address != 0 && (space == Space::Memory || address <= 0xffff);
+    let is_valid = address != 0 && (space == AddressSpace::Memory || address <= 0xffff);
     is_valid.then_some(Register { space, address })
 }
 

@@ -102,7 +102,7 @@ fn a_machine_is_read_from_its_tables() {
     assert!(acpi.line_of(9).is_level && !acpi.line_of(9).is_active_low);
     assert_eq!(acpi.line_of(4).line, 4);
     let register = Register {
-        space: Space::Port,
+        space: AddressSpace::Port,
         address: 0xcf9,
     };
     assert_eq!(

@@ -65,8 +65,8 @@ pub fn init(acpi: &Acpi) {
 
 fn target(register: Register) -> Option<Target> {
     match register.space {
-        Space::Port => u16::try_from(register.address).ok().map(Target::Port),
-        Space::Memory => match DeviceByte::map(register.address, "power registers") {
+        AddressSpace::Port => u16::try_from(register.address).ok().map(Target::Port),
+        AddressSpace::Memory => match DeviceByte::map(register.address, "power registers") {
             Ok(byte) => Some(Target::Memory(IrqLock::new(byte))),
             Err(error) => {
                 log(

@@ -415,17 +415,17 @@ impl Curve {
         let time = second.saturating_sub(QUIET_SECONDS) as f64;
         let (done, cycles) = ((time / self.span).min(1.0), time / self.period);
         let share = match self.form {
-            Form::Linear | Form::Stopping => done,
-            Form::Accelerating => ((3.0 * done).exp() - 1.0) / (3_f64.exp() - 1.0),
-            Form::Stairs => {
+            CurveShape::Linear | CurveShape::Stopping => done,
+            CurveShape::Accelerating => ((3.0 * done).exp() - 1.0) / (3_f64.exp() - 1.0),
+            CurveShape::Stairs => {
                 let stairs = (self.span / self.period).ceil();
                 let at = done * stairs;
                 (at.floor() + (2.0 * at.fract() - 1.0).max(0.0)) / stairs
             }
-            Form::Steady => 0.0,
-            Form::Bursts => f64::from(cycles.fract() > 0.8),
-            Form::Sawtooth => (cycles / 2.0).fract(),
-            Form::Saturating => 1.0 - (-4.0 * time / self.span).exp(),
+            CurveShape::Steady => 0.0,
+            CurveShape::Bursts => f64::from(cycles.fract() > 0.8),
+            CurveShape::Sawtooth => (cycles / 2.0).fract(),
+            CurveShape::Saturating => 1.0 - (-4.0 * time / self.span).exp(),
         };
         self.base + (self.top - self.base) * share
     }
