@@ -16,7 +16,7 @@
 //!
 //! const KEY_UP: u16 = 103;
 //! let mut console = TextConsole::new("screen", 80, 25, Keymap::Us);
-//! console.feed_key(&InputEvent { kind: event::KEY, code: KEY_UP, value: 1 });
+//! console.feed_key(&InputEvent { kind: event::EV_KEY, code: KEY_UP, value: 1 });
 //!
 //! let mut input = [0; 8];
 //! let count = console.read(&mut input);

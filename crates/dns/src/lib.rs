@@ -12,7 +12,7 @@
 //! let name = DomainName::parse("example.org").unwrap();
 //! let id = test.resolver.resolve(test.now, &name, DnsRecordType::A).unwrap();
 //! test.resolver.step(test.now, &test.servers, &mut test.wire, &mut test.streams);
-//! test.answer_next(rig::OK, &[rig::a("example.org", 60, 1)]);
+//! test.answer_next(rig::OK, &[rig::a_record("example.org", 60, 1)]);
 //!
 //! let answer = test.resolver.answer(id).unwrap().as_ref().unwrap();
 //! assert_eq!(answer.addresses[0], Ipv4Addr::new(192, 0, 2, 1));

@@ -21,7 +21,7 @@
 //!
 //! fn create(pool: &mut Volumes, mut run: impl FnMut(&mut Volumes)) -> Result<(), VolumeError> {
 //!     let name = VolumeName::truncated("db");
-//!     let id = pool.change(VolumeChange::Create { name, kind: VolumeKind::Block, bytes: 1 << 20 })?;
+//!     let id = pool.submit_change(VolumeChange::Create { name, kind: VolumeKind::Block, bytes: 1 << 20 })?;
 //!     loop {
 //!         match pool.poll_change(id) {
 //!             Some(result) => break result?,

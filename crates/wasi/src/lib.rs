@@ -25,7 +25,7 @@
 //! let arguments = WasiArguments::new([1, 0, 1, 0].into_iter()); // fd, iovs, iovs_len, nwritten
 //! let fd_write = IMPORTS.iter().find(|import| import.name == "fd_write").unwrap().function;
 //! fd_write(&mut context, &mut LinearMemory(&mut memory), &arguments).unwrap();
-//! assert_eq!(context.output.oldest(), b"hi\n");
+//! assert_eq!(context.output.front_slice(), b"hi\n");
 //! ```
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]

@@ -3,7 +3,7 @@
 //! Limits: `CAPABILITY_EVENTS_MAX`; the oldest are dropped.
 //! Equal checks with the same result within a second are merged, so a flood of them cannot
 //! push out other events. The fast check records no events; it only counts
-//! (`Grants::passes`).
+//! (`Grants::fast_pass_count`).
 
 use super::{Capability, CapabilitySet};
 use crate::limits::CAPABILITY_EVENTS_MAX;
