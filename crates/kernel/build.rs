@@ -37,7 +37,7 @@ fn pass_linker_script() {
     println!("cargo:rerun-if-changed=link.ld");
     println!("cargo:rustc-link-arg-bins=-T{folder}/link.ld");
     println!("cargo:rustc-link-arg-bins=--no-pie");
-    // Each crate has its own copies of generic functions. Folding them takes too long for the other profiles.
+    // Merge each crate's identical copies of generic functions. This is slow, so only release builds do it.
     if profile().as_deref() == Some("release") {
         println!("cargo:rustc-link-arg-bins=--icf=all");
     }

@@ -125,7 +125,6 @@ impl Drop for Prometheus {
     }
 }
 
-/// A receiver of webhooks.
 pub struct WebhookReceiver {
     pub port: u16,
     posted: Receiver<Value>,

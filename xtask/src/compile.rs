@@ -43,7 +43,6 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     Ok(Outcome::Success.into())
 }
 
-/// Compiles a program.
 pub fn program(module: &Path, output: &Path) -> anyhow::Result<Compiled> {
     compile(host_compiler()?, module, output, "native")
 }

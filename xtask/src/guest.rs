@@ -43,7 +43,7 @@ setsid cttyhack sh
 poweroff -f
 "#;
 
-/// A clone runs `/connect again`, because Linux reads the hardware address only when it loads the driver.
+/// Network setup script. A clone runs `/connect again` to reload the driver and so read its new MAC address.
 const CONNECT: &str = r#"#!/bin/busybox sh
 [ -z "$1" ] || { rmmod virtio_net; insmod /modules/virtio_net.ko; }
 ip link set eth0 up 2>/dev/null || exit
@@ -171,7 +171,7 @@ pub fn make_disk(
     File::create(image)?.set_len(bytes)?;
     let mut shape = Shape::new(Boot::Pvh)
         .cores(1)
-        // A standalone machine would bootstrap its own store on the disk.
+        // Boot as a cluster node, because a standalone machine would bootstrap its own store on the disk.
         .setting("node=1 cluster-key=only-for-formatting-0123456789abcdef0123 ip=10.0.2.15/24")
         .virtio(Device::user_network())
         .virtio(Device::disk(image));

@@ -108,7 +108,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
 
 /// Returns the kernel that `RAYOS_KERNEL` names, or else an up-to-date build of this checkout.
 ///
-/// Only the first call in a process rebuilds.
+/// Builds the kernel if needed and returns its path. Only the first call in a process rebuilds.
 pub fn ensure(build: Build) -> anyhow::Result<PathBuf> {
     static BUILT: Mutex<Vec<Build>> = Mutex::new(Vec::new());
     if let Some(path) = std::env::var_os(KERNEL_VARIABLE).map(PathBuf::from) {

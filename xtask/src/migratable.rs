@@ -73,7 +73,7 @@ pub fn prepare(module: &Path, output: &Path) -> anyhow::Result<()> {
     run(&text, &[], output)
 }
 
-/// Binaryen writes each global and each instruction at the start of a line.
+/// Exports the mutable globals. Relies on Binaryen starting a new line for each global and instruction.
 fn export_globals(text: &str) -> anyhow::Result<String> {
     let (mut result, mut numbers) = (String::new(), (0..).map(|it| format!("global.{it}")));
     for line in text.lines() {

@@ -63,7 +63,7 @@ fn embed_bytes(elf: &Path, file: &[u8]) -> anyhow::Result<Summary> {
     Ok(summary(&symbols, reserved))
 }
 
-/// Writes the header last, so that an interrupted write leaves the section marked as unfilled.
+/// Writes `blob` into the file, header last, so that an interrupted write leaves the section marked unfilled.
 fn write_in_place(elf: &Path, at: u64, blob: &[u8], capacity: usize) -> anyhow::Result<()> {
     let mut section = blob.to_vec();
     section.resize(capacity, 0);

@@ -83,7 +83,7 @@ pub fn search() -> SearchOutcome {
     )
 }
 
-/// Whether the active toolchain is one of rustup's, to which rustup could add the target.
+/// Whether rustup manages the active toolchain, and so could add the target to it.
 pub fn active_is_rustups() -> bool {
     process::find_program("rustup").is_some()
         && active_compiler().is_ok_and(|compiler| {
@@ -178,8 +178,8 @@ impl Toolchain {
 
     /// Like `cargo`, but for clippy. Returns `None` if clippy is not installed next to this toolchain's cargo.
     ///
-    /// Avoids `cargo clippy`, which searches the user's directory first and would find rustup's clippy for a different
-    /// compiler.
+    /// Returns a command for this toolchain's clippy. Avoids `cargo clippy`, which searches the user's directory first
+    /// and would find rustup's clippy for a different compiler.
     pub fn clippy(&self) -> Option<Command> {
         let beside = self.cargo.with_file_name("cargo-clippy");
         let program = if beside.is_absolute() {

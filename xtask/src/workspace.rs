@@ -25,7 +25,7 @@ pub fn root() -> PathBuf {
         std::env::current_exe().ok(),
     ];
     let mut starts = starts.into_iter().flatten();
-    // Without a checkout, errors name the files that are missing from the current directory.
+    // If no checkout is found, use the current directory. Later errors then name the missing files.
     starts
         .find_map(|start| root_above(&start))
         .unwrap_or_default()

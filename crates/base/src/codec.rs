@@ -88,7 +88,7 @@ impl<'a, E: ReadError, const ORDER: bool> ByteReader<'a, E, ORDER> {
 pub type WireReader<'a> = ByteReader<'a, DecodeError, LITTLE_ENDIAN>;
 
 impl<'a> WireReader<'a> {
-    /// Every message and every record starts with the version of its format.
+    /// Creates a reader and checks the version byte that starts every message and record.
     pub fn new(bytes: &'a [u8], version: u8) -> Result<Self, DecodeError> {
         let mut reader = Self::over(bytes);
         match reader.u8()? {
@@ -98,7 +98,7 @@ impl<'a> WireReader<'a> {
         }
     }
 
-    /// A term or an index.
+    /// Reads a Raft term or log index.
     pub fn number(&mut self) -> Result<u64, DecodeError> {
         let number = self.u64()?;
         match number < NUMBER_MAX {
@@ -136,7 +136,7 @@ impl<'a> WireReader<'a> {
 pub struct WireWriter<'a>(&'a mut Vec<u8>);
 
 impl<'a> WireWriter<'a> {
-    /// Overwrites `bytes`, reusing its allocation.
+    /// Creates a writer that overwrites `bytes`, reusing its allocation.
     pub fn new(bytes: &'a mut Vec<u8>, version: u8) -> Self {
         bytes.clear();
         bytes.push(version);

@@ -24,7 +24,7 @@ pub struct CrashGuard {
 }
 
 impl CrashGuard {
-    /// Simulations inject crashes through `failpoint`, which sees the input of all guarded work.
+    /// Creates a guard. `failpoint` receives the input of all guarded work, so that simulations can inject crashes.
     pub const fn new(failpoint: Option<fn(&[u8])>) -> Self {
         Self {
             running: AtomicU64::new(IDLE),

@@ -31,10 +31,10 @@ pub trait Display {
     /// Clears the display. If `is_lent`, a virtual machine gets the display and keyboards; otherwise the shell does.
     fn lend(&mut self, is_lent: bool);
 
-    /// Draws part of a scan line while the display is lent. A pixel is blue, green, red and an unused byte.
+    /// Draws part of a scan line while a VM has the display. A pixel is blue, green, red and an unused byte.
     fn show_pixels(&mut self, x: usize, y: usize, pixels: &[u8]);
 
-    /// The next key that bypasses the shell: `SWITCH_KEY`, or any key while the display is lent.
+    /// Takes the next key that bypasses the shell: `SWITCH_KEY`, or any key while a VM has the display.
     fn take_key(&mut self) -> Option<InputEvent>;
 
     fn view(&self) -> DisplayView;

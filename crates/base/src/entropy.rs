@@ -2,7 +2,7 @@
 //!
 //! Invariant: a `SystemRng` exists only after a source has delivered a full seed, so drawing from it cannot fail.
 //!
-//! Every request replaces the key, so the state does not reveal earlier output
+//! The generator is ChaCha20. Every request replaces its key, so the state does not reveal earlier output
 //! (<https://blog.cr.yp.to/20170723-random.html>).
 
 use crate::digest::sha256;
@@ -24,7 +24,7 @@ pub struct EntropyView {
     pub ready_bytes: usize,
     pub received_bytes: u64,
     pub given_bytes: u64,
-    /// Requests that found too few bytes ready.
+    /// The number of requests refused because too few bytes were ready.
     pub refused: u64,
 }
 

@@ -69,9 +69,9 @@ pub enum SuspectAction {
     ClosedPort(u32),
     DeniedCommand(u32),
     DeniedConnection(u32),
-    /// The number of denied calls, such as those with a path outside the program's directories.
+    /// This many calls were denied, for example for a path outside the program's directories.
     ForbiddenCalls(u16),
-    /// The number of calls with a buffer outside the program's memory.
+    /// This many calls passed a buffer outside the program's memory.
     BadBuffers(u16),
     MemoryTrap,
     MiningProtocol,

@@ -12,12 +12,12 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// A valid command failed.
+    /// Creates the error for a valid command that failed.
     pub fn new(text: fmt::Arguments<'_>) -> Self {
         Self::of(Verdict::Failed, text)
     }
 
-    /// The arguments are invalid.
+    /// Creates the error for invalid arguments.
     pub fn malformed(text: fmt::Arguments<'_>) -> Self {
         Self::of(Verdict::Malformed, text)
     }

@@ -12,7 +12,7 @@ pub type SinkError = Text<160>;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FileId(pub u64);
 
-/// Files that are being written.
+/// A destination for data that is streamed into files.
 pub trait FileSink {
     /// The number of bytes that `write` currently accepts. Space is freed as data reaches the disk.
     fn write_space(&mut self, of: FileId) -> usize;

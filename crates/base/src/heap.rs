@@ -1,7 +1,7 @@
 //! Allocations that may fail.
 //!
-//! `Vec::try_reserve` succeeds down to the heap's last byte, and the next ordinary allocation then stops the kernel.
-//! Buffers whose size a client or a workload chooses use [`TryGrow`], which fails earlier.
+//! `Vec::try_reserve` can use up the whole heap, after which the next ordinary allocation stops the kernel. If a client
+//! or a workload chooses the size of a buffer, use [`TryGrow`], which fails earlier.
 
 use alloc::vec::Vec;
 use spin::Once;

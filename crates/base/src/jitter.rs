@@ -5,7 +5,7 @@ use crate::entropy::Seed;
 use alloc::vec;
 use core::hint::black_box;
 
-/// Each sample is credited with 1/8 bit of entropy.
+/// The number of timing samples per seed. Each is credited with 1/8 bit of entropy.
 const SAMPLES: usize = 2048;
 /// The size of the memory that the timed loop accesses. It is larger than a level 1 cache.
 const MEMORY_BYTES: usize = 64 << 10;

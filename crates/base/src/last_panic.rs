@@ -1,7 +1,7 @@
 //! The crash record that a panicking kernel leaves in RAM for the next boot.
 //!
-//! The record is untrusted: firmware may have used the memory, or power may have been lost.
-//! Invariant: sealed data stays readable while more is appended.
+//! The record is untrusted: firmware may have used the memory, or power may have been lost. Invariant: data covered by
+//! the checksum stays readable while more is appended.
 
 use crate::crc32::crc32;
 use crate::fixed::Text;

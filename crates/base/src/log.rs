@@ -333,7 +333,7 @@ impl LogRateLimiter {
             let is_old = |site: &&mut LogSite| site.suppressed == 0 && site.is_expired(now);
             match self.sites.iter_mut().find(is_old) {
                 Some(old) => *old = new,
-                // If the table is full, no single site is flooding; leave this one untracked.
+                // If the table is full, the records come from many different sites, so leave this one untracked.
                 None => {
                     let _ = self.sites.push(new);
                 }

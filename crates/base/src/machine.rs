@@ -1,4 +1,4 @@
-//! Plain data about the machine, and actions on it, for all layers.
+//! Descriptions of the machine and of actions on it, shared by all layers.
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PowerAction {

@@ -41,8 +41,8 @@ pub trait NetworkPort {
         NETWORK_RECEIVE_FRAMES_MAX
     }
 
-    /// Sets how many of this NIC's receive buffers are queued elsewhere, so that the NIC does not refill its receive
-    /// queue with transmit buffers in their place.
+    /// Tells the NIC how many of its receive buffers are queued elsewhere, so that it does not replace them with
+    /// transmit buffers.
     fn set_lent(&mut self, _frames: usize) {}
 
     /// Turns polling on or off. A polled NIC raises no interrupts and keeps the loop awake.
@@ -53,8 +53,8 @@ pub trait NetworkPort {
         false
     }
 
-    /// Sends headers and a tail that `can_gather` has accepted, or rejects them. A fragment of the tail must not change
-    /// until `take_gathered` has returned its address.
+    /// Sends `headers` followed by a tail that `can_gather` has accepted, or returns `headers` on failure. Each
+    /// fragment of the tail must stay unchanged until `take_gathered` returns its address.
     fn transmit_gathered(&mut self, headers: Frame, _tail: &[&[u8]]) -> Result<(), Frame> {
         Err(headers)
     }
@@ -132,7 +132,7 @@ pub enum ChecksumStatus {
 }
 
 impl Frame {
-    /// `window` is clamped to the buffer.
+    /// Creates a frame from the bytes in `window`, which is clamped to the buffer.
     #[inline]
     pub fn new(buffer: Buffer, window: Range<usize>) -> Self {
         let end = window.end.min(buffer.capacity());
@@ -240,7 +240,7 @@ impl Offload {
         }
     }
 
-    /// The offsets at which the partial checksum starts and is stored.
+    /// Returns the offset at which summing starts and the offset at which the checksum is stored.
     #[inline]
     pub const fn partial_checksum(self) -> Option<(usize, usize)> {
         match self {

@@ -21,7 +21,6 @@ pub struct Cancelled;
 
 struct Slot<T>(RefCell<(Option<T>, Option<Waker>)>);
 
-/// Creates a channel.
 pub fn channel<T>() -> (Sender<T>, Receiver<T>) {
     let slot = Rc::new(Slot(RefCell::new((None, None))));
     (Sender(slot.clone()), Receiver(slot))

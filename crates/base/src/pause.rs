@@ -13,10 +13,10 @@ use core::cell::Cell;
 /// The longest delay of the loop that is not a pause. It is less than half of Raft's heartbeat interval.
 const GAP_MAX: Duration = Duration::from_millis(20);
 
-/// Finds the gaps in a series of clock readings.
+/// Detects pauses as gaps between consecutive clock readings.
 pub struct PauseDetector {
     last: Cell<Instant>,
-    /// When the next reading is expected at the latest.
+    /// The latest time at which the next clock reading is expected.
     due: Cell<Instant>,
     total: Cell<Duration>,
 }
@@ -25,7 +25,7 @@ pub struct PauseDetector {
 #[derive(Default)]
 pub struct PauseCursor(Duration);
 
-/// Time that is not to be charged to timeouts.
+/// A period in which the loop did not run. It does not count towards timeouts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Pause {
     pub length: Duration,

@@ -11,7 +11,7 @@ use std::ops::Range;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
-/// `cargo xtask test --long` divides its time among the tests whose names end like this.
+/// The name suffix of the tests among which `cargo xtask test --long` divides its time.
 const TEST_SUFFIX: &str = "_for_any_seed";
 const SEARCH_SECONDS_DEFAULT: u64 = 60;
 

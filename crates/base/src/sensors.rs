@@ -9,7 +9,7 @@ pub struct Sensors {
     pub thermal_margin: Option<u8>,
 }
 
-/// The corrected errors that `IA32_MCi_STATUS` holds (Intel SDM 3B, 17.3.2.2).
+/// Decodes the number of corrected errors from `IA32_MCi_STATUS` (Intel SDM 3B, 17.3.2.2).
 pub const fn corrected_errors(status: u64, has_counter: bool) -> u64 {
     let (is_valid, has_overflowed) = (status >> 63 != 0, status >> 62 & 1 != 0);
     let (is_uncorrected, counted) = (status >> 61 & 1 != 0, status >> 38 & 0x7fff);
@@ -20,7 +20,7 @@ pub const fn corrected_errors(status: u64, has_counter: bool) -> u64 {
     }
 }
 
-/// The margin that `IA32_THERM_STATUS` holds (Intel SDM 3B, 16.8.5.2).
+/// Decodes the degrees left before throttling from `IA32_THERM_STATUS` (Intel SDM 3B, 16.8.5.2).
 pub fn thermal_margin(status: u64) -> Option<u8> {
     let (is_valid, is_throttling) = (status >> 31 & 1 != 0, status & 1 != 0);
     is_valid.then_some(if is_throttling {

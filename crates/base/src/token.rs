@@ -21,7 +21,7 @@ const SECRET_KEYS: [&str; 6] = [
     "disk-key",
     "ntp-key",
 ];
-/// Hash iterations that slow down brute-forcing a token from its published fingerprint.
+/// The number of hash iterations in a fingerprint. They slow down guessing a token from its fingerprint.
 const FINGERPRINT_ROUNDS: usize = 4096;
 
 /// The API token, which authorises requests that change state.
@@ -51,7 +51,7 @@ impl Secret {
         Ok(Self::padded(text.as_bytes()))
     }
 
-    /// The length, which does not reveal the contents.
+    /// The length of the secret in bytes.
     pub const fn byte_count(&self) -> usize {
         self.length
     }

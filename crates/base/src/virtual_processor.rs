@@ -28,7 +28,7 @@ pub trait VirtualProcessor: Send {
     /// Serialises the registers that are not in `VcpuState`.
     fn save(&self) -> Vec<u8>;
 
-    /// Restores the output of `save`. No input can harm the host.
+    /// Restores the registers from the output of `save`. Invalid input cannot harm the host.
     fn restore(&mut self, saved: &[u8]) -> Option<()>;
 
     /// Runs the guest until a VM exit, or until `until` at the latest.
@@ -52,7 +52,7 @@ pub struct Doorbell {
     /// The number of the core that runs the guest plus one, or 0 if the guest is not running.
     core: AtomicUsize,
     is_rung: AtomicBool,
-    /// The core may have cached translations that are no longer valid.
+    /// Whether the core may have cached address translations that are no longer valid.
     is_stale: AtomicBool,
     interrupt: fn(core: usize),
 }

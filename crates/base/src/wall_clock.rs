@@ -10,7 +10,7 @@ use core::net::IpAddr;
 
 /// Clock errors above this threshold are corrected at once rather than slewed (RFC 5905, 12).
 const STEP_THRESHOLD: Duration = Duration::from_millis(128);
-/// The slew rate is one nanosecond in this many: 500 ppm.
+/// Slewing corrects the clock by 1 ns every 2,000 ns (500 ppm).
 const SLEW_DIVISOR: i64 = 2_000;
 
 /// Where the time comes from.

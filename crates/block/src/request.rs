@@ -48,7 +48,7 @@ impl IoRequest {
     }
 }
 
-/// The owner of a request, and a number that the owner chooses.
+/// Identifies a request by the component that submitted it and a number chosen by that component.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct IoTag {
     pub owner: IoOwner,
@@ -128,8 +128,8 @@ impl IoError {
     }
 }
 
-/// 0 is for urgent kernel requests, 1 to 8 are real time, 9 to 16 are best effort, and 17 is served when the disk is
-/// otherwise idle.
+/// The priority of a request: 0 is for urgent kernel requests, 1 to 8 are real time, 9 to 16 are best effort, and 17 is
+/// served only when the disk is otherwise idle.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct IoPriority(u8);
 

@@ -55,7 +55,7 @@ pub(crate) struct Inform {
 }
 
 impl DhcpClient {
-    /// `seed` should be unpredictable, as transaction ids are derived from it.
+    /// Creates a client. `seed` should be unpredictable, as transaction ids are derived from it.
     pub fn new(identity: DhcpIdentity, seed: u64) -> Self {
         Self {
             link_local: LinkLocal::new(identity.hardware_address),
@@ -712,7 +712,7 @@ impl DhcpMessageCounts {
 pub struct DhcpClientView<'a> {
     pub identity: &'a DhcpIdentity,
     pub state: &'static str,
-    /// The reason for the error state.
+    /// Why the client is in the error state, if it is.
     pub error: Option<&'static str>,
     /// The lease whose address is in use.
     pub lease: Option<&'a Lease>,

@@ -75,8 +75,7 @@ pub struct DhcpIdentity {
 }
 
 impl DhcpIdentity {
-    /// `machine` is the hardware address that identifies the whole machine (DUID); `interface` is the interface number
-    /// (IAID).
+    /// Creates an identity from the MAC address that identifies the machine (DUID) and the interface number (IAID).
     pub fn new(
         hardware_address: [u8; 6],
         machine: [u8; 6],

@@ -13,7 +13,7 @@ pub(crate) const REQUESTS_MAX: u32 = 4;
 /// How often the previous address is requested before discovery starts. This takes 4 + 8 s.
 pub(crate) const REBOOT_REQUESTS_MAX: u32 = 2;
 pub(crate) const INFORMS_MAX: u32 = 4;
-/// Unanswered DISCOVERs before the client uses a fallback address: 4 + 8 + 16 s.
+/// The client falls back to another address after this many unanswered DISCOVERs (4 + 8 + 16 s).
 pub(crate) const FALL_BACK_DISCOVERS: u32 = 3;
 
 /// Minimum interval between requests to extend a lease (RFC 2131 4.4.5).

@@ -331,7 +331,7 @@ fn check(field: &[u8]) -> Result<(), DhcpError> {
     Ok(())
 }
 
-/// The values of one option in a field that was checked.
+/// Returns each value of option `code` in `field`, whose lengths must already be validated.
 fn values(field: &[u8], code: u8) -> impl Iterator<Item = &[u8]> {
     let mut reader = Reader::over(field);
     core::iter::from_fn(move || next_option(&mut reader).ok()?)
@@ -427,7 +427,7 @@ impl Writer<'_> {
         self.bytes(value)
     }
 
-    /// Omits the option if `value` is empty.
+    /// Writes a text option, unless `value` is empty.
     fn text(&mut self, code: u8, value: &[u8]) -> Result<(), Full> {
         match value {
             [] => Ok(()),

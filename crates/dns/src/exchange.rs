@@ -19,7 +19,7 @@ const STREAM_TIMEOUT: Duration = Duration::from_secs(4);
 /// Number of rounds over all servers, and the minimum number of attempts.
 const ROUNDS: usize = 2;
 const TRIES_MIN: usize = 3;
-/// Maximum datagrams examined per step, in case of forged replies.
+/// Maximum number of datagrams examined per step, which bounds the work that forged replies can cause.
 const REPLIES_PER_STEP: usize = 16;
 /// Messages over TCP have a length prefix (RFC 7766, 8).
 const LENGTH_BYTES: usize = 2;

@@ -292,7 +292,7 @@ struct Record<'a> {
     class: u16,
     ttl_secs: u32,
     data: &'a [u8],
-    /// Covers the message from `data` on, for reading names.
+    /// A reader from the start of `data` to the end of the message, used to read compressed names.
     data_reader: Reader<'a>,
 }
 

@@ -55,7 +55,7 @@ pub struct Resolver {
 }
 
 impl Resolver {
-    /// `seed` must be unpredictable. Allocates all memory up front.
+    /// Creates a resolver, allocating all memory up front. `seed` must be unpredictable.
     pub fn new(seed: u64) -> Self {
         let mut lookups = Vec::with_capacity(DNS_LOOKUPS_MAX);
         lookups.resize_with(DNS_LOOKUPS_MAX, Lookup::free);
@@ -334,8 +334,8 @@ impl HostLookup {
         Ok(Self { kind, id })
     }
 
-    /// Returns `None` while pending. Finished lookups are passed to `released`; a caller that stops waiting must
-    /// release `id` itself.
+    /// Returns the host's address, or `None` while pending. Finished lookups are passed to `released`; a caller that
+    /// stops waiting must release `id` itself.
     pub fn step(
         &mut self,
         now: Instant,

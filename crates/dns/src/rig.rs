@@ -125,7 +125,7 @@ impl Rig {
     }
 }
 
-/// Owner, type, TTL in seconds and data.
+/// A resource record: name, type, TTL in seconds and data.
 pub type Record<'a> = (&'a str, u16, u32, Vec<u8>);
 
 pub const OK: u16 = 0x8180;

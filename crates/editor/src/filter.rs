@@ -305,7 +305,7 @@ fn cell_contains(text: &str, block: &BlockView<'_>, row: usize, column: usize) -
     }
 }
 
-/// Compares a cell with a typed value; `None` if they are not comparable.
+/// Compares a cell with a value that the user typed; `None` if they are not comparable.
 fn compare(cell: Value<'_>, unit: Unit, typed: &str) -> Option<Ordering> {
     match cell {
         Value::Unknown => (typed == "unknown").then_some(Ordering::Equal),
@@ -367,7 +367,7 @@ fn has_column(column: &str, report: &mut Report) -> bool {
     false
 }
 
-/// A column of numbers is compared with numbers only.
+/// Whether the column can be compared with `typed`. A numeric column requires a number or `unknown`.
 fn is_comparable(block: &BlockView<'_>, position: usize, typed: &str) -> bool {
     let mut cells = (0..block.row_count()).map(|row| block.value(row, position));
     let is_numbers = cells.all(|cell| cell.is_number() || matches!(cell, Value::Unknown));

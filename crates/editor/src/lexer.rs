@@ -17,7 +17,7 @@ pub(crate) enum Token {
         /// Range in the original line.
         raw: Range<usize>,
     },
-    /// The word `--json` without quotes, which belongs to no command.
+    /// An unquoted `--json`, which selects the output format and is not passed to the command.
     JsonFlag {
         raw: Range<usize>,
     },

@@ -135,7 +135,7 @@ pub struct NewChain {
     /// The first cluster, or 0 while the chain is empty.
     pub first: u32,
     pub(crate) last: u32,
-    /// Bytes of the last cluster that are in use.
+    /// The number of bytes in use in the last cluster.
     last_used: u32,
     pub size: u32,
 }

@@ -197,7 +197,7 @@ pub struct VacantSlots {
     pub at: Option<SlotLocation>,
     /// Slots from here to the end of their sector are skipped.
     pub skipped: Option<SlotLocation>,
-    /// Whether the slots are past the last entry, so that later slots must stay hidden.
+    /// Whether the slots are past the last entry, so that a new end marker must be written after them.
     pub is_last: bool,
     /// The directory's next sector, if there is one and `is_last` is set.
     pub next: Option<u64>,

@@ -50,7 +50,7 @@ impl FatTimestamp {
         }
     }
 
-    /// Returns `None` for an invalid date.
+    /// Converts the timestamp to wall time. Returns `None` for an invalid date.
     pub fn time(self) -> Option<WallTime> {
         WallTime::from_calendar(&CalendarTime {
             year: 1980 + (self.date >> 9),

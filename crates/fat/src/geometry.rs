@@ -8,7 +8,7 @@ const FAT12_CLUSTERS_MAX: u64 = 4084;
 const FAT16_CLUSTERS_MAX: u64 = 65_524;
 const FAT32_CLUSTERS_MAX: u64 = 0x0fff_fff5;
 const ENTRY_BYTES: u64 = 32;
-/// Copies of the table; two are usual.
+/// The most copies of the FAT that a volume may have. Most volumes have two.
 const TABLES_MAX: u8 = 4;
 
 named_enum! {

@@ -8,13 +8,13 @@ use rayos_base::fixed::Vec;
 
 /// Maximum name length in UTF-16 code units.
 pub(crate) const NAME_UNITS_MAX: usize = 255;
-/// Code units per slot, and the long name slots that fit in one sector with the short entry.
+/// The number of UTF-16 code units in one long name slot.
 pub(crate) const PART_UNITS: usize = 13;
 const PARTS_WRITTEN_MAX: usize = 15;
 /// Maximum length of a new name. All its slots must be in one sector, which is written atomically.
 const WRITTEN_UNITS_MAX: usize = PART_UNITS * PARTS_WRITTEN_MAX;
 
-/// Parts of the longest name.
+/// The number of slots that the longest name needs.
 pub(crate) const PARTS_MAX: usize = 20;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -22,7 +22,7 @@ pub struct LongName {
     units: Vec<u16, NAME_UNITS_MAX>,
 }
 
-/// The reason why a name cannot be created. Other systems may have created such names.
+/// Why a name is not allowed for a new entry. Entries created by other systems may still have such names.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FileNameError {
     #[error("{0:?} is not allowed in file names")]

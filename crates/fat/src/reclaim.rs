@@ -24,7 +24,7 @@ use rayos_base::fixed::Vec;
 const DEPTH_MAX: usize = 256;
 /// Clusters or entries scanned per step.
 const SCANS_PER_STEP: u32 = 512;
-/// Sectors of the table that one step changes.
+/// The most FAT sectors that one step changes.
 const SECTORS_PER_STEP: usize = 8;
 
 /// The result of a completed reclaim.
@@ -32,7 +32,7 @@ const SECTORS_PER_STEP: usize = 8;
 pub struct ReclaimedClusters {
     /// Clusters freed.
     pub clusters: u32,
-    /// Clusters that can be used now.
+    /// The number of clusters that are now free.
     pub free: u32,
 }
 

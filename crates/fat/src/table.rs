@@ -205,9 +205,9 @@ impl FreeClusterCounter {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ClusterSearch {
     next: u32,
-    /// Clusters scanned since the last free one.
+    /// The number of clusters scanned since a free one was last found.
     scanned: u32,
-    /// Clusters that this transaction may still scan.
+    /// The number of clusters that this transaction may still scan.
     left: u32,
 }
 

@@ -44,7 +44,7 @@ impl Firewall {
         Some(by_default(VerdictReason::Flow))
     }
 
-    /// The origin and grant for an outbound segment of an untracked TCP connection.
+    /// For an outbound segment of an untracked TCP connection, returns who opened it and why it is allowed.
     pub(crate) fn grant_reply(
         &self,
         facts: &PacketFacts,
@@ -74,7 +74,7 @@ impl Firewall {
         Some(by_default(VerdictReason::Flow))
     }
 
-    /// The origin and grant of an existing TCP connection; `None` if it is denied.
+    /// Returns which side opened an existing TCP connection and why it is allowed, or `None` if it is denied.
     fn grant_connection(&self, key: &FlowKey) -> Option<(Direction, Grant)> {
         // Services listen below the ephemeral port range.
         let is_outbound =
@@ -87,7 +87,7 @@ impl Firewall {
         Some((origin, self.grant(key, origin, true)?))
     }
 
-    /// The grant for a flow under the current rules; `None` if it is denied.
+    /// Returns why the current rules allow a flow, or `None` if they deny it.
     ///
     /// Closing a listener does not affect its connections, so a flow that the default policy once allowed stays
     /// allowed.
@@ -385,7 +385,7 @@ impl Flow {
         }
     }
 
-    /// The party that the flow is charged to.
+    /// The remote address or local tenant that started the flow and is charged for it.
     pub(crate) const fn owner(&self) -> FlowOwner {
         match self.origin {
             Direction::In => FlowOwner::Remote(self.key.remote.address),

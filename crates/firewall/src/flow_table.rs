@@ -7,14 +7,13 @@
 //! flows started by one tenant. Invariant: each state has a queue of its flows, ordered by last packet, so the head of
 //! each queue expires first.
 //!
-//! All operations except walking a bucket take constant time.
+//! All hash table operations except walking a bucket take constant time.
 //!
 //! A flow is charged to its initiator, which is a remote address or a local tenant. Eviction starts with the remote
 //! address that has the most flows. Outbound flows are protected, because remote hosts cannot create more of them.
 //!
-//! Limits: one owner per flow. Every call takes constant time.
-//! Invariant: the rank of a remote address equals its number of flows, and each owner's flows are ordered by last
-//! packet.
+//! Each flow has one owner: the remote address or tenant that started it. Every call takes constant time. Invariants: a
+//! remote address's rank equals its number of flows, and each owner's flows are ordered by their last packet.
 
 use crate::conntrack::{Flow, FlowKey, FlowState, Grant};
 use crate::limits::{FLOWS_MAX, FLOWS_TENANT_MAX};

@@ -61,7 +61,7 @@ impl ThreatGuard {
         false
     }
 
-    /// UDP is never blocked here: node discovery needs it, and its services check keys.
+    /// Whether to refuse a new TCP connection. UDP is exempt: discovery needs it, and UDP services check keys.
     fn is_barred(&mut self, now: Instant, facts: &PacketFacts) -> bool {
         if facts.direction == Direction::Out || !is_initial_syn(facts) || facts.source.is_loopback()
         {

@@ -348,7 +348,7 @@ impl Firewall {
         &self.counts
     }
 
-    /// Rule lookups by path, for packets without a flow.
+    /// How many times each lookup path was used to find the rule for a packet without a flow.
     pub const fn lookup_counts(&self) -> RuleLookupCounts {
         self.rules.paths()
     }

@@ -97,8 +97,8 @@ impl DefaultPolicy {
         }
     }
 
-    /// Loopback packets and those essential to IP are subject only to rules that target them. For such a packet,
-    /// returns the filter that selects those rules.
+    /// Returns a filter that selects the rules that apply to a loopback packet or one essential to IP. Such packets are
+    /// subject only to rules that target them explicitly. Returns `None` for other packets.
     ///
     /// This lets `deny in any` block outside traffic without breaking neighbour discovery or DHCP.
     pub(crate) fn exemption(&self, facts: &PacketFacts) -> Option<fn(&Rule) -> bool> {

@@ -106,7 +106,7 @@ impl EndpointMatch {
 }
 
 impl Prefix {
-    /// `None` if `length` is too large or the address has host bits set.
+    /// Creates a prefix. Returns `None` if `length` is too large or the address has host bits set.
     pub(crate) fn new(address: IpAddr, length: u8) -> Option<Self> {
         let prefix = Self::containing(address, length)?;
         (prefix.address == address).then_some(prefix)

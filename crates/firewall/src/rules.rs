@@ -5,9 +5,9 @@
 //!
 //! Invariant: a host is on the deny list only if no earlier rule matches a packet from it.
 //!
-//! For each field, a table maps a value to the 256-bit set of rules that may match it. The sets for a packet's values
-//! are intersected, and the remaining rules are tried in order. Ranges use binary search, so the time is logarithmic in
-//! the number of rules.
+//! The search has a table for each field, which maps a value to the 256-bit set of rules that may match it. The sets
+//! for a packet's values are intersected, and the remaining rules are tried in order. Ranges use binary search, so the
+//! time is logarithmic in the number of rules.
 //!
 //! Invariant: a set holds at least the rules that match the value; it may hold more.
 
@@ -23,9 +23,9 @@ use rayos_socket::packet::Direction;
 
 /// The number of rules per `RuleIndex`. An index grows quadratically, so a long list is split into blocks.
 pub(crate) const BLOCK_RULES: usize = 256;
-/// Interfaces are distinguished by the low bits of their index.
+/// The number of rule sets for interfaces. The low bits of an interface's index select its set.
 const INTERFACES: usize = 16;
-/// Tenants are distinguished by the low bits of their index.
+/// The number of rule sets for tenants. The low bits of a tenant's index select its set.
 const TENANTS: usize = 8;
 const PROTOCOLS: usize = 256;
 
@@ -70,7 +70,7 @@ impl Hits {
 /// Number of rule lookups by path.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct RuleLookupCounts {
-    /// There were no rules.
+    /// Lookups made while there were no rules.
     pub no_rules: u64,
     pub deny_list: u64,
     pub table: u64,
@@ -268,7 +268,7 @@ pub(crate) struct RuleIndex {
     directions: [RuleSet; 2],
     tenants: [RuleSet; TENANTS],
     interfaces: [RuleSet; INTERFACES],
-    /// Indexed by protocol number.
+    /// The rules that may match each protocol, indexed by protocol number.
     protocols: Vec<RuleSet>,
     sources: Ranges<u128>,
     destinations: Ranges<u128>,

@@ -4,7 +4,7 @@ use core::net::IpAddr;
 use rayos_base::tenant::Tenant;
 use rayos_socket::packet::{Direction, PacketFacts};
 
-/// Two packets with the same tuple are decided by the same rule.
+/// The packet fields that rules match on. Packets with equal tuples are decided by the same rule.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Tuple {
     pub direction: Direction,
@@ -32,7 +32,7 @@ impl Tuple {
     }
 }
 
-/// An address as 128 bits; the family is checked elsewhere.
+/// Converts an address to a 128-bit number. The address family must be compared separately.
 pub(crate) const fn bits(address: IpAddr) -> u128 {
     match address {
         IpAddr::V4(address) => address.to_bits() as u128,

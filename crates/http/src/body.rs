@@ -8,7 +8,7 @@ use crate::limits::HTTP_HEADER_BYTES_MAX;
 use rayos_socket::stream::{StreamId, Streams};
 use serde::{Deserialize, Serialize};
 
-/// Bytes forwarded before yielding to other sessions.
+/// The number of bytes to forward before yielding to other sessions.
 const STEP_BYTES: usize = 256 * 1024;
 const BUFFER_BYTES: usize = 4096;
 

@@ -435,7 +435,7 @@ pub struct HttpRequest<'a> {
     pub cause: Option<TraceContext>,
 }
 
-/// A `%` without two hex digits is left unchanged.
+/// Percent-decodes `path`. A `%` that is not followed by two hex digits is left unchanged.
 pub fn unescape(path: &str) -> Vec<u8> {
     let (mut rest, mut bytes) = (path.as_bytes(), Vec::new());
     while let [first, more @ ..] = rest {

@@ -86,7 +86,7 @@ impl MessageHead<'_, '_> {
     }
 }
 
-/// Returns `None` if no header announces a body (6.3).
+/// Returns how the body is delimited, or `None` if no header announces a body (6.3).
 pub(crate) fn framing(
     headers: &[Header<'_>],
     is_version_1_1: bool,

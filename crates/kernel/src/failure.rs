@@ -43,7 +43,7 @@ pub fn set_panic_action(end: OnPanic) {
 
 /// Where the failure occurred: the first frame, and the registers if they are known.
 struct FaultContext<'a> {
-    /// The failing address, if it is not part of the frames.
+    /// The address of the faulting instruction, if the stack frames do not include it.
     at: Option<u64>,
     frame: u64,
     registers: Option<&'a TrapFrame>,
@@ -68,7 +68,7 @@ pub fn on_panic(info: &PanicInfo<'_>) -> ! {
     }
 }
 
-/// An exception that no self-test expected.
+/// Reports a CPU exception that no self-test expected.
 pub fn on_exception(frame: &TrapFrame) -> ! {
     let fault = FaultContext {
         at: Some(frame.rip),

@@ -31,7 +31,7 @@ pub struct Kernel {
     cx: ContextOwner,
     sessions: Vec<(ShellSession, Attachment)>,
     remotes: Vec<RemoteSession>,
-    /// Whether a power-off or reboot was performed and the call returned.
+    /// Whether the machine has powered off or rebooted. On real hardware, that call never returns.
     is_stopped: bool,
 }
 
@@ -132,7 +132,7 @@ impl Kernel {
             .unwrap_or_else(|| wrong_machine::<M>())
     }
 
-    /// Runs one tick and returns when the next one is due in the absence of input. Also call this when a console
+    /// Runs one tick. Returns the time at which the next tick is due if no input arrives. Also call this when a console
     /// receives input or has space for output again.
     pub fn tick(&mut self) -> Option<Instant> {
         if self.is_stopped {

@@ -92,7 +92,7 @@ mod tests {
             .collect();
         for (index, entry) in REGISTRY.iter().enumerate() {
             let name = names[index];
-            // A lookup names the type, or infers it from a parameter.
+            // A subsystem lookup names the type either in a turbofish or in a parameter's type annotation.
             let found: BTreeSet<_> = ["::<", ": &", ": &mut "]
                 .into_iter()
                 .flat_map(|prefix| words_after(&sources[index], prefix))

@@ -249,7 +249,7 @@ type Editor = dyn Fn(&mut CatalogEdit<'_>) -> ObjectStoreResult<()>;
 
 type Lookup = Box<dyn FnOnce(&Catalog)>;
 
-/// Queues the reads and changes of the catalog, which belongs to the engine's caller.
+/// Queues catalog reads and changes for the engine's caller, which owns the catalog.
 #[derive(Default)]
 pub struct CatalogClient {
     /// Changes for the caller to submit to the replicated store.

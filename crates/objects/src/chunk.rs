@@ -16,7 +16,7 @@ pub const CHUNK_BYTES: usize = CHUNK_BLOCKS * BLOCK_BYTES;
 pub const STORED_BLOCKS: u64 = CHUNK_BLOCKS as u64 + 1;
 /// The address space: 8 TiB.
 pub const CHUNK_COUNT: u64 = 1 << 27;
-/// Consecutive chunks in the same shard; they fill about one page of the volume's block map.
+/// Number of consecutive chunks in the same shard. They fill about one page of the volume's block map.
 const STRIPE_CHUNKS: u64 = 16;
 
 /// A block's version; the higher one wins. An unwritten block has all zeros, like a hole in the volume.
@@ -80,7 +80,7 @@ impl ChunkSpan {
         }
     }
 
-    /// Splits a range of blocks, counted from the start of a chunk.
+    /// Splits a range of blocks into one span per chunk. Blocks are counted from the start of chunk `base`.
     pub(crate) fn split(base: u64, mut blocks: Range<u64>) -> impl Iterator<Item = Self> {
         core::iter::from_fn(move || {
             let (chunk, first) = (

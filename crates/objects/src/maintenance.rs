@@ -136,7 +136,7 @@ impl PlacementPlanner<'_> {
         edit.await
     }
 
-    /// The nodes to mark out (`true`) or back in.
+    /// The nodes whose state must change: `true` to mark a node as out, `false` to bring it back in.
     fn liveness_changes(&self, timeout: Duration) -> Vec<(u8, bool)> {
         let (map, now) = (self.node.map(), self.node.now());
         let liveness_changes = map.nodes.iter().filter_map(|(&node, record)| {
@@ -153,7 +153,7 @@ impl PlacementPlanner<'_> {
         liveness_changes.collect()
     }
 
-    /// Marks out the nodes that have been down for `timeout`, and starts moves.
+    /// Marks nodes as out once they have been down for `timeout`, and starts moves.
     pub async fn plan(&self, timeout: Duration) -> ObjectStoreResult<()> {
         let liveness_changes = self.liveness_changes(timeout);
         let edit = self.node.catalog.edit_map(move |map| {
@@ -198,7 +198,7 @@ impl GarbageCollector {
         // The free ranges already discarded, their arena's epoch, and the last catalog version fully processed.
         let (mut clean, mut clean_epoch, mut version) = (Vec::new(), 0, None);
         loop {
-            // An aborted writer and a late copy of a deleted chunk leave garbage without changing the catalog.
+            // Also watch writers and copies: aborted writes and late copies leave garbage without changing the catalog.
             let latest = self.node.catalog.version.get();
             let current =
                 Some(self.node.state()).map(|it| (latest, it.counters.copied, it.is_leader));

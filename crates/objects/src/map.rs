@@ -207,7 +207,7 @@ impl PlacementMap {
             .is_none_or(|it| it.is_out || it.disk != member.disk)
     }
 
-    /// Starts the next move of each shard. Rendezvous hashing moves only the share of a node that comes or goes.
+    /// Starts each shard's next move. With rendezvous hashing, only a joining or leaving node's replicas move.
     pub fn plan(&mut self) {
         let usable = self
             .nodes

@@ -27,7 +27,7 @@ use rayos_base::time::{Duration, Instant};
 
 /// How long a client request is retried.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// A node that was absent this long may hold writes that no other has.
+/// If a peer returns after this long, all shards are marked stale: it may hold writes that no other node has.
 const LONG_ABSENCE: Duration = Duration::from_secs(10);
 const PASSES_MAX: usize = 16;
 

@@ -20,7 +20,7 @@ use rayos_base::oneshot::Receiver;
 use rayos_base::task::LocalSemaphore;
 use serde::{Deserialize, Deserializer, Serialize};
 
-/// Chunks that a reader fetches ahead.
+/// Number of chunks that a reader fetches ahead.
 const READ_AHEAD: usize = 3;
 
 /// Catalog record of an object, a part, or a multipart upload (which has no extents).

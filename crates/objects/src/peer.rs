@@ -138,7 +138,7 @@ pub struct ReplicaPeer {
     /// Writes do not wait for the peer until this time. It is set when a write to the peer times out.
     pub slow_until: Instant,
     pub heartbeat: ReplicaHeartbeat,
-    /// Shards in which the peer missed this node's writes and has not been notified.
+    /// Shards in which the peer missed this node's writes, and about which it has not been told yet.
     pub missed: ShardSet,
     pub calls: Vec<(u64, Sender<ChunkResponse>)>,
     /// Separate queues for short and long messages, so that short ones can overtake.

@@ -119,7 +119,7 @@ impl QuorumRound {
     pub(crate) async fn collect_comparison(&mut self) {
         self.collect(&|_| false).await;
         let shard = self.shard();
-        // A damaged replica has no data to contribute.
+        // Count a damaged replica as having answered, because it has no data to contribute.
         let damaged = self.errors.iter().filter(|it| **it == ChunkError::Damaged);
         let is_one_silent = self.responses.len() + damaged.count() < shard.holders().count();
         // Comparisons exclude the target of a move.

@@ -21,7 +21,7 @@ use rayos_base::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Moves are committed in batches, because each new map restarts some requests.
 const COMMIT_INTERVAL: Duration = Duration::from_secs(2);
-/// Chunks that are copied at a time.
+/// Number of chunks that are copied concurrently.
 const COPIES: usize = 4;
 const TRIES: usize = 3;
 /// Maximum number of times the retry delay doubles while shards cannot be repaired.
@@ -53,7 +53,7 @@ impl Repairer {
         }
     }
 
-    /// A late write or repair can bring back a shard that was dropped.
+    /// Whether this node stores a shard that is not assigned to it, as after a late write or repair.
     fn has_archived(&self) -> bool {
         let (map, stored) = (self.node.map(), self.node.state().own.stored);
         let mut shards = map.shards.iter().enumerate();
@@ -286,8 +286,8 @@ impl Repairer {
         Some(())
     }
 
-    /// Whether the responses hold the chunk's final version. Any copy of an object's chunk is final, but a response may
-    /// be a previous owner's leftover.
+    /// Whether the responses hold the chunk's final version. Objects are immutable, so any copy of their chunks is
+    /// final, unless it is left over from data that used the same address earlier.
     async fn has_final_version(&self, round: &QuorumRound, chunk: u64) -> Option<bool> {
         let responses = round.responses.iter();
         let epoch = responses

@@ -1,6 +1,6 @@
 //! Classifies a disk's contents by its first and last sectors.
 //!
-//! Nothing depends on this table being complete: unknown data is foreign, too.
+//! The table of signatures need not be complete, because unrecognised data also counts as foreign.
 
 use crate::gpt::{
     BACKUP_SECTORS, GptError, GptHeader, PRIMARY_SECTORS, PartitionTable, copy_sectors,

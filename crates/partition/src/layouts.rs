@@ -6,7 +6,7 @@
 //!
 //! Invariant: only `install` writes to a disk that is neither blank nor formatted by RayOS.
 //!
-//! `DiskLayouts` polls the job and submits its requests, one at a time.
+//! `DiskLayouts` polls each probe or format job and submits its requests, one at a time.
 
 use crate::content::{
     DiskContents, DiskState, GPT_BYTES, GptSectors, PARTITION_AT, PROBE_SECTORS,
@@ -54,7 +54,7 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    /// Has `DiskLayouts` submit a request with the buffer, and waits for its completion.
+    /// Asks `DiskLayouts` to submit a request with the buffer, and waits for it to complete.
     pub(crate) async fn execute(&self, mut request: IoRequest) -> Result<(), IoError> {
         if request.operation != DiskOperation::Flush {
             request.data = self.buffer.take();
@@ -283,7 +283,7 @@ pub(crate) struct LayoutJob {
 
 impl LayoutJob {
     pub(crate) async fn probe(self) {
-        // A failed request has already set the state.
+        // Ignore errors: a failed request has already recorded its error in the disk's state.
         if let Ok((content, _)) = self.identify().await {
             self.set_state(DiskState::Known(content));
         }
@@ -365,7 +365,7 @@ impl LayoutJob {
             let image = BootImage::find(disk, &self.facts, &self.buffer()).map(Box::new);
             let has_image = image.is_some();
             self.shared.images.borrow_mut()[disk] = image;
-            // The backup is also read into the start of the buffer.
+            // Move the primary aside, because the backup is also read into the start of the buffer.
             let other_data = stash_primary(&mut self.buffer(), sectors, in_partition);
             let (first, count) = copy_sectors(sectors, false);
             self.request(Read, first, count).await?;

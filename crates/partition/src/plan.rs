@@ -23,7 +23,7 @@ const EXCHANGE_NAME: &str = "RayOS exchange";
 const ALIGNMENT: u64 = MEBIBYTE;
 const MEBIBYTE: u64 = (1 << 20) / SECTOR_BYTES as u64;
 const UPDATES: Guid = Guid::new(0x7c1e_52d4, 0x3b96, 0x4f0a, 0x9d27, 0x5261_794f_5355);
-/// The exchange and log partitions each get 1/N of the disk, within the bounds below.
+/// The exchange and log partitions each get 1/8 of the disk, within the bounds below.
 const SHARE: u64 = 8;
 const EXCHANGE_BOUNDS: (u64, u64) = (4 * MEBIBYTE, 1024 * MEBIBYTE);
 const LOG_BOUNDS: (u64, u64) = (4 * MEBIBYTE, 512 * MEBIBYTE);
@@ -40,7 +40,6 @@ pub struct DiskLayout {
     pub updates: Option<DiskRegion>,
 }
 
-/// The disk is too small for the partitions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("the disk has {} MiB, but needs at least {} MiB", .sectors / MEBIBYTE, .min.div_ceil(MEBIBYTE))]
 pub struct DiskTooSmall {
@@ -147,7 +146,7 @@ impl DiskLayout {
     }
 }
 
-/// How the log of an area is set up.
+/// Returns the parameters of the log in `area`.
 pub fn setup(layout: &DiskLayout, area: &LogArea) -> LogSetup {
     let region = layout.log_area(area);
     let id = match *area == LogArea::VOLUMES {

@@ -295,7 +295,7 @@ fn cancelling_before_the_first_write_leaves_the_disk_untouched() {
         fixture.layouts.state(0),
         DiskState::Known(DiskContents::Blank)
     );
-    // After a later cancellation the format completes.
+    // Cancelling after the first write does not stop the format.
     let id = fixture.open(Some(code)).unwrap();
     for _ in 0..4 {
         fixture.step().unwrap();
@@ -306,7 +306,7 @@ fn cancelling_before_the_first_write_leaves_the_disk_untouched() {
 }
 
 impl Fixture {
-    /// A foreign disk, and `count` sticks with a BIOS image of 600 sectors.
+    /// Creates a fixture with a foreign disk and `count` USB sticks, each with a 600-sector BIOS image.
     fn with_sticks(count: usize) -> Self {
         let mut fixture = Self::new();
         fixture.rig.disks[0].resize(100 << 20, 0);

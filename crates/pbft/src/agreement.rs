@@ -75,7 +75,7 @@ impl Bft {
 
     fn choose(&mut self, sequence: Sequence, batch: &Arc<RequestBatch>) {
         let now = self.now;
-        // Request lost votes well before the view times out.
+        // Ask for lost votes to be resent well before the view times out.
         self.next_status = self
             .next_status
             .min(now + self.start.settings.status_interval);

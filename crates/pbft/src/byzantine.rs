@@ -60,7 +60,7 @@ pub(crate) struct ByzantineInjector {
     keys: Arc<dyn MemberKeys>,
     first: Arc<LedgerCheckpoint>,
     prng: Prng,
-    /// Batch digests and the substitutes sent to half of the others. All colluders derive the same ones.
+    /// The substitute for each batch digest, sent to half of the honest members. All colluders derive the same.
     substitutes: VecDeque<(Digest, Arc<RequestBatch>)>,
     held: VecDeque<Arc<[u8]>>,
     received: VecDeque<Arc<[u8]>>,

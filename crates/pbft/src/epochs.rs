@@ -132,7 +132,7 @@ impl LedgerEpoch {
     }
 
     fn next(&self, last: &LedgerState) -> Self {
-        // No honest member agrees to an impossible change.
+        // Applying the change should succeed, because no honest member agrees to an invalid one.
         let members = last
             .agreed_change
             .and_then(|it| it.apply(&self.members).ok());

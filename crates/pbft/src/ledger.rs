@@ -121,7 +121,7 @@ impl Ledger {
 
     /// The oldest record still needed, if earlier ones may be discarded.
     pub(crate) fn oldest_record(&self) -> Option<Lsn> {
-        // Votes for an open slot may precede the records of the last `BFT_WINDOW` batches.
+        // Discard nothing with `BFT_WINDOW` batches or fewer: an open slot's votes may precede their records.
         let oldest = self.batches.front()?.lsn;
         oldest.filter(|_| self.batches.len() > BFT_WINDOW)
     }

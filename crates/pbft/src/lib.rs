@@ -178,7 +178,7 @@ pub enum BftError {
     Stopped,
     #[error("this node is not a member; see bft status")]
     NotMember,
-    /// The text would count as consent to a change.
+    /// The entry's text is reserved, because it would be read as consent to a membership change.
     #[error("this text is reserved for bft admit and bft remove")]
     Reserved,
     #[error("{BFT_READS_MAX} reads are already waiting; try again")]

@@ -43,7 +43,7 @@ impl LedgerMembers {
         &self.digest
     }
 
-    /// The name of the ledger that these members bootstrap.
+    /// Returns the name of the ledger founded by these members: a prefix of their digest.
     pub fn name(&self) -> Hex<'_> {
         Hex(&self.digest[..NAME_BYTES])
     }

@@ -24,7 +24,7 @@ pub enum BftMessage {
     Batch(Sequence, Arc<RequestBatch>),
     /// The next batch and the resulting checkpoint, for a lagging member.
     Decided(Arc<RequestBatch>, Arc<LedgerCheckpoint>),
-    /// The latest checkpoint, for a member that lags too far for batches.
+    /// The latest checkpoint, for a member that is too far behind to catch up batch by batch.
     Checkpoint(Arc<LedgerCheckpoint>),
     /// Requests the highest sequence number that may be decided; holds the read's ID.
     Read(u64),

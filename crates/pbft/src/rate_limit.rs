@@ -21,7 +21,7 @@ const READS: (u64, u64) = (1000, 64);
 const VIEW_CHANGES: (u64, u64) = (5, 64);
 const SIGNATURES: (u64, u64) = (50, 256);
 
-/// A view change carries its own signature, plus a quorum's for the checkpoint and for each open batch.
+/// The budget must cover a view change: one signature, plus a quorum's for the checkpoint and each open batch.
 const _: () = {
     let quorum = QuorumSizes::of(BFT_MEMBERS_MAX).quorum;
     assert!(quorum * (1 + BFT_WINDOW) < SIGNATURES.1 as usize);

@@ -78,7 +78,7 @@ impl Bft {
 
     fn read_index(&self) -> Sequence {
         let prepared = self.slots.iter().filter_map(|it| it.prepared.as_ref());
-        // A batch that a later view omitted was not decided.
+        // Skip batches that a later view left out, because they cannot have been decided.
         let possible = prepared.filter(|it| {
             let is_changing = matches!(self.phase, ViewPhase::Changing { .. });
             is_changing || it.view == self.view || it.sequence <= self.view_start.through

@@ -87,7 +87,7 @@ impl BftRecord {
                 );
                 let mut state = before.clone();
                 match kind {
-                    // Earlier kernels wrote both states.
+                    // Older kernels also stored the state after the batch, instead of recomputing it.
                     5 => state = LedgerState::parse(&mut reader)?,
                     _ => state.apply(&batch),
                 }
@@ -114,7 +114,7 @@ impl BftRecord {
 
 pub struct BftRecovery {
     view: ViewNumber,
-    /// Initial assignments of `view`, if it was entered.
+    /// The sequence numbers already assigned when `view` began, if this member entered it.
     view_start: Option<ViewStart>,
     ledger: Ledger,
     accepted: Vec<(ViewNumber, SequencedBatch)>,

@@ -39,14 +39,14 @@ pub struct Bft {
     /// The current view, or the requested one during a view change.
     pub(crate) view: ViewNumber,
     pub(crate) phase: ViewPhase,
-    /// Initial assignments of the last view entered.
+    /// The sequence numbers already assigned at the start of the last view entered.
     pub(crate) view_start: ViewStart,
     /// The proof of the last view entered, for sending to other members. It is not persisted.
     pub(crate) installed_view: Option<InstalledView>,
     pub(crate) pending_view: Option<PendingView>,
     /// The latest view change from each member.
     pub(crate) view_changes: Vec<Option<Arc<ViewChange>>>,
-    /// Views that have failed since the last entry.
+    /// Number of views that have failed since the last ledger entry.
     pub(crate) failed_views: u32,
     /// The state after the last executed batch.
     pub(crate) state: LedgerState,
@@ -108,7 +108,7 @@ pub struct BftStatus {
     pub view: ViewNumber,
     pub leader: Signer,
     pub is_changing: bool,
-    /// Entries in the ledger, and its last batch.
+    /// Number of entries in the ledger.
     pub entries: u64,
     pub certified: Sequence,
     pub executed: Sequence,
@@ -212,7 +212,7 @@ impl Bft {
     /// Submits an entry to the ledger and returns this member's request number for it.
     pub fn append(&mut self, now: Instant, text: &[u8]) -> Result<u64, BftError> {
         match Consent::parse(text) {
-            // Reject consent text: an outsider could otherwise submit it through an application that runs on all nodes.
+            // Reject text that reads as consent, or an outsider could submit it through an application on every node.
             Some(_) => Err(BftError::Reserved),
             None => self.request(now, text),
         }

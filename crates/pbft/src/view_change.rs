@@ -218,7 +218,7 @@ impl Bft {
         let wanted = wanted.filter(|it| it.view >= new.view).count();
         if is_known
             || !self.is_ahead(new.view)
-            // Otherwise a faulty member could announce a far later view, and this member would wait for it.
+            // Require an honest supporter, or a faulty member could make this one wait for a far later view.
             || wanted <= self.sizes.faulty
             || !self.verify_or_defer(|keys, sizes| new.is_valid(keys, sizes))
         {
@@ -487,7 +487,7 @@ pub struct ViewStart {
 }
 
 impl ViewStart {
-    /// Batches that may have been decided keep their sequence numbers; empty batches fill the holes.
+    /// Derives a view's start. Possibly decided batches keep their sequence numbers; empty ones fill the gaps.
     pub fn of(changes: &[Arc<ViewChange>]) -> Self {
         let base = changes.iter().map(|it| it.checkpoint.state.sequence);
         let base = base.max().unwrap_or_default();

@@ -21,10 +21,10 @@ use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::Endpoint;
 
 const HELLO_INITIAL_INTERVAL: Duration = Duration::from_millis(250);
-/// The interval doubles with each attempt, up to 4 s.
+/// Maximum number of times the handshake retry interval doubles, which caps it at 4 s.
 const HELLO_DOUBLINGS_MAX: u32 = 4;
 const ANNOUNCE_INITIAL_INTERVAL: Duration = Duration::from_millis(250);
-/// The interval doubles with each announcement, up to 8 s.
+/// Maximum number of times the announcement interval doubles, which caps it at 8 s.
 const ANNOUNCE_DOUBLINGS_MAX: u32 = 5;
 
 impl ClusterTransport {
@@ -292,13 +292,13 @@ impl ClusterTransport {
         reason: PeerRejection,
     ) {
         if self.reject_limiter.take(now, 1).is_ok() {
-            // A MAC with the cluster key would let the unknown peer test guesses offline.
+            // Use an all-zero key: a MAC with the cluster key would let the peer test guesses of it offline.
             self.send_control_with_key([0; 32], at, node, DatagramBody::Reject(reason));
         }
         self.log_rejection(now, node, at, reason);
     }
 
-    /// Rejections are unauthenticated, so they are only logged.
+    /// Logs a rejection. Rejections are unauthenticated, so they have no other effect.
     pub(crate) fn log_rejection(
         &mut self,
         now: Instant,

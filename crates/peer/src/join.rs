@@ -199,7 +199,7 @@ impl fmt::Display for JoinToken {
 pub struct Joiner {
     node: u8,
     token: JoinToken,
-    /// A rejection of a wrong token cannot be authenticated, so it is reported only at the timeout.
+    /// A wrong-token rejection. It cannot be authenticated, so it is reported only if the join times out.
     unverified: Option<PeerRejection>,
     initiator: noise::Initiator,
     initiation: noise::NoiseMessage,

@@ -177,7 +177,7 @@ pub struct ClusterTransport {
     config: TransportConfig,
     /// Random ID of this boot.
     boot_id: u64,
-    /// See `Cookie`.
+    /// Number of handshake steps in this boot. See `Cookie`.
     epoch: u64,
     rng: Csprng,
     prng: Prng,

@@ -76,7 +76,7 @@ pub(crate) struct InitiatedHandshake {
 }
 
 pub(crate) struct AcceptedHandshake {
-    /// Retained so that a repeated initiation gets the same response.
+    /// The peer's first handshake message, kept so that a repeat of it gets the same response.
     pub initiation: noise::NoiseMessage,
     pub response: noise::NoiseMessage,
     pub session: PeerSession,
@@ -161,7 +161,7 @@ impl TransportPeer {
             .then(|| self.last_seen + keepalive.gone_after)
     }
 
-    /// `is_initiator` says whether this node starts the handshakes with this peer.
+    /// Returns when the peer's next timer expires. `is_initiator` is set if this node starts the handshakes.
     pub(crate) fn next_deadline(
         &self,
         is_initiator: bool,

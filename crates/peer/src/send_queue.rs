@@ -35,7 +35,7 @@ pub(crate) struct PeerSendQueue {
     congestion_window: usize,
     /// Datagrams acknowledged since the window last grew.
     acked_in_window: usize,
-    /// Losses below this datagram number have already shrunk the window.
+    /// The window does not shrink again for the loss of a datagram whose number is below this.
     recovery_end: u64,
     timeouts: u32,
     /// Number and send time of a datagram that timed out. A late acknowledgement of it is the only way to measure a
@@ -52,7 +52,7 @@ struct Outgoing {
     expires_at: Instant,
     /// The message, or `None` once it is acknowledged or expired. Such an entry is removed when it reaches the front.
     message: Option<PacketBuffer>,
-    /// Bitmaps of fragments.
+    /// Bitmaps of the fragments that are not yet sent and not yet acknowledged.
     unsent: u64,
     unacked: u64,
 }

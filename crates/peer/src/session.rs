@@ -150,7 +150,7 @@ pub struct MessageFragment<'a> {
     /// Message number, counted per sender and receiver.
     pub message: u64,
     pub index: u8,
-    /// Bytes of the whole message.
+    /// Length of the whole message, in bytes.
     pub total: u32,
     pub bytes: &'a [u8],
 }

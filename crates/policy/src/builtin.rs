@@ -24,7 +24,7 @@ pub(crate) const CONTEXTS: usize = CONTEXT_NAMES.len() + Tenant::STANDARD_COUNT 
 /// The object that is executed when a load starts.
 pub const LOAD_PROGRAM: &str = "load";
 
-/// The capabilities of tenants: the first eight except AUDIT.
+/// The capabilities of tenants: all except `Audit` and `Administer`.
 const DEVICES: CapabilitySet =
     CapabilitySet::ALL.without(CapabilitySet::of(Capability::Audit).with(Capability::Administer));
 

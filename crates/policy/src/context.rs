@@ -39,7 +39,7 @@ impl CapabilityBits {
         Self(set.bits() as u64)
     }
 
-    /// The named capabilities.
+    /// Returns the capabilities that have names, without the reserved bits.
     pub const fn named(self) -> CapabilitySet {
         CapabilitySet::from_bits(self.0 as u16)
     }
@@ -196,7 +196,7 @@ impl Policy {
         had_entered
     }
 
-    /// The capabilities in `mandatory_mask`: those with a bit in the fast check.
+    /// The capabilities that `mandatory_mask` covers: all except `Administer`.
     pub const MASKED: CapabilitySet =
         CapabilitySet::ALL.without(CapabilitySet::of(Capability::Administer));
 

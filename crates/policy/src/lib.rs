@@ -103,9 +103,9 @@ pub struct PolicyCounts {
     pub by_effect: [u64; Effect::ALL.len()],
     /// Denials by stage, in the order of `PolicyStage::ALL`.
     pub denied_by_stage: [u64; PolicyStage::ALL.len()],
-    /// Changes refused because a table was full, in the order of `Table::ALL`.
+    /// Number of changes refused because a table was full, in the order of `PolicyTable::ALL`.
     pub refused_full: [u64; PolicyTable::ALL.len()],
-    /// Changes that would have locked out the serial console.
+    /// Number of changes refused because they would have locked out the serial console.
     pub refused_lock_outs: u64,
 }
 
@@ -341,7 +341,7 @@ impl Policy {
         &self.counts
     }
 
-    /// Usage of the tables, in the order of `Table::ALL`.
+    /// Usage of the tables, in the order of `PolicyTable::ALL`.
     pub fn usages(&self) -> [Usage; PolicyTable::ALL.len()] {
         let [rules, contexts, labels, transitions] = self.counts.refused_full;
         [

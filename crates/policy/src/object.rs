@@ -148,7 +148,6 @@ impl Verb {
     }
 }
 
-/// A set of verbs.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct VerbSet(u8);
 

@@ -229,7 +229,7 @@ pub enum PolicySyntaxError {
     Missing(Missing),
     #[error("invalid effect \"{0}\"; a rule starts with allow, deny or audit")]
     InvalidEffect(Excerpt),
-    /// The subject of a rule.
+    /// The subject of a rule is invalid.
     #[error(
         "invalid subject \"{0}\"; use a context such as tenant-1, tenant-*, level>=LEVEL, uid=UID, or *"
     )]
@@ -242,7 +242,7 @@ pub enum PolicySyntaxError {
     InvalidVerb(Excerpt),
     #[error("duplicate verb \"{0}\"")]
     DuplicateVerb(Excerpt),
-    /// The object of a rule.
+    /// The object of a rule is invalid.
     #[error(
         "invalid object \"{0}\"; use CLASS:NAME, CLASS:PREFIX* or *, such as device:disk or file:*"
     )]

@@ -81,7 +81,7 @@ pub struct Backend {
     recovered_at: Option<Instant>,
     pub check_at: Instant,
     pub probe: Option<HealthProbe>,
-    /// Connections that are open or being opened.
+    /// Number of connections that are open or being opened.
     pub open: usize,
     /// Credit for smooth weighted round-robin.
     pub credit: i64,
@@ -130,7 +130,7 @@ impl Backend {
         }
     }
 
-    /// Only the back ends with the lowest rank get traffic: healthy before degraded, then near before remote.
+    /// Ranks healthy before degraded, then near before remote. Only the lowest-ranked back ends get traffic.
     pub(crate) const fn rank(&self) -> (bool, bool) {
         (self.health.failures > 0, self.is_remote)
     }

@@ -1,7 +1,7 @@
 //! A group of interchangeable back ends, with selection and health checks.
 //!
-//! `source` is rendezvous hashing with one hash per unit of weight. A client maps to the same back end on every node,
-//! and when a back end is removed only its own clients move.
+//! The `source` algorithm is rendezvous hashing with one hash per unit of weight. A client maps to the same back end on
+//! every node, and when a back end is removed only its own clients move.
 
 use crate::affinity::Affinity;
 use crate::backend::{AdminState, Backend, BackendId, BackendState};

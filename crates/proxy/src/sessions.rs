@@ -124,7 +124,7 @@ impl<S: Session> ProxySessions<S> {
         }
     }
 
-    /// Timers are only moved earlier: a spurious poll is cheaper than re-arming every time.
+    /// Arms a session's timer. It only ever moves earlier: a spurious poll is cheaper than always re-arming.
     fn arm(&mut self, client: StreamId, until: Instant) {
         if let Some(slot) = self.all.get_mut(&client)
             && slot.timer.is_none_or(|timer| timer > until)

@@ -29,7 +29,7 @@ pub struct ProxySettings {
     pub policy: BalancePolicy,
     /// Idle timeout of a balancer, or response timeout of a service.
     pub timeout: Duration,
-    /// A balancer takes datagrams instead of connections.
+    /// Whether the balancer forwards UDP datagrams instead of TCP connections.
     pub is_udp: bool,
     /// Sends the client's address to back ends with the PROXY protocol.
     pub sends_proxy_header: bool,

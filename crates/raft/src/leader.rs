@@ -42,7 +42,7 @@ impl Leader {
             .min(transfer.unwrap_or(self.next_heartbeat))
     }
 
-    /// `acked` is the time of the latest heartbeat acknowledged by a majority.
+    /// Excludes a pause from the timeouts. `acked` is the time of the last heartbeat that a majority acknowledged.
     pub(crate) fn on_pause(&mut self, pause: Pause, acked: Instant) {
         self.quorum_seen_at = self.quorum_seen_at.max(acked);
         pause.exclude(&mut self.quorum_seen_at);
@@ -55,7 +55,7 @@ impl Leader {
         self.peers.iter().find(|peer| peer.member == member)
     }
 
-    /// Peers that have acknowledged no heartbeat since this stamp may be dead.
+    /// Returns the stamp since which a peer must have acknowledged a heartbeat to count as active.
     fn active_since(&self, pace: RaftTiming) -> u64 {
         let timeout = pace.quorum_timeout().as_nanos();
         self.stamp.saturating_sub(timeout)

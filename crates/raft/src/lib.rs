@@ -142,7 +142,7 @@ pub enum RaftError {
     /// A membership change is in progress, or the leader has not yet committed an entry in its term.
     ChangePending,
     Change(MembershipError),
-    /// A learner that has not caught up.
+    /// The node is a learner that has not caught up yet.
     Lagging(NodeId),
     NoSuccessor,
     /// The node does not respond to the leader.

@@ -1,10 +1,10 @@
 //! Cluster membership: voters, learners and joint configurations.
 //!
-//! The node finds out from the responses to its vote requests; a learner sends a request that cannot succeed. A
-//! responder may lag and not know that the node was added. It therefore includes its commit index, and is ignored if
-//! the node knows a later membership change. If the notice is stale nonetheless, the leader's next entries make the
-//! node a member again. Votes are rejected only for the usual reasons: lagging members may be needed to elect a node
-//! that they do not know yet.
+//! A removed node learns of its removal from the responses to its vote requests; for this purpose, a learner sends a
+//! request that cannot succeed. A lagging responder may not know that the node was added, so each removal notice
+//! carries a commit index, and the node ignores the notice if it knows of a later membership change. If it accepts a
+//! stale notice anyway, the leader's next entries make it a member again. A candidate is never refused a vote merely
+//! for being unknown: lagging members may be needed to elect a node that they do not know yet.
 
 use crate::follower::Follower;
 use crate::memory_log::EntryPayload;

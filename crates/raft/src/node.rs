@@ -1,7 +1,8 @@
 //! A Raft node: its inputs, outputs and message dispatch.
 //!
-//! Each node uses its own measurements. This is safe because the values that others rely on are the same everywhere:
-//! the heartbeat interval, and the minimum time after a heartbeat during which a voter rejects other candidates.
+//! Each node derives its election timeout from the round-trip times that it measures. This is safe because the values
+//! that others rely on are the same everywhere: the heartbeat interval, and the minimum time after a heartbeat during
+//! which a voter rejects other candidates.
 
 use crate::election::{Candidate, HardState};
 use crate::follower::Follower;
@@ -26,7 +27,7 @@ use rayos_wal::Durable;
 
 /// Maximum election timeout. Detecting a dead leader must not take longer than clients wait for a new one.
 const TIMEOUT_MAX: Duration = Duration::from_secs(3);
-/// Round trips per timeout: an election takes several, and a candidate waits at least one.
+/// The election timeout in round trips. An election takes several, and a retry waits for at least one.
 const ROUND_TRIPS: u64 = 6;
 
 pub struct Raft {

@@ -25,7 +25,7 @@ pub(crate) struct PeerProgress {
     /// Heartbeat stamp at which the outstanding probe or chunk was sent.
     waiting_since: u64,
     pub round_trip: Option<Duration>,
-    /// The identity that now responds under this node ID, after a disk loss.
+    /// If the peer has lost its disk, the new disk identity that responds under its node ID.
     pub new_identity: Option<u64>,
 }
 
@@ -51,7 +51,7 @@ pub(crate) struct LeaderContext<'a> {
     pub commit: Index,
     /// Stamp of the latest heartbeat.
     pub stamp: u64,
-    /// Peers that have acknowledged no heartbeat since this stamp may be dead.
+    /// A peer counts as active only if it has acknowledged a heartbeat since this stamp.
     pub active_since: u64,
     pub snapshot: Option<&'a Arc<RaftSnapshot>>,
 }

@@ -39,7 +39,7 @@ struct Round {
     through: u64,
     /// The heartbeat that a majority must acknowledge.
     stamp: u64,
-    /// The read index, which must be applied first.
+    /// The index that must be applied before the round's reads are served.
     index: Index,
 }
 

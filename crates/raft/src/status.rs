@@ -18,7 +18,7 @@ pub struct RaftStatus {
     pub stored: Index,
     pub commit: Index,
     pub applied: Index,
-    /// Size of the in-memory log.
+    /// Number of entries in the in-memory log.
     pub entries: usize,
     pub bytes: u64,
     pub snapshot: Option<RaftSnapshotStatus>,
@@ -57,7 +57,7 @@ pub struct RaftPeerStatus {
     pub round_trip: Option<Duration>,
     /// Send time of the latest heartbeat that the peer acknowledged.
     pub last_ack: Option<Instant>,
-    /// The identity that now responds under this node ID, after a disk loss.
+    /// If the peer has lost its disk, the new disk identity that responds under its node ID.
     pub new_identity: Option<u64>,
 }
 

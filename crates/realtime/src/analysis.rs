@@ -69,7 +69,7 @@ pub fn analyze(tasks: &[(usize, RealTimeSpec)], reserve: Nanos) -> Vec<Schedulab
     checks
 }
 
-/// Tasks that compete directly, and the `budget` per `period` that they have.
+/// Tasks that compete directly with each other, sharing a supply of `budget` per `period`.
 struct Level {
     group: Option<usize>,
     tasks: Vec<(usize, RealTimeSpec)>,
@@ -116,7 +116,7 @@ impl Level {
         );
     }
 
-    /// Worst-case time to be supplied with `work` of processor time.
+    /// Returns the worst-case time that this level takes to receive `work` of processor time.
     fn time_for(&self, work: Nanos) -> Nanos {
         scale(work, self.period, self.budget).saturating_add(2 * (self.period - self.budget))
     }
@@ -263,7 +263,7 @@ fn demand(spec: &RealTimeSpec, window: Nanos) -> Nanos {
     }
 }
 
-/// Rounds up.
+/// Returns `time * times / over`, rounded up.
 fn scale(time: Nanos, times: Nanos, over: Nanos) -> Nanos {
     let scaled = (u128::from(time) * u128::from(times)).div_ceil(over.into());
     scaled.try_into().unwrap_or(NEVER)

@@ -252,9 +252,9 @@ impl Schedule {
     }
 }
 
-/// Calls of the running task. `finish`, `request` and `release` must be followed by a decision.
+/// Methods called by the running task. `finish`, `request` and `release` must be followed by `decide`.
 impl Schedule {
-    /// Starts the job that is released, if there is one.
+    /// Starts the task's released job, if there is one.
     pub fn begin(&mut self, index: usize, now: Nanos) -> Option<RealTimeSpec> {
         let task = self.task_mut(index)?;
         task.maybe_begin(now).then_some(task.spec)

@@ -10,7 +10,7 @@ pub const PERIOD_MIN: Nanos = 100_000;
 /// The longest period. The product of two such durations fits in 64 bits.
 pub const PERIOD_MAX: Nanos = 1_000_000_000;
 pub const PRIORITY_MAX: u8 = 99;
-/// The default weight, and that of all ordinary workers of a core together.
+/// The default weight of a task, which is also the combined weight of a core's ordinary workers.
 pub(crate) const WEIGHT_DEFAULT: u64 = 100;
 
 named_enum! {
@@ -126,7 +126,7 @@ pub struct RealTimeSpec {
     pub weight: u64,
     /// The index of the task's group.
     pub group: Option<usize>,
-    /// A task uses at most one resource, which rules out deadlocks.
+    /// The resource that the task uses. Allowing only one rules out deadlocks.
     pub resource: Option<Resource>,
     /// How long a job holds the resource.
     pub hold: Nanos,

@@ -28,7 +28,7 @@ pub struct RealTimeStatistics {
     pub jobs: u64,
     /// The number of missed deadlines, including periods that were skipped because of a late job.
     pub misses: u64,
-    /// How often the budget ran out.
+    /// How many times the budget ran out.
     pub throttled: u64,
     pub ran: Nanos,
     /// The longest time from the release of a job to its end.
@@ -161,7 +161,7 @@ impl Task {
         event.min(refill)
     }
 
-    /// Without periodic jobs, the only deadlines are those of the server.
+    /// Records a missed server deadline, the only kind that a task without periodic jobs has.
     fn watch_server(&mut self, now: Nanos, misses: &mut Misses) {
         if let Some(deadline) = self.budget.missed(&self.spec, now) {
             self.blame(deadline, 0, misses);
@@ -176,7 +176,7 @@ impl Task {
         self.job.map_or(NEVER, |job| job.due)
     }
 
-    /// Releases are skipped while a late job runs, so no backlog builds up.
+    /// Releases the next job. Releases are skipped while a late job runs, so no backlog builds up.
     #[inline]
     fn release(&mut self, now: Nanos) {
         let released = self.next_release;
@@ -203,7 +203,7 @@ impl Task {
         }
     }
 
-    /// Starts the job that is released, if there is one.
+    /// Starts the released job, if there is one.
     #[inline]
     pub(crate) fn maybe_begin(&mut self, now: Nanos) -> bool {
         let Some(job) = &mut self.job else {
@@ -219,7 +219,7 @@ impl Task {
         if self.due() < now {
             self.on_late(misses);
         }
-        // A job that has not begun is the successor of a dropped one.
+        // If the current job has not begun, the finished one was already dropped, so do not count it.
         if let Some(job) = self.job.take_if(|job| job.is_begun) {
             let statistics = &mut self.statistics;
             statistics.jobs += 1;
@@ -413,8 +413,8 @@ impl Budget {
         }
     }
 
-    /// Least laxity is EDF on the latest time at which the next step may end, so the two can be mixed and share one
-    /// test.
+    /// Returns the task's current rank. Least laxity is implemented as EDF, using the latest time at which the next
+    /// step may end as the deadline, so the two algorithms can be mixed and share one test.
     #[inline]
     pub(crate) fn rank(&self, spec: &RealTimeSpec) -> Rank {
         match spec.algorithm.band() {

@@ -116,7 +116,7 @@ impl RedisClients {
         self.memory_max.saturating_sub(self.memory)
     }
 
-    /// Limit on the replies to an entry. A write cannot be repeated, so its replies may use a reserve above
+    /// Size limit of an entry's replies. A write cannot be repeated, so its replies may use a reserve above
     /// `memory_max`.
     pub(crate) fn write_reply_bytes_max(&self) -> usize {
         let limit = self.memory_max + self.memory_max / 4;
@@ -253,7 +253,7 @@ pub struct Subscribers(BTreeMap<Box<[u8]>, Topic>);
 #[derive(Default)]
 struct Topic {
     clients: BTreeSet<ClientId>,
-    /// The work that matching this pattern has taken for the current entry.
+    /// Work spent on matching this pattern during the current entry.
     work: usize,
 }
 

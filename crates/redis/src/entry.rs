@@ -8,14 +8,14 @@
 //! watched keys, then commands      each: argument count, size, length-prefixed arguments
 //! ```
 //!
-//! A part is an entry header, then node (4 bytes), client (8), offset (4), and a slice of the long entry.
+//! A long entry is sent in parts: entry header, node (4 bytes), client (8), offset (4), then a slice of it.
 //!
 //! Work is counted, not timed, so all replicas refuse the same commands.
 //!
 //! The dispatcher charges every command for its arguments, its reply and the data that it adds. A handler that does
 //! more than that calls `Budget::charge` before it changes anything.
 //!
-//! These constants affect the result of applying an entry, so changing one requires a new entry version.
+//! The work limits affect the result of applying an entry, so changing one requires a new entry version.
 
 use crate::arguments::{Arguments, PREFIX_BYTES, push_arg};
 use crate::error::RedisError;
@@ -28,8 +28,8 @@ use crate::{
 use alloc::vec::Vec;
 use core::cell::Cell;
 
-/// Raise this when a command is added or changes its behaviour. A node stops at an entry of an unknown version instead
-/// of diverging from the others.
+/// The current entry version. Raise it when a command is added or changes its behaviour. A node stops at an entry of an
+/// unknown version instead of diverging from the others.
 const VERSION: u8 = 5;
 /// Version of entries that use no newer feature, so that older nodes can apply them.
 const FIRST_VERSION: u8 = 1;
@@ -56,7 +56,7 @@ pub const FIRST_SYSTEM_CLIENT: u64 = 1 << 62;
 const PART_HEADER_BYTES: usize = 16;
 const PART_BYTES_MAX: usize = STORE_ENTRY_BYTES_MAX - HEADER_BYTES - PART_HEADER_BYTES;
 
-/// The first entry version subject to these limits. Older entries may already have been acknowledged, so they are
+/// The first entry version with work and memory limits. Older entries may already have been acknowledged, so they are
 /// replayed without limits. `CrashGuard` handles any that crash the node.
 pub(crate) const BOUNDED_VERSION: u8 = 5;
 
@@ -558,8 +558,8 @@ impl Budget {
             .set(self.limit.min(self.spent().saturating_add(work)));
     }
 
-    /// Charges for a finished command. `elements` is only the estimate of `RedisCommand::work`, so it costs at most one
-    /// slice.
+    /// Charges for a finished command. `elements` is only an estimate from `RedisCommand::work`, so the charge for it
+    /// is capped at one slice.
     pub(crate) fn record_command(&self, elements: usize, reply_bytes: usize) {
         self.record(STORE_WORK_SLICE.min(VISIT_WORK * elements) + BYTE_WORK * reply_bytes);
     }
@@ -571,8 +571,8 @@ pub(crate) fn request_work(args: Arguments<'_>) -> usize {
 
 /// Estimates the memory that the arguments use once stored. A short argument uses far more than its length.
 pub(crate) fn stored_bytes(args: Arguments<'_>) -> u64 {
-    /// Half of the per-key overhead, since a key and its value are two arguments. Collection elements have less
-    /// overhead.
+    /// Overhead per argument: half that of a key, since a key and its value are two arguments. Collection elements have
+    /// less overhead.
     const ARGUMENT_BYTES: usize = 96;
     (args.size() + ARGUMENT_BYTES * args.len()) as u64
 }

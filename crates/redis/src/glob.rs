@@ -81,7 +81,7 @@ pub(crate) fn filter<'a>(
     Ok(matching)
 }
 
-/// As in Redis, an unterminated class extends to the end of the pattern.
+/// Matches `byte` against a character class. As in Redis, an unclosed class runs to the end of the pattern.
 fn match_class(class: &[u8], byte: u8) -> (bool, &[u8]) {
     let (is_negated, mut rest) = match class {
         [b'^', rest @ ..] => (true, rest),

@@ -8,7 +8,7 @@ pub(crate) fn integer(bytes: &[u8]) -> Result<i64, RedisError> {
     let digits = bytes.strip_prefix(b"-").unwrap_or(bytes);
     let is_canonical = match digits {
         [b'0'] => digits.len() == bytes.len(),
-        // The input may be a stored string of any length.
+        // Check the length first, because the input may be a stored string of any size.
         [first, ..] => digits.len() < 20 && (b'1'..=b'9').contains(first),
         [] => false,
     };

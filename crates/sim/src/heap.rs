@@ -93,9 +93,9 @@ impl Heap {
     }
 
     fn maybe_take(self, bytes: usize) -> bool {
-        // A panic must be able to print its message.
+        // Ignore the limit during a panic, which needs memory to print its message.
         if self.free_bytes().is_some_and(|free| bytes > free) && !std::thread::panicking() {
-            // The standard library's own report would need memory from this heap.
+            // Print the backtrace here: the standard library's report would need memory from this heap.
             if !self.0.has_run_out.swap(true, Relaxed) {
                 uncharged(|| eprintln!("the heap has run out: {}", Backtrace::capture()));
             }
@@ -125,7 +125,7 @@ fn with_current<R>(heap: Option<Heap>, body: impl FnOnce() -> R) -> R {
     body()
 }
 
-/// Stores the owner after each block. Like the kernel's allocator, it never grows a block in place.
+/// Stores the owning heap after each block. Like the kernel's allocator, it never grows a block in place.
 struct Allocator;
 
 #[global_allocator]

@@ -369,7 +369,7 @@ impl Machine for SimMachine {
         });
     }
 
-    /// A heap without a limit looks empty, whatever the kernel has allocated.
+    /// Returns the free heap memory. If the heap has no limit, the kernel's allocations are not subtracted.
     fn heap_free_bytes(&self) -> u64 {
         let free = self.heap.available_bytes();
         free.unwrap_or(self.settings.memory_bytes / 8)

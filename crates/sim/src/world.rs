@@ -153,7 +153,7 @@ impl World {
         self.machine(node).crash_guard().load(&record);
     }
 
-    /// How often a failpoint has crashed the node.
+    /// How many times a failpoint has crashed the node.
     pub fn panic_count(&self, node: usize) -> usize {
         self.nodes[node].panics
     }
@@ -289,7 +289,7 @@ impl World {
             }
             let next = host.next_event().unwrap_or(end).min(end);
             let left = next.since(self.now());
-            // Whatever the kernels send may be for the host.
+            // Stop early if a frame from a kernel gives the host an earlier event.
             self.run_until(left, |world| {
                 is_reached(world, host) || host.next_event().is_some_and(|at| at < next)
             });

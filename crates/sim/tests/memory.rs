@@ -24,7 +24,7 @@ const FREE_BYTES: usize = 32 << 20;
 const ROUNDS: usize = 150;
 const CLIENTS_MAX: usize = 300;
 
-/// Commands of the second node, for protocols in which a client has to compute its answers.
+/// Commands that make the second node act as a client, for protocols in which fixed requests do not work.
 const PEER_COMMANDS: [&str; 5] = [
     "net fetch https://10.77.0.1/",
     "net fetch h3://10.77.0.1/",

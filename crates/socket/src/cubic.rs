@@ -30,7 +30,7 @@ pub struct Cubic {
     /// The congestion window at the last loss. Above this size, the Reno estimate grows faster.
     window_prior: usize,
     epoch: Option<Epoch>,
-    /// Growth of less than a byte that is carried over, multiplied by the window.
+    /// Fractional window growth carried over to the next ACK, in units of `1 / window` bytes.
     remainder: u64,
     slow_start: SlowStart,
 }

@@ -52,7 +52,7 @@ impl PacketBuffer {
         }
     }
 
-    /// Heap buffers never left the machine, so their checksums are trusted.
+    /// Returns the checksum status. Heap buffers never left the machine, so their checksums are trusted.
     pub const fn checksums(&self) -> ChecksumStatus {
         match &self.0 {
             Memory::Nic { frame, .. } => frame.checksums,

@@ -16,7 +16,7 @@ const SLOW_ROUNDS: u32 = 5;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Phase {
     Doubling,
-    /// `baseline` is the minimum RTT on entering this phase.
+    /// Conservative slow start. `baseline` is the minimum RTT on entering this phase.
     Conservative {
         baseline: u64,
         rounds: u32,

@@ -165,13 +165,13 @@ impl Direction {
         }
     }
 
-    /// OpenSSH uses the original 8-byte nonce; for short packets this equals the IETF nonce with four leading zero
-    /// bytes.
+    /// Creates the keystream. OpenSSH uses the original 8-byte nonce; for short packets this equals the IETF nonce with
+    /// four leading zero bytes.
     fn stream(&self, key: &[u8; 32]) -> ChaCha20 {
         ChaCha20::new(key.into(), &nonce([0; 4], self.sequence.into()).into())
     }
 
-    /// The first keystream block supplies the Poly1305 key.
+    /// Returns the payload's cipher and MAC. The first keystream block supplies the Poly1305 key.
     fn begin_payload(&self, key: &[u8; 32]) -> (ChaCha20, Poly1305) {
         let (mut stream, mut block) = (self.stream(key), [[0; 32]; 2]);
         stream.apply_keystream(block.as_flattened_mut());

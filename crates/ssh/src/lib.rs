@@ -13,7 +13,7 @@ mod error;
 mod exchange;
 mod keys;
 pub mod sftp;
-// Also used by the fuzzer, which needs this client to get past the encryption.
+// A test client. The fuzzer also uses it, to get past the encryption.
 #[cfg(not(target_os = "none"))]
 #[path = "tests/client.rs"]
 pub mod test_client;

@@ -49,7 +49,7 @@ pub const FILE_BYTES: usize = 4;
 pub const WAY_BITS: u32 = 2;
 /// The row is in the same file as the previous row.
 pub const WAY_SAME_FILE: u32 = 0;
-/// The row goes back to the file used before.
+/// The row returns to the file that was in use before the current one.
 pub const WAY_FILE_BEFORE: u32 = 1;
 /// The row names its file.
 pub const WAY_OTHER_FILE: u32 = 2;

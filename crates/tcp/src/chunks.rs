@@ -21,7 +21,7 @@ use alloc::vec::Vec;
 use rayos_base::limits::TCP_CONNECTIONS_MAX;
 use rayos_base::metric::Usage;
 
-/// One small buffer per this much buffer memory, which is one per connection.
+/// Bytes of buffer memory for which one small buffer is created. This gives one per connection.
 const POOL_BYTES_PER_BUFFER: usize = crate::BUFFER_BYTES_PER_CONNECTION;
 /// The index of the first small buffer. Lower indexes refer to full chunks.
 const FIRST: usize = TCP_CHUNKS_MAX;
@@ -31,7 +31,7 @@ const _: () = assert!(FIRST + TCP_CONNECTIONS_MAX < Chunk::MAX as usize);
 /// Index of a chunk or of a small buffer.
 pub(crate) type Chunk = u16;
 
-/// One connection per this many chunks can have spilled lists at a time.
+/// At most `chunks / CHUNKS_PER_SPILL` connections at a time can spill their lists into pooled memory.
 const CHUNKS_PER_SPILL: usize = 16;
 
 #[derive(Clone, Copy, Default)]
@@ -210,7 +210,7 @@ impl ChunkPool {
     pub(crate) fn available(&self, group: u16, owned: usize) -> usize {
         let held = usize::from(self.held[usize::from(group)]);
         let free = self.count - self.used;
-        // Each allocation adds one to `held` and takes one from `free`.
+        // A group may allocate until `held` reaches `free`. Each allocation narrows that gap by two.
         let more = free.saturating_sub(held).div_ceil(2).min(self.spare());
         match owned {
             0 => more.max(usize::from(held < 2 * free)),

@@ -238,7 +238,7 @@ impl Tcp {
             all.filter(|it| it.group == group && it.kind == ConnectionKind::Inbound)
                 .map(|it| network_of(it.flow.remote.address))
         };
-        // Other clients may share the group, so use the Boyer-Moore majority vote.
+        // Several clients may share the group, so find the dominant one with the Boyer-Moore majority vote.
         let (mut candidate, mut votes) = (clients().next()?, 0_usize);
         for client in clients() {
             (candidate, votes) = match votes {

@@ -1,9 +1,9 @@
 //! Half-open connections, and SYN cookies, which keep no state.
 //!
-//! They use no buffers. While the table is full, SYNs are answered with cookies, so a SYN flood cannot lock clients
-//! out.
+//! Half-open connections use no buffers. While the table is full, SYNs are answered with cookies, so a SYN flood cannot
+//! lock clients out.
 //!
-//! RFC 4987, section 3.6.
+//! For SYN cookies, see RFC 4987, section 3.6.
 //!
 //! The sequence number of the SYN-ACK holds a keyed hash and the peer's MSS. As in Linux, the low bits of our timestamp
 //! encode the peer's other options; without timestamps the connection has neither window scaling nor SACK.

@@ -110,7 +110,7 @@ pub struct Tcp {
     syn_ack_queue: IndexQueue,
     /// Connections with pending events; one queue per socket owner.
     event_queues: [IndexQueue; TCP_AUDIENCES_MAX],
-    /// Connections whose write failed for lack of memory, and how many of them to wake now.
+    /// Connections whose write failed for lack of memory. `starved_to_wake` is how many to wake now.
     starved: IndexQueue,
     starved_to_wake: usize,
     /// Counter for ephemeral port selection (RFC 6056).

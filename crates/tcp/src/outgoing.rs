@@ -244,7 +244,7 @@ impl Connection {
         Some(self.range(last.end - bytes, bytes, SendReason::TailProbe))
     }
 
-    /// The range of `length` sequence numbers from `start`; the last may be the FIN.
+    /// Builds the range of `length` sequence numbers from `start`. The last of them may be the FIN.
     fn range(&self, start: Sequence, length: usize, reason: SendReason) -> SendRange {
         let sender = &self.sender;
         let bytes = length.min(sender.data_end().saturating_since(start));

@@ -11,7 +11,7 @@ const DUPLICATE_THRESHOLD: usize = 3;
 
 #[derive(Debug, Default)]
 pub(crate) struct Rack {
-    /// Send time and end of the most recently sent range that was delivered.
+    /// Send time and end sequence number of the newest (by send time) range known to be delivered.
     newest: Option<(Instant, Sequence)>,
     round_trip: Duration,
     /// The highest sequence number delivered (RACK.fack).

@@ -4,8 +4,8 @@
 //! the window never moves back, and nothing is stored beyond it. Out-of-order bytes are stored at their final offset in
 //! the ring.
 //!
-//! Out-of-order ranges, and the SACK blocks for them (RFC 2018, 2883).
-//! Invariant: the ranges are sorted and non-empty, and do not touch.
+//! Out-of-order ranges are reported in SACK blocks (RFC 2018, 2883). Invariant: the ranges are sorted and non-empty,
+//! and do not touch.
 
 use crate::chunks::ChunkPool;
 use crate::connection::TcpContext;
@@ -263,7 +263,7 @@ impl Receiver {
         }
     }
 
-    /// Re-enters quick-ACK mode: there was no data to carry the ACK, and the peer may have been waiting for it.
+    /// Handles the delayed-ACK timer. Re-enters quick-ACK mode, as the peer may have been waiting for the ACK.
     pub(crate) const fn on_ack_timeout(&mut self) {
         self.ack_due = AckDue::Now;
         self.quick_acks = QUICK_ACKS;

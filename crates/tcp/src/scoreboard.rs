@@ -70,7 +70,7 @@ impl Scoreboard {
         self.ranges.len() < self.push_limit() || self.ranges.last().is_some_and(is_mergeable)
     }
 
-    /// Slots for new data; the rest is reserved for splits.
+    /// Returns how many range slots new data may use. The last quarter is reserved for splitting ranges.
     const fn push_limit(&self) -> usize {
         self.ranges.capacity() - self.ranges.capacity() / 4
     }

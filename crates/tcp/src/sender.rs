@@ -72,7 +72,7 @@ pub(crate) struct NegotiatedOptions {
 struct AckOutcome {
     /// Bytes newly acknowledged or SACKed.
     delivered: usize,
-    /// RTT of the most recently sent of those bytes.
+    /// RTT sample from the most recently sent of the `delivered` bytes.
     sample: Option<Duration>,
     advanced: usize,
 }
@@ -471,12 +471,12 @@ impl Sender {
         let is_inside = rest
             .first()
             .is_some_and(|run| !first.0.is_before(run.0) && !first.1.is_after(run.1));
-        // A window probe repeats a byte on purpose.
+        // A window probe repeats a byte on purpose, so its D-SACK is ignored.
         let is_probe = *first == (self.unacked - 1, self.unacked);
         ((is_old || is_inside) && first.0.is_before(first.1) && !is_probe).then_some(*first)
     }
 
-    /// A D-SACK for the tail probe shows that the original arrived too, so nothing was lost.
+    /// Handles a D-SACK for the tail probe, which shows that the original arrived too and nothing was lost.
     fn on_probe_dsack(&mut self, duplicate: Range) {
         if self
             .tail_probe
@@ -486,7 +486,7 @@ impl Sender {
         }
     }
 
-    /// RFC 8985, section 7.4: a probe that filled a hole means that something was lost.
+    /// Resolves an acknowledged tail probe. If it filled a hole, that counts as a loss (RFC 8985, section 7.4).
     fn check_tail_probe(&mut self, context: &mut TcpContext<'_>, header: &Header, mss: usize) {
         let Some(probe) = self.tail_probe else {
             return;

@@ -161,7 +161,7 @@ impl Tcp {
         self.secret.number(Purpose::Clock, flow) as u32
     }
 
-    /// Takes the connection's future buffers from a share that belongs to `client`.
+    /// Charges the connection's future buffers to a memory share that belongs to `client`.
     pub(crate) fn charge_to(&mut self, id: ConnectionId, client: IpAddr) {
         // Use a different group from the client's own connections: if they exhausted a shared quota, their data could
         // never be forwarded.
@@ -304,7 +304,6 @@ impl Tcp {
         self.table.of(id).map(Connection::status)
     }
 
-    /// The local and remote endpoints.
     pub fn endpoints(&self, id: ConnectionId) -> Option<(Endpoint, Endpoint)> {
         let connection = self.table.of(id)?;
         Some((connection.flow.local, connection.flow.remote))
@@ -522,7 +521,7 @@ impl ServicePorts {
     }
 }
 
-/// Borrows TCP for one step of a stream user.
+/// Implements `Streams` on top of a temporarily borrowed `Tcp`.
 pub struct TcpStreams<'a> {
     pub now: Instant,
     pub tcp: &'a mut Tcp,

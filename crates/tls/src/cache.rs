@@ -3,7 +3,7 @@
 use alloc::collections::VecDeque;
 use spin::mutex::SpinMutex;
 
-/// The oldest entry is evicted when the cache is full.
+/// Maximum number of entries. A full cache evicts the oldest.
 const ENTRIES_MAX: usize = 32;
 
 #[derive(Debug)]

@@ -25,9 +25,9 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig, SignatureScheme};
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Role {
     Server(Alpn),
-    /// The server must have a certificate for this name or address.
+    /// A client. The server must have a certificate for this name or address.
     Client(Box<str>, Alpn),
-    /// Both sides must have a certificate from the node's own authority.
+    /// The server of a node-to-node connection. Both sides need a certificate from the node's own authority.
     NodeServer,
     NodeClient,
 }
@@ -149,7 +149,7 @@ fn server(
 
 #[derive(Debug)]
 pub struct Resolver {
-    /// The first matching certificate is used.
+    /// The certificates to choose from. The first match is used.
     pub certificates: Vec<Certificate>,
     pub fallback: Arc<CertifiedKey>,
     pub authority: Authority,
@@ -164,7 +164,7 @@ impl Resolver {
         named.unwrap_or_else(|| self.fallback.clone())
     }
 
-    /// An exact name takes precedence over a wildcard.
+    /// Finds a certificate for `name` that supports one of `schemes`. An exact name is preferred to a wildcard.
     fn find(&self, name: &str, schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         let with = |fits: &dyn Fn(&String) -> bool| {
             let mut named = self

@@ -62,7 +62,7 @@ impl fmt::Debug for TicketKey {
 
 pub type Tickets = Cache<(SocketAddr, ServerName<'static>), Tls13ClientSessionValue>;
 
-/// The tickets of one server: the instances of a service share a name, but not their ticket keys.
+/// The tickets from one server address. Instances of a service share a name, but not their ticket keys.
 #[derive(Debug)]
 pub struct PeerTickets(pub SocketAddr, pub Arc<Tickets>);
 

@@ -156,7 +156,7 @@ fn a_changed_byte_never_panics_and_never_changes_the_data() {
         };
         exchange(sides, wire).is_ok()
     });
-    // Only the version field of a record header is ignored.
+    // Corruption goes unnoticed only in the version field of a record header, which TLS ignores.
     assert!(unnoticed.count() <= offsets.count() / 20);
 }
 

@@ -15,7 +15,7 @@ use rayos_base::tpm::TpmFault;
 pub(crate) mod register {
     pub(crate) const ACCESS: usize = 0x00;
     pub(crate) const STATUS: usize = 0x18;
-    /// The last byte of the status register.
+    /// The last byte of the status register, which is written to cancel a command.
     pub(crate) const CANCEL: usize = 0x1b;
     pub(crate) const FIFO: usize = 0x24;
     pub(crate) const DEVICE_AND_VENDOR: usize = 0xf00;

@@ -58,7 +58,7 @@ pub enum VolumeCommand {
         key: VolumeKey,
     },
     Scrub,
-    /// For transfers: a whole block, or up to one block of a value.
+    /// Writes a whole block of raw bytes.
     WriteBlock {
         volume: VolumeName,
         offset: u64,
@@ -256,7 +256,6 @@ impl Volumes {
         self.commands.used() < VOLUME_ERRANDS_MAX
     }
 
-    /// Starts a command.
     pub fn start(
         &mut self,
         reply: Sender<CompletedVolumeCommand>,

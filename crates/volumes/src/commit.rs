@@ -326,8 +326,8 @@ impl BlockPool {
     }
 
     fn append_transaction(&mut self, journal: &mut dyn Journal) -> Result<Lsn, JournalError> {
-        // By now it is known which members missed writes of this transaction. The row fits, because each change leaves
-        // spare space.
+        // Record the members that missed writes of this transaction. The extra row fits, because each change leaves
+        // spare space in the record.
         let missed = self.unrecorded_stale_members();
         if missed != 0 {
             self.table.mark_stale(missed);

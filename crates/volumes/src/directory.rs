@@ -22,7 +22,7 @@ const ENTRY_BYTES: usize = 128;
 pub(crate) const ENTRIES_PER_BUCKET: usize = BLOCK_BYTES / ENTRY_BYTES - 1;
 /// The first block of values.
 pub(crate) const VALUES_AT: u64 = 1 << 16;
-/// Maximum size of a value: 256 MiB.
+/// Maximum size of a value in blocks (256 MiB).
 pub(crate) const VALUE_BLOCKS: u64 = 1 << 16;
 /// Virtual size of a keyed volume; most blocks are never allocated.
 pub(crate) const KEYED_BLOCKS: u64 =

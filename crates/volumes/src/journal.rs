@@ -39,7 +39,7 @@ pub trait Journal {
     }
 }
 
-/// A checkpoint is due when more than 1/n of the log is in use.
+/// A checkpoint is due when more than half of the log is in use.
 const CHECKPOINT_DIVISOR: u64 = 2;
 /// Minimum number of records before a checkpoint is due. It exceeds the number of records in a full table.
 const RECORDS_MIN: u64 = 64;
@@ -63,13 +63,13 @@ impl Journal for Log {
 
     fn wants_checkpoint(&self) -> bool {
         let view = self.view();
-        // Released space counts as used until a superblock records the release.
+        // Check the record count too, because released space counts as used until a superblock records the release.
         let records = view.next.0.saturating_sub(view.first.0);
         records > RECORDS_MIN && view.used_sectors > view.area_sectors / CHECKPOINT_DIVISOR
     }
 
     fn checkpoint(&mut self, lsn: Lsn) {
-        // A rejected checkpoint is retried, because the log stays too full.
+        // If the checkpoint is rejected, the log stays too full, so `wants_checkpoint` asks for another.
         let _ = Log::checkpoint(self, lsn);
     }
 }

@@ -312,7 +312,7 @@ impl Volumes {
             self.pool.is_unmounting = true;
             self.pool.phase = Phase::Failed(PoolFailure::NoMember);
         } else {
-            // The table may already have been replayed from a journal.
+            // Even an unmounted pool may hold a table that was replayed from a journal, so drop it.
             self.drop_pool();
         }
     }

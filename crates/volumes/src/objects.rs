@@ -185,7 +185,7 @@ impl Volumes {
         data: Option<&Buffer>,
     ) -> Result<(), VolumeError> {
         let live = self.pool.live_of(volume).ok_or(VolumeError::NoVolume)?;
-        // A directory block read before the restore would overwrite the restored one.
+        // Refuse while a restore is waiting: a directory block read now could later overwrite the restored one.
         if self.changes.is_restore_waiting(&live.name) {
             return Err(VolumeError::Busy);
         }

@@ -21,7 +21,7 @@ pub(crate) struct RefCounts {
     used: u32,
     /// Where the last search ended.
     next: u32,
-    /// Decrements of a count that was already zero.
+    /// Number of attempts to decrement a count that was already zero.
     underflows: u64,
 }
 
@@ -108,7 +108,7 @@ impl RefCounts {
             return SATURATED;
         }
         if *count == 0 {
-            // A forged map refers to a page as data.
+            // This can happen if a forged map refers to a map page as data.
             self.underflows += 1;
             return SATURATED;
         }

@@ -21,7 +21,7 @@ use rayos_block::IoPriority;
 const JOBS: usize = 8;
 /// Map entries visited per step.
 const ENTRIES_PER_STEP: usize = 512;
-/// Bounce buffers and transfers reserved for requests.
+/// Numbers of bounce buffers and transfer slots that a scrub leaves free for requests.
 const SPARE_BOUNCES: usize = 8;
 const SPARE_TRANSFERS: usize = 48;
 pub(crate) const DAMAGES_SHOWN: usize = 16;

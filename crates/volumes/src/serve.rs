@@ -23,7 +23,7 @@ use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_block::{IoPriority, SubmitIo};
 
-/// 1/n of the pool's blocks is reserved for map pages.
+/// Map pages have 1/64 of the pool's blocks reserved for them.
 const RESERVE_DIVISOR: u32 = 64;
 const RESERVE_BLOCKS: u32 = 16;
 
@@ -208,7 +208,7 @@ impl VolumeRequests {
                     throttled |= 1 << volume;
                     at += 1;
                 }
-                // The next request moves to this index.
+                // Do not advance `at`: once this request is removed, the next one takes its index.
                 RequestStep::Done(result) => {
                     self.finish(pool, slot, result);
                     has_progressed = true;

@@ -146,8 +146,8 @@ impl VolumeTable {
         Ok(())
     }
 
-    /// The volumes and snapshots that a lost record would have changed. Records that repeat the
-    /// whole table change nothing.
+    /// Visits the volumes and snapshots that a lost record would have changed. Records that repeat the whole table
+    /// change nothing.
     pub fn visit_changed(&self, bytes: &[u8], visit: &mut dyn FnMut(&VolumeName)) {
         let mut is_change = true;
         // An invalid remainder is ignored.

@@ -22,7 +22,7 @@ use rayos_block::{IoDone, IoError, IoOwner, IoPriority, IoRequest, IoTag, Submit
 /// Delay before retrying a disk whose queue is full.
 const RETRY_DELAY: Duration = Duration::from_millis(5);
 
-/// Routes a completed transfer to its owner.
+/// What a transfer is for, which determines who receives its result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum TransferPurpose {
     Header(usize),
@@ -339,7 +339,8 @@ impl PoolTransfers {
                 if !is_read && (has_others || members.state(member) == MemberState::Resyncing) {
                     members.set_state(member, MemberState::Stale);
                 } else if !is_read {
-                    // No other member serves reads, so success elsewhere does not count.
+                    // The write failed on the only member that serves reads, so it fails even if another member took
+                    // it.
                     return self.finish(slot, Err(error));
                 }
             }

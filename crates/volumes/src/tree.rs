@@ -6,8 +6,8 @@
 //! Invariant: a page holds one reference to each block that it points to. When an unshared page is copied, its
 //! references pass to the copy. A shared page keeps its references, and the copy takes new ones.
 //!
-//! Invariant: a page keeps its last reference until all its children are released, so it is not reused while it may
-//! still be read.
+//! Invariant: a page of a deleted tree keeps its last reference until all its children are released, so it is not
+//! reused while it may still be read.
 
 use crate::BlockPool;
 use crate::cache::{BadPage, MapCache};

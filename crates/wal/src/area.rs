@@ -136,7 +136,7 @@ impl LogGeometry {
         }
     }
 
-    /// Sectors after which the superblocks are updated even under continuous load.
+    /// Returns how many sectors may be written before the superblocks are updated, even under continuous load.
     pub(crate) const fn seal_sectors(&self) -> u64 {
         BATCHES_PER_SEAL * self.batch_sectors
     }
@@ -187,7 +187,7 @@ pub struct LogArea {
     /// reassigned, because the new log would find foreign records there.
     pub first: u64,
     pub parts: u64,
-    /// Whether records may have up to `LOG_RECORD_BYTES_MAX`, rather than a few hundred bytes.
+    /// Whether records may be up to `LOG_RECORD_BYTES_MAX` long, rather than a few hundred bytes.
     pub is_large: bool,
 }
 

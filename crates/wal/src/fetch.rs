@@ -18,7 +18,7 @@ pub(crate) struct SectorFetch {
     may_fail_over: bool,
 }
 
-/// One of the two fetches of a walk.
+/// Identifies one of the two `SectorFetch`es that each walk has.
 pub(crate) struct FetchId {
     pub walker: Walker,
     pub index: usize,

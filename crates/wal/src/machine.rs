@@ -20,10 +20,10 @@ use rayos_block::{IoDone, IoError, IoMemory, SubmitIo};
 /// Idle time after which the superblocks record the last batch as durable. In a busy log, the header of a later batch
 /// records this instead.
 pub(crate) const SEAL_AFTER: Duration = Duration::from_millis(100);
-/// A checkpoint is written immediately if it frees at least 1/n of the area.
+/// A checkpoint is written immediately if it frees at least 1/8 of the area.
 const FREED_DIVISOR: u64 = 8;
 
-/// 1/n of the records is evicted at a time.
+/// Each eviction drops the oldest 1/8 of the records.
 const EVICTION_DIVISOR: u64 = 8;
 
 pub struct Log {
@@ -32,7 +32,7 @@ pub struct Log {
     /// Identity for a new log, if one may be created.
     pub(crate) new_identity: Option<u64>,
     pub(crate) state: LogState,
-    /// The next superblock to write, and the one last written to both slots.
+    /// The next superblock to write. `persisted` is the one last written to both slots.
     pub(crate) superblock: Superblock,
     pub(crate) persisted: Superblock,
     pub(crate) requests: LogRequests,
@@ -84,7 +84,7 @@ fn allocate_buffers(
     let block = memory.take_buffer(SECTOR_BYTES);
     while !buffers.is_full() {
         match memory.take_buffer(area.batch_bytes()) {
-            // The loop ends when the list is full.
+            // The push cannot fail, because the loop ends when the list is full.
             Some(buffer) => drop(buffers.push(buffer)),
             None => break,
         }

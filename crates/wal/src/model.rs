@@ -4,7 +4,7 @@ use crate::{Durable, Lsn};
 use std::collections::VecDeque;
 use std::vec::Vec;
 
-/// Used to test higher layers where simulating a disk would be too slow.
+/// A model of the log, used to test higher layers where simulating a disk would be too slow.
 #[derive(Clone, Debug, Default)]
 pub struct LogModel {
     records: VecDeque<Vec<u8>>,

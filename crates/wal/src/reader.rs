@@ -1,6 +1,7 @@
 //! Reads old records back while the log is in use.
 //!
-//! Limits: `LOG_INDEX_MAX` entries; when the index is full, every second one is dropped.
+//! A sparse index maps record numbers to batches. It has `LOG_INDEX_MAX` entries; when the index is full, every second
+//! one is dropped.
 
 use crate::area::LogCursor;
 use crate::limits::LOG_INDEX_MAX;
@@ -161,7 +162,7 @@ impl LogReader {
 }
 
 pub(crate) struct LogIndex {
-    /// In log order.
+    /// The starts of the indexed batches, in log order.
     entries: Vec<LogCursor>,
     /// Distance between entries, in batches.
     stride: u64,

@@ -37,7 +37,7 @@ impl LogRepairs {
         }
         self.retire(batch.header.synced, area);
         if self.recent.is_full() {
-            // A log never has that many batches in flight.
+            // A log never has more batches in flight than `recent` holds, so the oldest can be retired.
             self.retire(self.recent[0].number + 1, area);
         }
         let pushed = self.recent.push(RecentBatch {
@@ -49,7 +49,7 @@ impl LogRepairs {
         invariant!(pushed.is_ok(), "a batch has no place among the newest");
     }
 
-    /// Retires the batches before `below`, which were written to both copies.
+    /// Removes the batches before `below` from `recent`, and queues those with a bad copy for repair.
     fn retire(&mut self, below: u64, area: &LogGeometry) {
         while let Some(oldest) = self.recent.first().filter(|oldest| oldest.number < below) {
             let (run, is_damaged, is_fallback) =
@@ -62,7 +62,7 @@ impl LogRepairs {
         }
     }
 
-    /// Queues the remaining batches at the end of the chain.
+    /// Called at the end of the chain. Queues the newest batches for repair, as they may be in one copy only.
     pub(crate) fn end(&mut self, synced: u64, area: &LogGeometry) {
         self.retire(synced, area);
         while let Some(newest) = self.recent.pop() {
@@ -101,7 +101,7 @@ impl Log {
         self.repair_next(recovery, broken);
     }
 
-    /// Each run is read from the good copy, then written to the other.
+    /// Advances the repair: each run is read from the good copy, then written to the other.
     pub(crate) fn advance_repair(
         &mut self,
         recovery: &mut LogRecovery,

@@ -9,7 +9,7 @@ use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
 use rayos_block::{IoDone, IoError, IoOwner, IoPriority, IoRequest, IoTag, SubmitIo};
 
-/// Routes a completed request to its owner.
+/// What a disk request is for, which determines who receives its result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum LogIoPurpose {
     Superblock(usize),

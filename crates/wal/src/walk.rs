@@ -36,7 +36,7 @@ pub(crate) struct ValidBatch {
     pub run: SectorRun,
     /// The other copy is damaged.
     pub is_last_copy: bool,
-    /// The copy that is read first could not be read.
+    /// Whether the batch came from the other copy, because the preferred one was unreadable.
     pub is_fallback: bool,
 }
 

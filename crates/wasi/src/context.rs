@@ -3,9 +3,10 @@
 //! The context has no access to the kernel. All I/O goes through queues, which the kernel drains and fills between
 //! slices.
 //!
-//! Arguments and environment variables are rebuilt from the container's settings, and a new random seed is used.
+//! When a saved context is restored, arguments and environment variables are rebuilt from the container's settings, and
+//! a new random seed is used.
 //!
-//! Limits: `OUTPUT_BYTES_MAX`.
+//! Limits: an HTTP handler writes at most `OUTPUT_BYTES_MAX`.
 
 use crate::connections::{DialState, WasiConnection, WasiConnections};
 use crate::descriptor::{DescriptorTable, DescriptorTarget, FileDescriptor, Flags};
@@ -93,7 +94,7 @@ pub struct WasiConfig {
     pub wall: WallClock,
 }
 
-/// `Files` is borrowed when serialising, and owned when deserialising.
+/// The saved form of a WASI context. `Files` is borrowed when serialising, and owned when deserialising.
 #[derive(Serialize, Deserialize)]
 pub struct SavedWasiContext<Files = FileTree> {
     files: Files,
@@ -299,7 +300,7 @@ pub struct CgiExchange {
     pub output: Option<Vec<u8>>,
     /// Memory that the container has left for the output.
     pub output_budget_bytes: usize,
-    /// Requests that the kernel has not counted yet.
+    /// Answered requests that the kernel has not yet added to its counters.
     pub answered: u64,
     pub failed: u64,
 }

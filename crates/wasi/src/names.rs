@@ -76,7 +76,7 @@ pub(crate) fn path_link(
     guest: &mut LinearMemory<'_>,
     call: &WasiArguments,
 ) -> WasiResult {
-    // Symbolic links are not followed, as on Linux.
+    // Reject a request to follow symbolic links. As on Linux, this call does not follow them.
     if call.int(1) & FOLLOW != 0 {
         return Err(Errno::Invalid.into());
     }

@@ -25,7 +25,7 @@ const STACK_BYTES_MAX: usize = 256 << 10;
 const HEAD_BYTES: usize = 8;
 const WASM_PAGE_BYTES: usize = 64 << 10;
 
-/// This error ends the program.
+/// The error that ends a program when saving or restoring it fails.
 pub const FAILED: &str = "the program could not be saved or restored";
 
 /// The page size. It is small because a request makes small, scattered writes, and the pages that they touch are sent

@@ -315,7 +315,7 @@ impl FileTree {
 
     pub fn release(&mut self, id: InodeId) {
         if let Ok(node) = self.node_mut(id) {
-            // A volume's root is preopened without being held.
+            // Saturate, because a volume's root is preopened without a call to `hold`.
             node.open_count = node.open_count.saturating_sub(1);
             self.maybe_free(id);
         }

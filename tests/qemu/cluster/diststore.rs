@@ -233,7 +233,7 @@ mod interop {
         site.client(1, "verify")
     }
 
-    /// Writes and verifies until /stop exists. Fields 5, 39 and 80 are the error and the longest read and write in microseconds.
+    /// Runs fio until /stop exists. Output fields 5, 39 and 80 are the error and the longest read and write (us).
     const LOAD: &str = r#"#!/bin/busybox sh
 until [ -e /stop ]; do
   fio --name=load --filename=/dev/vda --direct=1 --ioengine=libaio --iodepth=4 --rw=randwrite --bsrange=4k-64k --fsync=32 \

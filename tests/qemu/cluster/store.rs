@@ -277,7 +277,7 @@ fn five_nodes_lose_nothing_that_they_acknowledged() -> anyhow::Result<()> {
     try_cluster(5, 1)
 }
 
-/// Long values are the worst case for fragmented memory.
+/// Fills the store with long values, which are the worst case for fragmented memory.
 #[test]
 fn a_full_store_rejects_writes_and_its_node_keeps_running() -> anyhow::Result<()> {
     let mut plan = Plan::of_founders(1, "store-password=password-of-a-small-node");

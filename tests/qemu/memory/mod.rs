@@ -14,7 +14,7 @@ fn the_heap_grows_beyond_its_share_and_gives_the_memory_back() -> Result<()> {
         let mut guest = Guest::boot_plain(&Shape::new(Boot::Pvh).cores(2).memory_mib(machine))?;
         // Allow for new page tables, which are not freed.
         let free = guest.ask("mem")?.number("memory", "free_bytes")? - (64 << 10);
-        // The second round uses the addresses of the first.
+        // The second round reuses the addresses of the first.
         for _ in 0..2 {
             guest.ask(&format!("mem bench {region}"))?;
             poll::until("the memory", TIMEOUT, || {

@@ -20,7 +20,7 @@ use xtask::shape_options::COUNT_INSTRUCTIONS;
 
 const PORT: u16 = 80;
 const ATTACKER: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 66);
-/// Connections that the attacker holds, in three kinds.
+/// Number of connections that the attacker holds. `hold` opens three kinds.
 const HELD: usize = 5000;
 const THREADS: usize = 8;
 /// Number of spoofed SYNs sent per request of the legitimate client.
@@ -39,7 +39,7 @@ fn an_attack_at_most_doubles_the_instructions_for_a_request() -> anyhow::Result<
     let mut guest = Guest::boot_in(&lab, &shape.device(&COUNT_INSTRUCTIONS))?;
     let address = format!("{ATTACKER}/{PREFIX_LEN} dev {BRIDGE}");
     lab.namespace().ip(&format!("addr add {address}"))?;
-    // Frames that the tap drops would be retransmitted during a measurement.
+    // Enlarge the tap's queue, because dropped frames would be retransmitted during a measurement.
     lab.namespace().ip("link set tap0 txqueuelen 20000")?;
     // The kernel's self-measurement would otherwise be charged to the first requests.
     poll::until("the kernel to measure itself", WITHIN, || {

@@ -33,7 +33,7 @@ fn wait_until_durable(guest: &mut Guest) -> anyhow::Result<()> {
         };
         let row = names.iter().position(|name| **name == "audit");
         let of_audit = |cells: &[&serde_json::Value]| cells.get(row?)?.as_u64();
-        // The polling may append more entries.
+        // Polling may itself append entries, so wait only for those seen the first time.
         let numbers = of_audit(&next).zip(of_audit(&durable));
         let is_durable = numbers.is_some_and(|(next, durable)| {
             durable > 2 && durable + 1 >= *appended.get_or_insert(next)

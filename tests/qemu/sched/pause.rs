@@ -42,7 +42,7 @@ fn the_watchdog_does_not_count_a_pause_and_finds_a_hang_on_the_only_core() {
     pause(&[qemu]);
     let report = PanicReport::wait(&mut session, WITHIN).unwrap();
     crate::boot::failure::names_the_hang(&report).unwrap();
-    // The pause falls into one of the watchdog's 20 intervals.
+    // The pause uses up only one of the watchdog's 20 intervals, so the others must still have elapsed.
     let ran = start.elapsed() - PAUSE;
     assert!(ran >= Duration::from_secs(18), "a hang after {ran:?}");
 }
@@ -85,7 +85,7 @@ fn common_term(cluster: &mut Cluster) -> anyhow::Result<Option<u64>> {
 #[test]
 fn a_cluster_that_is_paused_as_a_whole_keeps_its_term() {
     let mut plan = Plan::of_founders(3, "");
-    // The election timeout becomes 1.8 s, so the host may resume one node later than the others.
+    // This delay raises the election timeout to 1.8 s, in case the host resumes one node later than the others.
     plan.faults.delay = Duration::from_millis(150);
     let mut cluster = Cluster::boot(&plan).unwrap();
     let term = poll::until("a leader", WITHIN, || common_term(&mut cluster)).unwrap();

@@ -68,7 +68,7 @@ fn run(guest: &mut Guest, tasks: &[impl AsRef<str>], jobs: u64, misses: &[&str])
     Ok(report)
 }
 
-/// The rest of the core is for the shell. Each job leaves 50 us of its budget for the scheduler.
+/// The other 2 % of the core is for the shell. Each job leaves 50 us of its budget for the scheduler.
 #[test]
 fn random_sets_that_reserve_98_percent_miss_nothing_under_edf() -> Result<()> {
     let mut guest = boot_counting()?;
@@ -191,7 +191,7 @@ fn a_task_whose_job_panics_is_deleted_and_a_full_core_refuses() -> Result<()> {
     Ok(())
 }
 
-/// `real_time_reads_are_answered_within_50_ms_under_a_flood` of the simulator shows what this class and scheduler achieve.
+/// The simulator checks the resulting latency, in `real_time_reads_are_answered_within_50_ms_under_a_flood`.
 #[test]
 fn only_the_reads_of_a_real_time_tenant_are_in_the_real_time_class() -> Result<()> {
     let scratch = Scratch::new()?;

@@ -18,7 +18,6 @@ fn boot(cores: u32) -> anyhow::Result<Session> {
     report::boot(&Shape::new(Boot::Pvh).cores(cores))
 }
 
-/// The result of a self-test.
 #[derive(Debug)]
 struct Outcome {
     passed: u64,

@@ -46,7 +46,7 @@ fn a_machine_with_a_tpm_is_attested_and_names_it() {
     }
 }
 
-/// `interop::attest` also checks the signature.
+/// The quote's signature is not checked here, but in `interop::attest`.
 #[test]
 fn the_quote_matches_the_log_and_the_log_matches_the_build() -> anyhow::Result<()> {
     let state = Scratch::new()?;

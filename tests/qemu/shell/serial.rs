@@ -121,7 +121,7 @@ fn editing_keys_change_the_line_that_is_run() {
         ("echo ab\x1b[200~c\x1b[201~", "abc"),
     ];
     for (keys, expected) in cases {
-        // An escape sequence times out if it arrives in two parts. The empty UART takes 14 bytes at once.
+        // Send the editing keys separately, so they fit the UART's 14 bytes: a split escape sequence times out.
         let (text, editing) = keys.split_at(keys.find(char::is_control).unwrap());
         rig.type_keys(text.as_bytes()).unwrap();
         rig.terminal.expect(text, ANSWER_WITHIN).unwrap();

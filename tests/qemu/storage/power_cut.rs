@@ -20,7 +20,7 @@ use xtask::workspace::Scratch;
 
 const MEBIBYTES: u64 = 32;
 const WITHIN: Duration = Duration::from_secs(60);
-/// Exclusive bound on the operations that each boot completes first, so that there is data to lose even on a slow host.
+/// Each boot first completes some operations, fewer than this, so even a slow host has data to lose.
 const UNCUT_OPERATIONS_BELOW: u64 = 4;
 /// Maximum time from the end of a boot's uninterrupted operations to the power cut.
 const CUT_DELAY_MS_MAX: u64 = 150;

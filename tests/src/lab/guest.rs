@@ -198,7 +198,7 @@ impl Guest {
     }
 }
 
-/// Only the network's pools are compared: the queries themselves fill log rings and grow the heap.
+/// Whether `name` is a network limit. Other limits are not comparable, as queries fill log rings and the heap.
 fn is_network_limit(name: &str) -> bool {
     ["TCP_", "UDP_", "SERVICE_", "FLOWS", "HTTP_", "PINGS"]
         .iter()

@@ -243,7 +243,7 @@ fn compare(log: &EventLog<'_>, expected: &Expected) -> Item {
             }
         }
         ([event], Measured::Digests(digests)) => {
-            // Check every bank in the log, or a machine could lie in an unchecked one.
+            // Check every bank in the log; otherwise a machine could lie in an unchecked one.
             let is_built = |digest: &(Bank, &[u8])| {
                 digests
                     .iter()

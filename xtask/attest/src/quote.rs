@@ -31,7 +31,6 @@ type Reader<'a> = ByteReader<'a, DecodeError, BIG_ENDIAN>;
 /// The quoted PCRs of one bank, in ascending order.
 pub type Registers = Vec<(usize, [u8; 32])>;
 
-/// A parsed quote.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Quote<'a> {
     pub nonce: &'a [u8],

@@ -19,7 +19,7 @@ const BOOT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Linux's command line. The kernel is quiet, has one console, and trusts the processor's random numbers and clock.
 const LINUX_COMMAND_LINE: &str = "console=ttyS0 quiet panic=-1 random.trust_cpu=on tsc=reliable";
 
-/// Boards, and the promised ratio on each.
+/// The boards to test, each with its name and the target ratio of RayOS's boot time to Linux's.
 const BOARDS: &[(Platform, &str, f64)] = &[
     (Platform::Q35, "q35", 0.25),
     (Platform::Microvm, "microvm", 0.10),

@@ -148,7 +148,7 @@ fn while_a_core_is_busy<T>(work: impl FnOnce() -> T) -> T {
     })
 }
 
-/// The prompt must be consumed too, or it would be read as part of the next response.
+/// Whether a prompt follows the last `end`. An unread prompt would be taken as part of the next response.
 fn ends_with_a_prompt(output: &str, end: &str) -> bool {
     let rest = output.rfind(end).map(|at| &output[at..]);
     rest.is_some_and(|rest| rest.contains(PROMPT))

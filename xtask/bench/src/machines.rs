@@ -29,7 +29,7 @@ const PORT: u16 = 2000;
 const SETTINGS: &str =
     "console=ttyS0 quiet clearcpuid=erms,fsrm address=10.77.0.3/24 shell_to=10.77.0.1";
 
-/// Input lines alternately start and kill the guest.
+/// Init script of the KVM host. Input lines alternately start and kill the guest.
 const KVM_INIT: &str = "#!/bin/busybox sh
 /bin/busybox mkdir -p /proc /sys /dev /sbin /usr/sbin
 /bin/busybox --install -s

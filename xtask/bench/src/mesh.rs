@@ -24,7 +24,7 @@ use super::runs::{Metric, NO_WORSE, NamedSystem, Report, SystemUnderTest, compar
 const HAPROXY: &str = "/usr/sbin/haproxy";
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 const MEMORY_MIB: u32 = 512;
-/// The mesh keeps its services in the replicated store.
+/// Size of the disk, which is needed because the mesh keeps its services in the replicated store.
 const DISK_MIB: usize = 1024;
 
 /// Ports of the guests.

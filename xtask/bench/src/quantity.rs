@@ -54,9 +54,9 @@ impl Unit {
 /// Target for the ratio of our result to the peer's.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum RatioTarget {
-    /// For times.
+    /// An upper bound, used for times.
     AtMost(f64),
-    /// For rates.
+    /// A lower bound, used for rates.
     AtLeast(f64),
     /// There is no target, and the ratio is shown only for information.
     Nothing,

@@ -13,7 +13,7 @@ use xtask::{process, workspace};
 pub const NAME: &str = "format";
 
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// The image builder is a workspace of its own.
+/// The manifests of the workspaces to check. The image builder is a workspace of its own.
 const WORKSPACES: [&str; 2] = ["Cargo.toml", "crates/image/Cargo.toml"];
 
 pub fn check(tree: &Tree) -> anyhow::Result<Vec<Finding>> {

@@ -101,7 +101,7 @@ impl Source {
 /// Whether a file holds nothing but tests: the test crate, `tests.rs` beside a module, `tests/` and `benches/` anywhere.
 fn is_test_path(path: &str) -> bool {
     path.ends_with("/tests.rs")
-        // A rig that other crates' tests use cannot be `cfg(test)`.
+        // A rig is test code too, but cannot be `cfg(test)` when other crates' tests use it.
         || path.ends_with("/rig.rs")
         || path
             .split('/')

@@ -104,7 +104,7 @@ fn push(tree: &TokenTree, is_test: bool, tokens: &mut Vec<Token>) {
 enum AttributeScope {
     /// `#[...]`
     NextItem,
-    /// `#![...]`
+    /// An inner attribute, `#![...]`, which applies to all the enclosing code.
     WholeStream,
 }
 

@@ -114,7 +114,7 @@ impl Plan {
     }
 }
 
-/// A machine that runs or is off.
+/// One machine of the cluster. It may be powered off.
 #[derive(Debug)]
 pub struct Node {
     pub shape: Shape,

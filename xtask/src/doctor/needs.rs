@@ -62,7 +62,7 @@ impl RequiredTool {
     }
 }
 
-/// A need and what was found for it.
+/// A required tool, and the version found, if it is installed.
 pub struct Finding {
     pub need: &'static RequiredTool,
     pub version: Option<String>,
@@ -90,7 +90,7 @@ pub fn probe_all(purposes: &[Purpose]) -> Vec<Finding> {
     })
 }
 
-/// A need that packages meet. Without a probe, the program is checked for presence only.
+/// Declares a required program that packages provide. Without a probe, only its presence is checked.
 macro_rules! program {
     ($name:literal from $($package:literal)+, $($purpose:ident)|+: $serves:literal) => {
         program! { $name from $($package)+, $($purpose)|+: $serves, path($name) }

@@ -121,7 +121,7 @@ impl System {
         self.target(toolchain::wasi::TARGET, &packages)
     }
 
-    /// A target of the active toolchain, or the packages with which Debian's compiler builds its libraries.
+    /// How to add a compilation target: with rustup, or with `packages` if Debian's compiler is used.
     fn target(&self, name: &str, packages: &[&'static str]) -> Remedy {
         let packages = if self.is_debian_12 { packages } else { &[] };
         if self.is_active_rustups {
@@ -163,7 +163,7 @@ impl System {
         }
     }
 
-    /// A component of the active toolchain.
+    /// How to add a component to the active toolchain.
     pub fn component(&self, name: &'static str) -> Remedy {
         if self.is_active_rustups {
             let arguments = ["component", "add", name].map(String::from).to_vec();

@@ -48,7 +48,7 @@ const EDITS: &[Edit] = &[
         before: "    let file_size = file.file_size().into();\n",
         after: "    let file_size = file.file_size().into();\n    if file_size == 0 {\n        return Some(0);\n    }\n",
     },
-    // The original drops the last letter of a short name that is followed by blanks.
+    // The unpatched loader drops the last letter of a short name that is followed by blanks.
     Edit {
         file: "bios/stage-2/src/fat.rs",
         before: r#"                const SKIP_SPACE: u8 = 0x20;

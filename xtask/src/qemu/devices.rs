@@ -94,7 +94,7 @@ impl Device {
         self
     }
 
-    /// Sets a property: `.with("mrg_rxbuf=off")`.
+    /// Sets a property: `.with_property("mrg_rxbuf=off")`.
     pub fn with_property(mut self, property: &str) -> Self {
         self.properties.push(property.to_string());
         self

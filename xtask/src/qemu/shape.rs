@@ -9,7 +9,7 @@ use super::devices::{Device, Role};
 use super::tpm::{TpmDevice, TpmInterface};
 use crate::kernel::Build;
 
-/// UEFI needs extra memory for the firmware's and boot loader's copy of the kernel.
+/// Minimum memory for a UEFI boot, which needs extra for the firmware's and loader's copy of the kernel.
 pub const UEFI_MIN_MIB: u32 = 80;
 
 /// The board.
@@ -71,7 +71,6 @@ pub struct Shape {
     pub restarts: bool,
     /// The loopback port on which QEMU waits for a debugger before the first instruction.
     pub debugger_port: Option<u16>,
-    /// The virtio devices.
     pub virtio: Vec<Device>,
     /// The network namespace in which QEMU runs, as a file: `/proc/123/ns/net`.
     pub namespace: Option<PathBuf>,
@@ -164,7 +163,6 @@ impl Shape {
         self
     }
 
-    /// Adds a virtio device.
     pub fn virtio(mut self, device: Device) -> Self {
         self.virtio.push(device);
         self
@@ -338,7 +336,7 @@ impl Shape {
         arguments.0
     }
 
-    /// Debugger and further devices.
+    /// Returns the arguments for the debugger and any further devices.
     pub fn extra_arguments(&self) -> Vec<OsString> {
         let mut arguments = Arguments::default();
         if let Some(port) = self.debugger_port {

@@ -41,7 +41,7 @@ impl TpmInterface {
     }
 }
 
-/// The TPM that a shape has.
+/// The configuration of a machine's TPM.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TpmDevice {
     pub interface: TpmInterface,

@@ -23,7 +23,7 @@ use std::time::Duration;
 const PROMPT_TIMEOUT: Duration = Duration::from_secs(60);
 /// If a command runs longer than this, the proxy stops waiting for prompts.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
-/// Timeouts after the end of input: for time without kernel output, and for the total time.
+/// Timeouts after the end of input: how long the kernel may stay silent, and how long it may run in total.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 const END_TIMEOUT: Duration = Duration::from_secs(10);
@@ -301,7 +301,7 @@ fn relay(
             match serial.write(traffic.sendable()) {
                 Ok(count) => traffic.on_sent(count),
                 Err(error) if is_retryable(&error) => {}
-                // The read side detects the end, after the kernel's remaining output.
+                // Ignore the error. Reading detects the closed line, once the kernel's remaining output has arrived.
                 Err(_) => traffic.to_kernel.clear(),
             }
         }

@@ -124,7 +124,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         nextest.env(SEARCH_VARIABLE, seconds.to_string());
     }
     if !options.long && !options.interop && std::env::var_os(THREADS_VARIABLE).is_none() {
-        // Machine tests often wait for a timer of the kernel, which would leave a core idle.
+        // Run one more test than there are cores, because machine tests often sit waiting for a kernel timer.
         nextest.env(THREADS_VARIABLE, (cores() + 1).to_string());
     }
     let skip_log = workspace::cache().join("skipped.txt");
@@ -185,7 +185,7 @@ fn prepare_machines(options: &Options) -> anyhow::Result<PathBuf> {
             compile::host_compiler()?;
         }
     } else {
-        // The selected packages may not include these.
+        // Build these programs explicitly, because the selected packages may not include them.
         delegate::prepare(delegate::VERIFY)?;
         delegate::prepare(delegate::SIM)?;
         if options.interop {

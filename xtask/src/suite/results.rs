@@ -18,7 +18,7 @@ pub struct Results {
     history: BTreeMap<String, f64>,
     /// Seconds that each unfinished test is expected to take.
     pending: BTreeMap<Test, f64>,
-    /// The expected seconds of the finished tests.
+    /// Total seconds that the finished tests were expected to take.
     expected_done: f64,
     finished: Vec<(Duration, Test)>,
     failed: Vec<Test>,

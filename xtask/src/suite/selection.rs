@@ -41,7 +41,7 @@ fn packages() -> Vec<(String, [String; 3])> {
     .collect()
 }
 
-/// An area is a top-level module of one of these.
+/// The directories whose top-level modules are the test areas.
 const AREA_ROOTS: [&str; 3] = ["crates/kernel/src", "crates/sim/tests", "tests/qemu"];
 
 #[derive(Debug)]

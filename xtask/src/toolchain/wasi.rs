@@ -27,7 +27,7 @@ pub struct WasiToolchain {
     options: Vec<String>,
 }
 
-/// The compiler's version, if the prerequisites of `Wasi::prepare` are installed.
+/// The compiler's version, if the prerequisites of `WasiToolchain::prepare` are installed.
 pub fn available() -> Option<String> {
     let compiler = installed().or_else(|| Some(debians()?.0))?;
     Some(short(&compiler.version).to_string())

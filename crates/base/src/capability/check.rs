@@ -1,14 +1,13 @@
-//! Capability checks: the full one, its denials, and the cache before it.
+//! The full capability check, its denials, and the fast check's cache.
 //!
 //! The cache has one word per subject. The low 16 bits are the capabilities that the subject holds without constraints
 //! and that the security policy allows. The next 16 bits are the capabilities that it holds only under constraints. A
 //! check is one load, one mask and one compare.
 //!
-//! The cache is never stale. There is one copy, which only `Grants` writes: every call that
-//! changes rights recomputes the words before it returns. Rights that expire are ended by
-//! `Grants::on_time`, which the loop calls at the start of a tick, and which every timed
-//! check calls again; `next_deadline` makes that tick happen. Capabilities after the first
-//! eight (ADMIN) have no bit and always need a full check.
+//! The cache is never stale. There is one copy, which only `Grants` writes, and every call that changes rights updates
+//! it before returning. `Grants::on_time` removes expired rights. It runs at the start of each tick and in every check
+//! that is given the time, and `next_deadline` schedules a tick for the next expiry. Only the first eight capabilities
+//! are cached; ADMIN always needs a full check.
 
 use super::constraint::ResourceDemand;
 use super::grants::{Grants, Right};
@@ -59,7 +58,7 @@ impl CapabilityRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AccessBasis {
     Standing,
-    /// The number of a grant or delegation.
+    /// The operation is allowed by the grant or delegation with this number.
     Right(u64),
 }
 
@@ -100,7 +99,7 @@ impl Grants {
         has_passed
     }
 
-    /// How often the fast check passed.
+    /// How many times the fast check has passed.
     pub fn fast_pass_count(&self, subject: Subject, capability: Capability) -> u64 {
         let counts = &self.passes[subject.index()];
         counts.get(capability.index()).copied().unwrap_or_default()

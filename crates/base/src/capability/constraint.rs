@@ -77,7 +77,7 @@ impl Constraints {
             + self.concurrency.is_some() as usize
     }
 
-    /// The capabilities that any of these constraints applies to.
+    /// Returns the subset of `capabilities` that these constraints restrict.
     pub(crate) fn constrained(&self, capabilities: CapabilitySet) -> CapabilitySet {
         let net = match self.ports {
             Some(_) => CapabilitySet::of(Capability::Net),

@@ -9,9 +9,8 @@
 //! its source; when a call returns, the cache agrees with the rights; every change has a
 //! version.
 //!
-//! Limits: `GRANTS_MAX`, `DELEGATIONS_MAX`, `DELEGATION_HOPS_MAX` delegations in a chain.
-//! Invariants: numbers grow and are never reused, so both lists are sorted by number; a
-//! source has a smaller number than its delegations, and ends no earlier.
+//! The numbers of grants and delegations grow and are never reused, so both lists are sorted by number; a source has a
+//! smaller number than its delegations, and ends no earlier.
 
 use super::check::CapabilityCache;
 use super::constraint::{ActiveConstraints, ConstraintHandles, Constraints};
@@ -48,7 +47,7 @@ pub struct Grants {
     next_number: u64,
     /// When the next right expires.
     next_due: Option<Instant>,
-    /// Refused changes.
+    /// The number of changes that were refused.
     refused: u64,
 }
 
@@ -78,8 +77,8 @@ impl Grants {
 
     /// Applies a change. If the change creates a right, returns the number of that right.
     ///
-    /// The gate decides whether `by` may change rights at all. This only checks that a right is
-    /// delegated or revoked by someone entitled to it.
+    /// Applies a change on behalf of `by`. The caller must check that `by` may change rights at all; this method checks
+    /// only that `by` may delegate or revoke the right in question.
     pub fn apply(
         &mut self,
         now: Instant,
@@ -401,7 +400,7 @@ impl Grants {
         }
     }
 
-    /// Whether `by` may revoke the right. Its holder, its grantor, the holder of its source and administrators may.
+    /// Whether `by` may revoke the right, as its holder, its grantor, the holder of its source or an administrator.
     fn may_revoke(&self, by: Subject, right: &Right) -> bool {
         let source = right.source.and_then(|source| self.rights.find(source));
         by == right.to

@@ -1,6 +1,6 @@
 //! Capabilities, capability sets, and `Grants`, which tracks their holders.
 //!
-//! This is in L0 because the device handlers in L2 check capabilities at every operation.
+//! This module is in layer L0 because the device handlers in layer L2 check capabilities at every operation.
 
 mod check;
 mod constraint;
@@ -80,7 +80,6 @@ impl Capability {
     }
 }
 
-/// A set of capabilities.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub struct CapabilitySet(u16);
 

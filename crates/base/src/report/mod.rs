@@ -23,13 +23,13 @@ use alloc::vec::Vec;
 use core::cmp::Ordering;
 use core::fmt;
 
-/// The cells of a row.
+/// Builds the cells of a row.
 #[macro_export]
 macro_rules! cells {
     ($( $value:expr ),+) => { &[$( $crate::report::Value::from($value) ),+] };
 }
 
-/// Names of columns: `columns![name used_bytes]`.
+/// Builds a list of column names, as in `columns![name used_bytes]`.
 #[macro_export]
 macro_rules! columns {
     ($( $name:ident )+) => { &[$( stringify!($name) ),+] };
@@ -144,7 +144,7 @@ impl Report {
         self.is_truncated
     }
 
-    /// A block of keys and values.
+    /// Starts a block of keys and values.
     pub fn fields(&mut self, title: &'static str) -> Fields<'_> {
         let is_open = self.open(BlockKind::Fields, title, FIELD_COLUMNS);
         Fields {
@@ -153,7 +153,7 @@ impl Report {
         }
     }
 
-    /// A block of rows with named columns.
+    /// Starts a block of rows with named columns.
     pub fn table(&mut self, title: &'static str, columns: &'static [&'static str]) -> Table<'_> {
         crate::invariant!(
             columns.len() <= REPORT_COLUMNS_MAX,
@@ -212,7 +212,7 @@ impl Report {
             .is_some_and(|block| (block.kind, block.title, block.columns) == (kind, title, columns))
     }
 
-    /// A block of lines.
+    /// Starts a block of lines.
     pub fn text(&mut self, title: &'static str) -> Lines<'_> {
         let is_open = self.open(BlockKind::Text, title, TEXT_COLUMNS);
         Lines {
@@ -221,7 +221,7 @@ impl Report {
         }
     }
 
-    /// A block of lines that are formatted when they are sent; at most one per report.
+    /// Adds a block of lines that are formatted only when sent. A report can have at most one.
     pub fn lazy_text(&mut self, lines: Box<dyn LazyLines>) {
         if self.open(BlockKind::Text, "", TEXT_COLUMNS) {
             for index in 0..lines.count() {

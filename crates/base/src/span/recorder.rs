@@ -96,7 +96,7 @@ pub struct SpanRecorder {
     /// Number of ended spans recorded since boot.
     written: u64,
     latencies: Vec<SpanLatency>,
-    /// Spans whose names did not fit in `latencies`.
+    /// The number of spans whose latency was not recorded because `latencies` had no room for their name.
     untracked: u64,
     pub sampler: TraceSampler,
     counts: Counts,
@@ -435,7 +435,7 @@ impl OpenSpan {
 pub(crate) struct SpanPool {
     spans: Vec<(Span, bool)>,
     free: Vec<u32>,
-    /// Oldest first.
+    /// The slots of the ended spans, oldest first.
     ended: VecDeque<u32>,
     live: usize,
     high_water: usize,

@@ -83,7 +83,7 @@ impl BlockQueue {
 /// therefore identifies the log.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(crate) struct WriterSet {
-    /// One bit for each owner other than the logs.
+    /// One bit for each `IoOwner` other than `Log`.
     owners: u64,
     /// A bit for each log.
     logs: [u64; 4],

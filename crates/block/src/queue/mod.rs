@@ -4,10 +4,10 @@
 //! tenant that has used up its bandwidth is throttled before the scheduler sees its requests. Flushes bypass the
 //! scheduler. Only one flush is in flight at a time, and those that arrive meanwhile are merged into the next.
 //!
-//! Limits: `IO_REQUESTS_MAX` requests, `IO_MERGES_MAX` merged transfers in flight.
-//! Invariants: every accepted request is returned exactly once with its buffer, whatever the disk does. A flush fails
-//! if an earlier write of the same writer may be lost, because the disk was reset after the write completed or because
-//! another writer's flush that covered it failed.
+//! Limits: `IO_REQUESTS_MAX` requests, `IO_MERGES_MAX` merged transfers in flight. Invariants: every accepted request
+//! is returned exactly once with its buffer, whatever the disk does. A flush fails if an earlier write by the same
+//! writer may be lost. That happens if the disk was reset after the write completed, or if the write was covered by
+//! another writer's failed flush.
 
 mod flush;
 mod limits;
@@ -62,13 +62,13 @@ pub struct BlockQueue {
     is_flushing: bool,
     /// Writers with completed writes that no submitted flush covers.
     unflushed: WriterSet,
-    /// Writers that the flush in flight covers, but that did not request it.
+    /// Writers that did not request the current flush, but whose writes it covers.
     also_flushing: WriterSet,
     /// Writers whose writes may be lost; their next flush fails.
     suspect: WriterSet,
     /// Whether the disk has a volatile write cache.
     has_write_cache: bool,
-    /// The disk's start count at the last check.
+    /// How many times the disk had been started at the last check.
     starts: Option<u32>,
     /// The sector after the last one submitted.
     head: u64,
@@ -234,7 +234,7 @@ impl BlockQueue {
 
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         if !self.completed.is_empty() {
-            // The disk rejected the request, so no completion will wake its owner.
+            // A request that the disk rejects produces no completion, so ask for a tick to deliver its result.
             return Some(now);
         }
         let waits = !self.scheduler.is_empty();
@@ -513,7 +513,7 @@ impl BlockQueue {
         }
         self.limits.disarm();
         self.retry_at = None;
-        // The next disk starts with no lost writes.
+        // A replacement disk must not inherit this disk's record of lost writes.
         self.unflushed = WriterSet::NONE;
         self.also_flushing = WriterSet::NONE;
         self.suspect = WriterSet::NONE;

@@ -28,7 +28,7 @@ const UNIT: u64 = 1 << 12;
 pub struct Bfq {
     flows: IoFlows,
     entities: SparseTable<Entity>,
-    /// One per class.
+    /// The current virtual time of each priority class.
     virtual_time: [u64; CLASSES],
     turn: Option<Turn>,
     idle_until: Option<Instant>,
@@ -208,7 +208,7 @@ mod tests {
     use rayos_base::disk::DiskOperation;
     use rayos_base::tenant::Tenant;
 
-    /// Runs long enough that one budget is far below the tolerance.
+    /// The run is long enough that an error of one budget is well within the tolerance.
     #[test]
     fn sectors_are_shared_by_weight_whatever_the_size_of_requests() {
         let readers = [

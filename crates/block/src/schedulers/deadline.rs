@@ -4,12 +4,12 @@
 //! are dispatched in sector order, in batches of sixteen. Between batches, expired requests go first. Reads overtake
 //! waiting writes at most twice.
 //!
-//! Shared by Deadline and MQ-Deadline, and modelled on the Linux schedulers of those names: reads go first, writes are
-//! passed over at most `WRITES_STARVED` times, and a batch starts with an expired request if there is one.
+//! Both schedulers batch requests as Linux does: reads go first, writes are passed over at most `WRITES_STARVED` times,
+//! and a batch starts with an expired request if there is one.
 //!
-//! Urgent goes first, then real time, best effort and idle. A request of a lower class that has waited for `AGING` goes
-//! before all but fresh real-time ones. Writes use only part of the queue depth, so that a read can be dispatched at
-//! once.
+//! MQ-Deadline serves the classes in order: urgent, real time, best effort, idle. A lower-class request that has waited
+//! for `AGING` goes first, unless the oldest real-time request has waited less than `FRESH`. Writes use only part of
+//! the queue depth, so that a read can be dispatched at once.
 
 use super::sorted::SortedSlots;
 use super::table::WaitingTable;
@@ -201,7 +201,7 @@ const fn class_of(waiting: &WaitingIo) -> usize {
     waiting.priority.class_index()
 }
 
-/// Writes may use three quarters of the queue depth.
+/// Whether another write may be dispatched. Writes may use three quarters of the queue depth.
 fn may_write(disk: DispatchState) -> bool {
     let writes = disk.in_flight_by_kind[IoKind::Write as usize]
         + disk.in_flight_by_kind[IoKind::Other as usize];

@@ -4,8 +4,8 @@
 //! evaluated ten times a second, as in Linux's Kyber. When the disk itself is slow for reads or writes, the kinds that
 //! are well within their target get fewer tokens. A kind that misses its target gets more.
 //!
-//! Linux waits for 500 samples or a second before it evaluates a kind. Here 100 are enough, or fewer if the target is
-//! already certain to be missed, so that depths converge within `ADAPTATION_TIME`.
+//! Linux waits for 500 samples or a second before it evaluates the latency of reads or writes. Here 100 samples are
+//! enough, or fewer if the target is certain to be missed, so that depths converge within `ADAPTATION_TIME`.
 
 use super::sorted::SortedSlots;
 use super::table::WaitingTable;
@@ -19,9 +19,9 @@ const TARGETS: [Duration; KINDS] = [
     Duration::from_millis(10),
     Duration::from_secs(5),
 ];
-/// The batch size of each kind while another kind waits.
+/// For each `IoKind`, how many requests are dispatched in a row while another kind waits.
 const BATCHES: [u32; KINDS] = [16, 8, 1];
-/// Histogram buckets per target latency, and in total.
+/// The number of histogram buckets for latencies that meet the target.
 const GOOD_BUCKETS: usize = 4;
 const BUCKETS: usize = 2 * GOOD_BUCKETS;
 const WINDOW: Duration = Duration::from_millis(100);
@@ -36,7 +36,7 @@ pub struct Kyber {
     table: WaitingTable,
     by_arrival: SortedSlots,
     kinds: [Kind; KINDS],
-    /// The disk's queue depth, which bounds the tokens.
+    /// The disk's queue depth. No kind of request gets more tokens than this.
     depth: usize,
     /// The kind being served, and the requests dispatched in its batch.
     current_kind: usize,
@@ -78,7 +78,7 @@ impl Latencies {
     fn take_percentile(&mut self, now: Instant, percent: u32) -> Option<usize> {
         let samples: u32 = self.buckets.iter().sum();
         let misses: u32 = self.buckets[GOOD_BUCKETS..].iter().sum();
-        // The remaining samples could not change the result.
+        // With this many misses, the percentile exceeds the target whatever the remaining samples are.
         let is_bad = misses * 100 > SAMPLES * (100 - percent);
         let is_enough = samples >= SAMPLES || is_bad || now.since(self.since?) >= SAMPLES_FOR;
         if samples == 0 || !is_enough {
@@ -114,7 +114,7 @@ impl Kyber {
         Some(slot)
     }
 
-    /// Adjusts the tokens to the measured latencies.
+    /// Adjusts each kind's tokens, which limit its requests in flight, to the measured latencies.
     fn adjust(&mut self, now: Instant) {
         // Use the p99 (Linux uses the p90), because the targets are defined by it.
         let slow = |kind: &mut Kind| kind.disk.take_percentile(now, 99) >= Some(GOOD_BUCKETS);

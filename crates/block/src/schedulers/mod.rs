@@ -102,7 +102,7 @@ pub trait IoScheduler {
     /// `None` until `next_deadline`.
     fn next(&mut self, now: Instant, disk: DispatchState) -> Option<WaitingIo>;
 
-    /// Removes a request that is merged with a picked one.
+    /// Removes a request that the queue is merging into the one returned by `next`.
     fn take(&mut self, now: Instant, slot: SlotIndex) -> Option<WaitingIo>;
 
     /// Removes the oldest request, to move it to another scheduler.

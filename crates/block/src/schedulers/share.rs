@@ -26,7 +26,7 @@ pub(super) const FLOWS: usize = IoPriority::COUNT * TENANTS_MAX;
 pub(super) const IDLE_MAX: Duration = Duration::from_millis(8);
 /// Consecutive adjacent requests that make a flow sequential.
 const SEQUENTIAL_RUN: u8 = 4;
-/// Sectors that may be left out between two sequential requests.
+/// The largest gap between two requests that still count as sequential.
 const GAP_SECTORS: u64 = 256;
 
 /// The requests of one tenant at one priority. More urgent flows have lower numbers, so each class is a contiguous
@@ -151,7 +151,7 @@ impl IoFlows {
         self.patterns[flow.index()].is_sequential()
     }
 
-    /// The time until which to idle for this empty flow, if at all.
+    /// Returns until when the disk should wait for this empty flow's next request, or `None` not to wait.
     pub(crate) fn idle_until(
         &self,
         now: Instant,
@@ -220,7 +220,7 @@ impl AccessPattern {
         self.run >= SEQUENTIAL_RUN
     }
 
-    /// The time until which to idle for the flow's next request, if at all.
+    /// Returns until when the disk should wait for the flow's next request, or `None` not to wait.
     pub(crate) fn idle_until(&self, now: Instant, turn_end: Instant) -> Option<Instant> {
         if !self.is_sequential() || !self.is_reading || self.think_time >= IDLE_MAX {
             return None;

@@ -26,7 +26,7 @@ enum Turns {
     AtLast,
 }
 
-/// The sweep's direction and position. Sectors at or above `Up`, or below `Down`, are ahead.
+/// The sweep's direction and position. `Up(n)` has yet to visit sectors from `n` on, `Down(n)` those below `n`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Position {
     /// Nothing was picked yet; the sweep starts at the disk head.

@@ -217,7 +217,7 @@ impl<P: Ps2Ports> Ps2Controller<P> {
         self.command(WRITE_CONFIGURATION)?;
         self.await_ready()?;
         self.ports.write_data(configuration);
-        // Nothing may be read here; the next command shows whether this one was accepted.
+        // This command has no reply. The next command shows whether it was accepted.
         self.await_ready()
     }
 

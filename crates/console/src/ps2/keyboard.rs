@@ -4,7 +4,7 @@
 //! support neither dead keys nor the keypad with Num Lock off. Invalid input does no lasting harm; at worst a modifier
 //! seems to be held.
 //!
-//! Key codes equal scan codes up to F12; later keys are looked up in a table.
+//! Linux key codes equal scan codes up to F12; later keys are looked up in a table.
 
 use super::layout::{Layout, Shifts, compose};
 use super::lights::Lights;
@@ -60,7 +60,7 @@ struct Modifiers {
     /// Whether Caps Lock is held down, so that key repeats do not toggle the lock.
     caps_lock_key: bool,
     num_lock_key: bool,
-    /// The Pause key sends a fake Control with a fake Num Lock.
+    /// Whether the fake Control key is down. The Pause key sends it together with a fake Num Lock.
     pause_control: bool,
 }
 
@@ -76,7 +76,7 @@ pub struct Keyboard {
 }
 
 impl Keyboard {
-    /// Num Lock starts on, as PC firmware leaves it.
+    /// Creates a keyboard with Num Lock on, as PC firmware leaves it.
     pub(crate) fn new(set: ScancodeSet, keymap: Keymap) -> Self {
         let mut lights = Lights::new();
         lights.set(false, true);
@@ -229,7 +229,7 @@ impl Keyboard {
             _ => {}
         }
         let form = escape_form(key)?;
-        // xterm encodes modifiers as 1 plus one bit each.
+        // xterm encodes the modifiers as a bit mask, plus 1.
         let modifiers =
             1 + u8::from(is_shift) + 2 * u8::from(self.is_alt()) + 4 * u8::from(self.is_control());
         Some(bytes(&match (form, modifiers) {
@@ -411,7 +411,7 @@ pub(crate) type Scancodes = Vec<u8, 2>;
 
 /// The last key whose Linux key code equals its scan code.
 const LAST_SAME: u16 = 88;
-/// 84 is unused, 85 is a key of Japanese keyboards.
+/// Key codes without a scan code. 84 is unused, and 85 exists only on Japanese keyboards.
 const UNMAPPED_KEYS: [u16; 3] = [0, 84, 85];
 const EXTENDED: u8 = 0xe0;
 const RELEASED: u8 = 0x80;

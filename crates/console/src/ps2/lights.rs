@@ -47,7 +47,7 @@ impl Lights {
         }
     }
 
-    /// The keyboard was plugged in again and has lost its LED state.
+    /// Handles a keyboard that was plugged in again and has lost its LED state.
     pub(crate) fn on_keyboard_reset(&mut self) {
         self.lit = None;
         self.attempts = 0;
@@ -65,7 +65,7 @@ impl Lights {
         }
     }
 
-    /// The keyboard asked for a resend.
+    /// Handles the keyboard's request to resend the last byte.
     pub(crate) fn on_resend(&mut self) {
         self.state = State::Idle;
     }

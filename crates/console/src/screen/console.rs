@@ -20,7 +20,7 @@ pub struct ScreenConsole<M = &'static mut [u8]> {
 }
 
 impl<M: AsMut<[u8]>> ScreenConsole<M> {
-    /// Assumes scan code set 1 unless the controller says otherwise.
+    /// Creates a console, which assumes scan code set 1 until `set_scancode_set` is called.
     pub fn new(framebuffer: Framebuffer<M>, keymap: Keymap) -> Self {
         let painter = Painter::new(framebuffer, 0);
         Self {
@@ -102,7 +102,7 @@ pub struct TextConsole {
 }
 
 impl TextConsole {
-    /// Assumes scan code set 1 unless the controller says otherwise.
+    /// Creates a console that initially assumes scan code set 1.
     pub fn new(name: &'static str, columns: usize, rows: usize, keymap: Keymap) -> Self {
         Self {
             name,

@@ -21,7 +21,7 @@ pub struct Painter<M> {
     rows: usize,
     /// The margin at the left, and between panel and text.
     margin: usize,
-    /// The height of the panel's band.
+    /// The height of the strip reserved for the status panel.
     band: usize,
     shown: Vec<Cell>,
     /// The row at which painting last stopped. It resumes there, so that every row gets its turn.

@@ -76,7 +76,7 @@ impl AcpiError {
 }
 
 impl Acpi {
-    /// Reads the tables from `root`, or searches for the root where BIOSes keep it.
+    /// Reads the tables via the root pointer at `root`. If that is `None`, searches the BIOS areas for the pointer.
     pub fn read(root: Option<u64>, read: Reader<'_, '_>) -> Result<Self, AcpiError> {
         let root = root
             .filter(|root| *root != 0)

@@ -47,7 +47,7 @@ pub struct PowerButton {
     pub general_events: [Option<EventBlock>; 2],
 }
 
-/// First port of the status registers, and of the equally sized enable registers that follow.
+/// The first port of the status registers and the first port of the enable registers that follow them.
 pub(crate) type EventBlock = (u16, u16);
 
 const BUTTON_NEEDS_AML: u32 = 1 << 4;

@@ -10,7 +10,7 @@ const START_METHOD_AT: usize = 48;
 const LOG_BYTES_AT: usize = 64;
 const LOG_ADDRESS_AT: usize = 68;
 
-/// `None` if the table ends before the start method.
+/// Parses the table. Returns `None` if it is too short to contain the start method.
 pub(crate) fn parse(table: &Table) -> Option<TpmTable> {
     let interface = match table.u32_at(START_METHOD_AT)? {
         6 => Ok(TpmInterface::Tis),

@@ -106,7 +106,7 @@ struct Session {
     buffers_wanted: usize,
     lent: usize,
     is_polled: bool,
-    /// Frames in flight, each with the end of its descriptors and, if borrowed, its owner.
+    /// Frames in flight: the position after the last descriptor, the lender if borrowed, and the frame.
     sending: VecDeque<(usize, Option<u8>, Frame)>,
     sent_to: usize,
     send_at: usize,

@@ -21,7 +21,7 @@ use rayos_platform::memory::SharedMemory;
 
 /// A command that has not completed after this long is considered lost.
 pub(crate) const COMMAND_TIMEOUT_MILLIS: u64 = 60_000;
-/// Blocks that one command discards or zeroes: ATA and NVMe count them in 16 bits.
+/// The most blocks that one command can discard or zero. ATA and NVMe hold the count in 16 bits.
 const RANGE_BLOCKS_MAX: u64 = 0x8000;
 const SECTOR: u64 = SECTOR_BYTES as u64;
 

@@ -76,7 +76,7 @@ pub struct Host {
     pub memory: RefCell<Vec<SharedMemory>>,
     /// The devices attached to the controller, ordered by path.
     pub units: RefCell<Vec<Rc<Unit>>>,
-    /// Protocol errors of attached devices, which do not reset the controller.
+    /// The number of protocol errors by attached devices. These errors do not reset the controller.
     pub unit_errors: Cell<u64>,
     pub last_unit_error: Cell<Option<ProtocolError>>,
     /// A NIC that has not been named yet.
@@ -84,7 +84,7 @@ pub struct Host {
     pub is_link_up: Cell<bool>,
     pub wear_percent: Cell<Option<u8>>,
     pub keys: RefCell<Queue<InputEvent, USB_KEY_EVENTS_MAX>>,
-    /// Lines for the log, which the table takes after each poll.
+    /// Log lines that the device table collects after each poll.
     pub log_lines: RefCell<Vec<(Level, String)>>,
 }
 

@@ -115,7 +115,7 @@ impl Devices {
                 message
                     .into_iter()
                     .for_each(|it| platform.release_message(it));
-                // Only the drivers of older devices acknowledge INTx interrupts.
+                // Drivers that expect MSI-X do not acknowledge INTx interrupts, so they are polled instead.
                 let line = (!kind.uses_msix).then(|| connect_line(function, config, platform));
                 line.flatten().map_or(Interrupt::Polled, Interrupt::Line)
             }
@@ -267,7 +267,7 @@ impl Devices {
         }
     }
 
-    /// The lowest unused instance number of a virtio type. Controllers' disks and cards share these numbers.
+    /// The lowest unused instance number of a virtio type. Non-virtio disks and NICs use the same numbering.
     pub(super) fn free_instance(&self, kind: u16) -> usize {
         let is_taken = |instance: &usize| match kind {
             block::KIND if self.disks.get(*instance).is_some_and(Option::is_some) => true,
@@ -282,7 +282,7 @@ impl Devices {
 
     /// Names new disks and cards. The order does not depend on which of them was ready first.
     pub(super) fn assign_names(&mut self, now: Instant) {
-        // A name stays unused for a tick, so that a new disk is not mistaken for the removed one.
+        // Leave a removed disk's name unused for a tick, so that a new disk is not mistaken for the old one.
         let is_removed = |disk: &SharedDisk| disk.0.is_removed();
         self.has_changes = self.disks.iter().flatten().any(is_removed);
         if self.has_changes {

@@ -22,8 +22,7 @@ use rayos_base::network_port::NetworkPort;
 use rayos_base::pause::Pause;
 use rayos_base::time::Instant;
 
-/// A driver lives as long as the kernel: its device may be reset, unplugged and replaced by
-/// another of the same kind.
+/// A device driver. It lives as long as the kernel, while its device may be reset, unplugged or replaced.
 ///
 /// The device table first calls `attach`. In every tick it then calls `poll`, and `prepare_sleep` at the end. When the
 /// device is removed or must be reset, the table calls `stop`, followed by `reclaim` once DMA is no longer possible. It
@@ -98,7 +97,7 @@ pub trait Driver: Send {
 /// The reason for a poll.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct DeviceEvent {
-    /// The device has used buffers of a queue.
+    /// Whether the device has finished with buffers in one of its queues.
     pub has_used: bool,
     /// The device's configuration has changed.
     pub has_config_changed: bool,
@@ -108,7 +107,7 @@ pub struct DeviceEvent {
 pub struct VirtioKind {
     /// The device ID (virtio 1.2, 5).
     pub number: u16,
-    /// The limit in `limits!` on the number of devices.
+    /// The name of the limit in `limits!` that caps the number of these devices.
     pub limit: &'static str,
     /// Creates a driver without a device, given its instance number.
     pub make: fn(place: usize) -> Option<Box<dyn Driver>>,

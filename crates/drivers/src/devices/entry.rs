@@ -237,7 +237,7 @@ impl Interrupts {
 pub struct DevicesView {
     pub devices: Vec<DeviceView, PCI_FUNCTIONS_MAX>,
     pub units: alloc::vec::Vec<UnitView>,
-    /// Functions that were not listed because the table was full.
+    /// The number of PCI functions left out because the table was full.
     pub unlisted: u64,
     /// How configuration space is accessed, or why it is not available.
     pub access: &'static str,
@@ -283,7 +283,7 @@ pub struct DeviceView {
     pub interrupts_count: Option<u64>,
     pub resets: u64,
     pub errors: u64,
-    /// The field of the last protocol error; empty if there was none.
+    /// The name of the field that caused the last protocol error; empty if there was none.
     pub last_error: &'static str,
     pub queues: Vec<QueueView, DEVICE_QUEUES_SHOWN_MAX>,
     /// The percentage of an NVMe drive's life that its health log reports as used, or 100 after a critical warning.

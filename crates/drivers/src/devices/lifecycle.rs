@@ -33,7 +33,7 @@ pub(crate) struct SlotEntry {
 }
 
 impl SlotEntry {
-    /// `None` if the function has no hot-plug slot.
+    /// Finds the function's hot-plug slot, if it has one.
     pub(crate) fn find(
         config: &dyn ConfigSpace,
         platform: &mut dyn Platform,
@@ -239,7 +239,7 @@ impl Devices {
         let bus = self.entries[index].function.address.bus();
         let windows = self.windows_of_bus(bus);
         let mut bars = self.entries[index].bars.clone();
-        // All other devices on the bus must be known, including those without a driver.
+        // To avoid overlaps, size the BARs of all other devices on the bus, even those without a driver.
         for other in 0..self.entries.len() {
             let entry = &mut self.entries[other];
             let is_neighbour = other != index && entry.function.address.bus() == bus;

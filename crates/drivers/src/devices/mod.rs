@@ -296,7 +296,7 @@ impl Devices {
         self.of_kind(network::KIND, index)?.network_port()
     }
 
-    /// Resets a device by command.
+    /// Resets a device at the user's request.
     pub fn reset(&mut self, address: PciAddress, now: Instant) -> Result<(), ResetError> {
         let index = self.find(address).ok_or(ResetError::NoSuchDevice)?;
         match self.entries[index].state {
@@ -329,7 +329,7 @@ impl Devices {
             if let Some(controller) = self.controller_of(index) {
                 self.view_controller(controller, &mut device, &mut view.units);
             }
-            // Both tables have the same capacity.
+            // Cannot fail: the view has the same capacity as the device table.
             let _ = view.devices.push(device);
         }
         view.devices.sort_unstable_by_key(|device| device.address);

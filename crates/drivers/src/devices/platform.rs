@@ -30,17 +30,17 @@ pub enum Signal {
 
 pub trait Platform: Send {
     fn map(&self, physical: u64, bytes: usize) -> Result<SharedRegisters, MemoryError>;
-    /// Allocates a message interrupt that sets a bit; `None` if there is no free vector.
+    /// Allocates a message-signalled interrupt that sets `signal`; `None` if there is no free vector.
     fn allocate_message(&mut self, source: &'static str, signal: Signal) -> Option<MsiMessage>;
     fn release_message(&mut self, message: MsiMessage);
-    /// How often the interrupt was raised.
+    /// How many times the interrupt was raised.
     fn count(&self, message: &MsiMessage) -> u64;
     /// Connects an INTx line; returns its bit in `Signals::lines`, or `None` if it is not
     /// routed.
     fn connect_line(&mut self, irq: u8) -> Option<u8>;
     /// Unmasks a line after its devices were handled.
     fn unmask_line(&mut self, line: u8);
-    /// Connects a rising edge of an input of the I/O APIC; `None` if there is no such input or no free vector.
+    /// Connects an I/O APIC input, triggered on its rising edge; `None` if it is absent or no vector is free.
     fn connect_edge(&mut self, _: &'static str, _input: u32, _: Signal) -> Option<MsiMessage> {
         None
     }

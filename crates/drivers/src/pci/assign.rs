@@ -78,7 +78,7 @@ pub fn assign(
             .iter()
             .take_while(|other| assigned[**other].bytes >= bytes);
         let position = position.count();
-        // All BARs fit.
+        // Cannot fail: the list has room for every BAR.
         let _ = order.insert(position, index);
     }
     for &index in &order {

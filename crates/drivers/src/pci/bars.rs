@@ -50,7 +50,7 @@ pub fn read_assigned(config: &dyn ConfigSpace, function: &PciFunction) -> Bars {
         };
         let start = u64::from(high) << 32 | u64::from(low & !0xf);
         if low & IS_PORT == 0 && start != 0 {
-            // All BARs fit.
+            // Cannot fail: the list has room for every BAR.
             let _ = bars.push(Bar {
                 index,
                 start,
@@ -90,7 +90,7 @@ pub fn read_and_size(config: &dyn ConfigSpace, function: &PciFunction) -> Bars {
         let bar = read_one(config, function, index, count);
         index += 1 + u8::from(bar.is_some_and(|bar| bar.is_64));
         if let Some(bar) = bar.filter(|bar| bar.bytes > 0) {
-            // All BARs fit.
+            // Cannot fail: the list has room for every BAR.
             let _ = bars.push(bar);
         }
     }
@@ -98,7 +98,7 @@ pub fn read_and_size(config: &dyn ConfigSpace, function: &PciFunction) -> Bars {
     bars
 }
 
-/// `None` for an I/O BAR.
+/// Reads a memory BAR. Returns `None` for an I/O BAR.
 fn read_one(config: &dyn ConfigSpace, function: &PciFunction, index: u8, count: u8) -> Option<Bar> {
     let address = function.address;
     let low = config.read_u32(address, offset(index));

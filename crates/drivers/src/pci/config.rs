@@ -147,7 +147,7 @@ impl PciAddress {
         self.number & 7
     }
 
-    /// A number from 0 to 65,535.
+    /// Packs the bus, device and function into a 16-bit number.
     pub const fn index(self) -> usize {
         (self.bus as usize) << 8 | self.number as usize
     }

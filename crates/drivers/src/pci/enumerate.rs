@@ -19,7 +19,7 @@ pub struct BusRange {
 }
 
 impl BusRange {
-    /// `None` if the firmware has set no valid range.
+    /// Reads the bridge's bus range. Returns `None` if the firmware has not set a valid one.
     pub fn read(config: &dyn ConfigSpace, bridge: &PciFunction) -> Option<Self> {
         let buses = config.read_u32(bridge.address, BUSES);
         let (primary, first, last) = (buses as u8, (buses >> 8) as u8, (buses >> 16) as u8);

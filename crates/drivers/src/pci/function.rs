@@ -52,7 +52,7 @@ pub struct PciFunction {
 }
 
 impl PciFunction {
-    /// `None` if there is no function at the address.
+    /// Reads the identity of the function at `address`, if there is one.
     pub fn read(config: &dyn ConfigSpace, address: PciAddress) -> Option<Self> {
         let identity = config.read_u32(address, 0);
         let (vendor, device) = (identity as u16, (identity >> 16) as u16);

@@ -73,7 +73,6 @@ pub enum SlotEvent {
     Unresponsive,
 }
 
-/// A hot-plug slot.
 pub struct HotPlugSlot {
     pub bridge: PciFunction,
     pub buses: BusRange,
@@ -83,7 +82,7 @@ pub struct HotPlugSlot {
 }
 
 impl HotPlugSlot {
-    /// `None` if the function has no hot-plug slot.
+    /// Finds the function's hot-plug slot, if it has one.
     pub fn find(
         config: &dyn ConfigSpace,
         bridge: &PciFunction,

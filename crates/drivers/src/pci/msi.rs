@@ -22,7 +22,7 @@ const MSI_ENABLED: u16 = 1;
 const MSI_COUNT: u16 = 7 << 4;
 const MSI_64: u16 = 1 << 7;
 
-/// Maps registers: physical address and size.
+/// A callback that maps registers, given their physical address and size.
 pub type MapFn<'a> = &'a mut dyn FnMut(u64, usize) -> Result<SharedRegisters, MemoryError>;
 
 /// The MSI-X table of a function (PCI 3.0, 6.8.2).
@@ -34,7 +34,7 @@ pub struct MsixTable {
 }
 
 impl MsixTable {
-    /// `None` if the function has no table or an invalid one.
+    /// Finds the function's MSI-X table. Returns `None` if it is missing or invalid.
     pub fn find(
         function: &PciFunction,
         capabilities: &Capabilities,

@@ -9,8 +9,8 @@ use crate::controller::{Error, Host, PAGE_BYTES, Result, invalid, until};
 use core::cell::Cell;
 use rayos_platform::memory::SharedMemory;
 
-// The device's memory: its context, a buffer for its driver, the input context, rings, and a
-// buffer for control transfers.
+// Offsets in the device's memory, which holds its context, a driver buffer, the input context, the rings and a buffer
+// for control transfers.
 pub(crate) const BUFFER_AT: usize = 2048;
 const INPUT_AT: usize = PAGE_BYTES;
 const RINGS_AT: usize = 2 * PAGE_BYTES;
@@ -137,7 +137,7 @@ impl<'a> UsbDevice<'a> {
         self.host().wake();
     }
 
-    /// The first bytes of the buffer at `BUFFER_AT`, for a transfer.
+    /// Returns the DMA address and length for a transfer of `bytes` bytes in the buffer at `BUFFER_AT`.
     pub(crate) const fn buffer(&self, bytes: usize) -> (u64, u32) {
         (
             self.memory.device_address() + BUFFER_AT as u64,
@@ -182,7 +182,7 @@ impl<'a> UsbDevice<'a> {
             .write_u16(at + 16, if pipe.index == 1 { 8 } else { packet_bytes });
     }
 
-    /// Slot and port of the high-speed hub that is the transaction translator of a slower device.
+    /// The slot and port of the high-speed hub that translates transactions for this slower device.
     fn translator(&self) -> u32 {
         match self.port.hub.filter(|_| self.speed < Speed::HIGH) {
             Some(hub) if hub.speed == Speed::HIGH => {

@@ -8,7 +8,7 @@ use crate::controller::{Error, Result, Task, invalid, try_join_all};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-/// A route string has four bits for the port number at each of five hub tiers.
+/// The most ports per hub. An xHCI route string has four bits for the port at each of five hub tiers.
 const PORTS_MAX: u8 = 15;
 const DEPTH_MAX: usize = 5;
 

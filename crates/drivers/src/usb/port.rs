@@ -20,7 +20,7 @@ pub(crate) struct UsbPort<'a> {
     pub xhci: &'a Xhci<'a>,
     pub hub: Option<&'a UsbDevice<'a>>,
     pub number: u8,
-    /// Something was plugged or unplugged since the device was started.
+    /// Whether something was plugged in or unplugged since the device was started.
     pub has_changed: Cell<bool>,
 }
 

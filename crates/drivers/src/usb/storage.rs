@@ -155,7 +155,7 @@ impl Transport<'_> {
                 break;
             }
         }
-        // After short data, a stall or a zero-length packet may precede the status.
+        // If the device sent less data than requested, a stall or an empty packet may precede the status.
         for _ in 0..2 {
             if device
                 .transfer(&self.input, device.buffer(STATUS_BYTES), timeout)

@@ -77,7 +77,7 @@ pub(crate) struct Ring {
 #[derive(Clone, Copy)]
 pub(crate) struct Completion {
     pub code: u8,
-    /// Bytes that were not transferred.
+    /// The number of bytes that were not transferred.
     pub residue: u32,
     pub slot: u8,
 }

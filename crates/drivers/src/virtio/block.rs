@@ -74,7 +74,7 @@ const DISCARD_ALIGNMENT_AT: usize = 44;
 const ZERO_SECTORS_AT: usize = 48;
 const CAPACITY_BYTES: usize = 8;
 const BLOCK_BYTES_MAX: u32 = 64 << 10;
-/// The capacity in bytes must fit in 63 bits.
+/// The largest supported capacity in sectors, chosen so that the size in bytes fits in 63 bits.
 const SECTORS_MAX: u64 = i64::MAX as u64 / SECTOR_BYTES as u64;
 
 pub struct BlockDriver {
@@ -114,7 +114,7 @@ struct Slot {
 }
 
 impl BlockDriver {
-    /// Returns `None` if all disk names are in use.
+    /// Creates the driver for disk number `instance`. Returns `None` if all disk names are in use.
     pub(crate) fn new(instance: usize) -> Option<Self> {
         Some(Self {
             name: NAMES.get(instance)?,

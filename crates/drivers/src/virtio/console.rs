@@ -29,7 +29,7 @@ const MULTIPORT: u64 = 1 << 1;
 const RECEIVE: u16 = 0;
 const TRANSMIT: u16 = 1;
 const BUFFER_BYTES: usize = 512;
-/// Transmit buffers come after the receive buffers.
+/// The offset of the transmit buffers, which follow the receive buffers.
 const TRANSMIT_AT: usize = VIRTIO_CONSOLE_BUFFERS * BUFFER_BYTES;
 const MEMORY_BYTES: usize = 2 * TRANSMIT_AT;
 /// The range of plausible terminal widths. A reported width outside it is ignored.
@@ -43,7 +43,7 @@ pub(crate) struct ConsoleDriver {
     input: Box<fixed::Queue<u8, VIRTIO_CONSOLE_RECEIVE_BYTES>>,
     output: Box<fixed::Queue<u8, VIRTIO_CONSOLE_TRANSMIT_BYTES>>,
     view: ConsoleView,
-    /// The device may hold more input that did not fit into `input`.
+    /// Whether the device may still hold bytes that did not fit into `input`.
     has_backlog: bool,
     now: Instant,
 }
@@ -52,7 +52,7 @@ struct Session {
     transport: Box<dyn Transport>,
     receive: Virtqueue,
     transmit: Virtqueue,
-    /// Used only for the guest agent. Once its port is found, that port's queues replace those of port 0.
+    /// Finds the guest agent's port, whose queues then replace those of port 0. `None` for a shell.
     ports: Option<ConsolePorts>,
     memory: SharedMemory,
     /// Transmit buffers in flight, one bit each.

@@ -29,7 +29,7 @@ use scanout::{Picture, Scanout, ScanoutStep};
 pub(crate) const KIND: u16 = 16;
 
 const CONTROL_QUEUE: u16 = 0;
-/// A command and its response need one entry each.
+/// The queue size: one entry for each command and one for its response.
 const QUEUE_ENTRIES: u16 = 2 * GPU_COMMANDS_MAX as u16;
 const NAME: &str = "display";
 /// The shortest interval between updates.
@@ -125,8 +125,7 @@ impl GpuDriver {
         }
     }
 
-    /// Creates a picture of this size, or of the next fallback size with fewer bytes than
-    /// `below`.
+    /// Creates a picture in the first usable size under `below` bytes, trying `wanted` and then the fallback sizes.
     fn make_picture(&mut self, wanted: Size, below: u64) {
         let Some(scanout) = &mut self.scanout else {
             return;
@@ -266,7 +265,7 @@ impl Display for GpuDriver {
             // The queue is full only if it has no reader.
             let _ = self.keys.push(*event);
         }
-        // Forward key releases even while the display is lent out, so that no key stays stuck down.
+        // Forward key releases even while a VM has the display, so that no key stays stuck down.
         if !self.is_lent || event.value == 0 {
             self.text.feed_key(event);
         }

@@ -43,7 +43,7 @@ pub(crate) struct InputDriver {
 struct Session {
     transport: Box<dyn Transport>,
     queue: Virtqueue,
-    /// `None` for devices without a status queue.
+    /// The queue for LED updates, if the device has one.
     status: Option<Virtqueue>,
     memory: SharedMemory,
     /// LED state to send once the previous update has completed.
@@ -52,7 +52,7 @@ struct Session {
 }
 
 impl InputDriver {
-    /// Returns `None` if all device names are in use.
+    /// Creates the driver for device number `instance`. Returns `None` if all device names are in use.
     pub(crate) fn new(instance: usize) -> Option<Self> {
         Some(Self {
             label: NAMES.get(instance)?,
@@ -164,7 +164,7 @@ impl Driver for InputDriver {
                 has_event_index,
             )?),
         };
-        // QEMU reports read bytes as written; the length is not used here.
+        // QEMU reports the bytes it read as written. That is harmless, as the length is not used here.
         status.iter_mut().for_each(Virtqueue::tolerate_lengths);
         transport::finish(transport.as_mut());
         let mut session = Session {

@@ -35,7 +35,7 @@ pub(crate) struct MmioTransport {
 }
 
 impl MmioTransport {
-    /// `None` if there is no device at these registers.
+    /// Creates a transport for the device at these registers, if there is one.
     pub(crate) fn find(registers: SharedRegisters) -> Option<Self> {
         let is_virtio = registers.read_u32(MAGIC) == u32::from_le_bytes(*b"virt");
         let kind = registers.read_u32(KIND);

@@ -29,7 +29,7 @@ pub struct DmaRegion {
 }
 
 impl DmaRegion {
-    /// The `bytes` of `memory` from offset `at`.
+    /// Returns the region of `memory` that starts at offset `at` and is `bytes` long.
     pub(crate) fn of(memory: &SharedMemory, at: usize, bytes: usize) -> Self {
         Self {
             device_address: memory.device_address() + at as u64,
@@ -67,7 +67,7 @@ pub struct QueueView {
     pub in_flight: u16,
     pub added: u64,
     pub used: u64,
-    /// How often the device was notified.
+    /// How many times the device was notified.
     pub notifications: u64,
     /// Requests refused for lack of descriptors.
     pub refused: u64,
@@ -185,12 +185,12 @@ impl Virtqueue {
         self.size
     }
 
-    /// Free descriptors.
+    /// The number of free descriptors.
     pub(crate) const fn space(&self) -> u16 {
         self.free
     }
 
-    /// Requests in flight.
+    /// The number of requests in flight.
     pub(crate) const fn in_flight(&self) -> u16 {
         self.in_flight
     }

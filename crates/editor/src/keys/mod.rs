@@ -75,7 +75,7 @@ enum State {
 struct Sequence {
     is_alt: bool,
     is_ss3: bool,
-    /// Contains bytes that no key sequence uses.
+    /// Whether the sequence contains bytes that no key sends.
     is_unsupported: bool,
     numbers: [u16; 2],
     numbers_seen: usize,

@@ -16,7 +16,7 @@ pub(crate) struct LineBuffer {
     text: Text<LINE_MAX>,
     cursor: usize,
     cut: Text<LINE_MAX>,
-    /// The last operation was a cut, so the next cut adds to it.
+    /// Whether the last operation was a cut. If so, the next cut adds to the cut buffer.
     is_cutting: bool,
 }
 
@@ -106,7 +106,7 @@ impl LineBuffer {
         self.insert(text)
     }
 
-    /// Returns whether the cursor moved.
+    /// Moves the cursor by one `unit`. Returns whether it moved.
     pub(crate) fn move_cursor(&mut self, direction: EditDirection, unit: EditUnit) -> bool {
         let target = self.target(direction, unit);
         let has_moved = target != self.cursor;
@@ -115,7 +115,7 @@ impl LineBuffer {
         has_moved
     }
 
-    /// Returns whether anything was removed.
+    /// Removes one `unit` of text at the cursor. Returns whether anything was removed.
     pub(crate) fn remove(&mut self, direction: EditDirection, unit: EditUnit) -> bool {
         let range = self.range(direction, unit);
         self.cursor = range.start;

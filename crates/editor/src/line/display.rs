@@ -30,7 +30,7 @@ pub(crate) struct LineDisplay {
     columns: u16,
     /// The row as the editor last drew it.
     shown: Row,
-    /// Other output may have changed the row.
+    /// Whether other output may have changed the row.
     is_dirty: bool,
     /// Byte offset of the visible part of the line.
     window_start: usize,

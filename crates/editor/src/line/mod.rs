@@ -5,8 +5,7 @@
 //! for a step and calls `hide` before writing. Pasted text never runs before Enter, and a line that lost input never
 //! runs.
 //!
-//! The last line of a paste stays in the editor and can be changed. Earlier lines are displayed above it and queued
-//! here.
+//! The last line of a paste stays in the editor and can be changed. Earlier lines are displayed above it and queued.
 //!
 //! Limits: `PASTE_BYTES_MAX` in total; a larger paste is rejected entirely.
 
@@ -121,16 +120,16 @@ pub struct LineEditor {
     size: SizeDetector,
     /// A line was started and has not ended.
     is_editing: bool,
-    /// Characters were dropped from this line, and no later key shows that the user noticed.
+    /// Whether characters were dropped from this line, with no key press since to show that the user noticed.
     is_overlong: bool,
-    /// The last key was a Tab that found several candidates.
+    /// Whether the last key was a Tab with several candidates, so that another Tab lists them.
     is_list_next: bool,
     /// The last key rang the bell; a run of rejected keys rings only once.
     has_rung: bool,
     view: EditorView,
 }
 
-/// Completer for keys produced by a timeout, which never trigger completion.
+/// A completer with no candidates, used for keys produced by a timeout.
 struct NoCompletion;
 
 impl Complete for NoCompletion {
@@ -143,7 +142,7 @@ impl LineEditor {
         self.size.size()
     }
 
-    /// Sets the size of a terminal that need not be queried.
+    /// Sets the terminal size explicitly, so that the terminal need not be queried.
     pub fn set_size(&mut self, size: TerminalSize) {
         self.size.set(size);
         self.display.set_columns(Some(size.columns));
@@ -219,7 +218,7 @@ impl LineEditor {
         keys
     }
 
-    /// Like `decode_keys`, but for the Escape key, which a timeout produces.
+    /// Returns the Escape key once a lone ESC has timed out. Used with `decode_keys`.
     pub fn key_on_time(&mut self, now: Instant) -> Option<Key> {
         self.decoder.on_time(now)
     }

@@ -8,7 +8,7 @@ use rayos_base::fixed::Text;
 #[derive(Debug, Default)]
 pub(crate) struct HistorySearch {
     query: Text<SEARCH_MAX>,
-    /// The age of the line that was found.
+    /// The position of the matching line in the history, where 0 is the newest.
     age: usize,
     is_failing: bool,
 }
@@ -24,11 +24,11 @@ impl HistorySearch {
     }
 }
 
-/// The history entry currently replacing the unsaved line.
+/// The history entry that is shown in place of the line being typed.
 #[derive(Debug)]
 pub(crate) struct Recall {
     age: usize,
-    /// Length of the unsaved line's prefix that recalled lines must share.
+    /// The length of the typed prefix with which recalled lines must start.
     prefix: usize,
 }
 

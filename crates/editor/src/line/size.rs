@@ -50,7 +50,7 @@ impl SizeDetector {
         self.has_terminal |= !self.is_explicit && matches!(byte, b'\r' | 0x1b);
     }
 
-    /// Returns whether the size changed.
+    /// Records the size that the terminal reported. Returns whether it changed.
     pub(crate) fn on_response(&mut self, size: TerminalSize) -> bool {
         if !ROWS.contains(&size.rows) || !COLUMNS.contains(&size.columns) {
             return false;

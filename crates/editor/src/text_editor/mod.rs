@@ -51,7 +51,7 @@ pub enum EditorAction {
     Quit,
 }
 
-/// The cell in which the byte `at` of a line is shown.
+/// Returns the screen column of the character at byte offset `at` in `line`.
 pub(crate) fn cell_at(line: &str, at: usize) -> usize {
     line[..at].chars().fold(0, next_cell)
 }
@@ -252,7 +252,7 @@ impl TextEditor {
         4 * usize::from(self.size.columns) + 64
     }
 
-    /// Returns whether the size changed.
+    /// Sets the terminal size. Returns whether it changed.
     pub fn set_size(&mut self, size: TerminalSize) -> bool {
         let is_new = core::mem::replace(&mut self.size, size) != size;
         if is_new {

@@ -4,9 +4,8 @@
 //! Invariants: no write of a stage is submitted until the previous stage has completed and, on a disk with a write
 //! cache, been flushed.
 //!
-//! Limits: `FILE_CHANGED_SECTORS_MAX` sectors.
-//! Invariants: each sector appears once, with the latest stage requested for it; nothing is written to the disk until
-//! the transaction has succeeded.
+//! A transaction changes at most `FILE_CHANGED_SECTORS_MAX` sectors. Invariants: each sector appears once, with the
+//! latest stage requested for it; nothing is written to the disk until the transaction has succeeded.
 
 use super::cache::SectorCache;
 use super::partition::{FatPartition, FileIoTag};

@@ -47,14 +47,14 @@ use rayos_base::wall_clock::WallClock;
 use rayos_block::region::DiskRegion;
 use rayos_block::{IoDone, IoError, IoMemory, SubmitIo};
 
-/// Operation steps per call to `Files::step`, in total.
+/// The most steps that one call to `Files::step` runs across all operations.
 const STEP_BUDGET: usize = 8;
 /// One slot per command, followed by one for reclaiming.
 const SLOTS: usize = FILE_WORKS_MAX + 1;
 
 /// The slot of the reclaim operation.
 pub(crate) const SLOT: usize = FILE_WORKS_MAX;
-/// How long commands wait for reclaiming after a mount.
+/// How long after a mount commands wait for lost clusters to be reclaimed.
 const PRIORITY_PERIOD: Duration = Duration::from_secs(1);
 
 #[derive(Default)]

@@ -6,7 +6,7 @@ use super::{FatStats, listing};
 use rayos_base::digest::Hex;
 use rayos_base::report::{ByteCount, Report, Value, hex_dump_from};
 
-/// Bytes of a binary file that are shown.
+/// The number of bytes shown from a binary file.
 const DUMPED_BYTES: usize = 256;
 
 /// Reports the final result of an operation.

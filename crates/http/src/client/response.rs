@@ -79,7 +79,7 @@ impl ResponseHead<'_> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BadResponse;
 
-/// Returns `None` while the head is incomplete.
+/// Parses a response head. Returns `None` while it is incomplete.
 pub fn parse(bytes: &[u8]) -> Result<Option<ResponseHead<'_>>, BadResponse> {
     let mut slots = [MaybeUninit::uninit(); HTTP_HEADERS_MAX];
     let parsed = http1::parse_response(bytes, &mut slots).map_err(|_| BadResponse)?;

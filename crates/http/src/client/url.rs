@@ -17,7 +17,7 @@ pub enum Host {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Url {
     pub is_https: bool,
-    /// The scheme was `h3`: HTTPS over QUIC.
+    /// Whether the scheme was `h3`, meaning HTTPS over QUIC.
     pub is_http3: bool,
     pub host: Host,
     pub port: u16,

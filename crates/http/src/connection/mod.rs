@@ -35,7 +35,7 @@ const BODY_BYTES_PER_SECOND: usize = 256;
 pub const IDLE_TIME: Duration = Duration::from_secs(30);
 /// Time that a request may wait for a worker.
 const WORKER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time allowed for a client to read any part of its response.
+/// How long a client may go without reading any of its response.
 const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// A client without progress for this long is evicted if others are waiting.
 const SLOW_TIME: Duration = Duration::from_secs(2);
@@ -241,7 +241,7 @@ impl Connection {
         awaits_client && now.since(self.since) >= span
     }
 
-    /// Whether the connection has been blocked on the client alone for `GREEDY_TIME`.
+    /// Whether the connection has spent `GREEDY_TIME` waiting for nothing but the client.
     pub(crate) fn is_stalled(&self, now: Instant) -> bool {
         let needs_only_client = matches!(
             self.phase,
@@ -662,7 +662,7 @@ impl Connection {
         self.header_sent = 0;
     }
 
-    /// Returns whether the whole header has been sent.
+    /// Sends as much of the header as fits. Returns whether all of it has been sent.
     fn send_header(&mut self, cx: &mut ConnectionContext<'_>) -> bool {
         let rest = &self.header[self.header_sent..];
         let taken = cx.streams.write(self.stream, rest);

@@ -28,16 +28,16 @@ const REQUESTS_MAX: u32 = 1000;
 /// If a request is aborted and the server has been silent this long, the connection may be dead.
 const SUSPECT_AFTER: Duration = Duration::from_secs(5);
 const SETTINGS_TIMEOUT: Duration = Duration::from_secs(5);
-/// Idle timeouts of a connection without streams. Few servers close earlier than our client does.
+/// Idle timeouts of a connection without streams. The client's is short, so that it usually closes first.
 const IDLE_AS_SERVER: Duration = Duration::from_secs(60);
 const IDLE_AS_CLIENT: Duration = Duration::from_secs(4);
 
 /// Frames are collected up to this size, or until the end of the step.
 const FLUSH_BYTES: usize = 4096;
-/// Bytes accepted beyond the transport's write space, because the transport signals writability only after a short
-/// write.
+/// How many bytes are accepted beyond the transport's write space. The excess forces a short write, without which the
+/// transport would not signal when it is writable again.
 const OVERFLOW_BYTES: usize = 1024;
-/// Bytes that all streams share in one round.
+/// The total number of bytes that all streams may send in one round.
 const ROUND_BYTES: usize = 256 * 1024;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -52,7 +52,7 @@ pub(crate) struct Stream {
     pub request: RequestTraits,
     pub incoming: IncomingMessage,
     pub outgoing: OutgoingMessage,
-    /// The send window minus the peer's initial window, which can change.
+    /// The send window, stored relative to the peer's initial window size because the peer can change that size.
     pub send_credit: i64,
     pub receive_window: i64,
     pub window_size: usize,
@@ -74,7 +74,7 @@ pub(crate) struct Connection {
     pub receiver: FrameReceiver,
     pub out: Vec<u8>,
     pub streams: BTreeMap<u32, Box<Stream>>,
-    /// Maps stream numbers to keys.
+    /// Maps the HTTP/2 number of each open stream to its internal key.
     pub open: BTreeMap<u32, u32>,
     last_key: u32,
     pub last_number: u32,
@@ -95,7 +95,7 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// The caller must already have charged `CONNECTION_BYTES` to the account.
+    /// Creates a connection. The caller must already have charged `CONNECTION_BYTES` to the account.
     pub(crate) fn new(
         now: Instant,
         serial: u32,

@@ -35,7 +35,7 @@ pub(crate) struct Http1Head {
     pub is_interim: bool,
 }
 
-/// Fields that are not simply copied.
+/// The validated fields that need special handling in the translation to HTTP/1.1.
 struct Checked<'a, const N: usize> {
     pseudo: [Option<&'a [u8]>; N],
     host: Option<&'a [u8]>,

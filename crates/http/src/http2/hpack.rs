@@ -16,7 +16,7 @@ const FIELD_OVERHEAD: usize = 32;
 /// Sets the size of the dynamic table to 0 (6.3).
 pub(crate) const NO_TABLE: u8 = 0x20;
 
-/// Appendix A.
+/// The static table (RFC 7541, appendix A).
 static STATIC_TABLE: [(&str, &str); 61] = [
     (":authority", ""),
     (":method", "GET"),

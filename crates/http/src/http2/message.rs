@@ -27,7 +27,7 @@ pub(crate) struct IncomingMessage {
     /// A head or chunk framing, which the reader receives before `data`.
     text: VecDeque<u8>,
     data: VecDeque<u8>,
-    /// Bytes of the announced length not yet received.
+    /// How many bytes of the announced body length have yet to arrive.
     missing: Option<u64>,
     /// Unread bytes of the current chunk; `None` if not chunked, or after the last chunk.
     chunk: Option<usize>,

@@ -24,7 +24,7 @@ const CONTINUATIONS_MAX: usize = 16;
 const SETTINGS_MAX: usize = 32;
 /// The limit on unsent output. It is reached only if the peer does not read our acknowledgements and resets.
 const UNSENT_BYTES_MAX: usize = 64 * 1024;
-/// Rate limit for streams that a client cancels (CVE-2023-44487) or makes us reset (CVE-2025-8671).
+/// Rate limit for streams that a client cancels (CVE-2023-44487) or forces us to reset (CVE-2025-8671).
 const RESETS: TokenBucket = TokenBucket::new(20, 2 * HTTP2_STREAMS_MAX as u64);
 /// Rate limit for frames without content (CVE-2019-9512 to 9515, CVE-2019-9518).
 const CONTROL_FRAMES: TokenBucket = TokenBucket::new(100, 1000);
@@ -48,7 +48,7 @@ pub(crate) struct FrameReceiver {
     pub has_settings: bool,
     /// The peer has acknowledged our settings.
     is_acknowledged: bool,
-    /// Data since the connection's last window update.
+    /// Bytes of data received since the connection's last window update.
     received: u32,
     /// The work done in this step, which is limited by `STEP_BYTES`.
     work: usize,
@@ -135,7 +135,7 @@ impl Connection {
         has_more
     }
 
-    /// Returns the number of bytes consumed.
+    /// Processes received bytes and returns how many were consumed.
     fn on_bytes(&mut self, bytes: &[u8], shared: &mut Shared) -> Result<usize, Http2Reason> {
         let mut used = bytes.len().min(self.receiver.preface.len());
         let missing = self.receiver.preface.strip_prefix(&bytes[..used]);

@@ -26,7 +26,7 @@ pub(crate) struct ControlStreams {
     /// The peer's unidirectional streams, each with its type once received.
     streams: BTreeMap<u64, (Option<u64>, Http3FrameReader)>,
     has_settings: bool,
-    /// Bytes read of the current frame.
+    /// The number of bytes read from the current frame.
     frame_bytes: usize,
 }
 

@@ -70,7 +70,7 @@ impl Http3 {
         }
     }
 
-    /// Delivers requests on UDP `port` to TCP port `service`. A client may have `requests` open at once.
+    /// Passes requests on UDP `port` to the service on TCP port `service`, up to `requests` at once per connection.
     pub fn listen(&mut self, port: u16, service: u16, requests: u64) {
         self.quic.listeners.insert(port, requests);
         self.backlogs

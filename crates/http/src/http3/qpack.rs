@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 /// The start of a block that refers to no dynamic entry.
 pub(crate) const PREFIX: [u8; 2] = [0, 0];
 
-/// Appendix A.
+/// The static table (RFC 9204, appendix A).
 static STATIC_TABLE: [(&str, &str); 99] = [
     (":authority", ""),
     (":path", "/"),
@@ -120,7 +120,7 @@ static STATIC_TABLE: [(&str, &str); 99] = [
     ("x-frame-options", "sameorigin"),
 ];
 
-/// Returns `None` if the block is invalid or its fields exceed `size_max`.
+/// Decodes a header block. Returns `None` if it is invalid or its fields exceed `size_max`.
 pub(crate) fn decode(block: &[u8], size_max: usize) -> Option<HeaderFields> {
     let block = &mut BlockReader::over(block);
     read_integer(block, 0xff).filter(|required| *required == 0)?;

@@ -56,7 +56,7 @@ impl RequestStream {
     }
 
     pub(crate) fn state(&self, connection: &QuicConnection) -> StreamState {
-        // An HTTP/1.1 server would take an early EOF to mean that the client has left.
+        // Delay EOF until the response has ended, or an HTTP/1.1 server would assume that the client has left.
         let is_over =
             self.incoming.has_ended && (connection.is_client || self.outgoing.has_ended());
         if self.failure.is_some() {

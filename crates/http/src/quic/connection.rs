@@ -27,7 +27,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum time without a request, whatever else the peer sends.
 const UNUSED_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The next step of a handshake, for a worker.
+/// The next step of a handshake, to be run on a worker.
 pub struct QuicHandshakeJob(Box<Handshake>, Vec<u8>);
 pub type QuicHandshakeResult = Result<(Box<Handshake>, Progress), Alert>;
 
@@ -87,7 +87,7 @@ pub struct QuicConnection {
     pub(super) response: Option<[u8; 8]>,
     pub(super) congestion: Congestion,
     pub(super) in_flight: usize,
-    /// Probe timeouts in a row.
+    /// The number of consecutive probe timeouts.
     pub(super) pto_count: u32,
     pub(super) decrypt_failures: u64,
     /// When the last ack-eliciting packet was sent.
@@ -100,7 +100,7 @@ pub struct QuicConnection {
 }
 
 impl QuicConnection {
-    /// `own` holds our ids and the peer's limit of concurrent requests. Only a client has a `server_name`.
+    /// Creates a connection, as a client if `server_name` is set. `own` has our ids and the cap on peer requests.
     pub(super) fn new(
         now: Instant,
         path: QuicPath,
@@ -364,7 +364,7 @@ impl QuicConnection {
             return (self.users == 0).then_some(closing.until);
         }
         let paced = self.has_unsent().then_some(self.congestion.next_at);
-        // An overdue send is blocked on the peer, not on a timer.
+        // Ignore send deadlines that have passed: those sends are waiting for the peer, not for a timer.
         let sends = [paced, self.spaces[Level::Application as usize].ack_at]
             .map(|it| it.filter(|at| *at > now));
         let recovery = self.recovery_deadline().map(|(at, _)| at);

@@ -111,7 +111,7 @@ pub(crate) enum QuicFrame<'a> {
 pub(crate) struct Ack<'a> {
     pub largest: u64,
     pub delay: u64,
-    /// The top of the next range, and the encoded lengths and gaps from there on.
+    /// The highest packet number of the next range. `rest` holds the remaining encoded lengths and gaps.
     top: Option<u64>,
     rest: QuicReader<'a>,
 }

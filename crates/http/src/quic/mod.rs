@@ -41,7 +41,7 @@ use wire::{FIXED, ID_BYTES, QuicPacketKind, QuicReader};
 /// Maximum number of stateless replies queued in one tick.
 const REPLIES_MAX: usize = 32;
 const TOKEN_LIFETIME: Duration = Duration::from_secs(30);
-/// A stateless reset is shorter than the packet that triggered it, so two servers cannot reset each other forever.
+/// Sizes of a stateless reset. Each is shorter than its trigger, so two servers cannot trade resets forever.
 const RESET_BYTES: core::ops::RangeInclusive<usize> = 21..=42;
 
 limits! {
@@ -55,7 +55,7 @@ limits! {
 
 /// Connection serial numbers. Neither TCP nor HTTP/2 uses this range for stream id slots.
 pub(crate) const SERIALS: Range<u32> = 1 << 31..u32::MAX;
-/// The size that every path must support. We send nothing larger.
+/// The datagram size that every network path must support. We send nothing larger.
 const DATAGRAM_BYTES: usize = 1200;
 const DATAGRAMS_PER_BURST: usize = 8;
 /// The number of packets sent before a key update: half the confidentiality limit of AES-GCM (RFC 9001, 6.6).

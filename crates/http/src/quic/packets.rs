@@ -24,7 +24,7 @@ const PEER_IDS_MAX: usize = 2;
 const RETIRING_MAX: usize = 16;
 /// The maximum length of a token. It leaves space for the ClientHello in an Initial packet.
 const TOKEN_BYTES_MAX: usize = 512;
-/// The lowest integrity limit of our ciphers (RFC 9001, 6.6).
+/// The limit on packets that fail authentication: the lowest among our ciphers (RFC 9001, 6.6).
 const INTEGRITY_LIMIT: u64 = 1 << 36;
 
 /// Upper bound on a control frame, and on the header of a CRYPTO frame.
@@ -124,7 +124,7 @@ impl QuicConnection {
         }
     }
 
-    /// Returns whether the packet was accepted.
+    /// Processes a received packet. Returns whether it was accepted.
     fn on_packet(
         &mut self,
         level: Level,
@@ -207,7 +207,7 @@ impl QuicConnection {
         shared.counters.address_changes += 1;
     }
 
-    /// Returns whether the frame was accepted.
+    /// Processes a received frame. Returns whether it was accepted.
     fn on_frame(
         &mut self,
         level: Level,

@@ -22,7 +22,7 @@ const PERSISTENT_CONGESTION_THRESHOLD: u32 = 3;
 /// RTT estimate, congestion window and pacer of a path.
 pub(crate) struct Congestion {
     cubic: Cubic,
-    /// `None` until a round trip was measured.
+    /// The shortest round-trip time seen; `None` until one has been measured.
     min_rtt: Option<u64>,
     latest_rtt: u64,
     smoothed_rtt: u64,
@@ -180,7 +180,7 @@ impl QuicConnection {
         }
     }
 
-    /// Returns whether the congestion window was reduced.
+    /// Detects lost packets. Returns whether the congestion window was reduced.
     fn detect_losses(&mut self, level: Level, shared: &mut QuicShared) -> bool {
         let delay =
             (self.congestion.smoothed_rtt.max(self.congestion.latest_rtt) * 9 / 8).max(GRANULARITY);

@@ -10,7 +10,7 @@ use core::ops::Range;
 use rayos_base::time::{Duration, Instant};
 use rayos_tls::quic::{KeyPair, PacketKey};
 
-/// Received ranges that are tracked; older packets count as duplicates.
+/// The most ranges of received packet numbers that are tracked. Older packets count as duplicates.
 const RANGES_MAX: usize = 24;
 /// How long an acknowledgement may be delayed. It is a little less than the 25 ms that peers expect.
 const ACK_DELAY: Duration = Duration::from_millis(20);
@@ -53,7 +53,7 @@ pub(crate) struct PacketSpace {
     pub next_number: u64,
     pub sent: BTreeMap<u64, SentPacket>,
     pub largest_acknowledged: Option<u64>,
-    /// When the oldest packet in flight that precedes an acknowledged packet will be declared lost.
+    /// When to declare the oldest packet in flight lost, given that a later one was acknowledged.
     pub loss_at: Option<Instant>,
     /// Probe packets that may be sent regardless of the congestion window.
     pub probes: u8,

@@ -28,7 +28,7 @@ pub enum ApiAccess {
 #[derive(Default)]
 pub struct Credentials {
     token: Option<Token>,
-    /// Reading needs no token (`api=open`).
+    /// Whether read access is allowed without a token (`api=open`).
     is_open: bool,
     pub offenders: LoginThrottle,
 }

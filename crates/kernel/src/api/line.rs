@@ -63,7 +63,7 @@ pub(super) fn decode(part: &str, out: &mut [u8; LINE_MAX]) -> Result<usize, ApiL
 }
 
 fn digit(byte: u8) -> Option<u8> {
-    // Below 16.
+    // A hex digit is below 16, so the cast is lossless.
     char::from(byte).to_digit(16).map(|digit| digit as u8)
 }
 

@@ -46,7 +46,7 @@ struct Watcher {
     series: usize,
     /// End time of the newest row sent.
     seen: Instant,
-    /// Bytes sent, of which `acked` have been acknowledged.
+    /// The number of bytes sent. `acked` counts those that the client has acknowledged.
     sent: usize,
     acked: usize,
     /// When the client last acknowledged data or had none outstanding.
@@ -95,7 +95,7 @@ impl LiveViews {
         Some(slot)
     }
 
-    /// Frees a slot of the client that holds the most, if it exceeds its fair share.
+    /// Evicts a watcher of the client with the most slots, if that client exceeds its fair share.
     fn displace(&mut self, new_client: ClientKey) -> Option<usize> {
         let watchers = self.watchers.iter().flatten();
         let greedy = greediest(watchers.map(|watcher| watcher.client), new_client)?;

@@ -15,7 +15,7 @@ pub enum OriginError {
     Origin,
 }
 
-/// Accepts our own names, those of `trusted` reverse proxies, and the name in multicast DNS.
+/// Rejects cross-site requests. Accepts our own host names, our mDNS name and those of `trusted` proxies.
 pub fn check(
     request: &HttpRequest<'_>,
     trusted: &HostNames,

@@ -83,7 +83,7 @@ pub enum UploadKind {
 #[derive(Default)]
 pub struct Api {
     pub(super) credentials: Credentials,
-    /// Names of reverse proxies.
+    /// Host names under which reverse proxies serve the web page.
     hosts: HostNames,
     /// The name that the node has in multicast DNS.
     pub local_name: Option<alloc::string::String>,
@@ -416,7 +416,7 @@ impl Api {
         Ok(self.begin(now, &line, caller, JSON))
     }
 
-    /// The part of the OCI distribution protocol that `containers pull` needs.
+    /// Serves the part of the OCI distribution protocol that `containers pull` needs.
     pub(super) fn serve_image(
         &mut self,
         now: Instant,
@@ -424,7 +424,7 @@ impl Api {
         request: &HttpRequest<'_>,
     ) -> ApiResult {
         let caller = self.caller_of(now, request)?;
-        // Serve one request at a time, so that a file cannot be sent to the wrong client.
+        // Serve one request per path at a time, so that a file cannot be sent to the wrong client.
         if self
             .workers
             .iter()

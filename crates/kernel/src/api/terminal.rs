@@ -49,7 +49,7 @@ struct Terminal {
     /// The client's stream, or `None` until the server hands it over.
     stream: Option<StreamId>,
     input: Vec<u8>,
-    /// The fragments of a message so far.
+    /// The fragments of the current message that have been received so far.
     message: Option<Vec<u8>>,
     /// A command that waits for a worker.
     line: Option<ApiLine>,
@@ -83,7 +83,7 @@ impl WebTerminals {
     }
 }
 
-/// Browsers cannot set `Authorization` on a WebSocket, so they offer the protocol `bearer.TOKEN`.
+/// Reads the token from the subprotocol `bearer.TOKEN`; browsers cannot set `Authorization` on a WebSocket.
 fn offered_authorization(handshake: &WebSocketHandshake<'_>) -> Option<Vec<u8>> {
     let encoded = handshake
         .offered_protocols()

@@ -118,7 +118,7 @@ impl Web {
 
     pub fn view(&self, network: &Network) -> HttpServerView {
         let mut server = self.server.view();
-        // TCP holds idle connections and times them out.
+        // Take this count from TCP, which is the layer that times out idle connections.
         server.counters.idle_timeouts = PORTS
             .map(|port| network.tcp().idle_closed(port))
             .iter()

@@ -70,7 +70,7 @@ pub struct ApiWorker {
     content_type: &'static str,
     /// The pending first hex digit of a byte in a binary response.
     high_nibble: Option<u8>,
-    /// The session must reset; its console is withheld until it has.
+    /// Whether the session must reset. It gets no console until it has done so.
     is_resetting: bool,
     /// When the last request was released; cleared after `LINGER_TIME`.
     released: Option<Instant>,

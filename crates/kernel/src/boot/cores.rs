@@ -69,7 +69,7 @@ fn start_listed(ids: &[u32]) -> Result<(), MemoryError> {
     for (core, id) in ids.iter().enumerate() {
         let owner: Text<24> = Text::format(format_args!("idle-{core}"));
         let stack = memory::allocate_stack(&owner, STACK_BYTES as u64)?;
-        // Cannot fail: the capacity is that of `ids`.
+        // Cannot fail: `cores` has the same capacity as `ids`.
         let _ = cores.push((*id, stack.top()));
         let _ = STACKS.with(|stacks| stacks.push(stack));
         if let Some(local) = core_local::of(core) {

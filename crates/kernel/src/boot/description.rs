@@ -27,7 +27,7 @@ pub struct BootDescription {
     pub memory: Vec<MemoryRange, MEMORY_RANGES_MAX>,
     pub acpi_root: Option<u64>,
     pub screen: Option<FirmwareScreen>,
-    /// Data from the boot loader besides `rayos.cfg`.
+    /// Data from the boot loader other than `rayos.cfg`.
     pub hand_over: Option<HandOver<'static>>,
     /// A source of settings that was missing or too long, and the reason.
     pub missing_config: Option<(&'static str, &'static str)>,

@@ -23,7 +23,7 @@ use rayos_drivers::pci::msi::MsiMessage;
 use rayos_platform::arch::{apic, interrupts, io_apic};
 use rayos_platform::memory::{DeviceRegisters, MemoryError};
 
-/// Interrupts pending since the last `take_signals`.
+/// The interrupts raised since the last call to `take_signals`.
 static CONFIGS: AtomicU64 = AtomicU64::new(0);
 static QUEUES: AtomicU64 = AtomicU64::new(0);
 static SLOTS: AtomicU64 = AtomicU64::new(0);

@@ -77,8 +77,8 @@ pub fn with_final_events<'a>(
     }
 }
 
-/// Skips at most `count` complete events. Returns the length of those that fit `capacity`, and a warning if it stopped
-/// early.
+/// Skips up to `count` complete events, within `capacity` bytes. Returns the number of bytes skipped, and a warning if
+/// an event was damaged or did not fit.
 fn skip_events(
     events: &mut TcgEvents<'_>,
     count: u64,

@@ -43,7 +43,7 @@ use rayos_platform::memory::guest::GuestMemory;
 use rayos_platform::memory::view::MemoryView;
 use rayos_realtime::RealTimeCores;
 
-/// Cells of the virtual display that are painted in one tick, as for the screen.
+/// Maximum number of virtual display cells painted per tick. The screen has the same limit.
 const CELLS_PER_TICK: usize = 400;
 
 pub struct Metal {

@@ -79,7 +79,7 @@ fn first_module<'a>(
     Ok((bytes.filter(|bytes| !bytes.is_empty()), warning))
 }
 
-/// The types of the BIOS's E820 map.
+/// Converts a memory type of the BIOS's E820 map.
 const fn kind_of(number: u32) -> RangeKind {
     match number {
         1 => RangeKind::Usable,

@@ -78,7 +78,7 @@ fn start_keyboard(console: &mut ScreenConsole, acpi: &Acpi, missing: &mut Missin
     }
 }
 
-/// The controller's ports.
+/// The I/O ports of the i8042 keyboard controller.
 struct I8042;
 
 impl Ps2Ports for I8042 {

@@ -41,7 +41,7 @@ pub(super) struct EarlyBootState {
     pub last_panic: Option<LastPanic>,
 }
 
-/// Continues the PVH entry.
+/// Continues the boot from the PVH entry point.
 pub fn from_pvh(start_info: u64) -> ! {
     // Must come first, before anything modifies the data segment.
     let data = image::measure_data();
@@ -53,7 +53,7 @@ pub fn from_pvh(start_info: u64) -> ! {
     take_over(pvh::describe(start_info, &read), data)
 }
 
-/// Continues the entry of the `bootloader` crate.
+/// Continues the boot from the entry point of the `bootloader` crate.
 pub fn from_loader(info: &'static mut BootInfo) -> ! {
     // Time zero is stored in `.bss`, so this does not affect the measurement.
     clock::start_now();

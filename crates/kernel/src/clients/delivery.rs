@@ -15,7 +15,6 @@ const BACKOFF_MAX: Duration = Duration::from_secs(300);
 /// The longest `Retry-After` that is honoured.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3_600);
 
-/// The outcome of a POST.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DeliveryOutcome {
     Accepted,

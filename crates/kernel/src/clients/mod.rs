@@ -31,7 +31,6 @@ use rayos_socket::stream::Streams;
 pub const LOOKUP_TIMEOUT: Duration = Duration::from_secs(20);
 pub const FETCH_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The result of a DNS lookup.
 pub type LookupResult = Result<DnsAnswer, DnsError>;
 
 struct PendingQuery {
@@ -117,7 +116,7 @@ impl NetClients {
         Ok(())
     }
 
-    /// Starts a fetch; `reply` gets it back once it has finished.
+    /// Starts a fetch. The finished `Fetch` is sent to `reply`.
     pub fn fetch(&mut self, fetch: Fetch, reply: Sender<Box<Fetch>>) -> Result<(), &'static str> {
         let fetch = Box::new(fetch);
         let pushed = self.fetches.push(PendingFetch { reply, fetch });
@@ -258,7 +257,7 @@ impl NetClients {
     }
 }
 
-/// Each lookup has one owner, so the list cannot overflow.
+/// Queues a lookup for release. Each lookup is queued only once, so the list cannot overflow.
 fn defer_release(released: &mut Vec<LookupId, DNS_LOOKUPS_MAX>, lookup: LookupId) {
     let pushed = released.push(lookup);
     invariant!(pushed.is_ok(), "a lookup was released twice");

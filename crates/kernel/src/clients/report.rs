@@ -8,7 +8,7 @@ use rayos_base::time::Duration;
 use rayos_dns::{DnsAnswer, DnsError, DomainName};
 use rayos_http::{Fetch, FetchError, FetchSummary};
 
-/// Bytes of one line of a body that are shown.
+/// Maximum number of bytes shown of each line of a body.
 const LINE_MAX: usize = 512;
 
 pub fn lookup(name: &DomainName, result: &Result<DnsAnswer, DnsError>, report: &mut Report) {

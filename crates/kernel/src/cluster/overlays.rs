@@ -42,13 +42,13 @@ pub struct Announcement {
     hosts: Vec<OverlayHost>,
 }
 
-/// Another node in one overlay.
+/// This node's pairing with one other node in one overlay.
 struct Pairing {
     own_share: Key,
     peer_share: Option<Key>,
     address: Ipv4Addr,
     last_seen: Instant,
-    /// The keys survive deleting and recreating the network.
+    /// The pair's keys, which are kept even if the network is deleted and recreated.
     keys: Rc<RefCell<PairKeys>>,
 }
 

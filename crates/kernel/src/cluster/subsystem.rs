@@ -36,7 +36,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 /// entropy.
 const RESEED_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Messages to and from other nodes.
+/// The cluster subsystem, which exchanges messages with other nodes.
 pub struct Cluster {
     /// This machine's configured node ID.
     node: Option<u8>,

@@ -1,6 +1,6 @@
 //! Settings for forecasting and recovery.
 
-/// How much of the forecast growth is kept free.
+/// How much spare capacity to reserve for forecast growth.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReservePolicy {
     None,

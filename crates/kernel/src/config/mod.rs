@@ -133,7 +133,7 @@ pub struct Config {
     /// Whether the virtio console serves the QEMU guest agent instead of a shell.
     pub has_agent: bool,
     pub mmio: Vec<MmioLocation, MMIO_SETTINGS_MAX>,
-    /// The level of `optimize`.
+    /// The optimisation level; see the `optimize` command.
     pub optimize: u8,
     pub foresight: ForesightSettings,
     /// Whether measurements are collected for the history and for alerts.
@@ -232,7 +232,7 @@ impl Config {
             }
             (Some(Ok(password)), _) => Ok(Some(password)),
             (Some(Err(_)), _) => Err("store-password is invalid; see status"),
-            // In earlier versions the token protected the store, even with `store=open`.
+            // Refuse clients even with `store=open`, because in earlier versions a token also protected the store.
             (None, Some(_)) => {
                 Err("the API token does not open the store; boot with store-password=SECRET")
             }

@@ -90,7 +90,7 @@ impl Foresight {
     fn sample(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
         let late = now.since(self.due);
-        // No interval is shorter than half a period, so that a late loop does not sample twice at once.
+        // Wait at least half a period, so that a late tick does not cause two samples in quick succession.
         self.due =
             (now + Duration::from_nanos(SAMPLE_PERIOD.as_nanos() / 2)).next_multiple(SAMPLE_PERIOD);
         self.injection.step(cx);

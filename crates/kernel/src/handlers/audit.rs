@@ -62,11 +62,11 @@ pub struct Audit {
     records: VecDeque<AuditRecord>,
     next: u64,
     overwritten: u64,
-    /// The latest denial of each tenant and quota.
+    /// Record number of the latest denial, per tenant and quota.
     quota_denials: SparseTable<[Option<u64>; Resource::ALL.len()]>,
-    /// The latest denial of each tenant and capability.
+    /// Record number of the latest denial, per tenant and capability.
     capability_denials: SparseTable<[Option<u64>; Capability::ALL.len()]>,
-    /// The latest audited use of each tenant and capability.
+    /// Record number of the latest audited use, per tenant and capability.
     uses: SparseTable<[Option<u64>; Capability::ALL.len()]>,
 }
 
@@ -173,7 +173,7 @@ impl Audit {
         self.records.get_mut(index)
     }
 
-    /// Oldest first.
+    /// Returns the records, oldest first.
     pub fn records(&self) -> impl ExactSizeIterator<Item = &AuditRecord> {
         self.records.iter()
     }

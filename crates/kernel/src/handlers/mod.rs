@@ -111,7 +111,7 @@ impl DeviceHandlers {
         &mut self.grants
     }
 
-    /// Authorises an operation. Its resources stay charged until `release`, which needs the ticket if there is one.
+    /// Authorises an operation and charges its resources until `release`. Pass any returned ticket to `release`.
     pub fn admit(
         &mut self,
         now: Instant,
@@ -185,7 +185,7 @@ impl DeviceHandlers {
             return Err(AdmitError::Quota(error));
         }
         match passed.ticket {
-            // Instant operations end here; no one calls `release` for them.
+            // Release the ticket now, because callers do not call `release` for operations that hold no resources.
             Some(ticket) if !operation.is_held() => self.grants.release(ticket),
             ticket => return Ok(ticket),
         }

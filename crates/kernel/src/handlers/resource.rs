@@ -103,7 +103,7 @@ impl Resource {
         }
     }
 
-    /// The default limit; the kernel has none.
+    /// Returns the tenant's default limit, or `None` for the kernel, which is unlimited.
     pub fn default_limit(self, tenant: Tenant) -> Option<u64> {
         let limit = match self {
             Self::GpuMemory => GPU_TENANT_BYTES,

@@ -1,8 +1,7 @@
 //! ARP: resolves IPv4 addresses to MAC addresses (RFC 826, RFC 5227).
 //!
-//! Conflict detection for static IPv4 addresses (RFC 5227, 2.4).
-//! An address is defended with an ARP announcement, at most every ten seconds so that two conflicting hosts do not
-//! flood the link. DHCP clients defend their own addresses.
+//! A static address is defended (RFC 5227, 2.4) with an ARP announcement, at most every ten seconds so that two
+//! conflicting hosts do not flood the link. DHCP clients defend their own addresses.
 
 use super::neighbours::NeighbourClaim;
 use super::rx::{Ingress, Rx};

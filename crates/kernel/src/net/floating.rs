@@ -22,7 +22,7 @@ use rayos_socket::packet::protocol;
 
 const HELD_BYTES_MAX: usize = 128 << 10;
 
-/// The address of the node that has each floating address.
+/// Maps each floating address to the address of the node that currently holds it.
 pub type FloatingRoutes = BTreeMap<IpAddr, IpAddr>;
 
 #[derive(Default)]

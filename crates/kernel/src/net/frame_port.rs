@@ -10,7 +10,7 @@ const INVALID_PORT: u16 = 0;
 
 /// Returns the frame's remote port, or `None` for protocols without ports and for non-initial fragments.
 ///
-/// A malformed frame yields port 0.
+/// Returns the frame's remote port, or port 0 if the frame is malformed.
 pub fn remote_port(frame: &[u8], direction: Direction) -> Option<u16> {
     let Ok(frame) = EthernetFrame::new_checked(frame) else {
         return Some(INVALID_PORT);
@@ -45,7 +45,7 @@ mod tests {
     use rayos_base::prng::Prng;
     use std::vec::Vec;
 
-    /// An IPv6 packet with that next header and payload, in a frame.
+    /// Builds a frame that holds an IPv6 packet with the given next header and payload.
     fn frame(next: u8, payload: &[u8]) -> Vec<u8> {
         let mut frame = std::vec![0; 12];
         frame.extend([0x86, 0xdd, 0x60, 0, 0, 0]);

@@ -239,7 +239,7 @@ impl Rx<'_> {
         }
     }
 
-    /// The packet quoted in an error and its TCP sequence number, if this node sent it.
+    /// Returns the packet that an ICMP error quotes and its TCP sequence number, if this node sent that packet.
     fn quoted_by(&self, ingress: &Ingress, bytes: &[u8]) -> Option<(QuotedPacket, u32)> {
         let inner = bytes.get(ICMP_HEADER_BYTES..)?;
         let quoted = transport::parse_quoted(inner)?;

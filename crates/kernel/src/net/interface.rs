@@ -277,7 +277,7 @@ impl Interfaces {
         self.entries.is_empty()
     }
 
-    /// The interface with that name.
+    /// Returns the index of the interface with the given name.
     pub fn find(&self, name: &str) -> Option<usize> {
         Some(self.iter().find(|(_, it)| it.name == *name)?.0)
     }
@@ -422,16 +422,16 @@ impl Links {
             source: RouteSource::Static,
         });
         for route in [own].into_iter().chain(gateway) {
-            // These are the machine's first routes; a full table would count the refusal.
+            // Ignore the result: these are the first routes in the table, which counts any rejection itself.
             let _ = stack.routes.add(route);
         }
     }
 }
 
 impl Network {
-    /// Adds an interface with a hardware address of its own for a tenant.
+    /// Adds an interface for a tenant, with its own MAC address.
     ///
-    /// The NIC must be present, since the address is derived from the NIC's.
+    /// The NIC must be present, because the new MAC address is derived from that of the NIC.
     pub fn add_tenant_interface(
         &mut self,
         now: Instant,

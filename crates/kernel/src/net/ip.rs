@@ -257,7 +257,7 @@ impl OutgoingIpHeader {
         }
     }
 
-    /// Writes the header; `buffer` begins with it and is large enough.
+    /// Writes the header at the start of `buffer`, which must be large enough.
     pub fn emit(&self, buffer: &mut [u8]) {
         match (self.source, self.destination) {
             (IpAddr::V4(source), IpAddr::V4(destination)) => {

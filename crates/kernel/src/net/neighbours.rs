@@ -98,7 +98,7 @@ pub enum NeighbourLookup {
     Unknown {
         must_solicit: bool,
     },
-    /// The table or the rate limit is exhausted; the packet must be dropped.
+    /// The table is full or the rate limit is exceeded; the packet must be dropped.
     Full,
 }
 
@@ -306,7 +306,7 @@ impl NeighbourCache {
         None
     }
 
-    /// A seeded hash: cheap to compare, and hard for remote hosts to choose.
+    /// Hashes an entry's identity for cheap comparison. The hash is seeded, so remote hosts cannot predict it.
     fn key(&self, interface: usize, address: IpAddr) -> u64 {
         let bits = match address {
             IpAddr::V4(address) => u128::from(address.to_bits()),

@@ -59,7 +59,7 @@ pub fn report(view: &PingView, report: &mut Report) {
 pub struct PingRequest {
     pub tenant: Tenant,
     pub target: IpAddr,
-    /// Requests to be sent.
+    /// Number of requests to send.
     pub count: u32,
     /// Payload bytes after the echo header.
     pub size: usize,
@@ -98,9 +98,9 @@ pub struct PingView {
     pub sent: u32,
     pub received: u32,
     pub duplicates: u32,
-    /// Requests that could not be sent: no route, no link, no memory.
+    /// Number of requests that could not be sent for lack of a route, a link or memory.
     pub unsent: u32,
-    /// Requests reported as undeliverable.
+    /// Number of requests reported as undeliverable.
     pub unreachable: u32,
     /// The reason for the latest failure, if known.
     pub error: Option<Unreachable>,
@@ -240,7 +240,7 @@ impl Pings {
         }
     }
 
-    /// A request to `target` could not be delivered.
+    /// Records that a request to `target` could not be delivered.
     pub fn on_unreachable(&mut self, target: IpAddr, identifier: u16, reason: Unreachable) {
         if let Some(ping) = self.find(target, identifier) {
             ping.view.unreachable += 1;

@@ -30,7 +30,7 @@ impl Key {
             interface,
             source: header.source,
             destination: header.destination,
-            // RFC 8200 omits the protocol from the key; that of the first fragment applies.
+            // For IPv6, the protocol is not part of the key; the first fragment determines it (RFC 8200).
             protocol: if header.is_ipv6() { 0 } else { header.protocol },
             identification: fragment.identification,
         }

@@ -3,10 +3,10 @@
 //! Any host can claim to be a router, under any number of addresses. So each router's state is bounded, and a new
 //! router evicts only one that has not answered a neighbour solicitation.
 //!
-//! Limits: `ROUTERS_MAX`; `ROUTER_PREFIXES_MAX` and `ROUTER_NAME_SERVERS_MAX` of each.
+//! Limits: `ROUTERS_MAX` routers, each with `ROUTER_PREFIXES_MAX` and `ROUTER_NAME_SERVERS_MAX`.
 //!
-//! Parses router advertisements (RFC 4861 4.2, RFC 8106 5.1).
-//! Invalid prefixes and name servers are skipped. The hop limit is ignored, since a low one would cut the node off.
+//! In an advertisement (RFC 4861 4.2, RFC 8106 5.1), invalid prefixes and name servers are skipped. The hop limit is
+//! ignored, since a low one would cut the node off.
 
 use crate::net::limits::{ROUTER_NAME_SERVERS_MAX, ROUTER_PREFIXES_MAX, ROUTERS_MAX};
 use core::net::{IpAddr, Ipv6Addr};
@@ -283,7 +283,7 @@ impl RouterList {
     }
 }
 
-/// Adds an item at the end; a full list loses its first one.
+/// Appends an item, first removing the oldest one if the list is full.
 fn push_newest<T, const N: usize>(list: &mut Vec<T, N>, item: T) {
     if list.is_full() {
         list.remove(0);
@@ -357,7 +357,7 @@ impl RouterAdvertisement {
         }
     }
 
-    /// `data` is the option after its type and length.
+    /// Parses an RDNSS option. `data` excludes the type and length fields.
     fn on_name_servers(&mut self, data: &[u8]) {
         let [_, _, a, b, c, d, ref servers @ ..] = *data else {
             return;

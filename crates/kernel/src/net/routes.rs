@@ -61,7 +61,6 @@ impl RouteTable {
         self.entries.push(entry)
     }
 
-    /// Removes the routes for which `is_unwanted` is true.
     pub fn remove_if(&mut self, mut is_unwanted: impl FnMut(&RouteEntry) -> bool) {
         self.entries.retain(|entry| !is_unwanted(entry));
     }

@@ -38,7 +38,7 @@ pub struct Ingress {
     pub is_checksum_valid: bool,
 }
 
-/// The disposition of a received packet's buffer.
+/// What to do with a received packet's buffer.
 pub(super) enum Disposition {
     Recycle,
     /// Queue the buffer on a UDP socket.
@@ -171,7 +171,7 @@ impl Rx<'_> {
         }
     }
 
-    /// A frame that the machine has sent to itself.
+    /// Handles a frame that the machine has sent to itself.
     pub fn on_loopback(&mut self, tenant: Tenant, buffer: PacketBuffer) {
         let ingress = Ingress {
             interface: LOOPBACK,
@@ -195,7 +195,7 @@ impl Rx<'_> {
         }
     }
 
-    /// An IP packet that begins at `start` of `bytes`.
+    /// Handles the IP packet at offset `start` in `bytes`.
     pub(super) fn on_ip(&mut self, ingress: &Ingress, bytes: &[u8], start: usize) -> Disposition {
         let packet = bytes.get(start..).unwrap_or_default();
         let is_ipv6 = packet.first().is_some_and(|first| first >> 4 == 6);
@@ -512,7 +512,7 @@ impl Rx<'_> {
         }
     }
 
-    /// A frame for several interfaces is copied for every socket but the last.
+    /// Queues a copy of the buffer on its socket, because other interfaces still need the frame.
     fn enqueue_udp_copy(
         &mut self,
         ingress: &Ingress,

@@ -93,7 +93,7 @@ impl Network {
         stack.tx(now, nics, handlers).close_udp(socket);
     }
 
-    /// Passes each queued datagram to `reply`, and sends back what that returns.
+    /// Passes each queued datagram to `reply`, and sends the result back to the sender.
     pub fn answer_datagrams(
         &mut self,
         now: Instant,
@@ -163,7 +163,7 @@ impl Stack {
         networks.max_by_key(|(port, _)| *port).map(|(_, own)| *own)
     }
 
-    /// The kernel's addresses on its ports, without the link-local ones of IPv6.
+    /// The kernel's addresses on its network ports, excluding IPv6 link-local addresses.
     pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
         let interfaces = self.interfaces.iter().map(|(_, iface)| iface);
         let own =

@@ -15,7 +15,7 @@ use smoltcp::wire::EthernetAddress;
 
 /// How long to wait for a reply to a DAD probe (RFC 4861 10, RETRANS_TIMER).
 const DAD_TIMEOUT: Duration = Duration::from_secs(1);
-/// Time between two router solicitations, and how many there are (RFC 4861 10).
+/// The interval between router solicitations, and how many are sent (RFC 4861 10).
 const SOLICIT_INTERVAL: Duration = Duration::from_secs(4);
 const SOLICITATIONS_MAX: u8 = 3;
 /// An unauthenticated advertisement cannot shorten a valid lifetime below this (RFC 4862 5.5.3).

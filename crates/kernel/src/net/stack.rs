@@ -41,7 +41,7 @@ use rayos_tcp::segment::SendError;
 use smoltcp::wire::EthernetAddress;
 
 pub const ETHERNET_HEADER_BYTES: usize = 14;
-/// Long buffers that reassembly cannot use, reserved for fragmenting outgoing datagrams.
+/// Number of large buffers reserved for fragmenting outgoing datagrams. Reassembly cannot use them.
 const LONG_FRAMES_FOR_SENDING: usize = 2;
 
 pub struct Stack {

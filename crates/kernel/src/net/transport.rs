@@ -20,7 +20,7 @@ pub struct TransportHeader {
     pub tcp_flags: u8,
     pub icmp_type: u8,
     pub quoted: Option<QuotedPacket>,
-    /// Bytes of the header, and of header and data together.
+    /// The size of the header, and the total size of header and data.
     pub header_bytes: usize,
     pub bytes: usize,
 }

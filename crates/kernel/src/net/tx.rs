@@ -527,7 +527,7 @@ fn set_destination(frame: &mut [u8], mac: EthernetAddress) {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Unreachable {
-    /// We have no route, or no address to send from.
+    /// This node has no route, or no source address.
     NoRoute,
     /// The local firewall blocks the packet.
     Blocked,

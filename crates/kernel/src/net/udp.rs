@@ -23,10 +23,10 @@ use rayos_tcp::segment::SendError;
 
 /// The first ephemeral port (RFC 6335).
 const EPHEMERAL_FIRST: u16 = 49_152;
-/// Random ports tried before binding fails; far more than there are sockets.
+/// How many random ports are tried before binding fails. Far exceeds the number of sockets.
 const EPHEMERAL_TRIES: usize = 16 * UDP_SOCKETS_MAX;
 
-/// Queues that are allocated at boot; further sockets allocate theirs as datagrams arrive.
+/// Number of queues allocated at boot. Further sockets allocate their queues as datagrams arrive.
 const PREALLOCATED_QUEUES: usize = 32;
 
 const UDP_HEADER_BYTES: usize = 8;
@@ -105,7 +105,7 @@ impl Udp {
         }
     }
 
-    /// Whether a tick that has read `frames` frames should stop, so that no queue overflows.
+    /// Whether to stop receiving after `frames` frames in this tick, so that no queue overflows.
     ///
     /// A tick may always read one queue's worth, so an unread socket does not stall the others.
     pub const fn needs_reading(&self, frames: usize) -> bool {

@@ -144,7 +144,7 @@ impl Network {
     pub fn vm_tso_bytes_max(&self, mac: [u8; 6]) -> usize {
         let mut vm_nics = self.stack.vm_nics.entries.iter();
         let vm_nic = vm_nics.find(|it| it.mac.0 == mac);
-        // A virtual network segments in software where necessary.
+        // TSO is always available on a virtual network, which falls back to software segmentation.
         if vm_nic.is_some_and(|it| it.port >= NETWORK_PORTS_MAX) {
             return u16::MAX.into();
         }

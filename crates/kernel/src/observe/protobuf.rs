@@ -59,7 +59,7 @@ impl<'a> Writer<'a> {
         self.bytes(field, value.as_bytes())
     }
 
-    /// A repeated field of numbers in its packed form.
+    /// Writes a packed repeated field of numbers.
     pub fn packed(
         &mut self,
         field: u32,

@@ -55,7 +55,7 @@ pub struct LimitRejections {
 }
 
 impl LimitRejections {
-    /// The command that shows more.
+    /// Returns the command that shows details about this table.
     pub fn detail_command(&self) -> &'static str {
         let mut known = DETAIL_COMMANDS.iter();
         let found = known.find(|(prefix, _)| self.usage.name.starts_with(prefix));

@@ -22,7 +22,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 
 const LOG: LogArea = LogArea::small("settings", 24, 1);
 const PART_BYTES: usize = 4096;
-/// Flags in the first byte of a part.
+/// Flags in the first byte of each part of a snapshot.
 const FIRST: u8 = 1;
 const LAST: u8 = 2;
 /// If clear, the snapshot is from a kernel that saved only the list of virtual machines.

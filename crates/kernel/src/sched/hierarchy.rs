@@ -9,7 +9,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_realtime::schedule::Schedule;
 use rayos_realtime::spec::{Band, NEVER};
 
-/// Retry delay for evicting a thread whose stack the isolated core was still using.
+/// Delay before retrying to evict a thread, if the isolated core was still running on its stack.
 const EVICT_AFTER: Duration = Duration::from_micros(100);
 
 pub struct CorePolicy {
@@ -17,7 +17,7 @@ pub struct CorePolicy {
     /// The real-time schedule. It exists only if the core has tasks or is isolated.
     pub schedule: Option<Box<Schedule>>,
     pub is_isolated: bool,
-    /// The last decision: the index of the task to run, and how long that holds.
+    /// The last scheduling decision: the index of the task to run, and how long the decision is valid.
     chosen: Option<usize>,
     span: Option<Duration>,
 }

@@ -19,10 +19,10 @@ use spin::Once;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Role {
-    /// Short jobs, on this core.
+    /// Runs short jobs on the given core.
     Short(usize),
     Long,
-    /// Short jobs of one tenant.
+    /// Runs one tenant's short jobs as a real-time task.
     Task(TaskId, Option<Tenant>),
     /// The worker's task was deleted; it exits after its current job.
     Retired,
@@ -132,7 +132,7 @@ fn set_role(task: TaskId, role: Role) {
             let _ = all.push(worker.thread);
         }
     });
-    // Queued jobs may now belong to another worker.
+    // Wake all workers, because a different one may now be responsible for the queued jobs.
     all.iter().for_each(|worker| unpark(*worker));
 }
 
@@ -213,7 +213,7 @@ pub fn is_job_running() -> bool {
         let mut workers = jobs.workers.iter();
         workers.any(|worker| worker.thread == thread && worker.job.is_some())
     };
-    // Other threads hold the lock only briefly; a thread that panics while holding it is not in a job.
+    // Others hold the lock only briefly. If it stays locked, this thread holds it, and so is not in a job.
     let tries = core::iter::repeat_with(|| {
         core::hint::spin_loop();
         JOBS.try_with(find)

@@ -170,7 +170,7 @@ fn edit(core: usize, change: impl FnOnce(&mut CorePolicy)) {
     without_interrupts(|| notify(core));
 }
 
-/// Calls the schedule on behalf of the running task; `None` if the task was deleted.
+/// Runs `call` on the schedule for the running task. Returns `None` if the task was deleted.
 fn with_schedule<R>(call: impl FnOnce(&mut Schedule, usize, Nanos) -> R) -> Option<R> {
     without_interrupts(|| {
         let core = core_local::index();
@@ -231,7 +231,7 @@ fn load_processor(load: usize) {
     }
 }
 
-/// Replaces one of 16 blocks of up to 64 KiB, and fills it.
+/// Generates heap load by repeatedly reallocating and filling one of 16 blocks of up to 64 KiB.
 fn load_heap(load: usize) {
     let mut prng = Prng::new(1);
     let mut blocks: [Vec<u8>; 16] = Default::default();

@@ -30,7 +30,7 @@ static PASSED: AtomicU64 = AtomicU64::new(0);
 static FAILED: AtomicU64 = AtomicU64::new(0);
 static FIRST_FAILURE: AtomicU64 = AtomicU64::new(NO_FAILURE);
 static SWITCHES_BEFORE: AtomicU64 = AtomicU64::new(0);
-/// Test threads that are still running.
+/// Number of test threads that are still running.
 static LEFT: AtomicUsize = AtomicUsize::new(0);
 /// The goal of the test: a count, or its end time.
 static GOAL: AtomicU64 = AtomicU64::new(0);
@@ -69,7 +69,7 @@ pub fn start(test: SelfTest) -> Result<(), SelfTestError> {
         SelfTest::Preemption { seconds } => start_preemption(seconds),
     };
     if result.is_err() {
-        // The threads that did start find nothing to do, and end.
+        // Clear the goal, so that the threads that have already started exit at once.
         GOAL.store(0, Release);
         open_ring();
     }
@@ -94,7 +94,7 @@ fn record(is_passed: bool, subject: u64) {
     }
 }
 
-/// The last thread to end ends the test.
+/// Records that a test thread has finished, and ends the test if it was the last.
 fn on_thread_done() {
     if LEFT.fetch_sub(1, AcqRel) == 1 {
         IS_RUNNING.store(false, Release);
@@ -148,7 +148,7 @@ fn start_exceptions() -> Result<(), SelfTestError> {
 /// The threads of the wake-up test.
 static SLOTS: IrqLock<[Option<ThreadId>; PLAYERS_MAX]> = IrqLock::new([None; PLAYERS_MAX]);
 static PLAYERS: AtomicUsize = AtomicUsize::new(0);
-/// Counts turns; modulo the number of threads, it says whose turn it is.
+/// The turn counter. Its value modulo the number of threads selects the thread that runs next.
 static TURN: AtomicU64 = AtomicU64::new(0);
 static IS_OPEN: AtomicBool = AtomicBool::new(false);
 

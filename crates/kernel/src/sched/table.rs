@@ -120,7 +120,7 @@ impl Thread {
 
     fn stack_high_water(&self, slot: usize, stack: Stack, now: Instant) -> u64 {
         let scanned_at = Instant::from_nanos(self.stack_scanned_at.load(Relaxed));
-        // Each slot's interval begins a second earlier, so that one tick does not scan all stacks.
+        // Stagger the scans by one second per slot, so that a single tick does not scan all stacks.
         let offset = Duration::from_secs(slot as u64);
         let interval = |at: Instant| (at + offset).as_nanos() / STACK_SCAN_INTERVAL.as_nanos();
         if scanned_at == Instant::ZERO || interval(now) != interval(scanned_at) {
@@ -209,7 +209,7 @@ pub fn current() -> ThreadId {
     })
 }
 
-/// Fills in the current threads.
+/// Fills `view` with a snapshot of all threads.
 pub fn view(view: &mut ThreadsView, now: Instant) {
     view.threads.clear();
     for (slot, thread) in THREADS.iter().enumerate() {
@@ -299,7 +299,7 @@ pub fn spawn(options: SpawnOptions<'_>) -> Result<ThreadId, SpawnError> {
     prepare(options, None).inspect(|thread| unpark(*thread))
 }
 
-/// Creates a parked thread, for the real-time task with this index if there is one.
+/// Creates a parked thread. If a task index is given, the thread runs that real-time task.
 pub(super) fn prepare(
     options: SpawnOptions<'_>,
     task: Option<usize>,

@@ -1,6 +1,6 @@
 //! The eight tests of Thread-Metric, written from the suite's description.
 //!
-//! One test runs at a time, on one core, above all other ordinary threads.
+//! One test runs at a time, on one core, at a higher priority than all other ordinary threads.
 
 use super::real_time::NO_THREAD;
 use crate::sched::semaphore::{Mailbox, Semaphore};
@@ -98,7 +98,7 @@ fn start(core: usize, priority: u8, entry: fn(usize), argument: usize) -> Option
     .ok()
 }
 
-/// Runs at a higher priority than the test's threads, so they are stopped while it counts.
+/// Runs a test and counts its rounds. This thread outranks the test's threads, so they pause while it counts.
 fn report(test: &Test) -> Result<u64, &'static str> {
     let count = test.priorities.len();
     let threads = core::array::from_fn(|index| {

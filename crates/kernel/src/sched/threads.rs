@@ -152,7 +152,7 @@ pub(super) fn add_ready(core: usize, slot: usize) {
 
 pub(super) fn enqueue(core: usize, queue: &mut RunQueue, slot: usize, now: Instant) {
     let thread = runnable(slot);
-    // A migrated thread keeps the start of its wait.
+    // A migrated thread keeps the time at which it started waiting.
     let since = &THREADS[slot].ready_since;
     if since.load(Relaxed) == 0 && thread.task.is_none() {
         since.store(now.as_nanos(), Relaxed);
@@ -185,7 +185,7 @@ pub fn sleep_until(deadline: Instant) {
     }
 }
 
-/// Makes switches preserve the processor state that compiled programs need; costs the thread about 100 ns per switch.
+/// Makes this thread's context switches save the state that compiled programs need, at about 100 ns each.
 pub fn enable_programs() {
     THREADS[current_slot()].context.enable_programs();
 }
@@ -249,7 +249,7 @@ enum Woken {
     NotWaiting,
     /// The thread was queued on its own core at this time.
     Queued(Instant),
-    /// The thread is ready and has moved to this core, but is not queued yet.
+    /// The thread is ready and has moved to the given core, but is not queued yet.
     Moved(usize),
 }
 
@@ -334,7 +334,7 @@ fn announce(core: usize, slot: usize, now: Instant) {
     notify(core);
 }
 
-/// Makes `core` decide again what to run. Interrupts are off.
+/// Makes `core` reschedule. Must be called with interrupts disabled.
 pub(super) fn notify(core: usize) {
     if core != core_local::index() {
         if let Some(state) = core_local::of(core) {

@@ -8,7 +8,7 @@ use rayos_platform::limits::THREAD_NAME_MAX;
 #[derive(Clone, Debug, Default)]
 pub struct ThreadsView {
     pub threads: Vec<ThreadView, THREADS_MAX>,
-    /// Threads not started because the table was full.
+    /// Number of threads not started because the table was full.
     pub refused: u64,
     pub high_water: usize,
 }

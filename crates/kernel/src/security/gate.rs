@@ -113,7 +113,7 @@ impl Security {
                 CapabilityDenial::NotHeld => GateDenial::NotHeld(subject, capability.into()),
                 _ => GateDenial::Unusable(subject, capability.into(), denial),
             })?;
-            // A command ends with its response; long-running work that it starts has its own quotas.
+            // Release the ticket at once. Any long-running work that the command starts has its own quotas.
             if let Some(ticket) = passed.ticket {
                 grants.release(ticket);
             }

@@ -174,7 +174,7 @@ impl Security {
         if !self.measured.is_complete() {
             return;
         }
-        // A new anchor is only due after the pending one has timed out.
+        // While an anchor is pending, no new one becomes due unless the pending one times out.
         let Some(anchor) = self.audit.anchor_due(now) else {
             return;
         };

@@ -3,8 +3,8 @@
 //! The system disk is opened when it is found, and closed when it is unplugged or reformatted. `pool` uses the other
 //! formatted disks. If there was no memory for the logs, opening is retried later.
 //!
-//! A subsystem that declares a log in its registry entry calls `step` and appends to it. Records appended during a tick
-//! are submitted at the end of that tick.
+//! A subsystem declares its log in its registry entry, then calls `step` and appends to the log. Records appended
+//! during a tick are submitted at the end of that tick.
 
 use super::buffer_pool::DmaBufferPool;
 use alloc::boxed::Box;

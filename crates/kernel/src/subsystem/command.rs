@@ -222,8 +222,8 @@ impl Command {
         !self.actions[0].name.is_empty()
     }
 
-    /// Returns the action with the longest name that `words` start with, and the remaining arguments. The default
-    /// action's name may be omitted before its keywords.
+    /// Finds the action whose name is the longest prefix of `words`, and returns it with the remaining arguments. The
+    /// default action's name may be omitted before a keyword argument, as in `log warn`.
     pub fn action_of<'w, 't>(
         &'static self,
         words: &'w [&'t str],
@@ -421,7 +421,7 @@ impl<'a> Call<'a> {
         excerpt(self.text(index).unwrap_or_default())
     }
 
-    /// The error for a missing optional argument that the other arguments make necessary.
+    /// Returns the error for an argument that is normally optional, but is required in this call.
     pub fn missing_argument(&self, index: usize) -> Failure {
         let (command, action) = (self.command, self.action);
         let name = action

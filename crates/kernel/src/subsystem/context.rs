@@ -48,7 +48,7 @@ const CORE_LIMITS: &[&[Limit]] = &[
 
 /// The maximum time that a power-off or reboot waits for pending disk writes.
 const POWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Attempts to seed the generator after the devices have started. Each measures jitter for some milliseconds.
+/// How many times to try seeding the RNG after device start-up. Each try measures jitter for a few ms.
 const SEED_ATTEMPTS: u32 = 100;
 
 pub struct KernelContext {
@@ -358,7 +358,7 @@ impl KernelContext {
                 && self.subsystems().all(|it| it.accepts_commands())
     }
 
-    /// All subsystems that are not currently running.
+    /// Returns all subsystems except those that are currently executing.
     pub fn subsystems(&self) -> impl Iterator<Item = &dyn Subsystem> {
         self.slots
             .iter()
@@ -391,7 +391,7 @@ impl KernelContext {
         self.for_each(|subsystem, _| subsystem.quiesce());
     }
 
-    /// Acts like `poweroff force`, because a button press cannot be confirmed.
+    /// Handles the power button like `poweroff force`, because there is no way to ask for confirmation.
     #[cold]
     pub fn on_power_button(&mut self) {
         self.write_log(

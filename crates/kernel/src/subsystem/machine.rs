@@ -164,7 +164,7 @@ impl Disks for Box<dyn Machine> {
     }
 }
 
-/// State that needs mutable access to read, captured when a command starts.
+/// Machine state that can only be read with mutable access, and so is captured when a command starts.
 #[derive(Default)]
 pub struct MachineSnapshot {
     /// The statistics of each console by index, or `None` for an unplugged console.

@@ -103,7 +103,7 @@ pub trait Subsystem: Any {
     /// Advances the state machine and handles expired timers.
     fn step(&mut self, _cx: &mut KernelContext) {}
 
-    /// Sends pending output. Higher subsystems are called first.
+    /// Sends pending output. Subsystems are called in reverse registry order.
     fn send(&mut self, _cx: &mut KernelContext) {}
 
     /// When the next tick is needed even without input; a past time means immediately.

@@ -5,7 +5,7 @@
 //!
 //! Limits: one task per session, each with a timeout.
 //!
-//! Limits: callers must bound the number of their tasks. The tasks' reports are discarded.
+//! Limits: callers must bound the number of their background tasks, whose reports are discarded.
 
 use super::context::KernelContext;
 use alloc::boxed::Box;
@@ -85,7 +85,7 @@ pub struct Task {
     work: LocalBoxFuture<'static, Result<(), Failure>>,
 }
 
-/// A task's handle to the kernel context and report that it borrows while polled.
+/// A task's handle to the kernel context and the report, which are lent to the task during each poll.
 pub struct TaskContext(Rc<Shared>);
 
 struct Shared {
@@ -103,7 +103,7 @@ impl Wake for WakeFlag {
 }
 
 impl CommandOutcome {
-    /// Continues as a task. The timeout excludes waiting in `TaskContext::wait_until`.
+    /// Continues the command as a task. Time spent in `TaskContext::wait_until` does not count towards `timeout`.
     pub fn wait<W>(timeout: Duration, work: W) -> Self
     where
         W: AsyncFnOnce(TaskContext) -> Result<(), Failure> + 'static,

@@ -26,7 +26,7 @@ pub struct PhaseView {
     pub name: &'static str,
     pub budget: Duration,
     pub longest: Duration,
-    /// Ticks in which the phase took longer than its budget.
+    /// Number of ticks in which the phase exceeded its budget.
     pub overruns: u64,
     /// The phase's durations in recent ticks, in nanoseconds.
     pub recent: Ring<u32, BENCH_SAMPLES>,

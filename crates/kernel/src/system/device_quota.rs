@@ -102,7 +102,7 @@ fn set(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResul
     Ok(CommandOutcome::Done)
 }
 
-/// A whole number in the unit of the quota.
+/// Parses a limit as a whole number in the quota's unit.
 fn read_limit(word: &str, resource: Resource) -> Option<u64> {
     let unit = match resource {
         Resource::GpuMemory | Resource::BlockSpace | Resource::NetworkIn | Resource::NetworkOut => {
@@ -184,7 +184,7 @@ fn limit_value(limit: Option<u64>) -> Value<'static> {
     limit.map_or(Value::Text(NONE), Value::Count)
 }
 
-/// Rates and bounds have no usage to show.
+/// Formats a quota's usage, or a dash for rates and bounds, which have no usage.
 fn held_value(quota: &QuotaView, amount: Option<u64>) -> Value<'static> {
     match quota.resource.kind() {
         QuotaKind::Held => amount.into(),

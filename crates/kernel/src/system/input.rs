@@ -29,7 +29,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
     Ok(())
 }
 
-/// Oldest first.
+/// Lists the input events, oldest first.
 fn events(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table("events", columns![device kind code value]);
     for input in cx.get::<Observer>().pointers.iter() {

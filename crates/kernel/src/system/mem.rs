@@ -150,7 +150,7 @@ fn strategies(_: &Call, _: &KernelContext, report: &mut Report) -> Result<(), Fa
     Ok(())
 }
 
-/// Replays the same random calls with each strategy.
+/// Benchmarks the allocation strategies by replaying the same random calls with each.
 fn bench(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     control()?;
     let (bytes, clock) = (

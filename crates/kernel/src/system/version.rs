@@ -26,7 +26,7 @@ fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure>
     Ok(())
 }
 
-/// The build script leaves unknown values empty.
+/// Returns `None` for an empty string, which is how the build script marks an unknown value.
 fn known(value: &'static str) -> Option<&'static str> {
     (!value.is_empty()).then_some(value)
 }

@@ -1,4 +1,4 @@
-//! Applies and undoes responses, with limits that prevent their abuse.
+//! Applies and undoes threat responses, with limits that prevent abuse.
 
 use super::signs::{Sign, ThreatResponse};
 use super::{THREAT_ACTIONS_MAX, Threats};
@@ -221,7 +221,7 @@ impl Threats {
         number: u64,
     ) -> Result<Option<&'static str>, &'static str> {
         let index = self.actions.iter().position(|it| it.number == number);
-        // A response that was repeated has the number of its latest event.
+        // A repeated response takes its latest event's number, so resolve older numbers through their event.
         let event = self.events.iter().find(|it| it.number == number);
         let index = index.or_else(|| event.and_then(|it| self.action(it.response, &it.suspect)));
         let index = index.ok_or("no response with that number is in force; see threat status")?;

@@ -92,7 +92,7 @@ struct Operator {
 
 pub struct Threats {
     mode: ThreatMode,
-    /// Index 0 is for evidence that needs a connection or a program, index 1 for forgeable evidence.
+    /// Counts per suspect: index 0 for evidence from a connection or program, index 1 for forgeable evidence.
     tallies: [Tallies; 2],
     watches: Vec<ThreatWatch>,
     sampled_at: Instant,
@@ -178,7 +178,7 @@ impl Threats {
 
     fn on_operator(&mut self, at: Instant, suspect: &Suspect, key: Option<u32>) {
         if let Suspect::Address(address) = suspect {
-            // Treat the address's earlier failures as typing errors.
+            // Forgive the address's earlier failures, which were presumably typing errors.
             self.tallies[0].forget(suspect);
             self.operators.retain(|it| it.address != *address);
             if self.operators.len() == THREAT_OPERATORS_MAX {

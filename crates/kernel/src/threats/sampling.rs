@@ -23,7 +23,7 @@ pub const PERIOD: Duration = Duration::from_secs(1);
 /// Levels are kept in 1/65536 of their unit.
 const FRACTION_BITS: u32 = 16;
 const AVERAGED: u64 = 8;
-/// The baseline doubles in 12 minutes at the fastest, and halves in about a week.
+/// Divisors that limit the baseline's change: it takes at least 12 minutes to double, about a week to halve.
 const RISE_OVER: u64 = 1 << 10;
 const FALL_OVER: u64 = 1 << 20;
 
@@ -66,7 +66,7 @@ impl Round<'_> {
         &mut self.watches[self.done - 1]
     }
 
-    /// A counter's increase per second.
+    /// Samples a counter as its increase per second.
     fn rate(&mut self, sign: Sign, suspect: &Suspect, program: &Digest, total: u64) -> u64 {
         let millis = self.span.as_millis().max(1);
         let before = core::mem::replace(&mut self.next(sign, suspect, program).total, total);
@@ -191,7 +191,7 @@ pub struct Baseline {
 }
 
 impl Baseline {
-    /// Adds a per-second rate measured over `span`. Returns whether the budget is exhausted, and resets it if so.
+    /// Adds a per-second rate measured over `span`. If the excess reaches the budget, resets it and returns true.
     pub fn add(&mut self, amount: u64, span: Duration, allowance: BaselineAllowance) -> bool {
         let amount = amount.min(u64::from(u32::MAX)) << FRACTION_BITS;
         self.level = (self.level * (AVERAGED - 1) + amount) / AVERAGED;

@@ -153,7 +153,7 @@ limits! {
     THREAT_TALLIES_MAX = 128;
 }
 
-/// Recent attempts kept to detect repeats.
+/// Number of recent attempts kept to detect repeats.
 const RECENT_ATTEMPTS: usize = 16;
 
 #[derive(Clone, Copy)]
@@ -203,7 +203,7 @@ impl Tally {
 pub struct Tallies(Vec<Tally>);
 
 impl Tallies {
-    /// Counts an attempt. If the count reaches the limit, returns and resets it.
+    /// Counts an attempt. Once the limit is reached, returns the count and resets it.
     pub fn add(
         &mut self,
         now: Instant,

@@ -1,8 +1,8 @@
 //! The two slots for kernels on an installed disk, and its boot state.
 //!
-//! The loader reads this sector too (`xtask/src/image/slots.rs`). It starts each trial only once, and marks a trial
-//! that has already been started as failed. A new kernel is therefore loaded a second time only if it has confirmed
-//! itself. Invariant: the slot of `good` is never written.
+//! The loader reads the boot state sector too (`xtask/src/image/slots.rs`). It starts each trial only once, and marks a
+//! trial that has already been started as failed. A new kernel is therefore loaded a second time only if it has
+//! confirmed itself. Invariant: the slot of `good` is never written.
 
 use super::UpdatePackage;
 use crate::storage::Storage;
@@ -127,7 +127,7 @@ pub struct KernelSlot {
 pub struct BootState {
     guid: [u8; 16],
     pub trial: UpdateTrial,
-    /// The node had an address when the update was installed, so the new kernel is not ready without one.
+    /// Whether the new kernel needs an address to count as ready. Set if the node had one at installation.
     pub needs_address: bool,
     pub good: KernelSlot,
     pub new: KernelSlot,

@@ -112,7 +112,7 @@ impl S3Exchange {
         self.request.keeps_alive && self.unread == 0 && self.socket.borrow().is_admitted
     }
 
-    /// Waits until the key that has signed the request is within its quota.
+    /// Waits until the access key that signed the request is within its quota.
     pub(crate) async fn acquire_quota(&self, access_key: &str) -> S3Result {
         self.socket
             .borrow_mut()

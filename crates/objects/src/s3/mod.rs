@@ -74,7 +74,7 @@ impl S3Exchange {
     async fn admit(&self) -> S3Result {
         let request = &self.request;
         let signed = signature::SigV4::of(request, self.node.state().wall_secs)?;
-        // Only the holder of a key may cause work on other nodes.
+        // Verify locally first, so that a client without a key cannot cause work on other nodes.
         self.verify(&signed).await?;
         self.acquire_quota(signed.access_key).await?;
         let level = request.header("x-rayos-consistency").unwrap_or("strong");

@@ -16,7 +16,7 @@ use rayos_base::time::Instant;
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 
 pub const PORT: u16 = 9000;
-/// The heap that a request may need.
+/// Heap memory that one request may need.
 const REQUEST_BYTES: usize = 6 * CHUNK_BYTES;
 
 #[derive(Default)]
@@ -42,7 +42,7 @@ pub(crate) struct S3Socket {
 struct Connection {
     stream: StreamId,
     socket: Rc<RefCell<S3Socket>>,
-    /// Whether the connection can be used again.
+    /// Receives the task's result: whether the connection can be reused.
     end: Receiver<bool>,
 }
 

@@ -142,7 +142,7 @@ impl User {
 struct Run {
     sim: Simulation,
     history: Rc<RefCell<History>>,
-    /// Users stop when this is dropped.
+    /// The simulated clients stop when this is dropped.
     fault_phase: Rc<()>,
     has_flipped: bool,
 }

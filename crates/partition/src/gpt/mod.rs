@@ -175,7 +175,6 @@ impl Guid {
         ])
     }
 
-    /// Generates a random GUID.
     pub(crate) fn generate(prng: &mut Prng) -> Self {
         let mut bytes = [0; 16];
         bytes[..8].copy_from_slice(&prng.next_u64().to_le_bytes());

@@ -21,7 +21,7 @@ pub fn member(node: usize) -> LedgerMember {
 pub struct FakeKeyring {
     pub node: usize,
     pub bug: Option<Bug>,
-    /// How many signatures were checked.
+    /// Number of signatures checked.
     pub checked: Arc<AtomicU64>,
 }
 

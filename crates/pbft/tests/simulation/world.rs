@@ -63,7 +63,6 @@ enum Event {
 pub struct Node {
     pub party: Option<BftNode>,
     pub ring: FakeKeyring,
-    /// Number of messages received.
     pub received: u64,
     /// The ID of the pending read, and the number of entries when it began.
     pub read: Option<(u64, u64)>,

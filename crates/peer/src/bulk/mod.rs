@@ -66,7 +66,7 @@ pub struct BulkStreams {
     streams: Vec<BulkStream>,
     /// The next stream number. It starts at a random value, so that numbers differ across nodes and boots.
     next_number: u64,
-    /// Streams that the other node has and this one does not.
+    /// Streams that are unknown here but still open on the other node, which must be notified.
     unknown: Vec<BulkId>,
     refused: u64,
 }
@@ -429,7 +429,7 @@ impl BulkStream {
         if now >= self.resend_at || self.sent == self.acked {
             (self.sent, self.resend_at) = (self.acked, now + RESEND_TIMEOUT);
         }
-        // Otherwise two closed ends with full windows would deadlock.
+        // Discard input once closed. Otherwise two closed ends with full windows would deadlock.
         if self.is_closed {
             self.discard(self.incoming.len());
         }

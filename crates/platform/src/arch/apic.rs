@@ -59,7 +59,7 @@ static ACCESS: Once<Access> = Once::new();
 static TIMER_KIND: Once<TimerKind> = Once::new();
 /// The deadline of each core's timer in nanoseconds; 0 after it has fired.
 static ARMED: [AtomicU64; CORES_MAX] = [const { AtomicU64::new(0) }; CORES_MAX];
-/// Inter-processor interrupts that were not accepted in time.
+/// Number of inter-processor interrupts that were not accepted in time.
 static UNDELIVERED: AtomicU64 = AtomicU64::new(0);
 
 /// Selects xAPIC or x2APIC; `registers` is where the xAPIC is mapped.

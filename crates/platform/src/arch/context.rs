@@ -99,7 +99,7 @@ pub fn switch(from: &'static ThreadContext, to: &'static ThreadContext) {
     if runs_programs {
         // SAFETY: they were saved above.
         unsafe { vectors.restore() };
-        // The thread may have migrated, or this core may have missed an unmapping.
+        // Flush the TLB: the thread may now be on another core, or pages may have been unmapped meanwhile.
         x86_64::instructions::tlb::flush_all();
     }
 }

@@ -17,13 +17,13 @@ pub struct CoreLocal {
     pub interrupts: AtomicU64,
     /// The number of nested interrupt handlers.
     pub interrupt_depth: AtomicUsize,
-    /// The exception that a self-test expects: vector + 1.
+    /// The vector of the exception that a self-test expects, plus 1.
     pub expected_exception: AtomicU64,
     /// The address at which the self-test resumes after the expected exception.
     pub resume_at: AtomicU64,
     /// The error code of the expected exception.
     pub seen_error: AtomicU64,
-    /// The instruction at which a panic on another core has stopped this one.
+    /// Address of the instruction at which this core was stopped by a panic on another core.
     pub stopped_at: AtomicU64,
     pub stopped_frame: AtomicU64,
     /// Number of Wasmtime locks that this core holds, and whether interrupts were on before the first.

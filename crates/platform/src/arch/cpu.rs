@@ -129,7 +129,7 @@ pub fn features() -> Vec<FeatureView, 16> {
     ];
     let mut features = Vec::new();
     for (name, is_offered, is_enabled) in rows {
-        // All eight rows fit.
+        // Cannot fail: the list has room for every row.
         let _ = features.push(FeatureView {
             name,
             is_offered,

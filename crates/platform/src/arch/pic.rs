@@ -3,8 +3,7 @@
 use super::vectors::LEGACY_FIRST;
 use pic8259::ChainedPics;
 
-/// Spurious interrupts of masked controllers arrive on vectors of their own and are counted
-/// there.
+/// Masks both controllers and remaps them, so that their spurious interrupts arrive on dedicated vectors.
 pub fn remap_and_mask() {
     // SAFETY: the vectors from `LEGACY_FIRST` on are reserved for these controllers.
     unsafe {

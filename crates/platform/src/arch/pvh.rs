@@ -119,7 +119,7 @@ pvh_start:
     options(att_syntax)
 );
 
-/// Names the function that the PVH entry continues in.
+/// Sets the Rust function that the PVH entry code jumps to.
 ///
 /// The function receives the physical address of the start info and never returns.
 #[macro_export]

@@ -77,8 +77,7 @@ fn with_float_trap(body: impl FnOnce() -> bool) -> bool {
     result
 }
 
-/// Divides by zero with the floating point exception unmasked; the next instruction raises
-/// it.
+/// Checks that an unmasked floating-point division by zero raises an exception at the next instruction.
 fn float_error_arrives() -> bool {
     let before = Cr0::read();
     // SAFETY: floating point may be used here: no thread's state lives in it.

@@ -61,7 +61,7 @@ const GUEST_RAX: usize = 0x5f8;
 const GUEST_PAT: usize = 0x668;
 const SAVE_AREA_END: usize = 0x670;
 
-/// Intercepted, because delivering these faults can raise them again in an endless, uninterruptible loop.
+/// Faults that are intercepted, because delivering them can raise them again in an uninterruptible loop.
 const DEBUG: u64 = 1;
 const ALIGNMENT: u64 = 17;
 /// Intercepts INTR, NMI, SMI, INIT, VINTR (the interrupt window), RDPMC, CPUID, INVD, PAUSE, HLT, INVLPGA, port I/O,

@@ -46,7 +46,7 @@ pub struct CoreView {
 /// Interrupts by source, including exceptions and spurious ones.
 #[derive(Clone, Debug, Default)]
 pub struct InterruptsView {
-    /// Inter-processor interrupts that were not accepted in time.
+    /// Number of inter-processor interrupts that were not accepted in time.
     pub undelivered: u64,
     pub sources: Vec<InterruptView, INTERRUPT_SOURCES_MAX>,
 }

@@ -24,8 +24,8 @@ const PAGE_FAULT: u64 = 14;
 
 /// Forwards a fault to the engine if it occurred outside kernel code. Returns whether it was forwarded.
 ///
-/// The handler runs on the program's own stack, because the engine leaves the program by a jump, which is not possible
-/// from an exception stack.
+/// Redirects a program's fault to Wasmtime's handler, and returns whether it did. The handler runs on the program's
+/// stack, because it ends with a jump that is not possible from an exception stack.
 pub(super) fn handle_fault(frame: &mut TrapFrame) -> bool {
     let is_fault = matches!(frame.vector, DIVISION | INVALID_OPCODE | PAGE_FAULT);
     // A thread word of zero means that the thread runs no program.
@@ -81,7 +81,7 @@ extern "C" fn wasmtime_tls_get(_slot: usize) -> *mut u8 {
 
 #[unsafe(no_mangle)]
 extern "C" fn wasmtime_tls_set(_slot: usize, word: *mut u8) {
-    // Programs run only in fibers.
+    // There is always a current fiber, because programs run only in fibers.
     fiber::with_current(|it| it.engine_word.store(word as usize, Relaxed));
 }
 

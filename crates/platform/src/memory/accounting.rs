@@ -47,7 +47,7 @@ pub fn view(view: &mut MemoryView) {
                 bytes: range.bytes(),
                 kind: range.kind.name(),
             };
-            // Both lists have the same capacity.
+            // Cannot fail: both lists have the same capacity.
             let _ = view.ranges.push(row);
         }
         add_mappings(memory, view);
@@ -84,7 +84,7 @@ fn add_mappings(memory: &Memory, view: &mut MemoryView) {
         area("devices", DEVICES_BASE, memory.devices.bytes(), PAGE_BYTES),
     ];
     for row in areas.into_iter().chain(segments) {
-        // All seven rows fit.
+        // Cannot fail: the list has room for every row.
         let _ = view.mappings.push(row);
     }
 }

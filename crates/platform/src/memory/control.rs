@@ -102,7 +102,7 @@ impl HeapError {
 pub struct AllocationSite {
     /// The stack frames, innermost first and padded with zeros.
     pub frames: HeapCallStack,
-    /// Live blocks that were allocated since the last mark.
+    /// Number of live blocks that were allocated since the last mark.
     pub blocks: u64,
     pub bytes: u64,
     /// The number of errors of each kind, indexed by `HeapError`.

@@ -19,7 +19,7 @@ pub enum AddressKind {
     DirectMap,
     Segment(&'static str),
     NoArea,
-    /// The lock was held when the fault occurred.
+    /// The address could not be looked up, because the memory lock was held when the fault occurred.
     Unknown,
 }
 

@@ -147,7 +147,7 @@ impl FrameAllocator {
         align: u64,
         purpose: FramePurpose,
     ) -> Result<u64, MemoryError> {
-        // With power-of-two blocks, hundreds of 17-frame buffers would each leave a gap of 15.
+        // Use a run unless alignment is needed: a power-of-two block leaves a gap of 15 after 17 frames.
         let first = match align > FRAME_BYTES {
             true => self
                 .buddy

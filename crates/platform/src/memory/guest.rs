@@ -3,8 +3,8 @@
 //! All pages are reserved up front and allocated on first use. Clones share pages copy-on-write. The guest may write at
 //! any time, so its memory is copied and never borrowed.
 //!
-//! Invariants: a writable page has one owner, and was written or allocated since the last `write_protect`; a page is freed
-//! only after every vCPU has flushed its TLB.
+//! Invariants: a writable page has one owner, and was written or allocated since the last `write_protect`; a page is
+//! freed only after every vCPU has flushed its TLB.
 //!
 //! Invariant: a compressed page has no frame or reservation. Its entry only records whether the page was written.
 
@@ -42,7 +42,7 @@ const PAGES_PER_FAULT: usize = 32;
 /// A spare page, because copy-on-write briefly needs both the original and the copy.
 const SPARE: usize = 1;
 
-/// A sweep stalls the VM's devices, so its batches are smaller than those of programs.
+/// A VM's sweep batches are 1/4 the size of a program's, because a sweep stalls the VM's devices.
 const BATCH_DIVISOR: usize = 4;
 
 pub struct GuestMemory {
@@ -50,7 +50,7 @@ pub struct GuestMemory {
     /// The compressed pages. The vector stays empty until the first page is compressed.
     stored: Vec<Option<Arc<CompressedPage>>>,
     compressed: usize,
-    /// Clock hand for direct reclaim from this VM's own pages.
+    /// The page at which the next direct reclaim from this VM continues.
     clock_hand: u64,
     tables: SharedMemory,
     doorbells: Vec<Arc<Doorbell>>,
@@ -424,7 +424,7 @@ impl GuestMemory {
         self.tables.read_u64(ENTRIES + 8 * index)
     }
 
-    /// This may lose an accessed bit that a processor sets meanwhile, which only makes the page look older.
+    /// Writes a page table entry. A concurrently set accessed bit may be lost, which only ages the page.
     fn set_entry(&self, index: usize, entry: u64) {
         self.tables.write_u64(ENTRIES + 8 * index, entry);
     }

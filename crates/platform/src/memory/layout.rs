@@ -4,7 +4,6 @@ use crate::limits::LARGE_STACK_BYTES;
 
 /// The direct map of physical memory; never executable.
 pub const DIRECT_BASE: u64 = 0xffff_8000_0000_0000;
-/// The heap.
 pub const HEAP_BASE: u64 = 0xffff_c000_0000_0000;
 /// Programs: their memory and their code, in areas of their own.
 pub const PROGRAMS_BASE: u64 = 0xffff_c800_0000_0000;

@@ -48,7 +48,7 @@ fn has_feature(name: &str) -> Option<bool> {
 
 /// Loads `code` if its digest equals `trusted`, which must be that of a trusted compiler's output.
 ///
-/// The second module is the trap that the compiler appends to every program; it is loaded once.
+/// Returns the program and the trap module that the compiler appends to it. The latter is loaded only once.
 pub fn load(
     engine: &Engine,
     code: Hashed<'_>,
@@ -121,7 +121,7 @@ extern "C" fn wasmtime_page_size() -> usize {
     super::layout::PAGE_BYTES as usize
 }
 
-/// Memory is never shared between programs, so there are no images.
+/// Creates no memory image, because memory is never shared between programs.
 #[unsafe(no_mangle)]
 extern "C" fn wasmtime_memory_image_new(_: *const u8, _: usize, image: &mut *mut u8) -> i32 {
     *image = null_mut();

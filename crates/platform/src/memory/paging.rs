@@ -1,8 +1,8 @@
 //! Compresses and moves the memory of compiled programs while they run.
 //!
 //! A page table entry is present, migrating (its frame is being copied) or stored (it holds a compressed page). Sweeps
-//! and the owner change it by compare-and-swap, so nothing waits for a preempted thread, and all long work runs with
-//! interrupts on. A fault on a migrating page cancels the migration.
+//! and the page's owner (the program that uses it) change the entry by compare-and-swap, so nothing waits for a
+//! preempted thread, and all long work runs with interrupts on. A fault on a migrating page cancels the migration.
 //!
 //! Invariants: a frame is copied only after all cores have flushed it from their TLBs; only the owner changes a stored
 //! entry.
@@ -29,7 +29,7 @@ const DATA: u64 = 0b11 | 1 << 63;
 /// Sweeps only touch pages with this bit.
 const MOVABLE: u64 = 1 << 53;
 const SINK: u64 = 1 << 54;
-/// A restored page is marked dirty, so that it is cleared for the next program.
+/// Flags of a restored page. They include the dirty bit, so that the page is cleared for the next program.
 const RESTORED: u64 = DATA | MOVABLE | 1 << 6;
 /// Memory that page faults leave free, for devices and for programs that are being terminated.
 pub(super) const FAULT_WATERMARK_BYTES: u64 = 2 << 20;
@@ -178,7 +178,7 @@ pub(super) fn maybe_reclaim(bytes: u64) -> bool {
         return true;
     }
     compression::count(|it| it.counters.stalls += 1);
-    // The caller waits, and a program's stack is too small for deflate.
+    // Use the fast level: the caller is waiting, and a program's stack is too small for deflate.
     let level = CompressionLevel::Fast;
     let (mut laps, mut hand) = (0, CLOCK_HAND.load(SeqCst));
     // The first pass starts at the clock hand, so it covers only some of the pages.
@@ -214,7 +214,7 @@ pub fn is_paged(address: u64) -> bool {
     entry_of(address).is_some()
 }
 
-/// Restores a swept page. Runs on the stack of the owner, which then retries the access.
+/// Restores a swept page. Runs on the stack of the faulting program, which then retries the access.
 pub extern "C" fn page_in(address: u64, is_write: bool) {
     let Some(entry) = entry_of(address) else {
         return;

@@ -127,7 +127,7 @@ pub(super) fn mark_lost(address: u64) {
             .iter()
             .map(|(start, bytes)| *start..start + bytes);
         if let Some(area) = all.find(|area| area.contains(&address)) {
-            // Both lists have the same capacity.
+            // Cannot fail: both lists have the same capacity.
             let _ = areas.lost.push(area);
         }
         HAS_LOST.store(true, SeqCst);

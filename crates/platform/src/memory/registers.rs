@@ -128,7 +128,7 @@ impl MmioMappings {
     ) -> Result<u64, MemoryError> {
         let (physical, bytes) = range;
         let first = physical / PAGE_BYTES * PAGE_BYTES;
-        // The firmware may name any address; a page table holds 52 bits.
+        // Check the range: the firmware may give any address, but page table entries hold only 52 bits.
         let end = physical.checked_add(bytes).filter(|end| *end <= 1 << 52);
         let end = end.ok_or(MemoryError::NoRegisters(physical))?;
         let length = end.next_multiple_of(PAGE_BYTES) - first;

@@ -28,7 +28,7 @@ pub struct SweepProgress {
     /// Position at which to continue; `None` at the end.
     pub next: Option<u64>,
     pub scanned: u64,
-    /// Pages compressed or moved.
+    /// Number of pages compressed or moved.
     pub done: u64,
 }
 

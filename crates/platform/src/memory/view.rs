@@ -19,7 +19,7 @@ pub struct MemoryView {
     pub heap_reserved_bytes: u64,
     pub heap_used_bytes: u64,
     pub heap_high_water_bytes: u64,
-    /// Refused heap allocations.
+    /// Number of refused heap allocations.
     pub heap_refused: u64,
     pub page_tables_bytes: u64,
     pub stacks_bytes: u64,

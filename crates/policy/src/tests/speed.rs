@@ -115,7 +115,7 @@ fn the_time_of_a_check_is_measured() {
     std::println!("  256  a change with every table full takes {change} us");
 }
 
-/// The time of a change in microseconds, with index and digest.
+/// Measures a policy change in microseconds, including the update of the index and the digest.
 fn time_of_a_change() -> u128 {
     const CHANGES: usize = 20;
     let mut policy = filled(short_name);

@@ -1,8 +1,8 @@
 //! Budgets of the gateway: for retries and for buffered message heads.
 //!
-//! Retries thus add at most a fifth to the load of a failing service.
+//! A retry costs the credit of five requests, so retries add at most a fifth to a failing service's load.
 //!
-//! The first `SHORT_BYTES` of each request are exempt, so clients with long heads cannot lock others out.
+//! The first `SHORT_BYTES` of each head are not counted, so clients with long heads cannot lock others out.
 
 use super::LONG_HEADS_BYTES_MAX;
 use super::session::{GatewayContext, Session};
@@ -15,7 +15,7 @@ const COST: u32 = 5;
 const CREDIT_MAX: u32 = 10 * COST;
 
 const SHORT_BYTES: usize = 2048;
-/// The budget is at most the heap size divided by this.
+/// Buffered message heads may use at most 1/32 of the heap.
 const HEAP_DIVISOR: usize = 32;
 
 pub struct RetryBudget {

@@ -18,7 +18,7 @@ pub(crate) type PoolKey = (u32, BackendId);
 #[derive(Default)]
 pub struct IdlePool {
     connections: Vec<(PoolKey, StreamId, Instant)>,
-    /// An extra cap that leaves connections reserved for forecast growth.
+    /// An optional tighter limit on the pool's size, which keeps connections free for forecast growth.
     pub limit: Option<usize>,
 }
 

@@ -95,7 +95,7 @@ impl<'a> MeshRequest<'a> {
                 // The instance must see the host by which the request was routed (RFC 9112, 3.2.2).
                 header.value = authority.as_bytes();
             } else if header.name.eq_ignore_ascii_case("upgrade") {
-                // A tunnel that speaks HTTP/2 would carry requests past all routes and rate limits.
+                // Never upgrade to HTTP/2: requests in that tunnel would bypass all routes and rate limits.
                 upgrades &= !header
                     .value
                     .windows(3)
@@ -103,7 +103,7 @@ impl<'a> MeshRequest<'a> {
             }
         }
         Ok(Some(Self {
-            // After CONNECT, the instance would treat other clients' requests as tunnel data.
+            // Reject CONNECT: the instance would then treat other clients' requests as tunnel data.
             method: Some(method)
                 .filter(|it| *it != "CONNECT")
                 .ok_or(MALFORMED)?,
@@ -246,7 +246,7 @@ fn write_headers(headers: &[Header<'_>], upgrades: bool, out: &mut Vec<u8>) {
         };
         let is_dropped = HOP_BY_HOP.into_iter().any(is)
             || (headers.iter().filter(connection).any(is_named) && !ALWAYS_FORWARDED.into_iter().any(is))
-            // Only this node knows how the client has connected.
+            // Drop the client's value: only this node knows how the client connected.
 || is("x-forwarded-proto")
             || is("upgrade");
         if !is_dropped || (upgrades && is("upgrade")) {

@@ -583,7 +583,7 @@ impl Session {
         let has_ended = is_over && is_stream && streams.failure(upstream.server).is_none();
         if response.body.is_done() || has_ended {
             let keeps_client = pending.keeps_alive && pending.body.is_done() && !is_stream;
-            // After an early response, the next request would be read as the rest of this one.
+            // Reuse requires a fully sent request, or the instance would read the next one as its remainder.
             let is_sent = pending.sent == pending.head.len() && pending.body.is_done();
             let keeps_server = response.keeps_alive && is_sent && !is_over;
             let key = (pending.service, upstream.backend);

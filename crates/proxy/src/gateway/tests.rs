@@ -255,7 +255,7 @@ impl Rig {
         rig
     }
 
-    /// Copies that `other` has answered, and those that were dropped.
+    /// Returns the number of mirrored requests that `other` answered, and the number that were dropped.
     fn copies(&self) -> (u64, u64) {
         let other = self
             .gateway
@@ -337,7 +337,7 @@ fn the_canary_of_a_service_gets_its_share() {
         registry.index_of_host("other"),
     );
     let canary = (0..100_000).filter(|_| registry.find(&query) == other);
-    // A chi-square of 10.8, which chance exceeds once in a thousand times.
+    // This bound corresponds to a chi-square of 10.8, which is exceeded by chance once in 1,000 runs.
     assert!(canary.count().abs_diff(10_000) < 312);
 }
 

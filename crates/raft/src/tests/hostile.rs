@@ -129,7 +129,7 @@ fn a_truncated_message_is_malformed() {
         .emit(&mut bytes);
         for length in 0..bytes.len() {
             let parsed = RaftMessage::parse(&bytes[..length]);
-            // Entries have no count, so a cut at an entry boundary is valid.
+            // Messages carry no entry count, so one that is truncated between two entries is still valid.
             assert!(parsed.is_err() || is_open_ended, "{length} of {bytes:?}");
         }
     }

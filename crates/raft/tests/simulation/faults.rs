@@ -148,7 +148,7 @@ impl Faults {
         Ok(wait)
     }
 
-    /// Crashes the node in the middle of its next actions.
+    /// Makes the node crash after a random number of further actions.
     fn crash(&self, world: &mut World, node: usize) {
         let prng = &mut world.cx.prng;
         world.nodes[node].fuse = 1 + prng.below(60);

@@ -1,4 +1,4 @@
-//! Every scenario of `scenarios`; RAYOS_REWRITE=1 rewrites them.
+//! Runs every scenario in `scenarios`; `RAYOS_REWRITE=1` rewrites them.
 
 use crate::lab::Lab;
 use rayos_testkit::scenario::Scenario;

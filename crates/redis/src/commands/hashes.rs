@@ -41,8 +41,8 @@ pub(crate) const COMMANDS: &[RedisCommand] = &[
 ];
 
 /// Compare-and-swap. Takes the key, the number of conditions, then field-value pairs: first the expected ones, then
-/// those to set. An empty value is an absent field. A full store rejects only additional fields, so that failed nodes
-/// can still be replaced.
+/// those to set. An empty value stands for an absent field. A full store rejects only swaps that add fields, so that
+/// failed nodes can still be replaced.
 fn swap(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let count = usize::try_from(integer(args.at(2))?)
         .ok()

@@ -74,7 +74,7 @@ fn resolve_index(list: &List, index: i64) -> Option<usize> {
 
 /// Charges for comparing up to `count` elements of a list with `element`.
 fn charge_search(from: &ReadContext, key: &[u8], element: &[u8], count: usize) -> RedisResult {
-    /// Bytes that one unit of work compares.
+    /// Comparing this many bytes costs one unit of work.
     const COMPARED_BYTES: usize = 8;
     let Ok(Some(list)) = from.get::<List>(key) else {
         return Ok(());

@@ -301,7 +301,7 @@ impl<'a> RespWriter<'a> {
         if self.is_dropped {
             return;
         }
-        // Doubling a large buffer would take far more than the limit.
+        // Grow a large buffer by only a quarter: doubling it would far exceed the limit.
         if length > out.capacity().max(STORE_OUTPUT_BYTES_MAX) {
             out.reserve_exact(bytes + length / 4);
         }

@@ -101,7 +101,7 @@ impl RedisSession {
                     .report_failure(peer, node.now, &[user, password]);
             }
             if peer.is_some_and(|peer| clients.offenders.on_failure(peer, node.now)) {
-                // Close the connection, so that other clients at that address get an attempt.
+                // Close the connection, so that other clients at that address also get a chance to log in.
                 self.phase = Phase::Closing;
             }
             return Err(RedisError::Other(

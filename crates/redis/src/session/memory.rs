@@ -121,7 +121,7 @@ impl RedisSession {
         if self.output.has_progressed() {
             self.last_progress = node.now;
         } else if node.now >= self.last_progress + STALL_TIMEOUT {
-            // If there is enough memory now, this sets the time of the next check.
+            // Restart the timer, so that a client that is spared now is checked again later.
             self.last_progress = node.now;
             if clients.free_bytes() < clients.memory_max / 2 {
                 self.drop_client(clients);

@@ -647,7 +647,7 @@ impl Output {
                 self.bytes = Vec::new();
             }
         } else if self.sent > self.len() {
-            // The buffer of a client that never catches up would grow for ever.
+            // Drop the sent bytes, or the buffer of a client that never catches up would grow for ever.
             self.bytes = self.unsent().into();
             self.sent = 0;
         }

@@ -24,7 +24,7 @@ pub(crate) const COMMANDS: &[RedisCommand] = &[
     }),
 ];
 
-/// All watched keys go into the transaction's entry, which needs space for the commands too.
+/// Size limit of the watched keys. They share the transaction's entry with its commands.
 const WATCHED_BYTES_MAX: usize = 16 * 1024;
 
 pub(crate) struct Transaction {

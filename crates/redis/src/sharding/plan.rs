@@ -299,8 +299,8 @@ impl ReplyMerge {
     }
 }
 
-/// All shards order their keys by the same hash. The scan resumes at the lowest cursor, so a cursor stays valid while
-/// keys move.
+/// Merges `SCAN` replies, resuming at the lowest cursor. All shards order their keys by the same hash, so a cursor
+/// stays valid while keys move.
 fn scan(replies: &[&[u8]], out: &mut Vec<u8>) {
     let cursor =
         |reply: &&[u8]| integer(RespReplies::text(RespReplies::elements(reply).next()?)?).ok();

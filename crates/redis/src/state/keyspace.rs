@@ -191,7 +191,7 @@ impl Keyspace {
         self.free_later(cleared);
     }
 
-    /// Frees the previous table at once, so that cleared tables cannot pile up.
+    /// Keeps `table` to be freed incrementally. Any previous one is freed now, so that tables cannot pile up.
     fn free_later(&mut self, table: Option<Table<Item>>) {
         if let Some(table) = table.filter(|table| !table.is_empty()) {
             self.cleared = Some(table);

@@ -1,7 +1,7 @@
 //! Migrates the kernel's state out of database 0, where old versions kept it.
 //!
 //! Old entries replay under the old rules. The first entry of `SYSTEM_VERSION` moves the keys before it runs, so all
-//! replicas migrate at the same index, and nothing that a client writes through this version is adopted.
+//! replicas migrate at the same index, and no client write of this version is mistaken for kernel state.
 
 use super::system::SYSTEM;
 use super::value::{Hash, Item, Value};
@@ -63,7 +63,7 @@ impl StoreState {
                 }
             };
             let tables = &mut self.databases[SYSTEM];
-            // Readers cache a table by its version, which therefore must not go back.
+            // Readers cache a table by its version, so the version must never decrease.
             tables.changes = tables.changes.max(item.version);
             tables.put(&name[PREFIX.len()..], Value::Hash(table), expires);
         }

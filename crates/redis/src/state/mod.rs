@@ -3,7 +3,7 @@
 //! Applying is deterministic: the time, the random seed and the quota come from the entries. So all nodes have the same
 //! data, and any of them can write the reply.
 //!
-//! This state is not replicated.
+//! Change tracking (`ChangedKeys`) is local to each node and is not replicated.
 
 mod keyspace;
 pub(crate) mod legacy;

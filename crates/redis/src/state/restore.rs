@@ -1,6 +1,6 @@
 //! Loads a snapshot or a backup, chunk by chunk, into a new state.
 //!
-//! It is part of the replicated state, so that all nodes replace their data at the same entry.
+//! An uploaded backup is part of the replicated state, so all nodes replace their data at the same entry.
 
 use super::snapshot::{
     self, BACKUP_CHUNK, DATABASE, ELEMENT, END, HEADER_BYTES, KEY, LEGACY_VERSION, MAGIC, PART,

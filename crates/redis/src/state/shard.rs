@@ -39,7 +39,7 @@ const CHUNK_VISITS: usize = 8192;
 pub(super) struct Shard {
     /// The blocks that this shard serves.
     pub owned: SlotBlockSet,
-    /// The last transfer that has ended here, and whether a later one has begun.
+    /// The number of the last transfer that ended here. `is_moving` is set once a later one has begun.
     pub epoch: u64,
     pub is_moving: bool,
     pub transactions: ParticipantState,
@@ -329,7 +329,7 @@ impl StoreState {
         if is_transaction
             && (entry.version < BOUNDED_VERSION || entry.commands.into_iter().any(may_grow))
         {
-            // The space was reserved, even if other writes have used it since.
+            // Raise the quota: this space was reserved earlier, even if other writes have used it since.
             stamp.quota = stamp
                 .quota
                 .max(self.bytes() + GROWTH * work.entry.0.len() as u64);

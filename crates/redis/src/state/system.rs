@@ -172,7 +172,7 @@ impl StoreState {
         }
         let share = match (update.is_for_client, added_fields > 0) {
             (true, true) => reserve / 2,
-            // Freeing space may begin by replacing a record with a longer one.
+            // Allow more if no field is added: freeing space may first require a longer record.
             (true, false) => reserve / 4 * 3,
             (false, _) => reserve,
         };

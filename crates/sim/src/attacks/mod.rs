@@ -179,7 +179,7 @@ pub struct Stage {
     pub prng: Prng,
     /// When the attack began.
     pub began: Instant,
-    /// By the last byte of their address.
+    /// The simulated hosts, keyed by the last byte of their address.
     hosts: BTreeMap<u8, Peer>,
     /// Sends packets with spoofed sources; never receives.
     forger: SegmentPort,

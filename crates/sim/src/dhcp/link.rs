@@ -303,7 +303,7 @@ pub struct Checker {
     pub sent: Vec<(Instant, DhcpMessage)>,
 }
 
-/// The newest DISCOVER or REQUEST of an exchange, and how often it was sent.
+/// The newest DISCOVER or REQUEST of an exchange, and how many times it was sent.
 struct Sent {
     kind: DhcpMessageType,
     transaction: u32,

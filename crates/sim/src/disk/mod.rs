@@ -96,7 +96,7 @@ impl SimDisk {
         self.boundaries
     }
 
-    /// Cuts the power once `boundaries()` reaches this value; no request completes after that.
+    /// Cuts the power once `mutation_count()` reaches `boundaries`. No request completes after that.
     pub const fn cut_after(&mut self, boundaries: u64) {
         self.cut_at = Some(boundaries);
     }

@@ -1,4 +1,4 @@
-//! The same faults with and without recovery.
+//! Compares the effects of the same faults with and without recovery.
 
 use super::detection::{GRADUAL, plan};
 use super::programs::{self, PAGES_MAX};

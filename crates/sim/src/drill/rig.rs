@@ -1,4 +1,4 @@
-//! One whole kernel with one fault that follows a curve.
+//! Runs one kernel with a fault whose severity follows a curve over time.
 //!
 //! Container memory and file space really run out. The other faults come from the simulated hardware, and count as
 //! failures where their curve ends.
@@ -101,7 +101,7 @@ struct Rig {
     segment: Segment,
     readers: Readers,
     echo_clients: Option<EchoClients>,
-    /// Files or images that were written and not removed by the drill, and the size of each.
+    /// Number of files or images that the drill has written and not removed, and the size of each.
     file_count: u64,
     file_bytes: u64,
 }
@@ -208,7 +208,7 @@ impl Rig {
             cable,
             fault.runs_out(),
         );
-        // The node sees all of its memory free once, as after every boot.
+        // Let the node observe its memory while it is all free, as it does after a real boot.
         world.run_for(Duration::from_secs(5));
         if fault == DrillFault::ContainerLeak {
             let pages = |second| (curve.level(second) * (PAGES_MAX + 1) as f64 + 1e-6) as u64;
@@ -232,7 +232,7 @@ impl Rig {
         self.plan.is_curable && self.world.machine(0).hardware.resets > 0
     }
 
-    /// From -1 to 1.
+    /// Returns a random value between -1 and 1.
     fn noise(&mut self) -> f64 {
         self.prng.below(2001) as f64 / 1000.0 - 1.0
     }
@@ -248,7 +248,7 @@ impl Rig {
         let mut faults = DiskFaults::default();
         match self.plan.fault {
             DrillFault::ContainerLeak => {
-                // A crashed program is absent for a second.
+                // A crashed program is missing for a second, so count crashes only while it is missing.
                 let containers = self.world.kernel(0).cx().get::<Containers>();
                 return Ok(
                     containers.table.programs().count() == 1 || crash_count(&mut self.world) == 0
@@ -431,7 +431,7 @@ impl Curve {
     }
 }
 
-/// Read sectors through the kernel's disk queue.
+/// Clients that read sectors through the kernel's disk queue.
 pub struct Readers {
     count: u64,
     buffers: Vec<Buffer>,

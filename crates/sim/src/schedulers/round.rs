@@ -58,9 +58,9 @@ pub struct Outcome {
     pub p50: Option<Duration>,
     pub p99: Option<Duration>,
     pub others_p99: Option<Duration>,
-    /// Requests that were merged into another.
+    /// Number of requests that were merged into another.
     pub merged: u64,
-    /// Completed requests that had a deadline, and those that missed it.
+    /// Number of completed requests that had a deadline, and of those that missed it.
     pub deadlines: u64,
     pub missed: u64,
     /// Bytes transferred by each of the first streams.
@@ -75,7 +75,7 @@ impl Round {
         let streams = setting.workload.streams();
         let mut states = Vec::new();
         for index in 0..streams.len().min(STREAMS_MAX) {
-            // The loop stays within the capacity.
+            // Cannot fail: the loop stays within the list's capacity.
             let _ = states.push(State {
                 in_flight: 0,
                 next_sector: SECTORS / STREAMS_MAX as u64 * index as u64,

@@ -1,4 +1,4 @@
-//! The workloads.
+//! Workloads on which the I/O schedulers are compared.
 
 use crate::disk::ModelKind;
 use rayos_base::time::Duration;

@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 use std::io::BufRead;
 use std::sync::{Mutex, MutexGuard};
 
-/// Lists in use at a time. Every few steps a new one replaces the oldest.
+/// Number of lists in use at a time. Every few steps a new one replaces the oldest.
 const LISTS: u64 = 8;
 const STEPS_A_LIST: u64 = 16;
 const OPERATIONS_A_REGISTER: u64 = 16;
 const ACCOUNTS: u64 = 6;
 const PURSES: u64 = 3;
-/// Keys that are written once, and that every scan has to find.
+/// Number of keys that are written only once. Every scan must find them.
 const RESTING: usize = 12;
 
 pub trait Connection {

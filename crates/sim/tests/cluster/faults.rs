@@ -96,7 +96,7 @@ fn assert_ttl(world: &mut World, node: usize, key: &str, expected: std::ops::Ran
 /// Sets a lock, disturbs the cluster, and checks that the lock lasts for as long as it should.
 #[track_caller]
 fn assert_lock_lasts(world: &mut World, nodes: usize, disturb: impl FnOnce(&mut World)) {
-    // The keys are in different halves of the slots.
+    // One key hashes to each half of the slot range.
     let take = |world: &mut World, node| {
         ["a", "b"].map(|key| redis(world, node, &format!("SET {key} 1 NX EX 5")))
     };

@@ -9,8 +9,8 @@ const POST: &str = "POST / HTTP/1.1\r\nHost: web\r\nContent-Length: 99999999\r\n
 const GET: &str = "GET / HTTP/1.1\r\nHost: web\r\n\r\n";
 const CLIENTS: usize = 5;
 
-/// Keeps `count` uploads open, which send `bytes` twice a second to a server that reads only their start. Returns how
-/// many of the clients on `host` get their response meanwhile.
+/// Keeps `count` uploads open, each sending `bytes` twice a second to a server that reads only the start of the
+/// request. Returns how many clients on `host` get their response meanwhile.
 fn served_beside_uploads(port: u16, host: usize, count: usize, bytes: usize) -> usize {
     let mut lab = Lab::boot(&[""]);
     lab.run("mesh register web 10.77.0.102:80");

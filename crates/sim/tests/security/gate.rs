@@ -90,8 +90,8 @@ fn actions() -> impl Iterator<Item = (&'static Command, &'static Action)> {
     all.flat_map(|command| command.actions.iter().map(move |action| (command, action)))
 }
 
-/// A handler with side effects that declares no capability would break an invariant here, and one that declares a
-/// capability must not run without it.
+/// Checks that a handler that declares a capability does not run without it. A handler that has side effects but
+/// declares no capability fails an invariant here.
 #[test]
 fn without_a_capability_only_read_only_commands_run() {
     let mut rig = Rig::new();
@@ -142,7 +142,7 @@ fn every_mutating_action_needs_a_capability() {
     }
 }
 
-/// A sample line that fails early would prove nothing, so check that they succeed.
+/// Checks that the sample command lines succeed, because one that fails early would prove nothing.
 #[test]
 fn every_read_only_command_succeeds_without_capabilities() {
     let mut rig = Rig::new();

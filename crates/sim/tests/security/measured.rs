@@ -270,7 +270,7 @@ fn thousands_of_programs_are_measured_and_only_a_full_log_blocks_launches() {
     assert!(refused > Some(6_000), "{refused:?}");
     assert!(rig.is_attested());
     assert!(rig.ask("tpm log 5000").text.contains("5255"));
-    // Pending measurements had reserved more than they needed.
+    // Use up the rest of the log: pending measurements had reserved more space than they needed.
     for _ in 0..16 {
         rig.maybe_ask("echo one; audit anchor", Duration::from_millis(400));
     }
@@ -281,7 +281,7 @@ fn thousands_of_programs_are_measured_and_only_a_full_log_blocks_launches() {
     assert!(launched.text.contains("log is full"), "{}", launched.text);
     // The log still matches the registers.
     assert!(rig.ask("tpm verify").has_succeeded);
-    // An unmeasurable policy counts as one rejection, and differs from the stored one.
+    // A policy change that cannot be measured counts as one refusal. The policy then differs from the stored one.
     assert!(rig.ask("tpm nv store").has_succeeded);
     let before = rig.number("tpm status", "refused");
     assert!(rig.ask("security rule add deny visitor * *").has_succeeded);
@@ -358,7 +358,7 @@ fn an_anchor_pending_on_a_slow_tpm_causes_no_busy_loop() {
     let mut rig = Rig::with_tpm();
     rig.ask("version");
     rig.tpm().settings_mut().latency = Duration::from_secs(4);
-    // These changes are measured first, one at a time.
+    // Queue policy changes, which are measured one at a time before the anchor.
     for _ in 0..20 {
         let rule = "security rule add deny visitor * *";
         rig.maybe_ask(rule, Duration::from_millis(10));

@@ -205,7 +205,7 @@ impl World {
         views.find(|view| view.spec.tenant == tenant).unwrap()
     }
 
-    /// The tenant's address on its own interface, and the hardware address there.
+    /// Returns the IPv6 and hardware addresses of the tenant's own interface.
     fn address_of(&self, tenant: Tenant) -> (Ipv6Addr, [u8; 6]) {
         let mut interfaces = self.network.view().interfaces();
         let (_, own) = interfaces.find(|(_, own)| own.tenant == tenant).unwrap();
@@ -283,7 +283,7 @@ fn a_port_restricted_grant_allows_those_ports_and_portless_traffic() {
         .network
         .add_tenant_interface(now, 0, tenant, port, handlers);
     added.unwrap();
-    // Neighbour and router solicitations have no port.
+    // Let neighbour and router solicitations finish first, as they have no port.
     world.run(Duration::from_secs(3), |_| {});
     let send = |world: &mut World| {
         world.start(tenant, multicast(), 1_000_000);

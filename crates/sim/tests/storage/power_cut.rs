@@ -97,7 +97,7 @@ impl Rig {
     }
 }
 
-/// The texts of a column of the first table.
+/// Returns the cells in column `name` of the first table.
 fn column(document: &Value, name: &str) -> Vec<String> {
     let blocks = document["report"].as_array().expect("a report");
     let table = blocks
@@ -114,7 +114,7 @@ fn column(document: &Value, name: &str) -> Vec<String> {
         .collect()
 }
 
-/// The lines of the text.
+/// Returns the lines of the report's first text block.
 fn lines(document: &Value) -> impl Iterator<Item = String> {
     let blocks = document["report"].as_array().expect("a report");
     let text = blocks.iter().find(|block| block["kind"] == "text");

@@ -268,7 +268,7 @@ fn corruption_on_one_disk_is_masked_and_repaired_by_a_scrub() {
     rig.quiesce();
     for rotten in [0, 1] {
         rig.until("ready");
-        // The whole pool except its header.
+        // Corrupt every used sector of the pool, except its header.
         let sectors = rig.0.machine(0).disks[rotten].sectors_mut().len() / 512;
         for sector in POOL_FIRST + 8..sectors - 2048 {
             let is_used = |bytes: &[u8]| bytes.iter().any(|byte| *byte != 0);

@@ -14,7 +14,7 @@ const FORWARD_BYTES: usize = 4096;
 /// Generational handle of a connection.
 pub type StreamId = Handle;
 
-/// Index of the event queue of the server that owns a connection; below `TCP_AUDIENCES_MAX`.
+/// Identifies the server that owns a connection, by the index of its event queue. Below `TCP_AUDIENCES_MAX`.
 pub type SocketOwner = u8;
 
 /// The application protocols that one side offers (RFC 7301).

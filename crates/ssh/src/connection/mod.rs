@@ -4,8 +4,7 @@
 //! Invariants: only key exchange messages are sent between our KEXINIT and our NEWKEYS; nothing is read while `Work` is
 //! outstanding.
 //!
-//! Public key authentication (RFC 4252, section 7).
-//! This is the only method. The user name is ignored.
+//! Public keys are the only authentication method (RFC 4252, section 7). The user name is ignored.
 
 mod channels;
 
@@ -167,7 +166,7 @@ impl Connection {
         bytes: &[u8],
         is_authorized: &dyn Fn(&Fingerprint) -> bool,
     ) -> Result<(usize, Option<Event>), SshError> {
-        // Channel data stops at half this limit, so a client that reads slowly can still interrupt.
+        // We stop queuing channel data at half this limit, so a slow reader's interrupt still gets through.
         if self.is_waiting || self.output.len() > 2 * OUTPUT_BYTES {
             return Ok((0, None));
         }
@@ -291,7 +290,7 @@ impl Connection {
                 return Err(SshError::TooManyAttempts);
             }
         }
-        // The client may not have seen our KEXINIT yet.
+        // Keep accepting ordinary messages after sending our KEXINIT, which the client may not have seen yet.
         let is_open =
             self.is_encrypted && matches!(self.exchange, KexState::Idle | KexState::KexInitSent(_));
         match kind {

@@ -188,7 +188,7 @@ fn a_full_table_evicts_the_idlest_connection_of_the_top_address() {
     // A new address takes a slot from the address with the most connections.
     assert!(server.open(peer(3, 0)) && server.was_reset(peer(1, 0)));
     assert!(server.is_open(peer(1, 1)) && server.is_open(peer(2, 0)));
-    // That address is refused while its connections are fresh; later it evicts one of its own.
+    // Host 1 is refused while its connections are fresh. Later, its new connection evicts one of its own.
     assert!(!server.open(peer(1, 20)));
     server.wait(Duration::from_secs(1));
     server.send_ack(peer(1, 1), b"I am busy");

@@ -83,7 +83,7 @@ fn transfer(sim: &mut Simulation, bytes: [usize; 2]) -> Duration {
     transfer_with(sim, bytes, |_, _| {})
 }
 
-/// Calls `before_step` with the server's connection before each step.
+/// Like `transfer`, but calls `before_step` with the server's connection before each step.
 fn transfer_with(
     sim: &mut Simulation,
     bytes: [usize; 2],

@@ -14,12 +14,12 @@ pub enum Item {
     /// A comment or an empty line.
     Other(String),
     Command(Command),
-    /// `@ 150ms`
+    /// Lets time pass, as in `@ 150ms`.
     Advance {
         text: String,
         span: Duration,
     },
-    /// `! cut 1 2`
+    /// An action on the environment, as in `! cut 1 2`.
     Act {
         text: String,
         action: String,

@@ -15,7 +15,7 @@ use rustls::time_provider::TimeProvider;
 
 const BAD_CERTIFICATE: u8 = 42;
 
-/// Each state is named after the next expected message.
+/// The client's handshake state, named after the next expected message.
 #[derive(Default)]
 pub enum State {
     Start,
@@ -213,7 +213,7 @@ fn check_signature(
         .mapping
         .iter();
     let found = known.find(|(it, _)| u16::from(*it) == scheme && signs_handshakes(scheme));
-    // The first algorithm uses the curve that the scheme names.
+    // A scheme may list several algorithms. Take the first, which uses the curve that the scheme names.
     let algorithm = found
         .and_then(|(_, it)| it.first())
         .ok_or(Alert::ILLEGAL_PARAMETER)?;

@@ -53,7 +53,7 @@ pub struct Progress {
     /// Bytes to send at the Initial and Handshake levels.
     pub outgoing: [Vec<u8>; 2],
     pub handshake_keys: Option<KeyPair>,
-    /// A server must not decrypt with these keys before the handshake is complete.
+    /// Keys for application data. A server must not decrypt with them before the handshake is complete.
     pub application_keys: Option<KeyPair>,
     pub peer_parameters: Option<Vec<u8>>,
     pub is_complete: bool,

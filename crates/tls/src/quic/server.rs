@@ -118,7 +118,7 @@ impl<'a> ClientHello<'a> {
         Ok(None)
     }
 
-    /// HelloRetryRequest (RFC 8446, 4.1.4).
+    /// Builds a HelloRetryRequest (RFC 8446, 4.1.4).
     fn request_retry(
         &self,
         config: &Config,

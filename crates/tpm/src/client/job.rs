@@ -94,11 +94,11 @@ pub struct PcrReport {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct QuoteReport {
     pub nonce: Nonce,
-    /// `TPMS_ATTEST`
+    /// The signed message, a `TPMS_ATTEST`.
     pub message: Vec<u8, MESSAGE_BYTES_MAX>,
     /// The signature, encoded as a `TPMT_SIGNATURE`.
     pub signature: Vec<u8, SIGNATURE_BYTES_MAX>,
-    /// `TPM2B_PUBLIC`
+    /// The public part of the signing key, a `TPM2B_PUBLIC`.
     pub public: Vec<u8, PUBLIC_BYTES_MAX>,
     /// The signed values.
     pub pcrs: PcrReport,

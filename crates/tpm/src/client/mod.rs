@@ -84,7 +84,7 @@ pub struct TpmClient {
     pub facts: Option<TpmInfo>,
     pub identity: TpmIdentity,
     banks: ActiveBanks,
-    /// Oldest first.
+    /// Queued jobs, oldest first.
     queue: Table<(TpmJobId, TpmJob), TPM_JOBS_MAX>,
     last_id: u64,
     running: Option<Running>,

@@ -25,7 +25,7 @@ pub(crate) async fn extend(
     digests: &BankDigests,
     active_banks: BankSet,
 ) -> Result<TpmOutput, TpmError> {
-    // A bank that is not extended could be extended by anyone later.
+    // Require a digest for every active bank. Anyone could later extend a skipped bank with forged values.
     if let Some(bank) = digests.missing(active_banks) {
         return Err(TpmError::NoDigestFor(bank));
     }

@@ -17,7 +17,6 @@ use core::future::poll_fn;
 use core::task::Poll;
 use rayos_base::digest::{Digest, sha256};
 
-/// An encoded command.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct EncodedCommand {
     pub code: CommandCode,

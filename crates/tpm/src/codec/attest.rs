@@ -1,8 +1,7 @@
 //! Quotes: PCRs signed by the TPM (part 3, 18.4; part 2, 10.12).
 //!
-//! The attestation key that signs quotes (TPM 2.0 Library, part 3, 24.1).
-//! The key is derived from the seed of the endorsement hierarchy and the template in this module, so a TPM creates the
-//! same key in every boot.
+//! The attestation key (part 3, 24.1) is derived from the seed of the endorsement hierarchy and the template in this
+//! module, so a TPM creates the same key in every boot.
 
 use super::codes::{CommandCode, algorithm, curve, handle, tag};
 use super::packet::{HANDLES_MAX, Malformed, Reader, TpmCommand, Writer};
@@ -214,7 +213,7 @@ impl TpmCommand<'_> for CreatePrimary {
         let field = out.begin_sized();
         emit_template(&[], &[], out);
         out.end_sized(field);
-        // No outside information.
+        // The `outsideInfo` field is empty.
         out.sized(&[]);
         out.u32(0);
     }

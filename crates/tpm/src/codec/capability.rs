@@ -118,7 +118,6 @@ fn push_letters<const N: usize>(text: &mut Text<N>, word: u32) {
     }
 }
 
-/// The active banks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ActiveBanks {
     pub active: BankSet,

@@ -129,7 +129,7 @@ impl TpmCommand<'_> for NvReadPublic {
     }
 }
 
-/// Parses the response to `NvReadPublic`. The name must match the public area, if the index matches `NvPublic::owned`.
+/// Parses the response to `NvReadPublic`. If the index matches `NvPublic::owned`, also verifies its name.
 pub fn parse_public(parameters: &[u8]) -> Result<NvPublic, Malformed> {
     let mut reader = Reader::new(parameters);
     let public = NvPublic::parse(reader.sized("NV description")?)?;
@@ -141,7 +141,7 @@ pub fn parse_public(parameters: &[u8]) -> Result<NvPublic, Malformed> {
     Ok(public)
 }
 
-/// Part 3, 31.3.
+/// Creates an NV index (part 3, 31.3).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NvDefineSpace {
     /// The authorising hierarchy: the owner.
@@ -176,7 +176,7 @@ impl TpmCommand<'_> for NvDefineSpace {
     }
 }
 
-/// Part 3, 31.4.
+/// Removes an NV index (part 3, 31.4).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NvUndefineSpace {
     pub auth_handle: u32,
@@ -202,7 +202,7 @@ impl TpmCommand<'_> for NvUndefineSpace {
     }
 }
 
-/// Part 3, 31.7.
+/// Writes to an NV index (part 3, 31.7).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NvWrite<'a> {
     pub auth_handle: u32,

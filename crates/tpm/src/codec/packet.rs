@@ -59,7 +59,6 @@ pub struct CommandPacket<'a> {
     body: Reader<'a>,
 }
 
-/// The parts of a command.
 #[derive(Clone, Debug)]
 pub struct CommandParts<'a> {
     pub handles: [u32; HANDLES_MAX],

@@ -154,7 +154,6 @@ impl TpmCommand<'_> for PcrExtend {
     }
 }
 
-/// A set of banks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct BankSet(u8);
 

@@ -304,8 +304,8 @@ impl Session {
 /// Computes a session's HMAC. The newer nonce comes first (part 1, 19.6.8). As there is no session key, the secret is
 /// the whole HMAC key.
 fn session_hmac(secret: &[u8], hash: &Digest, nonces: [&[u8]; 2], attributes: u8) -> Hmac<Sha256> {
-    // HMAC pads short keys with zeroes, and no TPM accepts a longer secret. So trailing zeroes
-    // of a secret do not matter, as the specification demands.
+    // HMAC pads short keys with zeroes, so a secret's trailing zeroes do not matter, as the specification demands. No
+    // TPM accepts a secret longer than this key.
     let mut key = [0; HMAC_KEY_BYTES];
     key.iter_mut()
         .zip(secret)

@@ -55,7 +55,7 @@ fn parse_is_clear(mut reader: Reader<'_>, name: &'static str) -> Result<bool, Ma
     }
 }
 
-/// Part 3, 10.2.
+/// Runs the TPM's self-test (part 3, 10.2).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SelfTest {
     /// Repeat tests that have passed before.
@@ -122,7 +122,7 @@ pub struct FlushContext {
 
 impl TpmCommand<'_> for FlushContext {
     const CODE: CommandCode = CommandCode::FlushContext;
-    // The flushed handle is a parameter, not a handle of the command.
+    // The handle to flush is encoded as a parameter, so the command's handle area is empty.
     const HANDLES: usize = 0;
 
     fn emit_parameters(&self, out: &mut Writer<'_>) {

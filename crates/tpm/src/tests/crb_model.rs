@@ -193,7 +193,7 @@ impl Registers for CrbModel {
         let index = offset
             .checked_sub(BUFFER)
             .expect("a write before the buffer");
-        // A faulty device may name pages after the buffer, which are empty.
+        // A faulty device may report an address past the real buffer. Writes there are ignored.
         if let Some(byte) = state.buffer.get_mut(index) {
             *byte = value;
         }

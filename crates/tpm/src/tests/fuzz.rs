@@ -10,7 +10,7 @@ use rayos_base::time::{Duration, Instant};
 
 const SEEDS: u64 = 10_000;
 const TIMEOUT: Duration = Duration::from_millis(10_000);
-/// Corruption rates, as one register read in n.
+/// Corruption rates. With a rate of n, one in n register reads is corrupted.
 const RATES: [u64; 6] = [2, 3, 8, 30, 100, 400];
 
 fn fuzz(mut one: impl FnMut(u64, u64, Instant, &[u8]) -> (Duration, bool)) {

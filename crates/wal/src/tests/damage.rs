@@ -117,7 +117,7 @@ fn damage_of_the_last_batch_is_found_once_it_was_sealed() {
 
 #[test]
 fn damage_of_the_last_batch_before_its_seal_looks_like_a_power_cut() {
-    // This window is documented in docs/design/storage-log.md.
+    // This gap in damage detection is documented in docs/design/storage-log.md.
     let mut bench = Bench::with_batches(200, 3);
     bench.damage(2, |bytes| bytes.fill(0));
     let bench = bench.reopened();

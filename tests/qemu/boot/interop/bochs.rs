@@ -23,7 +23,7 @@ use super::pvh_disk::{self, MEMORY_MIB};
 
 const WITHIN: Duration = Duration::from_secs(300);
 
-/// A triple fault makes Bochs panic and exit, which closes the serial line.
+/// Builds the Bochs configuration. A triple fault makes Bochs exit, which closes the serial line.
 fn configuration(model: &str, serial: &TcpListener) -> Result<String> {
     let address = serial.local_addr()?;
     Ok(format!(
@@ -46,7 +46,7 @@ struct Bochs {
     child: Child,
     serial: TcpListener,
     scratch: Scratch,
-    /// The only display without a window is a VNC server, which listens on all addresses.
+    /// Keeps Bochs off the network: its only windowless display is a VNC server that listens on all addresses.
     _namespace: Namespace,
 }
 
@@ -89,7 +89,7 @@ impl Bochs {
             }
             Err(error) => Err(error.into()),
         })?;
-        // Bochs has only TCP. `SerialLine` uses nothing that differs between the two kinds of socket.
+        // Bochs offers only TCP. Posing as a `UnixStream` works, as `SerialLine` uses only calls common to both.
         let stream = UnixStream::from(OwnedFd::from(stream));
         let mut session = Session::over(SerialLine::over(stream)?);
         session.wait_until_ready(WITHIN)?;

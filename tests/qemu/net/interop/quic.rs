@@ -153,7 +153,7 @@ fn check_alt_svc(lab: &Lab) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Chromium follows `Alt-Svc` only with a public CA, so QUIC is forced.
+/// Checks Chromium. QUIC is forced, because Chromium follows `Alt-Svc` only with a public CA.
 fn check_browser(lab: &Lab) -> anyhow::Result<()> {
     let force = format!("--origin-to-force-quic-on=web.mesh:8443,{GUEST}:443");
     let url = format!("https://web.mesh:8443/page.html#{GUEST}");

@@ -203,7 +203,7 @@ fn nat(lab: &Lab, [a, b]: &mut [Side; 2]) -> anyhow::Result<()> {
     b.reach("10.77.0.2")
 }
 
-/// Many host kernels lack VLAN support, so a Linux guest provides the VLAN device.
+/// Checks a VLAN trunk. A Linux guest provides the VLAN device, as many host kernels lack VLAN support.
 fn trunk(lab: &Lab, [a, b]: &mut [Side; 2]) -> anyhow::Result<()> {
     let commands = format!(
         "{}; ip link add link eth0 name ten type vlan id 10; ip addr add 10.3.0.9/24 dev ten; ip link set ten up

@@ -161,7 +161,7 @@ fn a_web_server_is_cloned_saved_and_moved_with_its_disk_and_connections() -> Res
     client.get().map(drop)
 }
 
-/// A frame arrives while compression has the machine locked. The guest has no timer that would wake it.
+/// A frame arrives while the VM is locked for compression. The guest has no timer that would wake it later.
 #[test]
 fn an_idle_machine_still_answers_after_its_memory_was_compressed() -> Result<()> {
     let lab = Lab::new()?;

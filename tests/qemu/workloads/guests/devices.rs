@@ -24,7 +24,7 @@ fn devices_serve_honest_drivers_and_outlast_hostile_ones() -> Result<()> {
     import_an_image(&mut node)
 }
 
-/// Every word of the image identifies its chunk, and the image ends in the middle of a block.
+/// Imports a disk image in which every word identifies its chunk. The image ends in the middle of a block.
 fn import_an_image(node: &mut Node) -> Result<()> {
     let words = (0..17_000u64).map(|word| 100 + word / (8 << 10));
     let (port, _) = xtask::serve_once::serve_once(words.flat_map(u64::to_le_bytes).collect())?;

@@ -23,7 +23,7 @@ fn sixty_four_machines_follow_their_zones_and_come_back_after_a_reboot() -> Resu
             ),
         )?;
     }
-    // Each ping wakes all machines with its ARP request.
+    // The short form pings only a few machines, because each ping's ARP request wakes all of them.
     let step = if form::is_long() { 1 } else { 21 };
     let ping_all = |node: &mut Node| {
         (100..164)

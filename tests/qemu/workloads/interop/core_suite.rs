@@ -216,7 +216,7 @@ impl Script {
                 // Without a page of memory, the request cannot be read.
                 let is_empty = |it: &ModuleField<'_>| matches!(it, ModuleField::Memory(Memory { kind: MemoryKind::Normal(it), .. }) if it.limits.min == 0);
                 let call = call(fields, invoke).filter(|_| !fields.iter().any(is_empty))?;
-                // Wasmtime does not name the index of an element.
+                // Strip any trailing element index, which Wasmtime's messages leave out.
                 let message = message.trim_end_matches(|it: char| !it.is_alphabetic());
                 self.traps.push((line, message.into()));
                 format!(

@@ -115,7 +115,7 @@ pub fn bench() -> anyhow::Result<Bench> {
     })
 }
 
-/// Without `measure`, reports the `latest` value measured by another contender.
+/// Creates a contender. Without `measure`, it reports the `latest` value measured by another contender.
 fn contender(
     system: Rc<System>,
     measure: Option<Measure>,

@@ -20,7 +20,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 pub const MEMORY_MIB: u32 = 1024;
 pub const DISK_MIB: usize = 128;
 const TOKEN: &str = "benchmark-of-containers";
-/// The seeds of a performance run, and its iterations.
+/// CoreMark's arguments: the three seeds of a performance run, and the number of iterations.
 const COREMARK_ARGUMENTS: &str = "0 0 0x66 6000";
 /// CoreMark's expected checksums for those seeds.
 const COREMARK_SUMS: [&str; 3] = ["0xe714", "0x1fd7", "0x8e3a"];

@@ -127,7 +127,7 @@ fn contender(
     Contender::new(name, measure)
 }
 
-/// The first comparison of a load measures all guests; the others reuse its results.
+/// Builds the comparisons for a load. The first measures all guests; the others reuse its results.
 fn compare(testbed: &Rc<RefCell<Testbed>>, load: Load) -> Vec<Comparison> {
     let conditions = format!("{} bytes, {} flows", load.frame_bytes, load.flows);
     let rate = |way: ForwardingMode| contender(testbed, way.name(), way, move |it| it.rate(way));

@@ -13,7 +13,7 @@ use crate::statistics::Samples;
 
 const DURATION: Duration = Duration::from_millis(400);
 const HEADERS_BYTES: usize = 42;
-/// Side and `net/dev` column that count the frames received and sent by the guest.
+/// Where to find the counts of frames that the guest received and sent, as (side, `net/dev` column).
 const TAKEN: (usize, usize) = (0, 9);
 const ARRIVED: (usize, usize) = (1, 1);
 /// Frames that wait in the tap: twice a device's ring, so that the guest never waits for the sender.

@@ -198,7 +198,7 @@ pub fn measure_url(namespace: &Namespace, url: &str) -> anyhow::Result<Report> {
     })
 }
 
-/// Each request has a new connection with a full handshake. Only the rate is measured.
+/// Measures only the request rate, with a new connection and a full handshake for each request.
 pub fn measure_handshakes(namespace: &Namespace, url: &str) -> anyhow::Result<Report> {
     let (began, mut done) = (Instant::now(), 0);
     let count = HANDSHAKES_AT_ONCE.to_string();

@@ -103,7 +103,7 @@ pub fn bench() -> anyhow::Result<Bench> {
         ours: Contender::of_guest("RayOS", &ours, task.measure),
         peer: Contender::of_guest(&format!("Linux {}", linux.version), &peer, task.measure),
         unit: task.unit,
-        // With an emulated hardware card, emulation dominates the cost for both systems.
+        // With an emulated hardware card, emulation dominates the cost for both systems, so aim only for parity.
         promise: match (card, task.promise) {
             (None, promise) => promise,
             (_, RatioTarget::AtLeast(_)) => RatioTarget::AtLeast(1.0),

@@ -14,7 +14,7 @@ use xtask::{doctor, linux, process};
 use super::linux_guest;
 
 pub const PORT: u16 = 5432;
-/// PostgreSQL refuses to run as root.
+/// The user that PostgreSQL runs as, since it refuses to run as root.
 const NOBODY: u32 = 65534;
 const START: &str = "b=/bin/busybox; $b mkdir -p /etc /dev/shm; $b chmod 777 / /dev/shm; echo nobody:x:65534:65534::/:/ >/etc/passwd; $b mv /database /data; $b chown -R 65534 /data; $b chmod 700 /data/database; $b sync; $b start-stop-daemon -S -c nobody -x SERVER -- -D /data/database -h 0.0.0.0 -k /data -c jit=off";
 const SETUP: &str = "CREATE TABLE IF NOT EXISTS kv (k text PRIMARY KEY, v text); PREPARE put AS INSERT INTO kv VALUES ($1, $3), ($2, $3) ON CONFLICT (k) DO UPDATE SET v = $3";

@@ -24,7 +24,7 @@ const KEYS_PER_CLIENT: u32 = 100;
 pub enum Dialect {
     Redis,
     Etcd,
-    /// These write two keys in one transaction.
+    /// The `Pairs` dialects write two keys in one transaction.
     RedisPairs,
     EtcdPairs,
     PostgresPairs,

@@ -229,7 +229,7 @@ fn decode(value: &Value) -> Option<Line> {
     let number = |key| value.get(key)?.as_u64();
     let text = |key| value.get(key)?.as_str();
     let entry = AuditEntry {
-        // The following link's count must not overflow.
+        // Reject `u64::MAX`, because the entry count of the next link would overflow.
         number: number("number").filter(|number| *number < u64::MAX)?,
         at: Instant::from_nanos(number("at_ns")?),
         times: u32::try_from(number("times")?).ok()?,

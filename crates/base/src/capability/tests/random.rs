@@ -30,7 +30,7 @@ struct Rig {
     tickets: Vec<(ConcurrencyTicket, Slots)>,
     /// True for many long-lived rights, false for few short-lived ones.
     is_long_lived: bool,
-    /// One in this many rights has a constraint of each kind.
+    /// For each kind of constraint, one right in this many gets it.
     constraint_odds: u64,
     revoked: BTreeSet<u64>,
     seen: BTreeMap<String, u64>,
@@ -203,7 +203,7 @@ impl Rig {
         for (subject, capabilities, number) in ended {
             self.revoked.insert(number);
             assert!(self.grants.find(number).is_none());
-            // Without another right, the subject is denied by every kind of check.
+            // Every kind of check must now deny the subject, unless another right gives it the capability.
             for capability in capabilities.iter() {
                 let request = CapabilityRequest::of(subject, capability);
                 let held = self.model.held(subject, self.now);

@@ -9,7 +9,7 @@ fn a_rejected_request_completes_at_once() {
     let beyond = request(Read, 1, SECTORS, 1);
     queue.submit(at(0), beyond).unwrap();
     queue.step(at(0), Some(&mut disk));
-    // No disk completion will cause a tick.
+    // The disk rejected the request and will not complete it, so the queue must ask for a tick itself.
     assert_eq!(queue.next_deadline(at(0)), Some(at(0)));
     let done = queue.take_done().unwrap();
     let error = DiskError::OutOfRange { sector: SECTORS };
@@ -280,7 +280,7 @@ fn a_tenants_own_requests_do_not_overtake_each_other_at_its_limit() {
         disk.complete(0);
         disk.reap(&mut queue, now);
         ended.extend(core::iter::from_fn(|| queue.take_done()).map(|it| it.request.tag.number));
-        // Nothing else would cause a tick.
+        // With no completion pending, only the queue's deadline can cause a tick.
         match queue.next_deadline(now).filter(|next| *next > now) {
             Some(next) => now = next,
             None => assert!(

@@ -48,7 +48,7 @@ const ROWS: [&[u8]; 4] = [
     ],
 ];
 
-/// Types every key of every row and returns the text. A space is typed after each row and after each dead key.
+/// Types every key of every row and returns the text. Enter follows each row, and a space each dead key.
 fn rows(keymap: Keymap, before: &[u8], after: &[u8], dead: &[u8]) -> String {
     let mut codes = before.to_vec();
     for row in ROWS {

@@ -13,7 +13,7 @@ use rayos_console::screen::{
 };
 use rayos_platform::memory::{SharedMemory, allocate_buffer, release_buffer};
 
-/// A command, followed by space for its response.
+/// The size of a slot, which holds a command followed by its response.
 const SLOT_BYTES: usize = 512;
 const RESPONSE_AT: usize = 64;
 const _: () = assert!(COMMAND_BYTES_MAX <= RESPONSE_AT);
@@ -56,7 +56,7 @@ pub(crate) struct Scanout {
     /// Pending commands by queue token.
     pending: [Option<GpuCommand>; GPU_COMMANDS_MAX],
     step: ScanoutStep,
-    /// The size of the display may have changed.
+    /// Whether the size of the display may have changed.
     is_size_stale: bool,
     resources: u32,
     is_stopped: bool,

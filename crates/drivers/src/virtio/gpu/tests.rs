@@ -16,7 +16,7 @@ struct Host {
     width: u32,
     height: u32,
     is_on: bool,
-    /// Creating a larger resource fails with an out-of-memory response.
+    /// The size limit of a resource. Creating a larger one gives an out-of-memory response.
     bytes_max: u64,
     /// The resource's ID, width, backing address and transferred pixels.
     resource: Option<(u32, u32, u64, Vec<u8>)>,

@@ -11,7 +11,7 @@ use rayos_base::network_port::Frame;
 use rayos_platform::memory::{MemoryError, allocate_buffer, release_buffer};
 
 pub(crate) const ETHERNET_BYTES: usize = 14;
-/// A VLAN tag.
+/// The size of a VLAN tag.
 const TAG_BYTES: usize = 4;
 /// The largest packet with segmentation or receive offload.
 const SEGMENT_BYTES_MAX: usize = 65_535;
@@ -31,7 +31,7 @@ pub(crate) struct FramePool {
     free: Vec<Buffer>,
     /// The size of each buffer; 0 while there are none.
     bytes: usize,
-    /// All buffers of the pool, free or not.
+    /// The number of buffers in the pool, including those in use.
     total: usize,
 }
 
@@ -126,7 +126,7 @@ pub(crate) struct FramePools {
     small: FramePool,
     large: FramePool,
     receives_large: bool,
-    /// Buffers that the receive queue still needs.
+    /// The number of buffers that the receive queue still needs.
     wanted: usize,
     /// Borrowed frames that have been sent, with their owners.
     pub borrowed: Vec<(u8, Frame)>,

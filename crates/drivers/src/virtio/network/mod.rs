@@ -4,7 +4,7 @@
 //! 64 KiB, are contiguous; frames are sent from the buffer in which they were built.
 //! Invariant: every buffer is in a pool, in one of the two queues, or with the caller.
 //!
-//! See virtio 1.2, 5.1.6.5.6 and 5.1.6.5.7. Queue pairs outlive resets, and get their buffers when first used.
+//! Additional queue pairs (virtio 1.2, 5.1.6.5.6 and 5.1.6.5.7) outlive resets, and get their buffers when first used.
 //! Invariant: no flow is steered to a pair before the pair has buffers.
 
 pub(crate) mod frames;
@@ -89,7 +89,7 @@ pub(crate) struct ExtraQueuePairs {
     /// The requested number of pairs; `steered` is the number last configured in the device.
     wanted: usize,
     steered: usize,
-    /// The device or `wanted` has changed.
+    /// Whether the device or `wanted` has changed.
     is_changed: bool,
 }
 
@@ -562,7 +562,7 @@ fn command(settings: &VirtioNetConfig, extra_pairs: u16) -> Vec<u8> {
 fn send(queue: &mut Virtqueue, memory: &SharedMemory, command: &[u8]) {
     memory.write_bytes(0, command);
     let region = |at, bytes| DmaRegion::of(memory, at, bytes);
-    // If the queue is too small for the command, nothing is steered.
+    // If the queue is too small for the command, all frames keep arriving on the first pair.
     let _ = queue.add(&[region(0, command.len())], &[region(ACK_AT, 1)], 0);
 }
 

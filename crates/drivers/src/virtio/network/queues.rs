@@ -17,7 +17,7 @@ const BATCH: u16 = 16;
 /// Maximum fragments of one frame, including its headers.
 const FRAGMENTS_MAX: usize = 16;
 
-/// Token flags, above the buffer's slot index. The highest byte holds the owner of a borrowed buffer.
+/// Flags in a queue token, above the slot index. The highest byte identifies the lender of a borrowed buffer.
 const BORROWED: u32 = 1 << 16;
 const GATHERED: u32 = 1 << 17;
 const OWNER_SHIFT: u32 = 24;
@@ -27,7 +27,7 @@ pub(crate) struct VirtioRxQueue {
     buffers: InFlightBuffers,
     /// The number of buffers that the queue should have.
     target: usize,
-    /// Buffers that are lent out; they count towards `target`.
+    /// The number of receive buffers queued elsewhere. They count towards `target`.
     pub lent: usize,
     pub is_polled: bool,
     unpublished: u16,

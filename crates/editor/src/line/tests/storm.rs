@@ -12,7 +12,7 @@ use std::vec::Vec;
 
 /// The number of bytes from each of the six generators, about ten million in all. Short runs use a fifth.
 const STORM_BYTES: usize = 1_750_000;
-/// How often, in bytes, the terminal is compared with the editor.
+/// The number of input bytes between comparisons of the terminal with the editor.
 const CHECK_INTERVAL: u64 = 5;
 
 const LINES: &[&str] = &[

@@ -50,7 +50,7 @@ enum Phase {
     /// Writing the buffer to new clusters.
     Writing,
     Publishing(Box<LongName>, FatLookupResult),
-    /// Following the file's chain to its end. Holds the cluster with the last byte, or 0 until it is reached.
+    /// Following the file's chain to its end. The `u32` is the cluster with the last byte, or 0 until reached.
     Seeking(Box<FatEntry>, ClusterChain, u32),
     Appending(Box<FatEntry>, u32),
     /// Checking that a directory is empty.

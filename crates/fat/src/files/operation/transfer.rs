@@ -57,7 +57,7 @@ impl FileOperation {
 
     /// Resolves both paths again.
     pub(super) fn restart_transfer(&mut self) {
-        // A copy that lacks only its directory entry no longer needs the source.
+        // Once all data is copied, only the directory entry remains to be written, so the source is not needed.
         if let Some(to) = self.request.destination().filter(|_| !self.is_prepared) {
             self.transfer = Some(CopyOrMove::new(to));
         }

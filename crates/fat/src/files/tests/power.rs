@@ -15,7 +15,7 @@ use std::vec::Vec;
 
 type State = BTreeMap<String, Vec<u8>>;
 
-/// Patterns of lost unflushed writes that are tried for each cut.
+/// How many combinations of lost unflushed writes are tried for each power cut.
 const LOSS_PATTERNS: usize = 5;
 
 /// The volume's contents and the disk event count after each command.

@@ -11,7 +11,7 @@ use rayos_platform::memory::SharedMemory;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-/// Registers that ignore writes. Each returns its values in turn, and repeats the last.
+/// Registers that ignore writes. Reads of each return its scripted values in turn, then repeat the last.
 pub struct Script(usize, Mutex<BTreeMap<usize, Vec<u32>>>);
 
 impl Script {

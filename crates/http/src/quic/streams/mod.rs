@@ -252,7 +252,7 @@ impl StreamTable {
         }
     }
 
-    /// The caller must have checked `write_space`.
+    /// Queues `bytes` for sending on stream `id`. The caller must have checked `write_space`.
     pub fn write(&mut self, id: u64, bytes: &[u8]) {
         if let Some(stream) = self
             .all
@@ -365,7 +365,7 @@ impl StreamTable {
         Ok(self.all.get_mut(&id).map(|it| &mut **it))
     }
 
-    /// Returns whether the bytes were accepted.
+    /// Handles received stream data. Returns whether the bytes were accepted.
     pub(crate) fn on_data(
         &mut self,
         id: u64,

@@ -255,7 +255,7 @@ impl Ssh {
                     .outcome(Outcome::Allowed)
                     .text(format_args!("key {key}"))
             }
-            // Count one guess per connection, because agents offer all their keys.
+            // Count at most one guess per connection, because an SSH agent routinely tries all of its keys.
             SshNotice::LoginAbandoned(from, key) => {
                 return report(cx, from, SuspectAction::WrongSecret(tag(key)));
             }

@@ -24,7 +24,7 @@ use rayos_ssh::{
 
 /// The connections accepted per step. It is small, so that each is served before a flood can displace it.
 const ACCEPTS_PER_STEP: usize = 4;
-/// Clients that may be logging in while the node has no spare memory.
+/// Number of unauthenticated clients that are admitted even when the node has no spare memory.
 const RESERVED_UNAUTHENTICATED: usize = 8;
 
 /// The time allowed for logging in. It is long enough to type a key's passphrase.
@@ -53,7 +53,7 @@ impl SshServer {
         }
     }
 
-    /// `random` returns `None` if there is no memory for another connection.
+    /// Accepts and serves clients. `random` must return `None` if there is no memory for another connection.
     pub fn step(
         &mut self,
         streams: &mut dyn Streams,
@@ -71,7 +71,7 @@ impl SshServer {
         if self.clients.is_empty() {
             self.clients = Vec::new();
         }
-        // There are two steps in a tick.
+        // Remember the last two results, because a tick runs two steps.
         self.has_progressed = [has_progressed, self.has_progressed[0]];
     }
 
@@ -152,7 +152,7 @@ impl SshServer {
             .count()
     }
 
-    /// Takes work, with its client's number, from the address with the fewest unauthenticated clients.
+    /// Takes a pending job and its client's number. Prefers the address with the fewest unauthenticated clients.
     pub fn take_work(&mut self) -> Option<(u64, Work)> {
         let waiting = self
             .clients
@@ -283,7 +283,7 @@ pub enum SshCloseReason {
     TimedOut,
     Displaced,
     Full,
-    /// The client's key has the most sessions, and another key needs one.
+    /// Evicted to free a session for another key, because this client's key has the most sessions.
     Evicted,
     KeyRemoved,
     PowerOff,
@@ -305,7 +305,7 @@ pub struct SshClient {
     pub close_reason: Option<SshCloseReason>,
 }
 
-/// A channel whose program was started.
+/// An SSH channel on which a program has been started.
 pub struct SessionChannel {
     pub pipe: SharedPipe,
     pub kind: &'static str,

@@ -50,7 +50,7 @@ pub fn fetch(machine: &mut dyn Machine) -> Result<Vec<String>, &'static str> {
                     return buffer.as_ref()?.bytes().first_chunk().copied();
                 }
             }
-            // The storage subsystem ignores a late completion, because it does not know the tag.
+            // Timed out. If the read completes later, the storage subsystem ignores its unknown tag.
             None
         });
         if let Some(files) = found {

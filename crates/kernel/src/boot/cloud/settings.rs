@@ -130,7 +130,7 @@ fn network_settings(all: &Scalars<'_>) -> Vec<(&'static str, String)> {
     settings
 }
 
-/// The value of `ip`, if an interface or a subnet has IPv4.
+/// Returns the value for the `ip` setting, if the interface or subnet is configured for IPv4.
 fn address_of(interface: &Scalars<'_>) -> Option<String> {
     let listed = subtree(interface, "addresses").into_iter().map(|it| it.1);
     let fixed = listed

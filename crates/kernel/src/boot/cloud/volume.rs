@@ -99,7 +99,7 @@ fn name_of(record: &[u8]) -> Option<Vec<u8>> {
         Some(rock_ridge) => rock_ridge.get(5..)?,
         None => record.get(NAME_AT..end)?,
     };
-    // Joliet has two bytes for each letter; a version may follow.
+    // Joliet names use two bytes per letter, and may end in a version number.
     let letters = name.iter().copied().filter(|it| *it != 0);
     Some(letters.take_while(|it| *it != b';').collect())
 }

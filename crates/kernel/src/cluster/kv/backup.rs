@@ -70,7 +70,7 @@ impl Backup {
 }
 
 impl Replica {
-    /// Gives a waiting backup the latest snapshot if that is recent enough. Returns whether a new one is needed.
+    /// Gives a waiting backup the latest snapshot, if recent enough. Returns whether a new snapshot is needed.
     pub fn wants_backup(&mut self) -> bool {
         // Cancel a waiting backup if the store has been split, because its snapshot would lack the keys moved to other
         // shards.

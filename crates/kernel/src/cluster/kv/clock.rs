@@ -1,4 +1,4 @@
-//! The store's clock, which expires keys and which no single node can move.
+//! The store's clock for key expiry. No single node can move it.
 //!
 //! The store clock is this node's monotonic clock plus an offset. Every node polls the voters for their store clocks
 //! and wall clocks, and follows only what a quorum reports. While the whole cluster is starting, wall clocks may step
@@ -52,7 +52,7 @@ pub struct StoreClock {
     own: ClockReading,
     /// The latest sample from each voter.
     samples: BTreeMap<NodeId, Sample>,
-    /// How far the store is ahead of the wall clock that a quorum has reached.
+    /// How far the store clock is ahead of the latest time that a quorum of wall clocks has reached.
     ahead_ms: Option<i64>,
     startup_ends: Option<Instant>,
     has_quorum: bool,
@@ -117,7 +117,7 @@ impl StoreClock {
         self.polled = Some(now);
     }
 
-    /// A voter has answered the poll that was sent at `sent`.
+    /// Records a voter's reply to the poll that was sent at `sent`.
     pub fn on_reply(&mut self, now: Instant, node: NodeId, sent: Instant, reading: ClockReading) {
         let sample = Sample {
             sent,
@@ -191,7 +191,7 @@ impl StoreClock {
         self.ahead_ms = bounds.map(|(lower, _)| self.offset_ms - lower);
     }
 
-    /// The offsets of one clock of each voter, in ascending order.
+    /// Returns each voter's offset for the clock that `clock` selects, in ascending order.
     fn offsets(&self, clock: fn(&Sample) -> (Option<i64>, Instant)) -> Vec<i64> {
         let times = self.samples.values().map(clock);
         let offsets = times.filter_map(|(time, at)| Some(time? - millis(at)));

@@ -2,7 +2,7 @@
 //!
 //! Valid tokens are stored in the system keyspace, so each can be consumed by only one machine.
 //!
-//! The key is stored in the same log as Raft's records, which the node needs for its membership anyway.
+//! A joined node stores the cluster key in Raft's log, which it needs for its membership anyway.
 
 use super::{Database, FieldCondition, SystemResult, TableUpdate, update};
 use crate::cluster::Cluster;

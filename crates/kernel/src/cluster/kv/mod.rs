@@ -91,10 +91,10 @@ pub struct Database {
     server: RedisServer,
     ports: ServicePorts,
     is_listening: bool,
-    /// When this node's address is looked up again.
+    /// When to look up this node's address again.
     address_due: Instant,
     is_leaving: bool,
-    /// Stopped replicas that have already been logged.
+    /// The replicas whose stop has already been logged.
     logged_stops: Vec<(ShardId, ApplyError)>,
     pause_cursor: PauseCursor,
     prng: Prng,
@@ -257,7 +257,7 @@ struct NodeInfo {
     is_standalone: bool,
     bootstrap_nodes: Option<u8>,
     password: Option<Token>,
-    /// The reply to every connection, if the settings admit no client.
+    /// The error sent to every new connection, if the settings allow no clients.
     denial: Option<String>,
     /// Free memory at startup.
     memory_bytes: u64,

@@ -26,7 +26,7 @@ struct Round {
 #[derive(Clone, Copy)]
 enum RoundState {
     Unsent,
-    /// This node is the leader.
+    /// This node is the leader, and is waiting for its own Raft instance to confirm the read.
     Ticket(ReadTicket),
     Sent(LeaderTerm, Instant),
     Applying(Index),

@@ -44,7 +44,7 @@ pub struct Replica {
     /// Why the replica has stopped applying committed entries.
     pub error: Option<ApplyError>,
     crash_guard: &'static CrashGuard,
-    /// Targets of skip entries that are committed but not yet applied, and the last index scanned for them.
+    /// The entries that committed but unapplied skip entries refer to, and the last log index scanned for them.
     skips: BTreeSet<Index>,
     scanned: Index,
     step_down_at: Instant,
@@ -173,8 +173,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Transfers leadership if this replica has stopped. Leadership goes round the voters in order, so it reaches any
-    /// healthy one.
+    /// Transfers leadership if this replica has stopped. Leadership passes from voter to voter in order, so it
+    /// eventually reaches a healthy one.
     pub fn step_down_if_stopped(&mut self, now: Instant) {
         if self.error.is_none() || now < self.step_down_at || !self.is_leader() {
             return;

@@ -299,7 +299,7 @@ impl RunningStore {
             needed = credential.persist(log, needed);
         }
         if let Some(needed) = needed {
-            // The log records the error in its own state.
+            // Ignore the error, which the log records in its own state.
             let _ = log.checkpoint(needed);
         }
     }
@@ -546,7 +546,7 @@ impl RunningStore {
         let slice_end = cx.clients.slice_end();
         for client in self.reads.take_ready(raft.applied_index(), state_of) {
             if cx.clients.work >= slice_end {
-                // Defer the client to the next round, which the wake-up starts.
+                // The work slice is used up. Defer the client to the next read round, and wake it to start that round.
                 self.reads.add(client);
                 cx.server.wake(client);
                 continue;
@@ -658,7 +658,7 @@ impl RunningStore {
                 }
                 Ok(KvMessage::Announcement(it)) => {
                     self.bootstrap.on_announcement(now, node, it);
-                    // An empty node has to know that a cluster exists.
+                    // Reply to an empty node, so that it learns that a cluster already exists.
                     if it.is_empty && !raft.is_empty() {
                         announce(self.bootstrap.announcement(raft), from, cluster);
                     } else if !it.is_empty {

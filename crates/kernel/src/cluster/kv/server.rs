@@ -29,7 +29,7 @@ const ACCEPTS_PER_STEP: usize = 256;
 /// never counted.
 const UNAUTHENTICATED_MAX: usize = 256;
 
-/// The state that serving clients needs.
+/// The state needed to serve clients.
 pub struct ServeContext<'a> {
     pub node: &'a SessionContext<'a>,
     pub clients: &'a mut RedisClients,
@@ -71,7 +71,7 @@ enum Link {
     Local(Vec<u8>, Sender<Vec<u8>>),
 }
 
-/// A client ID that is unique until the node restarts.
+/// Derives a connection's client ID, which is unique until the node restarts.
 const fn id_of(stream: StreamId) -> ClientId {
     (stream.generation() as u64) << 20 | stream.slot() as u64
 }

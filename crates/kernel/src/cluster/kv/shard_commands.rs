@@ -182,7 +182,7 @@ fn submit_admin(request: ShardAdminRequest) -> CommandResult {
             let is_done = |kernel: &KernelContext| {
                 is_setting || shards(kernel).is_some_and(|it| it.view().directory.is_converged())
             };
-            // Each wait times out after a few seconds.
+            // Loop, because each `wait_until` gives up after a few seconds.
             while cx.with(|kernel, _| !is_done(kernel) && kernel.now() < until) {
                 cx.wait_until(is_done).await;
             }

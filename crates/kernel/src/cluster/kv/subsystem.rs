@@ -48,7 +48,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 
 const IDLE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
-/// Fraction of free memory that the unsent replies of all clients may use.
+/// The unsent replies of all clients may use at most 1/8 of free memory.
 const CLIENT_MEMORY_DIVISOR: usize = 8;
 
 const NO_DISK: &str = "-LOADING this node has no data: see storage logs there\r\n";
@@ -149,7 +149,7 @@ impl Database {
             if let Some(credential) = &mut self.credential {
                 credential.on_lost();
             }
-            // The log records the error in its own state.
+            // Ignore the error, which the log records in its own state.
             let _ = log.checkpoint(log.view().next);
         }
         let (recovery, log) = match (&mut self.stage, log) {

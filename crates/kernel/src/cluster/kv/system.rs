@@ -75,7 +75,7 @@ pub struct SystemQueue {
 }
 
 impl SystemQueue {
-    /// `origin` must differ from that of the clients' writes.
+    /// Creates the queue. `origin` must differ from the origin used for client writes.
     pub const fn new(origin: Member, entry_bytes_max: usize) -> Self {
         Self {
             writes: WriteQueue::new(origin, entry_bytes_max),

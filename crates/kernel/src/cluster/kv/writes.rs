@@ -58,7 +58,7 @@ pub struct WriteQueue {
     bytes: usize,
     high_water: usize,
     refused: u64,
-    /// The last number assigned, and the last one sent to the current leader.
+    /// The last proposal number assigned, and the last one sent to the current leader.
     last_number: u64,
     sent_through: u64,
     leader: Option<LeaderTerm>,

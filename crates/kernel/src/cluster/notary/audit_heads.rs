@@ -27,7 +27,7 @@ pub struct AuditHeads {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct HeadComparison {
     pub matching: u64,
-    /// Heads whose trail entries are no longer in memory.
+    /// Number of heads whose trail entries are no longer in memory.
     pub evicted: u64,
     /// Entry count at the first head that does not match.
     pub differs_at: Option<u64>,
@@ -63,7 +63,7 @@ impl AuditHeads {
         self.submitted = Some(record.number);
         let (entries, head) = (record.anchor.entries, Hex(&record.anchor.head));
         let text = format!("{}{entries} entries: {head}", self.prefix(running.node()));
-        // The cause of a rejection shows in `bft status`.
+        // Ignore a rejection; `bft status` shows its cause.
         let _ = running.consensus.bft.append(cx.now(), text.as_bytes());
         // The ledger's head is unpredictable, so as a nonce it proves that the quote is fresh.
         let mut nonce = Nonce::new();

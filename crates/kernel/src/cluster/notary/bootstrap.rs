@@ -131,7 +131,7 @@ impl LedgerBootstrap {
         is_same.then_some(members)
     }
 
-    /// The introduction to broadcast, if one is due.
+    /// Forgets silent peers, and returns the announcement to broadcast if one is due.
     pub fn step(&mut self, now: Instant) -> Option<KeyAnnouncement> {
         self.known
             .retain(|_, (_, seen_at)| now.since(*seen_at) < PEER_TIMEOUT);

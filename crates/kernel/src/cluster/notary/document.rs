@@ -35,7 +35,7 @@ impl NotaryDocument {
         self.epochs.founders().name()
     }
 
-    /// The members after this entry's batch, which may have changed them.
+    /// The ledger's members after this entry's batch, including any changes that the batch made.
     pub fn next_members(&self) -> LedgerMembers {
         let mut epochs = self.epochs.clone();
         epochs.push(self.certificate.checkpoint.clone());
@@ -137,7 +137,7 @@ mod tests {
     };
     use rayos_wal::LogModel;
 
-    /// An entry of a ledger whose founder has admitted another node.
+    /// Builds the document for an entry of a ledger whose founder has admitted another node.
     fn document() -> NotaryDocument {
         let secret = |node| SigningKey::from_bytes(&[node; 32]);
         let member = |node| LedgerMember {

@@ -1,4 +1,4 @@
-//! A notary: entries that a few dishonest nodes cannot forge, reorder or drop.
+//! The notary: a ledger that a few dishonest nodes cannot tamper with.
 //!
 //! Consensus is in `bft`; this module provides its keys, log and messaging, and tracks callers waiting for
 //! certificates. The heads of each node's audit trail are entries too, so history cannot be rewritten unnoticed.
@@ -237,7 +237,7 @@ impl RunningLedger {
             keyring: Rc::new(Ed25519Keyring(Some(secret.key.clone()))),
         };
         let mut consensus = BftNode::new(recovery, start, cx.now())?;
-        // No caller waits for entries from before the restart.
+        // Discard the entries decided before the restart, because no caller is waiting for them.
         while consensus.bft.next_decided().is_some() {}
         Ok(Self {
             consensus,
@@ -401,7 +401,7 @@ impl RunningLedger {
         });
     }
 
-    /// Truncates the log, first rewriting the founders and the key at its end.
+    /// Appends the founders and the key to the log again, and then truncates the log.
     fn truncate_log(&mut self, log: &mut Log) {
         let needed = self.consensus.bft.needed_from(log.durable());
         let Some(needed) = needed.filter(|_| log.durable().covers(self.secret.record)) else {

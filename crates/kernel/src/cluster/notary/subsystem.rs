@@ -26,7 +26,7 @@ use rayos_wal::{Log, LogArea, Lsn};
 
 /// The log area for the key, the members, the votes and the newest entries.
 const LOG: LogArea = LogArea::small("notary", 30, 2);
-/// A record holds a batch, a state and the signatures of a quorum.
+/// A log record must have room for a batch, a state and the signatures of a quorum.
 const _: () = assert!(BFT_BATCH_BYTES + 4096 <= LOG_SMALL_BATCH_BYTES);
 
 /// Signed batches cannot be skipped one by one, so the crash guard covers the notary as a whole.
@@ -296,7 +296,7 @@ fn exchange_introductions(now: Instant, bootstrap: &mut LedgerBootstrap, cluster
     if let Some(introduction) = bootstrap.step(now) {
         let joined = cluster.peers().filter(|it| it.state == PeerState::Joined);
         for node in joined.map(|peer| peer.node).collect::<Vec<_>>() {
-            // Introductions are repeated, so loss is harmless.
+            // A lost announcement is harmless, because announcements are repeated.
             let _ = cluster.send(node, ClusterChannel::Notary, &introduction.bytes());
         }
     }
@@ -313,7 +313,7 @@ impl Subsystem for Notary {
         self.is_woken = false;
         let (guard, step) = (cx.machine.crash_guard(), || self.step_ledger(now, cx));
         if guard.run(CRASH_GUARD_ID, b"notary", step).is_none() {
-            // Storage waits until every log has been read.
+            // Keep reading the log and discard its records, because storage waits until every log has been read.
             cx.with(|storage: &mut Storage, _| {
                 storage.step_log(&LOG, now, &mut |_, _| {});
             });
@@ -339,7 +339,7 @@ impl Subsystem for Notary {
             Stage::Running(running) => &running.secret,
             _ => return,
         };
-        // An earlier version created such keys when it had no entropy.
+        // An earlier version created all-zero keys when it had no entropy.
         if secret.key.to_bytes() == [0; 32] {
             let text = format_args!(
                 "the notary's key is all zeros; docs/guide/entropy.md says how to replace it"

@@ -335,7 +335,7 @@ fn grant(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     })
 }
 
-/// The access keys that an earlier version created without entropy.
+/// Returns the access keys with an all-zero secret, which an earlier version created when it had no entropy.
 pub fn zero_access_keys(cx: &KernelContext) -> impl Iterator<Item = &str> {
     let zeros = encode(&Hex(&[0; 20]).to_string());
     let keys = catalog_of(cx)

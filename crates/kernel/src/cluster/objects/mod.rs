@@ -2,8 +2,8 @@
 //!
 //! Connects the engine in `rayos_objects` to its peers, pool, catalog and clients in each tick.
 //!
-//! The volume is sparse and as large as the address space. Its block map is therefore the only index needed, and no
-//! index is kept in memory.
+//! The volume that holds this node's replicas is sparse and as large as the address space. Its block map is therefore
+//! the only index needed, and no index is kept in memory.
 
 mod commands;
 

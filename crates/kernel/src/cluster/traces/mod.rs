@@ -277,7 +277,7 @@ impl NodeSpan {
     }
 }
 
-/// Names and attributes are shorter than 256 bytes.
+/// Writes a name or attribute, which must be shorter than 256 bytes.
 fn put(text: &str, out: &mut WireWriter<'_>) {
     let length = text.floor_char_boundary(255);
     out.u8(length as u8).bytes(&text.as_bytes()[..length]);
@@ -307,7 +307,7 @@ pub fn parse_context(reader: &mut WireReader<'_>) -> Result<TraceContext, Decode
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TraceMessage {
-    /// The trace context of write `number`, which follows.
+    /// The trace context of write `number`, sent ahead of the write itself.
     Write {
         number: u64,
         context: TraceContext,
@@ -328,7 +328,7 @@ pub enum TraceMessage {
 pub struct TracedEntry {
     pub at: LogPosition,
     pub context: TraceContext,
-    /// The waiting client is connected to the receiver.
+    /// Whether the waiting client is connected to the node that receives this message.
     pub receiver_has_client: bool,
 }
 

@@ -155,7 +155,7 @@ pub struct Injection {
     memory_step: u64,
     file_step: u64,
     blocks: Vec<Vec<u8>>,
-    /// Files that may have been written.
+    /// Number of files that may have been written.
     files: u64,
     writing: Option<RunningTask>,
 }

@@ -29,7 +29,7 @@ pub const CATEGORIES: [&str; 10] = [
 pub const LATENCY_LIMIT: Duration = Duration::from_secs(1);
 /// Limit on failures per thousand transfers or segments.
 pub const FAILED_PER_MILLE_LIMIT: u64 = 250;
-/// Degrees below the processor's throttling temperature at which the heat level is 0.
+/// The heat level is 0 at this many degrees below the processor's throttling temperature.
 pub const HEAT_RANGE: u8 = 60;
 const LATE_LIMIT: Duration = Duration::from_secs(30);
 const MINUTE_SAMPLES: u64 = 12;
@@ -128,7 +128,7 @@ impl Gauges {
 
 #[derive(Default)]
 pub struct SignalSampler {
-    /// The peak of spare memory, used as the total.
+    /// The most spare memory seen so far, which is treated as the total.
     spare_peak: u64,
     corrected_errors: u64,
 }

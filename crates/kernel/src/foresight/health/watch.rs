@@ -44,7 +44,7 @@ pub enum SignalReading {
         used: u64,
         limit: u64,
     },
-    /// A program's level, whose trend is reset when the program restarts.
+    /// A program's resource usage. Its trend is reset when the program restarts.
     Run {
         used: u64,
         limit: u64,
@@ -221,7 +221,7 @@ impl SignalTracker {
         self.warned_at.is_some()
     }
 
-    /// Time until the limit, at the slope of the last two minutes.
+    /// Estimated time until the limit is reached, extrapolated from the last two minutes.
     pub fn time_left(&self) -> Option<Duration> {
         let samples = match self.has_failed() {
             true => 0,
@@ -328,7 +328,7 @@ impl Trend {
         self.newest() - i64::from(self.levels.front().copied().unwrap_or(0))
     }
 
-    /// Samples until the limit at the window's slope; `None` if the level is not rising.
+    /// Estimated number of samples until the limit is reached; `None` if the level is not rising.
     pub fn samples_left(&self) -> Option<u64> {
         let slope = self.slope(WINDOW);
         (slope > 0).then(|| ((ONE - self.newest()) * WINDOW as i64 / slope) as u64)

@@ -17,9 +17,9 @@ const VALUE_MAX: u64 = 1 << 42;
 const LINE_SAMPLES: usize = 24;
 /// Approximate number of forecasts over which errors are averaged.
 const ERROR_WINDOW: i64 = 128;
-/// Scored forecasts needed before an error is shown, or a model other than `Now` is used.
+/// Number of forecasts that must be scored before an error is shown or a model other than `Now` is used.
 const SCORED_MIN: u64 = 12;
-/// Scored forecasts needed before anomalies are reported.
+/// Number of forecasts that must be scored before anomalies are reported.
 const ANOMALY_SCORED_MIN: u64 = 48;
 /// The anomaly threshold, as a multiple of the median residual.
 const ANOMALY_SCORE: u64 = 10;
@@ -104,7 +104,7 @@ impl Forecaster {
         }
     }
 
-    /// Adds a sample. A residual of `noise` is normal even in a constant series.
+    /// Adds a sample, and returns any anomaly. A residual up to `noise` is normal even in a constant series.
     pub fn push(&mut self, value: u64, noise: u64) -> Option<Anomaly> {
         let value = to_fixed(value);
         let mut anomaly = None;
@@ -180,7 +180,7 @@ impl Forecaster {
             }
         };
         let is_outlier = score >= ANOMALY_SCORE && self.scored >= ANOMALY_SCORED_MIN;
-        // An outlier spoils the next forecasts, and those of a season later.
+        // An outlier distorts the next forecasts and those a season later, so do not report outliers there as new.
         let recent = 1_u128
             .unbounded_shl(2 * self.lengths.horizon as u32)
             .wrapping_sub(1);

@@ -64,7 +64,7 @@ counters! {
     }
 }
 
-/// One resource on one scale.
+/// The time series of one resource at one time scale.
 struct Series {
     forecaster: Forecaster,
     /// Sum over the periods since the last sample.
@@ -136,7 +136,7 @@ impl Predictor {
         Some(&self.series[resource].as_ref()?[scale].forecaster)
     }
 
-    /// Forecast growth from the last sample to the highest upper bound; 0 until there is a prediction interval.
+    /// Returns how far the highest forecast bound exceeds the last sample; 0 without a prediction interval.
     pub fn growth(&self, resource: usize) -> u64 {
         let top = |scale| Some(self.forecaster(resource, scale)?.forecast()?.interval?.1);
         let highest = (0..SCALES.len()).filter_map(top).max();

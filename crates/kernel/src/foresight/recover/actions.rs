@@ -243,7 +243,7 @@ fn devices(strategy: RecoveryStrategy, target: &str, cx: &KernelContext) -> Vec<
         .collect()
 }
 
-/// The strategy's target or, without one, the devices that it resets.
+/// Names what the strategy acts on: its target or, if there is no target, the devices that it resets.
 pub fn subjects(strategy: RecoveryStrategy, target: &str, cx: &KernelContext) -> String {
     if !target.is_empty() || !matches!(strategy, ResetNetwork | ResetDisplay) {
         return target.into();

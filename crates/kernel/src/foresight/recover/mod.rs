@@ -34,7 +34,7 @@ limits! {
 /// The two times at which an action is evaluated. The action is ineffective if, at the first, its signal is worse or at
 /// its limit. It is also ineffective if the signal still warns at the second.
 const EFFECT_TIMEOUTS: [Duration; 2] = [Duration::from_secs(30), Duration::from_secs(150)];
-/// A warning that recurs within this time belongs to the same incident. Restrictions stay this long after a warning.
+/// How long an incident stays open, and its restrictions stay in force, after its last warning.
 const QUIET_PERIOD: Duration = Duration::from_secs(300);
 
 counters! {
@@ -93,7 +93,7 @@ pub enum Decision {
     LiftRestrictions,
 }
 
-/// The target of a strategy for a warning, if its precondition holds.
+/// Returns a strategy's target for a warning, or `None` if the strategy's precondition does not hold.
 pub type TargetSelector<'a> = dyn FnMut(RecoveryStrategy, &SignalTracker) -> Option<Name> + 'a;
 
 #[derive(Default)]
@@ -200,7 +200,7 @@ impl Recovery {
             possible.filter_map(|position| Some((position, select_target(all[position], watch)?)));
         let (last_resorts, usual): (Vec<_>, Vec<_>) =
             possible.partition(|(position, _)| all[*position].stops_node());
-        // An emergency does not wait for the cool-down of another strategy.
+        // In an emergency, use a last resort rather than wait for another strategy to cool down.
         let usual = usual
             .into_iter()
             .filter(|_| incident.attempts < ATTEMPTS_MAX);

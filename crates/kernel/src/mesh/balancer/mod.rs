@@ -42,7 +42,7 @@ limits! {
 
 /// The TCP event queue of the load balancers.
 const SOCKET_OWNER: SocketOwner = 1;
-/// Connections that may wait until the next tick.
+/// Maximum number of connections waiting to be accepted.
 const BACKLOG: usize = 1024;
 /// New connections per balancer and tick; bounded so that existing ones are not starved.
 const ACCEPTS_PER_STEP: usize = 256;

@@ -262,7 +262,7 @@ fn name(call: &Call) -> Result<settings::Name, Failure> {
     settings::name(word).ok_or_else(|| settings::invalid_name(word))
 }
 
-/// The name of the store field for the instance in the arguments.
+/// Returns the name of the store field for the instance that the arguments identify.
 fn instance(call: &Call) -> Result<String, Failure> {
     let (name, word) = (name(call)?, call.text(1).unwrap_or_default());
     let address = parse_endpoint(word).ok_or_else(|| settings::invalid_address(word))?;

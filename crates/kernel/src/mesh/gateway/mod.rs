@@ -1,7 +1,7 @@
 //! The mesh subsystem and its registry entry.
 //!
-//! Every node is a gateway to all services, so the answer is the address that the query reached. Other domains are
-//! refused: the node is not a recursive resolver.
+//! Every node is a gateway to all services, so a DNS query for a service is answered with the address at which the
+//! query arrived. Other domains are refused: the node is not a recursive resolver.
 
 mod commands;
 
@@ -92,7 +92,7 @@ impl Mesh {
         self.gateway.registry.reload(texts);
     }
 
-    /// Keeps the ports open exactly while there are services.
+    /// Opens the ports while there are services, and closes them otherwise.
     fn maybe_open(&mut self, cx: &mut KernelContext) {
         let is_wanted = !self.gateway.registry.services.is_empty();
         if is_wanted == self.is_open {

@@ -255,7 +255,7 @@ fn explain(error: RuleParseError, form: RuleSyntax, arguments: &[&str]) -> Failu
         let index = arguments.iter().position(|word| *word == wrong)?;
         let mut keywords = rayos_base::fixed::Vec::<&'static str, 16>::new();
         complete(form, &arguments[..index], &mut |word| {
-            // The capacity exceeds the number of keywords.
+            // Cannot fail: the list has room for all keywords.
             let _ = keywords.push(word);
         });
         closest_match(wrong, keywords.iter().copied())

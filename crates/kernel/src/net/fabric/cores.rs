@@ -1,4 +1,4 @@
-//! Forwarding cores: NIC to NIC by cached verdicts, and their misses.
+//! Dedicated cores that forward frames between NICs using cached verdicts.
 //!
 //! Invariant: once the control loop leaves the data path, no core holds an invalidated verdict.
 //!
@@ -28,7 +28,7 @@ use rayos_base::time::{Clock, Instant};
 struct Shared {
     fast_path: IrqLock<FastPath>,
     has_missed: AtomicBool,
-    /// Set while the control loop waits for the lock, which the core would otherwise retake at once.
+    /// Set while the control loop waits for the lock, so that the forwarding core does not retake it at once.
     is_contended: AtomicBool,
 }
 
@@ -36,14 +36,14 @@ struct Shared {
 pub struct ForwardingCore {
     shared: Arc<Shared>,
     config: FastPathConfig,
-    /// Frames that the core has sent, as of the last sweep.
+    /// Number of frames that the core had sent at the last sweep.
     forwarded: u64,
-    /// Frames handed over to the control loop.
+    /// Number of frames handed over to the control loop.
     pub handed_over: u64,
 }
 
 impl ForwardingCore {
-    /// `rank` is the index among the forwarding cores.
+    /// Starts a forwarding thread. `rank` is its index among the forwarding cores.
     pub fn start(
         machine: &mut dyn Machine,
         rank: usize,

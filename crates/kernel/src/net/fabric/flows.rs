@@ -64,7 +64,7 @@ pub struct FlowCache {
     buckets: Vec<u16>,
     pub entries: Vec<CachedFlow>,
     epoch: u64,
-    /// The clock hand: the next eviction candidate.
+    /// The next eviction candidate (the hand of the clock algorithm).
     hand: usize,
 }
 
@@ -407,7 +407,7 @@ impl DataPath<'_> {
             .or(Some(own)))
     }
 
-    /// The action for a frame from port `from` to `to` in the verdict's VLAN.
+    /// Decides how to switch a frame from port `from` to the address `to`, within the verdict's VLAN.
     pub(super) fn switch(
         &self,
         network: usize,

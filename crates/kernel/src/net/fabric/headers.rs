@@ -53,7 +53,7 @@ impl fmt::Display for Mac {
     }
 }
 
-/// Frames with the same key are one flow.
+/// The header fields that identify a flow.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub struct FrameKey {
     /// The ICMP identifier is the source port of an echo request and the destination port of a reply.
@@ -114,7 +114,7 @@ impl FrameKey {
     }
 }
 
-/// Invariant: the IP header, and the fixed part of a TCP, UDP or ICMP header, are in the frame.
+/// Parsed headers. Invariant: the frame holds the IP header and the fixed part of any TCP, UDP or ICMP header.
 #[derive(Default)]
 pub struct FrameHeaders {
     pub key: FrameKey,

@@ -238,7 +238,7 @@ impl LeasePool {
     }
 
     fn reply(&self, request: &[u8], kind: u8, address: Ipv4Addr) -> Vec<u8> {
-        // Transaction, flags and the client's addresses are as in the request.
+        // Copy the transaction ID, the flags and the client's addresses from the request.
         let mut reply = request[..34].to_vec();
         reply[0] = 2;
         reply[16..28].fill(0);

@@ -66,7 +66,7 @@ limits! {
 /// The number of ports reserved for the node's NICs, which come first. The stack sees the gateway of network `n` as
 /// port `NICS + n`.
 pub const NIC_COUNT: usize = rayos_drivers::limits::NETWORK_PORTS_MAX;
-/// The owner index of buffers that belong to no NIC.
+/// The value of `FabricPacket::owner` for buffers that come from the pool rather than from a NIC.
 pub const POOL_OWNER: usize = NIC_COUNT;
 
 const _: () = assert!(NIC_COUNT + VIRTUAL_NETWORKS_MAX * (SWITCH_PORTS_MAX + 1) < u8::MAX as usize);
@@ -92,7 +92,7 @@ counters! {
 struct NicState {
     /// The packets to pass to the device at the end of the batch.
     outbox: Vec<FabricPacket>,
-    /// Frames in the outbox, and borrowed ones in the device.
+    /// Number of frames in the outbox, plus the borrowed frames that the device has not returned yet.
     in_flight: usize,
     /// The number of lent frames last reported to the driver.
     reported_lent: usize,
@@ -116,7 +116,7 @@ pub struct Fabric {
     routes: Vec<(usize, usize)>,
     /// The upstream DNS server, for names outside the virtual networks.
     name_server: Option<Ipv4Addr>,
-    /// Frames held in queues or NICs, by owner; `lendable` is the limit.
+    /// Number of frames held in queues or NICs, per NIC or pool that lent the buffer. `lendable` is the limit.
     lent: [usize; POOL_OWNER + 1],
     lendable: [usize; POOL_OWNER + 1],
     /// The frames of the current batch. It is empty between batches.

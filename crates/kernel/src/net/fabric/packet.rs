@@ -163,7 +163,7 @@ pub struct FabricHandoff {
 }
 
 impl FabricHandoff {
-    /// Whether a frame for `port` in a buffer of `owner` must take the data path.
+    /// Whether a frame for `port` must take the data path. `owner` is the NIC or pool that its buffer is from.
     pub fn intercepts(&self, port: usize, owner: usize) -> bool {
         port != owner || self.is_switched.get(port).is_none_or(|it| *it)
     }

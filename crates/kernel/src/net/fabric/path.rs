@@ -12,7 +12,7 @@ use crate::net::rx::Rx;
 use rayos_base::limits::FRAMES_A_TICK_MAX;
 use rayos_base::time::{Duration, Instant};
 
-/// Frames received from one NIC between device notifications.
+/// Maximum number of frames received from one NIC before the devices are notified.
 pub const BATCH_FRAMES: usize = 64;
 /// How long a tick may keep forwarding or polling while nothing arrives for the node itself.
 const TICK_BUDGET: Duration = Duration::from_micros(500);
@@ -217,7 +217,7 @@ impl DataPath<'_> {
         }
     }
 
-    /// `port` is the stack's index of a NIC or a gateway.
+    /// Delivers a packet to the node's stack. `port` is the stack's index of a NIC or a gateway.
     pub fn deliver_to_stack(&mut self, port: usize, packet: FabricPacket) {
         self.fabric.has_more = true;
         let (vm_nics, frame) = (&mut self.rx.tx.stack.vm_nics, &packet.frame);

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 const LIST: &str = "networks";
 
-/// Each setting is stored with the name of its network, port or interface.
+/// A saved setting, stored with the name of its network, port or interface.
 #[derive(Serialize, Deserialize)]
 enum Setting {
     Network {
@@ -195,7 +195,7 @@ impl DataPath<'_> {
                 }
             }
             Setting::Polled => fabric.nics[fabric.nic(name).ok_or(NO_NIC)?].is_polled = true,
-            // Starting threads needs the machine; see `restore_fabric`.
+            // `restore_fabric` handles this setting, because starting threads needs access to the machine.
             Setting::Cores(_) => {}
             Setting::Route(other) => {
                 let find = |name: &str| {

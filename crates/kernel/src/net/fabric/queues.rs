@@ -381,7 +381,7 @@ impl RateShaper {
         self.paid_at_ns = self.paid_at_ns.max(earliest) + self.transmit_time(bytes).as_nanos();
     }
 
-    /// Charges for a frame that cannot wait, unless it is over the limit.
+    /// Charges for a frame that cannot be queued. Returns false if the rate limit is exceeded.
     pub fn try_admit(&mut self, now: Instant, bytes: usize) -> bool {
         let is_within = self.ready_at(0) <= now + BURST;
         if is_within {

@@ -2,8 +2,8 @@
 //!
 //! Routes and neighbours are those of the node's stack.
 //!
-//! Limits: a switch port may own only as many entries as remain free, which is at most half the table. Invariant:
-//! `replies` has exactly one entry for each connection.
+//! Limits: a switch port may own only as many connection tracking entries as remain free, which is at most half the
+//! table. Invariant: `replies` has exactly one entry for each connection.
 
 use super::flows::{FlowAction, FlowVerdict, tuple_of};
 use super::headers::{ECHO_REQUEST, FIN, FrameHeaders, Mac, RST, SYN, UDP_BYTES};
@@ -168,7 +168,7 @@ impl DataPath<'_> {
             .path_to(*tuple.to.ip(), None)
             .filter(|it| is_routed(it) || is_masqueraded(it))
         else {
-            // On a NIC this may be a DHCP offer for an address that the node does not have yet.
+            // Leave packets from a NIC to the stack: they may be DHCP offers for an address that is not assigned yet.
             return gateway.map_or(Ok(None), |_| Err(FabricDrop::NoRoute));
         };
         let is_masqueraded = is_masqueraded(&path);

@@ -179,7 +179,7 @@ impl Fabric {
             && self.port_state(to) == PortState::Forwarding
     }
 
-    /// The workload or gateway with this address.
+    /// Returns the port of the workload or gateway that has this MAC address.
     pub(super) fn owner_of(&self, network: usize, mac: Mac) -> Option<usize> {
         self.members(network)
             .find(|(_, it)| it.mac == Some(mac))
@@ -352,7 +352,7 @@ pub struct SwitchPort {
     pub is_shaped: bool,
     pub is_monitored: bool,
     pub is_direct: bool,
-    /// The other port of a direct network that is running.
+    /// The opposite port, if this port belongs to a running direct network.
     pub partner: Option<usize>,
     pub received: u64,
     pub sent: u64,

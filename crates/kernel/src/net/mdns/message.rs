@@ -5,7 +5,7 @@ use core::net::IpAddr;
 use rayos_dns::message::{DnsReplyError, Reader, read_name};
 use rayos_dns::{DnsRecordType, DomainName};
 
-/// The TTL of host name records (10).
+/// The TTL of host name records (RFC 6762, 10).
 pub const TTL_SECS: u32 = 120;
 const IS_REPLY: u16 = 0x8000;
 const AUTHORITATIVE: u16 = 0x0400;
@@ -35,7 +35,7 @@ pub struct MdnsMessage {
     /// The record types queried for this node's name.
     pub queried_types: Vec<u16>,
     pub wants_unicast: bool,
-    /// A question is for the preferred name, with or without a conflict suffix.
+    /// Whether a question asks for this node's preferred name, with or without a conflict suffix.
     pub queries_own_label: bool,
     /// Records with their TTLs; in a query, the known answers.
     pub records: Vec<(Record, u32)>,

@@ -1,8 +1,8 @@
 //! Multicast DNS (RFC 6762): claims `NAME.local`, and answers for it.
 //!
-//! A node without a configured name stays silent until its default name is queried.
-//! Invariants: nothing is answered before three probes have gone unanswered; a link gets at most one multicast answer
-//! per second, or four while other hosts probe.
+//! A node without a configured name stays silent until its default name is queried. Invariants: no query is answered
+//! until three probes have met no conflict; a link gets at most one multicast answer per second, or four while other
+//! hosts probe.
 
 pub mod message;
 mod subsystem;
@@ -189,7 +189,7 @@ impl MdnsResponder {
             .any(|(it, ttl_secs)| *ttl_secs > 0 && is_rival(it.0) && !own.contains(it))
     }
 
-    /// A claimed name is probed again; a name that is still being probed is replaced (9).
+    /// Handles a conflict: probes a claimed name again, or replaces one still being probed (RFC 6762, 9).
     fn on_conflict(&mut self, now: Instant) {
         match self.state {
             // This may be a duplicate of the conflict that restarted probing.

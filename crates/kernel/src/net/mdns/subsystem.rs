@@ -27,7 +27,7 @@ pub enum Mdns {
 
 impl Mdns {
     pub fn new(secret: &[u8; 32]) -> Self {
-        // The pauses before probes need not be secret, only different from those of other nodes.
+        // A weak seed is enough: the delays before probes only need to differ between nodes.
         let seed = secret.iter().step_by(4).map(|it| u64::from(*it)).sum();
         Self::Unopened { seed }
     }

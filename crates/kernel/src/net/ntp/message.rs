@@ -13,7 +13,7 @@ const CLIENT: u8 = 3;
 const SERVER: u8 = 4;
 const UNSYNCHRONIZED: u8 = 3;
 const STRATUM_MAX: u8 = 15;
-/// 1900 to 1970.
+/// Seconds from the NTP epoch (1900) to the Unix epoch (1970).
 const SECONDS_BEFORE_1970: u64 = 2_208_988_800;
 /// The largest root distance of a usable server: 16 s, in units of 1/65536 s (RFC 5905, MAXDISP).
 const ROOT_DISTANCE_MAX: u64 = 16 << 16;
@@ -106,7 +106,7 @@ pub fn parse(bytes: &[u8], cookie: u64) -> Result<NtpReply, NtpError> {
     })
 }
 
-/// Converts 32.32 fixed-point seconds since 1900. They wrap in 2036; until then the top bit is 1 (RFC 4330, 3).
+/// Converts 32.32 fixed-point seconds since 1900. The top bit is 1 until the wrap in 2036 (RFC 4330, 3).
 fn wall_time(timestamp: u64) -> WallTime {
     let (secs, fraction) = (timestamp >> 32, timestamp & 0xffff_ffff);
     let era = if secs >> 31 == 1 { 0 } else { 1 << 32 };

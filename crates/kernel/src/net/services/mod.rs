@@ -24,13 +24,13 @@ use rayos_tcp::{ServicePorts, Tcp, TcpStreams};
 
 /// Bytes transferred per connection and step, for fairness.
 const STEP_BYTES: usize = 256 * 1024;
-/// Datagrams that one service takes in one step.
+/// Maximum number of datagrams that a service handles per step.
 const STEP_DATAGRAMS: usize = 256;
 /// The size of echo's bounce buffer.
 const BOUNCE_BYTES: usize = 4096;
 /// The payload of a chargen reply; the maximum that RFC 864 allows.
 pub const CHARGEN_DATAGRAM_BYTES: usize = 512;
-/// Lower ports belong to services, which might answer a reply and cause a loop.
+/// Source ports below this belong to services, which might respond to a reply and so cause a loop.
 const WELL_KNOWN_PORTS_END: u16 = 1024;
 
 /// The maximum number of connections that may wait to be served.
@@ -43,7 +43,7 @@ pub trait PortBinder {
     fn close(&mut self, port: u16);
 }
 
-/// The datagrams received on the open ports.
+/// Answers the datagrams received on the open ports.
 pub trait DatagramResponder {
     /// Passes the port's oldest datagram to `decide` and sends the chosen reply: none, the datagram itself, or
     /// `generated`. Returns false if none is queued.
@@ -359,7 +359,7 @@ pub struct ServiceView {
     pub is_offered: bool,
     pub open: usize,
     pub counters: ServiceCounters,
-    /// Bytes received on the most recently closed connection, and their sum.
+    /// The byte count and checksum of the data received on the most recently closed connection.
     pub last: Option<(u64, u64)>,
 }
 

@@ -1,8 +1,8 @@
-//! The chargen stream and a stream sum, which both ends can compute.
+//! The chargen byte stream, and a checksum that both ends can compute.
 //!
 //! The pattern's period is prime, so data that is off by a segment, page or buffer size never looks correct.
 //!
-//! Like Fletcher's checksum, this keeps two running sums over little-endian words. The second sum depends on the order,
+//! Like Fletcher's checksum, ours keeps two running sums over little-endian words. The second sum depends on the order,
 //! so it changes if bytes are lost, duplicated or reordered. The checksum costs only two additions per eight bytes, so
 //! it does not distort network benchmarks. It detects accidents, not tampering.
 
@@ -83,7 +83,7 @@ impl StreamSum {
         self.bytes
     }
 
-    /// The sum of all bytes so far.
+    /// The checksum of all bytes so far.
     pub fn value(&self) -> u64 {
         let held = self.held();
         let mut last = self.clone();

@@ -30,7 +30,7 @@ pub const SMALL_SHARE_BYTES: usize = 4096;
 const HEADER_BYTES: usize = 5;
 /// The valid record content types, from `change_cipher_spec` to `application_data`.
 const CONTENT_TYPES: RangeInclusive<u8> = 20..=23;
-/// RFC 8446, 5.2.
+/// Maximum size of an encrypted record's body (RFC 8446, 5.2).
 const BODY_BYTES_MAX: usize = (1 << 14) + 256;
 
 pub type Reason = &'static str;

@@ -1,7 +1,7 @@
 //! Per-tick work: runs handshakes; serves, expires and evicts connections.
 //!
-//! Addresses are served round-robin, so a flood from one address delays the others by only a few jobs. Within an
-//! address the oldest connection goes first, so handshakes in progress finish before new ones start.
+//! Handshakes are served round-robin by address, so a flood from one address delays the others by only a few jobs.
+//! Within an address the oldest connection goes first, so handshakes in progress finish before new ones start.
 
 use super::link::{LinkOwner, LinkStage, Reason, TlsLink};
 use super::{TIMEOUT, TLS_BYTES_A_TICK, TLS_JOBS_MAX, TLS_OWNER, Tick, Tls};
@@ -19,8 +19,8 @@ use rayos_socket::stream::{StreamId, StreamState};
 use rayos_tcp::{Tcp, TcpCloseReason, TcpState};
 use rayos_tls::{Buffers, Config, Connection, Role, TlsError};
 
-/// Connections served per step. Lower than a server's accept limit per tick, so that no ready connection is left
-/// waiting.
+/// Maximum number of connections served per step. This is below the number that a server accepts per tick, so that no
+/// ready connection is left waiting.
 const LINKS_PER_STEP: usize = 128;
 /// How often deadlines are checked.
 const SWEEP_PERIOD: Duration = Duration::from_secs(1);
@@ -261,7 +261,7 @@ impl Tls {
                 }
             }
         }
-        // A stopped service does not drain its queues.
+        // Remove connections that no longer exist, because a stopped service does not drain its queues.
         for queue in self.backlogs.values_mut().chain(&mut self.events) {
             queue.retain(|id| self.links.get(*id).is_some());
         }

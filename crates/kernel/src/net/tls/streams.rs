@@ -243,7 +243,7 @@ impl Streams for TlsStreams<'_> {
     }
 
     fn abort(&mut self, id: StreamId) {
-        // A failed connection has already been reset, or has an alert to deliver.
+        // Do not abort a failed connection: it has already been reset, or still has an alert to deliver.
         if !self
             .link(id)
             .is_some_and(|it| matches!(it.stage, LinkStage::Failed(_)))

@@ -42,7 +42,7 @@ pub struct SpanExport {
     url: Option<Url>,
     sender: HttpDelivery,
     pub counters: SpanCounters,
-    /// The number of the next span.
+    /// The sequence number of the next span to export.
     next: u64,
     /// End of the batch in flight.
     in_flight_end: Option<u64>,
@@ -150,7 +150,7 @@ impl SpanExport {
         self.url.as_ref()?;
         let has_more = self.in_flight_end.is_none() && self.next < cx.spans.ended_count();
         let post = self.sender.next_deadline(has_more)?;
-        // A span that has just ended is seen in the next tick.
+        // If no batch deadline is set yet, tick at once to pick up the spans that have just ended.
         Some(self.due.map_or(Instant::ZERO, |due| due.max(post)))
     }
 

@@ -118,7 +118,7 @@ fn add_points<'h>(
     }
 }
 
-/// A row's normalised value: counts per second, and spent time in thousandths.
+/// Returns a row's value, with counters converted to a rate per second and time spent to a per-mille share.
 fn amount(series: &HistorySeries, row: &HistoryRow) -> Option<u64> {
     let value = row.value(series)?;
     let per = match series.kind {

@@ -68,7 +68,7 @@ impl RawSample {
         }
     }
 
-    /// The same counter at zero.
+    /// Returns this sample with its counter set to zero.
     pub const fn zeroed(self) -> Self {
         Self {
             amount: 0,

@@ -1,11 +1,11 @@
 //! Alert sinks: the event history, the kernel log and the webhook.
 //!
-//! Events are posted one at a time, in order. Temporary failures are retried with backoff; permanently rejected events
-//! are dropped.
+//! Events are posted to the webhook one at a time, in order. Temporary failures are retried with backoff; permanently
+//! rejected events are dropped.
 //!
 //! Limits: `ALERT_NOTICES_MAX` queued events; on overflow the oldest is dropped.
 //!
-//! <https://prometheus.io/docs/alerting/latest/configuration/#webhook_config>
+//! Payload format: <https://prometheus.io/docs/alerting/latest/configuration/#webhook_config>
 
 use super::watcher::{AlertEvent, AlertTransition};
 use super::{ALERT_EVENTS_MAX, ALERT_NOTICES_MAX};

@@ -42,7 +42,7 @@ pub struct ActiveRule {
     total: Option<u64>,
     /// Whether the metric was present in this evaluation.
     is_measured: bool,
-    /// Time of the previous evaluation; counters without a series were 0 then.
+    /// Time of the previous evaluation. A counter that has no series yet is taken to have been 0 at that time.
     evaluated_at: Option<Instant>,
 }
 
@@ -262,7 +262,7 @@ impl AlertEvaluator {
         })
     }
 
-    /// How many alerts of that severity fire.
+    /// Returns the number of firing alerts with the given severity.
     pub fn firing_count(&self, severity: Severity) -> usize {
         let firing = self.series.iter().filter_map(AlertSeries::firing);
         firing.filter(|it| it.severity == severity).count()
@@ -309,7 +309,7 @@ fn series_of<'s>(
     measurement: &Measurement<'_>,
     sample: &RawSample,
 ) -> Option<&'s mut AlertSeries> {
-    // The common case, which saves formatting the labels.
+    // Fast path for the common case, which avoids formatting the labels.
     if !needs_series(&watch.rule, sample) && all.iter().all(|it| it.rule != watch.number) {
         return None;
     }

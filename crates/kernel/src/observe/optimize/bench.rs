@@ -71,7 +71,7 @@ struct Percentiles {
     longest: u64,
 }
 
-/// The copies that a benchmark works on.
+/// Private copies of the tables that the benchmark operates on.
 struct Tables {
     firewall: Firewall,
     packets: [PacketFacts; PACKETS],
@@ -99,13 +99,13 @@ struct Run {
 #[derive(Default)]
 pub struct BenchResults {
     percentiles: Vec<Percentiles, { Series::ALL.len() }>,
-    /// Packets of the busy-node workload that took the fast path, and the total.
+    /// How many packets of the busy-node workload took the fast path, and how many there were in total.
     fast_path: (u64, u64),
 }
 
 /// The `traceparent` of a sampled request, as the parent of the spans.
 const SAMPLED: &[u8] = b"00-00000000000000000000000000000001-0000000000000001-01";
-/// Packets of one sample.
+/// Number of packets per sample.
 const PACKETS: usize = 64;
 
 /// The capacity of the benchmark's audit trail. It is small, so that most samples measure a full ring.

@@ -34,7 +34,7 @@ pub struct Optimizer {
     /// The firewall's check count in the previous tick.
     packets: u64,
     awake_until: Instant,
-    /// Ticks after which the level kept the control loop from sleeping.
+    /// Number of ticks after which the optimisation level kept the control loop awake.
     ticks_awake: u64,
 }
 

@@ -67,7 +67,7 @@ pub const PPROF_ROUTE: CommandRoute = CommandRoute {
 const RATE_MAX: u64 = 1_000;
 pub(super) const HOTSPOTS_SHOWN: usize = 30;
 const PROFILES_SHOWN: usize = 100;
-/// Calls below a hundredth of all samples are left out of the tree.
+/// Calls with less than 1/100 of all samples are omitted from the tree.
 const SHARE_SHOWN: u32 = 100;
 const UNSUPPORTED: &str = "not sampled here: the cores of this machine are simulated";
 

@@ -38,9 +38,9 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 const RATE_DEFAULT: u64 = 100;
 /// Length of an automatic profile: 2000 samples of a busy core.
 const AUTO_DURATION: Duration = Duration::from_secs(20);
-/// Samples are drained once a core may have this many, long before its buffer is full.
+/// Drain the buffers whenever a core may have taken this many samples, long before they are full.
 const SAMPLES_PER_DRAIN: u64 = 100;
-/// Profiles may use the heap size divided by this.
+/// Profiles may use at most 1/16 of the heap.
 const HEAP_SHARE: u64 = 16;
 
 #[derive(Clone)]
@@ -81,7 +81,7 @@ struct Baseline {
 
 pub struct Profiles {
     running: Option<Recording>,
-    /// Oldest first.
+    /// The retained profiles, oldest first.
     retained: VecDeque<Rc<Profile>>,
     count: u64,
     bytes_max: u64,

@@ -137,7 +137,7 @@ fn gzip(bytes: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Bytes as hexadecimal digits, which the web server turns into bytes again.
+/// Formats bytes as hexadecimal lines, which the web server decodes back into binary.
 pub struct HexLines(pub Vec<u8>);
 
 const BYTES_PER_LINE: usize = 1024;

@@ -2,7 +2,7 @@
 
 use super::Profile;
 
-/// With a rule, sampling is continuous, and profiles that do not match are dropped.
+/// The condition for retaining an automatic profile. Sampling is continuous, and other profiles are dropped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ProfileTrigger {
     Always,

@@ -1,4 +1,4 @@
-//! Call trees: sample counts, function names, and differences between two.
+//! Call trees: sample counts, function names, and profile comparison.
 //!
 //! Limits: `PROFILE_NODES_MAX` nodes; a call that does not fit is attributed to its caller.
 //! Invariant: a caller's node precedes those of its callees.
@@ -15,7 +15,7 @@ use rayos_base::profiler::address_of;
 use rayos_base::report::LazyLines;
 use rayos_base::symbols::Symbols;
 
-/// The null index; 0 is free for this because the root is never a child.
+/// The index that means "no node". 0 is available because the root is never a child.
 const NONE: u16 = 0;
 
 /// Fixed-point 1: all shares here are in millionths.
@@ -191,7 +191,7 @@ impl Symbolizer {
     }
 }
 
-/// Folded stacks: `outermost;...;innermost samples`, one line for each.
+/// Formats a profile as folded stacks, with one `outermost;...;innermost samples` line per stack.
 pub struct FoldedStacks {
     profile: Rc<Profile>,
     names: Symbolizer,

@@ -231,7 +231,7 @@ impl<'a> PersistedMessage<'a> {
     }
 }
 
-/// A level's on-disk code: its distance from `error`, which is 0.
+/// Returns a level's on-disk code, counting up from 0 for `error`.
 const fn code(level: Level) -> u8 {
     (level as i8 - Level::Error as i8) as u8
 }
@@ -352,7 +352,7 @@ pub struct AuditTrailWriter {
     newest: Option<NewestBoot>,
     /// This boot's number and position, once its start record is in the log.
     current: Option<CurrentBoot>,
-    /// Entries of this boot overwritten in the ring before they could be written.
+    /// Number of this boot's entries that the ring overwrote before they reached the disk.
     missed: u64,
     /// All entries below this number were written or counted as missed.
     accounted: u64,

@@ -84,7 +84,7 @@ impl Anchors {
         self.is_requested = true;
     }
 
-    /// Returns an anchor to extend when one is due.
+    /// Returns the anchor to extend into the PCR, if one is due.
     pub fn due(&mut self, now: Instant, head: &ChainLink) -> Option<Anchor> {
         let due_at = self.due_at(head)?;
         if now < due_at || self.pending.is_some() {
@@ -164,7 +164,7 @@ impl Anchors {
         (was_failing != self.is_failing).then_some(record)
     }
 
-    /// Oldest first.
+    /// Returns the anchor records, oldest first.
     pub fn records(&self) -> impl ExactSizeIterator<Item = &AnchorRecord> {
         self.records.iter()
     }

@@ -18,7 +18,7 @@ use rayos_base::time::Instant;
 pub struct DeviceCursor {
     next: u64,
     open: Vec<OpenRecord, DEVICE_AUDIT_MAX>,
-    /// Records that were overwritten before they were copied.
+    /// Number of records that were overwritten before they were copied.
     missed: u64,
 }
 
@@ -135,7 +135,7 @@ impl AuditTrail {
         self.devices.next = end;
     }
 
-    /// Adds an entry for the repeats of each record that is closed.
+    /// Closes the records whose merge window has expired, adding an entry for the repeats of each.
     fn close_expired(&mut self, now: Instant, handlers: &DeviceHandlers) {
         let is_expired = |open: &OpenRecord| now >= open.until;
         while let Some(index) = self.devices.open.iter().position(is_expired) {
@@ -165,7 +165,7 @@ impl DeviceCursor {
         let _ = self.open.push(open);
     }
 
-    /// Denials that were added to records since they were copied.
+    /// Returns the number of denials merged into records after those records were copied.
     pub fn uncopied_denials(&self, handlers: &DeviceHandlers) -> u64 {
         let is_denial = |open: &&OpenRecord| {
             let record = open.record(handlers).map(|record| &record.event);

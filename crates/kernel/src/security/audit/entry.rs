@@ -35,8 +35,7 @@ pub struct AuditEntry {
     pub text: AuditText,
 }
 
-/// A point of the chain: the number of entries before it, and the hash after the last of
-/// them.
+/// A position in the chain: the number of entries before it, and the chain's hash at that position.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ChainLink {
     pub entries: u64,
@@ -259,7 +258,7 @@ pub struct TrailEvent {
 }
 
 impl TrailEvent {
-    /// A successful action of the kernel at level info; the builder methods change the rest.
+    /// Creates an event that defaults to a successful kernel action at level info.
     pub fn new(kind: Kind, verb: Verb, object: &str) -> Self {
         Self {
             level: Level::Info,
@@ -376,7 +375,7 @@ impl TrailEvent {
         Self::new(Kind::System, Verb::Boot, phase).text(text)
     }
 
-    /// The trail continues the one that earlier boots left on disk.
+    /// An event that links this boot's trail to the trail that earlier boots left on disk.
     pub fn joined(before: Option<&TrailPosition>) -> Self {
         let event = Self::new(Kind::Security, Verb::Join, "stored trail").level(Level::Notice);
         match before {

@@ -1,8 +1,7 @@
 //! Exports the trail as JSON lines, which other programs can verify.
 //!
-//! A page is a line with the base, one line per entry, and a line with the head after the
-//! last of them. Each page can be verified alone, and consecutive pages can be verified as
-//! one.
+//! A page consists of a line with the chain's base, one line per entry, and a line with the resulting head. Each page
+//! can be verified alone, and consecutive pages can be verified together.
 
 use super::entry::ChainLink;
 use super::{AuditChain, SealedEntry};

@@ -80,7 +80,7 @@ impl AuditFilter {
     }
 }
 
-/// Ignores the case of ASCII letters.
+/// Whether `text` contains `wanted`, ignoring ASCII case.
 fn contains(text: &str, wanted: &str) -> bool {
     let (text, wanted) = (text.as_bytes(), wanted.as_bytes());
     let mut windows = text.windows(wanted.len().max(1));

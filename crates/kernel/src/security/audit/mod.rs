@@ -7,8 +7,8 @@
 //! The persistent log stores the entries on disk. An attacker who can write kernel memory can build a new valid chain,
 //! but not one that matches an anchor in a PCR.
 //!
-//! Limits: `AUDIT_REPEATS_MAX` distinct events at a time; others are recorded individually.
-//! Invariant: every repeat is counted in exactly one event.
+//! Limits: repeats are merged for up to `AUDIT_REPEATS_MAX` distinct events at a time; others are recorded
+//! individually. Invariant: every repeat is counted in exactly one event.
 
 mod anchors;
 mod bridge;
@@ -52,11 +52,11 @@ pub struct AuditTrail {
     anchors: Anchors,
     devices: DeviceCursor,
     verification: Verification,
-    /// Entries evicted before an anchor covered them.
+    /// Number of entries evicted before an anchor covered them.
     evicted_unanchored: u64,
 }
 
-/// Counts of events; a repeat that shares an entry counts as well.
+/// Event counts, including repeats that were merged into one entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct AuditCounts {
     pub by_level: [u64; Level::ALL.len()],
@@ -165,7 +165,7 @@ impl AuditTrail {
         result: Result<AnchoredIn, AnchorError>,
     ) {
         let transition = self.anchors.on_anchored(now, anchor, result);
-        // Repeated success is not recorded: every new entry would need another anchor.
+        // Record only changes of state, because an entry for every successful anchor would itself need anchoring.
         if let Some(record) = transition {
             self.append(now, TrailEvent::anchored(&record));
         }
@@ -198,17 +198,17 @@ impl AuditTrail {
         &self.counts
     }
 
-    /// Entries evicted before an anchor covered them.
+    /// Returns the number of entries evicted before an anchor covered them.
     pub const fn evicted_unanchored(&self) -> u64 {
         self.evicted_unanchored
     }
 
-    /// Records of the device handlers that were overwritten before they were copied.
+    /// Returns the number of device handler records that were overwritten before they were copied.
     pub const fn device_records_missed(&self) -> u64 {
         self.devices.missed()
     }
 
-    /// Denied operations in the trail, including repeats that still wait for their entry.
+    /// Returns the number of denied operations in the trail, including repeats that have no entry yet.
     pub fn operations_denied(&self, handlers: &DeviceHandlers) -> u64 {
         let waiting = self.repeats.waiting();
         let denied = waiting.filter(|(event, _)| event.is_operation_denied());
@@ -292,7 +292,7 @@ impl AuditChain {
         self.head
     }
 
-    /// Oldest first.
+    /// Iterates over the entries, oldest first.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = &SealedEntry> + ExactSizeIterator {
         self.entries.iter()
     }

@@ -56,7 +56,7 @@ pub enum ChainFinding {
     /// The entry is intact, but its hash is not.
     #[error("the hash of entry {number} was modified")]
     HashChanged { number: u64 },
-    /// For the first entry, a changed entry and a changed base hash look the same.
+    /// Either the first entry or the base hash was changed; the two cases cannot be told apart.
     #[error("entry {number} or the hash before it was modified")]
     ChangedOrBase { number: u64 },
     #[error(fmt = fmt_missing)]
@@ -310,7 +310,7 @@ pub fn verify(source: &dyn ChainSource) -> Result<u64, ChainFinding> {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct VerificationResult {
-    /// Counts verifications since boot, from 1.
+    /// The verification's sequence number since boot, starting at 1.
     pub number: u64,
     /// Completion time.
     pub at: Instant,
@@ -327,9 +327,9 @@ pub struct IntactChain {
     pub first: u64,
     pub next: u64,
     pub head: [u8; 32],
-    /// Anchors that were compared with the chain.
+    /// Number of anchors that were compared with the chain.
     pub anchors: usize,
-    /// Anchors that cannot be compared, because their entries have left the ring.
+    /// Number of anchors that cannot be compared, because their entries have left the ring.
     pub anchors_evicted: usize,
 }
 
@@ -363,7 +363,6 @@ impl Verification {
         self.running.is_some()
     }
 
-    /// Failed verifications.
     pub const fn failure_count(&self) -> u64 {
         self.findings
     }

@@ -35,7 +35,7 @@ pub const COMMANDS: CommandTable = &[extend_command(
     },
 )];
 
-/// Entries that fit into one report.
+/// Maximum number of entries in one report.
 pub const SHOWN_MAX: usize = 256;
 const SHOWN_DEFAULT: u64 = 16;
 /// The size of an export page. It leaves space in the report's text buffer for one separator byte per line.

@@ -73,7 +73,7 @@ pub const COMMANDS: CommandTable = &[command(
 
 type Name = Text<16>;
 
-/// Events that fit into one report.
+/// Maximum number of events in one report.
 pub const EVENTS_SHOWN_MAX: usize = 512;
 const EVENTS_SHOWN: usize = 32;
 
@@ -145,7 +145,7 @@ fn policy_value<'a>(set: CapabilitySet, names: &'a core::fmt::Arguments<'a>) -> 
     }
 }
 
-/// Operations in flight; a dash unless a constraint limits them.
+/// The number of operations in flight, or a dash if no constraint limits them.
 fn running_value(grants: &Grants, right: &Right) -> Value<'static> {
     match grants.in_flight(right) {
         Some(running) => Value::Count(running.into()),

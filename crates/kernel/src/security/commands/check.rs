@@ -59,7 +59,7 @@ pub fn malformed(error: PolicySyntaxError) -> Failure {
     Failure::malformed(format_args!("{error}"))
 }
 
-/// The context that a subject is in now, or a context by its name.
+/// Parses a context name, or a subject, which stands for its current context.
 fn read_subject(policy: &Policy, word: &str) -> Result<ContextId, Failure> {
     let subject = Subject::parse(word).map(|subject| policy.context_of(subject));
     let id = subject.or_else(|| policy.find_context(word));

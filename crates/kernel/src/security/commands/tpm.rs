@@ -45,7 +45,7 @@ pub const COMMANDS: CommandTable = &[command(
 
 /// Bytes of the log in one report; each takes two hexadecimal digits.
 const EXPORT_BYTES: usize = 8 * 1024;
-/// Events that fit into one report.
+/// Maximum number of events in one report.
 const EVENTS_SHOWN: usize = 256;
 
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
@@ -132,7 +132,7 @@ fn quote(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let mut nonce = Nonce::new();
     let mut bytes = [0; NONCE_BYTES_MAX];
     let read = parse_hex(word, &mut bytes).filter(|bytes| !bytes.is_empty());
-    // The buffer is as long as the longest nonce.
+    // Cannot fail: the buffer has room for the longest nonce.
     let copied = read.map(|bytes| nonce.extend_from_slice(bytes));
     match copied {
         Some(Ok(())) => request(TpmRequest::Quote(nonce)),

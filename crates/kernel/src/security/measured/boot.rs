@@ -31,7 +31,7 @@ pub const REASON_BYTES: usize = 120;
 
 pub type Reason = Text<REASON_BYTES>;
 
-/// The location of the PCRs.
+/// Where the PCRs are kept: in the TPM or in software.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RootOfTrust {
     /// Not known yet.
@@ -197,7 +197,7 @@ impl MeasuredBoot {
         let own = match self.stage {
             Stage::Measuring if self.waiting.is_empty() => return Some(now),
             Stage::Complete => self.retry_at(),
-            // Without a TPM nothing can time out, and a deadline in the past would starve the hashing job.
+            // Drop the deadline once commands no longer wait for the TPM. A past deadline would starve the hashing job.
             _ => self.deadline.filter(|_| !self.accepts_commands()),
         };
         self.client.next_deadline(now).into_iter().chain(own).min()
@@ -276,7 +276,7 @@ impl MeasuredBoot {
         self.measure_required(now, token.ending(MeasuredPhase::Configuration));
     }
 
-    /// The kernel's code, while its digest is pending.
+    /// Returns the kernel code to hash, or `None` outside the hashing stage.
     pub fn code(&self) -> Option<[&'static [u8]; 2]> {
         (self.stage == Stage::Hashing).then_some(self.inputs.code)
     }
@@ -296,7 +296,7 @@ impl MeasuredBoot {
         self.stage = Stage::Measuring;
     }
 
-    /// A mandatory measurement: without it the machine is not attested.
+    /// Takes a mandatory measurement. If that fails, the machine is not attested.
     fn measure_required(&mut self, now: Instant, measurement: Measurement) {
         if let Err(error) = self.measure(now, measurement) {
             self.unattested_reason = Some(NOT_MEASURED);
@@ -412,7 +412,7 @@ impl MeasuredBoot {
         self.log_extended(now);
     }
 
-    /// The TPM has failed: the PCRs are emulated until it recovers.
+    /// Handles a TPM failure by emulating the PCRs until the TPM recovers.
     pub fn on_tpm_lost(&mut self, now: Instant, error: &TpmError) {
         if matches!(self.root, RootOfTrust::Software(_)) {
             return;

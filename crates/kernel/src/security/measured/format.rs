@@ -112,7 +112,7 @@ impl LogBanks {
         let mut banks = Self::default();
         for algorithm in algorithms {
             let bank = (algorithm.id(), algorithm.digest_bytes() as u16);
-            // There are fewer algorithms than `BANKS_MAX`.
+            // Cannot fail: there are fewer algorithms than `BANKS_MAX`.
             let _ = banks.0.push(bank);
         }
         banks

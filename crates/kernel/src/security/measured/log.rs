@@ -26,11 +26,11 @@ use rayos_tpm::limits::PCRS_SHOWN;
 
 const HEAP_SHARE_DIVISOR: usize = 16;
 
-/// PCRs of a PC Client TPM; the last eight are for debugging and dynamic launch.
+/// Number of PCRs in a PC Client TPM. The last eight are for debugging and dynamic launch.
 pub const PCR_COUNT: usize = 24;
 const STARTUP_LOCALITY: &[u8] = b"StartupLocality\0";
 
-/// Bytes of event data; the longest text has a digest and a number.
+/// Maximum size of an event's data. The longest text holds a digest and a number.
 pub const DATA_BYTES_MAX: usize = 160;
 
 pub struct EventLog {
@@ -69,7 +69,7 @@ impl AdoptError {
 }
 
 impl EventLog {
-    /// The log starts with only a SHA-256 bank.
+    /// Creates a log that initially has only a SHA-256 bank.
     pub fn new(heap_bytes: usize) -> Self {
         let mut log = Self {
             bytes: Vec::new(),
@@ -224,7 +224,7 @@ impl EventLog {
         self.firmware_events
     }
 
-    /// Measurements that were refused because the log was full.
+    /// Returns the number of measurements refused because the log was full.
     pub const fn refused(&self) -> u64 {
         self.refused
     }
@@ -266,11 +266,11 @@ impl PcrBank {
         }
     }
 
-    /// Replays an event; false for one that extends nothing.
+    /// Replays an event. Returns false if the event extends no PCR.
     pub fn replay(&mut self, event: &TcgEvent<'_>, banks: &LogBanks) -> bool {
         let pcr = event.pcr as usize;
         if event.kind == EV_NO_ACTION {
-            // A TPM started from another locality says so in the log (10.4.5.3).
+            // If the TPM was started from another locality, the log has an event that records this (10.4.5.3).
             if pcr == 0
                 && let Some([locality]) = event.data.strip_prefix(STARTUP_LOCALITY)
             {

@@ -1,4 +1,4 @@
-//! TPM requests from commands, and reports of them and of the measured boot.
+//! TPM requests from commands, and reports on their results and the boot.
 //!
 //! Limits: `TPM_REQUESTS_MAX` at the same time.
 
@@ -177,7 +177,7 @@ impl MeasuredBoot {
             TpmRequest::Store => {
                 let before = self.nv_record().record().map_or(0, |record| record.stored);
                 let record = PolicyRecord {
-                    // The old value comes from the TPM, so it may be anything.
+                    // Saturate, because the old count comes from the TPM and may have any value.
                     stored: before.saturating_add(1),
                     ..*current
                 };

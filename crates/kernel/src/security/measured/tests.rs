@@ -143,7 +143,7 @@ fn an_invalid_log_is_rejected_and_the_old_one_remains() {
         sha1_only.extend_from_slice(part)
     });
     assert_eq!(log.adopt(&sha1_only), Err(AdoptError::NoSha256));
-    // The kernel's events could not be parsed after a header with wrong sizes.
+    // Reject a header with wrong digest sizes, which would make the kernel's own events unparsable.
     let mut short = Vec::new();
     format::emit_header(&[HashAlgorithm::Sha256], &mut |part| {
         short.extend_from_slice(part)

@@ -29,7 +29,7 @@ impl<'a> SessionCompleter<'a> {
         }
     }
 
-    /// The directory to list before the key is replayed.
+    /// Returns the directory that must be listed before the Tab key is replayed.
     pub fn directory_to_list(self) -> Option<String> {
         self.directory_to_list.into_inner()
     }

@@ -1,6 +1,6 @@
 //! `edit`, and the editors' internal requests: listing files and saving.
 //!
-//! These are authorised and run like any command, but their reports are not printed.
+//! Internal requests are authorised and run like any command, but their reports are not printed.
 
 use super::frontend::CLEAR_SCREEN;
 use super::run::{CommandExecution, CommandInvocation};

@@ -1,8 +1,8 @@
 //! A shell session: serves one console, one line and one report at a time.
 //!
-//! Limits: `SESSION_INPUT_BYTES` of type-ahead, `SESSION_OUTPUT_BYTES` of unsent output.
-//! Invariants: nothing here blocks. Bytes that the console does not accept stay in `output`, and a report is rendered
-//! only as fast as that drains.
+//! Limits: `SESSION_INPUT_BYTES` of type-ahead, `SESSION_OUTPUT_BYTES` of unsent output. Invariants: nothing here
+//! blocks. Bytes that the console does not accept stay in `output`, and a report is rendered only as fast as `output`
+//! drains.
 
 mod complete;
 mod editing;
@@ -102,7 +102,7 @@ enum State {
 struct Progress {
     command: usize,
     verdict: Verdict,
-    /// The command is watched and has been shown before.
+    /// Whether this is a repeated run of a command under `watch`.
     is_repeat: bool,
 }
 
@@ -459,8 +459,8 @@ impl ShellSession {
         self.state = State::Attached { progress, terminal };
     }
 
-    /// Relays keys to the terminal and its output to the user. New output wakes the event loop, so no deadline is
-    /// needed.
+    /// Relays keys to the attached program, and its output to the user. New output wakes the event loop, so no deadline
+    /// is needed.
     fn relay(
         &mut self,
         progress: Progress,

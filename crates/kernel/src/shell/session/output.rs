@@ -35,7 +35,7 @@ pub struct SessionOutput {
     is_terminal: bool,
     /// Whether responses are framed by control bytes.
     pub has_frames: bool,
-    /// Inserted before each line ending while overpainting.
+    /// Text inserted before each line ending while the screen is being overwritten.
     line_end: &'static str,
     refused: u64,
 }
@@ -234,7 +234,7 @@ impl ShellSession {
         while self.has_space_for_byte()
             && let Some(byte) = self.input.pop()
         {
-            // If a byte yields two keys, the first is only a replacement character.
+            // Take the last key: if a byte yields two, the first is only a replacement character.
             if let Some(key) = self.frontend.decode_keys(now, byte, &mut self.output).pop() {
                 return Some(key);
             }

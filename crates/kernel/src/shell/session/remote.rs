@@ -22,7 +22,7 @@ use rayos_editor::render::EscapedText;
 /// State specific to remote sessions.
 pub(super) struct Remote {
     pipe: SharedPipe,
-    /// The lines that are left.
+    /// The script lines that have not run yet.
     script: Option<String>,
     is_interactive: bool,
     verdict: Verdict,

@@ -1,4 +1,4 @@
-//! Runs commands into reports, from a line or from a script.
+//! Runs the commands of a line or script, and produces their reports.
 //!
 //! Limits: nesting up to `SCRIPT_DEPTH_MAX`.
 //! Invariants: each line is announced and authorised like a typed one; the script stops at the first failure.
@@ -210,7 +210,7 @@ impl CommandInvocation<'_> {
             (TaskPurpose::Edit(_), _) if !self.has_screen => Err(unsupported(
                 "edit needs a terminal of known size; press Enter at an empty prompt and try again, or use ssh -t",
             )),
-            // A request gets one response, but a script produces many.
+            // An API request gets only one response, but a script would produce many.
             (TaskPurpose::Run, None) => Err(unsupported("scripts run only at a console")),
             (TaskPurpose::Run, Some(running)) if running >= SCRIPT_DEPTH_MAX => {
                 Err(Failure::new(format_args!(

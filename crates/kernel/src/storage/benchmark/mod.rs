@@ -1,11 +1,11 @@
-//! Benchmarks a disk: standard loads on the disk itself, through its queue.
+//! Benchmarks a raw disk by sending standard loads through its queue.
 //!
 //! A write benchmark needs an `OverwritePermit`. It is refused on a disk that RayOS has formatted, and it stops if
 //! something else changes the disk's contents.
 //!
 //! Limits: one disk at a time, `MEASURE_DEPTH_MAX` requests at the same time.
 //!
-//! Invariant: however a comparison ends, the disk's original scheduler is restored.
+//! Invariant: the disk's original scheduler is restored after a comparison, even an aborted one.
 
 mod task;
 
@@ -30,7 +30,7 @@ use task::{DiskBenchTask, LARGE_BYTES, TASKS};
 
 /// Sectors skipped at each end of a disk, where the partition tables are.
 const EDGE_SECTORS: u64 = (1 << 20) / SECTOR_BYTES as u64;
-/// Maximum range used, so that results of different disks can be compared.
+/// Maximum number of sectors that a benchmark covers, so that results from different disks are comparable.
 const SPAN_SECTORS_MAX: u64 = (256 << 20) / SECTOR_BYTES as u64;
 pub const SECONDS_MAX: u64 = 10;
 pub const DEFAULT_SECONDS: u64 = 1;
@@ -46,7 +46,7 @@ pub struct DiskBenchConfig {
     pub depth: Option<usize>,
     /// The permission to write to the disk. Without it, only read loads are run.
     pub permission: Option<OverwritePermit>,
-    /// If set, runs with each scheduler in turn and then restores this one.
+    /// If set, the benchmark runs with each scheduler in turn, and then restores the one given here.
     pub compared_with: Option<IoPolicy>,
 }
 
@@ -95,7 +95,7 @@ enum AbortReason {
 /// The state of the running benchmark task.
 struct Load {
     started_at: Option<Instant>,
-    /// Requests that must complete before the next task.
+    /// Number of requests that must complete before the next task starts.
     in_flight: usize,
     next_sector: u64,
     prng: Prng,
@@ -169,7 +169,7 @@ impl DiskBenchmark {
         Ok(())
     }
 
-    /// A disk and the scheduler that it must have before the next step.
+    /// Takes the pending scheduler change and its disk index. The caller must apply it before the next step.
     pub fn take_scheduler_change(&mut self) -> Option<(usize, IoPolicy)> {
         let run = self.run.as_mut()?;
         let has_ended = run.current().is_none();

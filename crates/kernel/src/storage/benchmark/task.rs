@@ -9,7 +9,7 @@ pub struct DiskBenchTask {
     pub operation: DiskOperation,
     pub bytes: usize,
     pub is_random: bool,
-    /// Requests in flight.
+    /// Number of requests kept in flight.
     pub depth: usize,
     /// Whether each write is flushed before the next one.
     pub is_synced: bool,

@@ -136,7 +136,7 @@ fn bench_writes(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandR
     measure(call, 2, Some(permission), cx)
 }
 
-/// `first` is the index of the seconds argument; load and depth follow it.
+/// Starts a benchmark. `first` is the index of the seconds argument, which load and depth follow.
 fn measure(
     call: &Call,
     first: usize,

@@ -50,7 +50,7 @@ pub const COMMANDS: CommandTable = &[command(
 
 /// Default load of `io bench`.
 const DEFAULT_LOAD: &str = "randread-4k";
-/// Removes a limit.
+/// The keyword that removes a limit.
 const NONE: &str = "none";
 
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
@@ -182,7 +182,7 @@ fn visit(cx: &KernelContext, visit: &mut dyn FnMut(&'static str, IoPolicy, &Bloc
 fn set_policy(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let disk = disk_of(call, cx)?;
     let Some(policy) = call.text(1).and_then(IoPolicy::parse) else {
-        // The catalog accepts only scheduler names.
+        // Unreachable: argument validation accepts only scheduler names.
         return Ok(CommandOutcome::Done);
     };
     report
@@ -204,7 +204,7 @@ fn set_depth(call: &Call, cx: &mut KernelContext, report: &mut Report) -> Comman
 
 fn set_limit(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let Some(tenant) = call.tenant(0) else {
-        // The catalog accepts only valid tenants.
+        // Unreachable: argument validation accepts only valid tenants.
         return Ok(CommandOutcome::Done);
     };
     let word = call.text(1).unwrap_or_default();
@@ -251,7 +251,7 @@ fn bench(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
         disk,
         seconds: 1,
         load: benchmark::READS.iter().find(|name| **name == load).copied(),
-        // With a shallower queue the scheduler has nothing to reorder.
+        // Use the maximum depth, so that the scheduler has requests to reorder.
         depth: Some(MEASURE_DEPTH_MAX),
         permission: None,
         compared_with: cx.get::<Storage>().queues.policy(disk),

@@ -210,7 +210,7 @@ fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
 fn attach(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     submit_change(VolumeChange::Attach {
         volume: name(call, 0)?,
-        // The catalog accepts only valid tenants.
+        // The fallback is never used, because argument validation accepts only valid tenants.
         tenant: call.tenant(1).unwrap_or(Tenant::KERNEL),
     })
 }

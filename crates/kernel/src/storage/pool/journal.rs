@@ -1,4 +1,4 @@
-//! The volume log: its copy on each member, written and replayed.
+//! Writes and replays each pool member's copy of the volume log.
 //!
 //! Invariants: a log gets every record or is marked as lost; a record is durable once it is durable in every started
 //! log. A log starts with the whole table.
@@ -17,7 +17,7 @@ use rayos_volumes::{
 use rayos_wal::{Log, LogArea, LogError, LogState};
 
 impl DiskPool {
-    /// The joined logs, with their disk numbers.
+    /// Returns the logs that receive the pool's records, each with its disk number.
     fn joined(&mut self) -> impl Iterator<Item = (usize, &mut Log, &mut Joined)> {
         let copies = self.copies.iter_mut().enumerate();
         copies.filter_map(|(disk, copy)| match &mut copy.as_mut()?.state {
@@ -177,7 +177,7 @@ pub struct JournalReplay {
 #[derive(Clone, Copy, Debug)]
 pub struct Joined {
     pub member: usize,
-    /// This log's LSN minus the pool's, modulo 2^64. `None` until the log starts with the next full table.
+    /// This log's LSN minus the pool's LSN, modulo 2^64. `None` until a full table has started the log.
     pub offset: Option<u64>,
     /// Whether the log still lacks the last record.
     pub is_behind: bool,

@@ -6,8 +6,9 @@
 //! Limits: `DISKS_MAX` logs are read, `VOLUME_REPLICAS_MAX` are written.
 //! Invariant: a disk whose log lacks a record is not a member until it is resynced.
 //!
-//! A log that marks a member as stale has data that this member lacks. So a disk that no log marks as stale has all
-//! acknowledged data, unless a missing disk has newer information. `docs/guide/volumes.md` explains why.
+//! If a log marks a member as stale, that log's disk has data which the member lacks. A disk that no log marks as stale
+//! therefore has all acknowledged data, unless a missing disk has newer information. `docs/guide/volumes.md` explains
+//! why.
 
 mod journal;
 
@@ -30,7 +31,7 @@ pub struct DiskPool {
     copies: [Option<JournalCopy>; DISKS_MAX],
     /// The number of the next record.
     next: u64,
-    /// The last record, for logs that could not accept it yet.
+    /// The last record, kept for logs that have not been able to accept it yet.
     pending_record: Vec<u8>,
     /// Bitmask of members whose log was lost since the last `take_lost`.
     lost: u8,
@@ -122,7 +123,7 @@ impl DiskPool {
         }
     }
 
-    /// Closes a healthy log that is useless on its own, so that it is replayed again.
+    /// Closes a disk's log if it has joined the pool, so that the log is replayed from the start.
     fn leave(&mut self, disk: usize) {
         let copy = self.copies[disk].as_ref();
         if copy.is_some_and(|copy| copy.joined().is_some()) {
@@ -348,7 +349,7 @@ impl DiskPool {
         logs.next().map(|log| log.view().region.disk)
     }
 
-    /// Volumes and snapshots changed by the disk's lost records, as far as those are readable.
+    /// Returns the volumes and snapshots changed by those of the disk's lost records that are still readable.
     pub fn affected_by_loss(&self, disk: usize) -> &[VolumeName] {
         match self.copies.get(disk).and_then(Option::as_ref) {
             Some(copy) => copy.lost_volumes(),
@@ -444,7 +445,7 @@ pub enum MountDecision {
     SplitBrain,
 }
 
-/// With `allow_degraded`, the pool is mounted even if disks are missing.
+/// Decides whether and how to mount the pool. With `allow_degraded`, disks may be missing.
 pub fn choose(entries: &JournalSummaries, allow_degraded: bool) -> MountDecision {
     let Some(first) = entries.iter().flatten().next() else {
         return MountDecision::NoPool;

@@ -31,7 +31,7 @@ const DISK_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 pub struct Compiler {
-    /// The compiler's digest, until the task has started.
+    /// The trusted digest of the compiler; `None` once the loading task has started.
     trusted: Option<Digest>,
     task: Option<Receiver<Result<(), Failure>>>,
 }

@@ -19,7 +19,7 @@ use rayos_base::fixed::Text;
 use rayos_base::report::{Report, Value};
 use rayos_base::time::{Duration, Instant};
 
-/// Time a service has to pass its probes.
+/// How long a service may take to pass its probes.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub const COMMANDS: CommandTable = &[extend_command(

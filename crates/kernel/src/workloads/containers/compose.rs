@@ -45,7 +45,7 @@ struct Service {
     probes: BTreeMap<&'static str, ProbeKeys>,
 }
 
-/// A Compose `healthcheck` or Kubernetes probe, as the two halves of an option's value.
+/// A Compose `healthcheck` or Kubernetes probe, split into the action and the settings of a probe option.
 #[derive(Default)]
 struct ProbeKeys {
     action: String,

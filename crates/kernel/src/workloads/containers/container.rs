@@ -115,7 +115,7 @@ pub struct Container {
     burst: Duration,
     has_waited: bool,
     pub memory_bytes: usize,
-    /// The memory limit, while the container is alive.
+    /// Memory reserved for the container, which equals its limit while it is alive.
     pub reserved_bytes: usize,
     /// Mounted volumes, while there is an instance.
     pub mounts: Vec<Mount>,
@@ -124,7 +124,7 @@ pub struct Container {
     /// The volumes of the container and of its pod, as they were when the container started.
     pub volumes: Vec<(Name, String)>,
     pub probes: Probes,
-    /// Receives the result, if this container is an exec probe.
+    /// Where to send the result, if this container is an exec probe.
     pub prober: Option<Sender<ProbeResult>>,
     pub outgoing: Outgoing,
     pub checked: Option<RightsSnapshot>,
@@ -438,7 +438,7 @@ impl StdoutBuffer {
         let is_truncated = self.total > self.bytes.len() as u64;
         let bytes: Vec<u8> = self.bytes.iter().copied().collect();
         let bytes = bytes.strip_suffix(b"\n").unwrap_or(&bytes);
-        // The first line has lost its beginning.
+        // If the output was truncated, skip the first line, which has lost its beginning.
         let all = bytes.split(|byte| *byte == b'\n');
         let is_first_left_out = is_truncated && all.clone().nth(1).is_some();
         let whole = all.skip(is_first_left_out.into());

@@ -29,7 +29,7 @@ impl DiskKey {
         self.0 == [0; DIGEST_BYTES]
     }
 
-    /// A key for one purpose: the HMAC of the purpose.
+    /// Derives a key for one purpose, as the HMAC of `purpose`.
     pub fn derive(self, purpose: &[u8]) -> Self {
         Self(Hkdf::<Sha256>::extract(Some(&self.0), purpose).0.into())
     }

@@ -22,7 +22,7 @@ const FEATURES: WasmFeatures = WasmFeatures::WASM2
 const GROWTH: usize = 3;
 /// The memory used by an empty engine and the linker.
 const ENGINE_BYTES: usize = 64 << 10;
-/// Cost of an open block, an operand and a local, in validator and translator together.
+/// Memory cost of an open block, an operand and a local, in the validator and translator combined.
 const FRAME_BYTES: usize = 160;
 const OPERAND_BYTES: usize = 48;
 const LOCAL_BYTES: usize = 24;
@@ -38,8 +38,8 @@ const FREE: Footprint = Footprint {
     module_bytes: 1 << 20,
     scratch_bytes: 512 << 10,
 };
-/// A module's footprint is charged only beyond this multiple of the container's limit. Modules are shared between
-/// containers, and lazy translation keeps a large program at about a fifth of its worst case.
+/// Only the part of a module's footprint above this multiple of the container's limit is charged. Modules are shared
+/// between containers, and lazy translation keeps a large program at about a fifth of its worst case.
 const MODULE_OVER_LIMIT: usize = 2;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -186,8 +186,8 @@ fn instruction_cost(operator: &Operator<'_>, inputs: usize, outputs: usize) -> (
         Call { .. } | CallIndirect { .. } | ReturnCall { .. } | ReturnCallIndirect { .. } => {
             (32 + inputs + COPY_BYTES * outputs, 0)
         }
-        // One instruction, plus a copy of its result to the stack. Each operand was already charged for a copy that is
-        // now unnecessary.
+        // One instruction, plus a copy of its result to the stack. More operands cost less, because each was already
+        // charged for a copy that is now unnecessary.
         _ if inputs == 0 => (32, 0),
         _ if inputs == 1 => (24, 0),
         _ => (16, 0),

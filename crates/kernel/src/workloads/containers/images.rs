@@ -23,7 +23,7 @@ use rayos_policy::{Object, Verb};
 
 /// The timeout of an image command. It is long enough for a large program on a slow disk.
 pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
-/// Bytes of a digest that are shown; enough to tell programs apart.
+/// Number of digest bytes shown, which is enough to tell programs apart.
 pub const SHOWN_BYTES: usize = 6;
 const SMALL_BYTES: usize = 64 << 10;
 const IMAGE: Argument = required("IMAGE", ArgumentKind::Text);

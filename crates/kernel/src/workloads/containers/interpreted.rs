@@ -23,7 +23,7 @@ use wasmi::{
 
 /// Approximate instructions per slice: a few milliseconds.
 const SLICE_FUEL: u64 = 500_000;
-/// Base cost of a host call; each nanosecond it takes costs one more unit.
+/// Base fuel cost of a host call. Each nanosecond spent in the call costs one more unit.
 const CALL_FUEL: u64 = 50;
 /// Maximum size of a program's stack, which is on the heap.
 const STACK_BYTES_MAX: usize = 1 << 20;
@@ -81,7 +81,7 @@ fn config() -> Config {
     config
         .consume_fuel(true)
         .ignore_custom_sections(true)
-        // With multiple memories, each could grow to the container's full limit.
+        // Allow only one memory, because each could otherwise grow to the container's full limit.
         .wasm_multi_memory(false)
         .set_max_recursion_depth(DEPTH_MAX)
         .set_max_stack_height(STACK_BYTES_MAX)
@@ -95,7 +95,7 @@ impl Program {
         let footprint = Footprint::of(bytes, budget_bytes)?;
         let parse = |engine| Module::new(&engine, bytes).map_err(|error| error.to_string());
         let mut module = parse(engine())?;
-        // Translate eagerly; lazy translation could fall into a migration's downtime.
+        // Translate eagerly, because lazy translation could lengthen a migration's downtime.
         if module.get_export(transit::STATE).is_some() {
             drop(module);
             module = parse(Engine::new(

@@ -1,6 +1,6 @@
 //! Moves bytes between the node's connections and a program's.
 //!
-//! Limits: `PIPE_BYTES` in each direction.
+//! Limits: a connection within a pod buffers `PIPE_BYTES` in each direction.
 
 use super::behaviour::UploadStats;
 use super::program::Instance;
@@ -22,7 +22,7 @@ const PIPE_BYTES: usize = 8 << 10;
 
 /// Maximum bytes taken at once, and the minimum burst.
 const CHUNK_BYTES: usize = 8 << 10;
-/// The burst size is the rate divided by this.
+/// A burst may use 1/10 of the per-second rate.
 const BURSTS_PER_S: u64 = 10;
 
 /// The other end of each of the program's connections.
@@ -358,13 +358,13 @@ impl Pipe {
 pub struct TrafficMeter {
     tenant: Tenant,
     bucket: Option<TokenBucket>,
-    /// Traffic is held back until then.
+    /// The time until which traffic is held back.
     pub held_until: Option<Instant>,
     pub bytes: u64,
     pub uploads: UploadStats,
 }
 
-/// The tenant may not use this connection, and waiting does not help.
+/// An error meaning that the tenant may not use this connection, even after waiting.
 pub struct Forbidden;
 
 impl Default for TrafficMeter {

@@ -50,7 +50,7 @@ impl ProgramLoader {
         self.0.is_none()
     }
 
-    /// Whether a load can end or start. The disk key, the compiler and saved networks must be ready first.
+    /// Whether a load has finished or can start. Starting needs the disk key, the compiler and saved networks.
     pub fn is_due(&self, table: &ContainerTable, key: &DiskKeyLookup, cx: &KernelContext) -> bool {
         if let Some(load) = &self.0 {
             return load.result.is_ready();

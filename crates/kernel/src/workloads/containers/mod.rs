@@ -103,11 +103,11 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     ..SubsystemEntry::of(|cx| Box::new(Containers::new(cx)))
 };
 
-/// Programs may use 1/N of the heap.
+/// Programs may use at most 1/4 of the heap.
 const PROGRAM_HEAP_DIVISOR: u64 = 4;
-/// A volume may use 1/N of the heap; this counts as program memory.
+/// A volume may use at most 1/32 of the heap. This counts as program memory.
 const VOLUME_HEAP_DIVISOR: u64 = 32;
-/// 1/N of the memory that is free at boot is left to devices and other users.
+/// A quarter of the memory that is free at boot is left for devices and other users.
 const RESERVE_DIVISOR: u64 = 4;
 
 counters! {

@@ -40,12 +40,12 @@ const COMPILER_STACK_BYTES: usize = 2 << 20;
 pub const SLICE_TICKS: u64 = 2;
 /// WebAssembly page size.
 const PAGE_BYTES: u64 = 64 << 10;
-/// Compiled code begins with this.
+/// The magic bytes at the start of compiled code.
 const MAGIC: &[u8] = b"\x7fELF";
 const LOST: &str = "out of memory: its compressed pages no longer fit into the node";
 
 static TRUSTED: Once<Vec<Digest>> = Once::new();
-/// Each linker has its own engine.
+/// The linkers for programs and for the compiler, each with its own engine.
 static LINKER: Once<Linker<HostState>> = Once::new();
 static COMPILER_LINKER: Once<Linker<HostState>> = Once::new();
 
@@ -443,7 +443,7 @@ impl EngineInstance for Instance {
     }
 
     fn renew(mut self: Box<Self>) -> Box<dyn EngineInstance> {
-        // As in `drop`.
+        // Sync the TLB, because dropping an unfinished fiber unwinds it on this core.
         sync_tlb();
         (self.call, self.has_begun) = (None, false);
         *self.shared.lock() = Shared::default();
@@ -453,7 +453,7 @@ impl EngineInstance for Instance {
 
 impl Drop for Instance {
     fn drop(&mut self) {
-        // An unfinished fiber is unwound on the core that drops it.
+        // Sync the TLB, because dropping an unfinished fiber unwinds it on this core.
         sync_tlb();
     }
 }

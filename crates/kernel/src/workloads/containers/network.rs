@@ -62,7 +62,7 @@ impl fmt::Display for Destination {
 #[derive(Default)]
 pub struct Outgoing {
     lookup: Option<(String, Receiver<Result<IpAddr, rayos_dns::DnsError>>)>,
-    /// The address that the program was last given for each allowed name.
+    /// The address most recently returned to the program for each allowed host name.
     pub(super) resolved: BTreeMap<String, IpAddr>,
     held_until: Option<Instant>,
 }

@@ -22,7 +22,7 @@ pub const LOG: LogArea = LogArea::small("containers", 26, 4);
 /// Maximum snapshot size; the log holds several snapshots.
 pub const SNAPSHOT_BYTES_MAX: usize = 64 << 10;
 const PART_BYTES: usize = 4096;
-/// Separators of entries and of fields; neither can be typed.
+/// The separators between entries and between fields. Neither character can be typed in a command.
 const ENTRY_END: char = '\0';
 const FIELD_END: char = '\n';
 
@@ -177,7 +177,7 @@ impl Containers {
                     let image = digest_of(digest).zip(size.parse().ok());
                     if let Some((digest, size)) = image {
                         let name = Text::truncated(name);
-                        // The image fit in the table when the snapshot was written.
+                        // Ignore the result: the image fitted in the table when the snapshot was written.
                         let _ = self.images.set(Image { name, digest, size });
                     }
                 }

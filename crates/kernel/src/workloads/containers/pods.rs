@@ -116,7 +116,7 @@ impl ContainerTable {
         let largest = pods.iter().map(|pod| self.members(pod).count()).max();
         [
             usage!(PODS_MAX, used: pods.len()),
-            // A full pod is normal.
+            // A full pod is normal, so do not report it as overload.
             usage!(POD_CONTAINERS_MAX, used: largest.unwrap_or(0)).ring(),
         ]
     }

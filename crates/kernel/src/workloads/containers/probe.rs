@@ -48,7 +48,7 @@ pub struct Probes(pub Vec<Probe>);
 pub struct Probe {
     pub settings: ProbeSettings,
     attempt: Option<ProbeAttempt>,
-    /// A response is read to its end, so that the program gets no write error.
+    /// A connection whose response is being read to the end, so that the program gets no write error.
     draining: Option<Pipe>,
     /// When the attempt times out, or the next one begins.
     due: Instant,
@@ -389,7 +389,7 @@ impl Container {
                     .connect(probe.listener(self.settings.listeners())?)?;
                 return Some(ProbeAttempt::over(pipe, now, probe));
             };
-            // No other container's name can contain a space.
+            // This name cannot clash with that of an ordinary container, which never contains a space.
             let settings = self
                 .settings
                 .for_exec(Text::truncated("the probe"), arguments.clone());

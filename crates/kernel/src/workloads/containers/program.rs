@@ -49,7 +49,7 @@ pub(super) trait EngineModule: Send + Sync {
     fn code(&self) -> Option<Digest>;
     /// Initial size of the linear memory.
     fn memory_bytes(&self) -> usize;
-    /// Defaults to zero, because compiled programs need no translation by the interpreter.
+    /// Cost of the interpreter's translation of the program. Defaults to zero, as for compiled programs.
     fn footprint(&self) -> Footprint {
         Footprint::default()
     }
@@ -86,7 +86,7 @@ impl Program {
     /// Validates a program. The interpreter gets at most `budget_bytes` of the heap.
     pub fn check(bytes: &[u8], budget_bytes: usize) -> Result<(), ProgramError> {
         let interpreted = interpreted::Program::new(bytes, budget_bytes).map(drop);
-        // The compiler supports more WebAssembly features.
+        // If the interpreter rejects the program, try the compiler, which supports more features.
         interpreted.or_else(|_| Self::of(Hashed::new(bytes), budget_bytes).map(drop))
     }
 

@@ -58,7 +58,7 @@ pub struct ImageDownload {
     pub name: ImageName,
     /// Header lines of each request.
     pub headers: String,
-    /// The header line with a password, for a server that asks for it.
+    /// The header line that carries the password, to be sent if the server asks for one.
     pub login: Option<String>,
 }
 
@@ -203,7 +203,7 @@ impl ImageDownload {
     }
 }
 
-/// `PATH` is what follows `/v2/` in the OCI distribution protocol.
+/// Serves the content at `PATH`, the part of an OCI distribution URL that follows `/v2/`.
 fn serve(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let path = String::from(call.text(0).unwrap_or_default());
     Ok(CommandOutcome::wait(

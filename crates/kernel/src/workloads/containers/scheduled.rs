@@ -83,7 +83,7 @@ impl Images {
             .map(|it| (it.name.starts_with(PIN_PREFIX), it.size))
             .max();
         if let Some((false, size)) = known {
-            // If the table is full, the program's other name still retains it.
+            // Pinning fails if the table is full, but the program is then still kept under its existing name.
             let _ = self.pin(*digest, size);
         }
         known.is_some()

@@ -8,7 +8,7 @@ const DATA: u8 = 11;
 /// A module may have one data segment per this many bytes of its file. Go emits up to 100,000 segments, and only large
 /// nodes accept large files.
 const BYTES_PER_SEGMENT: usize = 32;
-/// Section ID, maximum count and name; ordinary compilers stay far below these.
+/// Section ID, maximum declaration count and name. Ordinary programs stay far below these limits.
 const COUNT_LIMITS: [(u8, u32, &str); 8] = [
     (1, 10_000, "types"),
     (2, 1_000, "imports"),

@@ -98,7 +98,7 @@ pub struct ContainerSettings {
     /// Identifies the program, even if the image name is reassigned.
     pub digest: Digest,
     pub pod: Option<Name>,
-    /// `Tenant::KERNEL` means that the pod leases a tenant of its own.
+    /// The tenant that the container runs as. `Tenant::KERNEL` means that the pod leases its own tenant.
     pub tenant: Tenant,
     /// The Compose file that the container belongs to.
     pub project: Option<String>,
@@ -116,7 +116,7 @@ pub struct ContainerSettings {
     pub network: Option<Name>,
     /// Ports published on the node.
     pub ports: Vec<u16>,
-    /// The node speaks HTTP at its ports, and runs the program for each request.
+    /// Whether the node serves HTTP on the container's ports and runs the program once per request.
     pub is_handler: bool,
     pub environment: Vec<String>,
     /// Volume names and their mount paths.

@@ -81,7 +81,7 @@ fn run(_: usize) {
             fiber::advance(1);
         }
         IS_TICKING.store(false, SeqCst);
-        // A slice that began before the store above has not woken this thread.
+        // Check again before parking: a slice that began just before the store did not wake this thread.
         if RUNNING.load(SeqCst) == 0 || IS_TICKING.swap(true, SeqCst) {
             park();
         }

@@ -370,7 +370,7 @@ impl Subsystem for Containers {
         self.table.collect_probes();
     }
 
-    /// All of this tick's jobs have been submitted by now.
+    /// Chooses the slice length, now that all of this tick's jobs have been submitted.
     fn send(&mut self, cx: &mut KernelContext) {
         let is_throttled = self.throttle.halvings > 0;
         self.slices.choose_length(&self.table.all, is_throttled, cx);

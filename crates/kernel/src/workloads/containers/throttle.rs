@@ -89,7 +89,7 @@ impl ContainerTable {
 }
 
 impl Containers {
-    /// Undoes throttling, shedding and closing. Returns whether any was in effect.
+    /// Restores CPU shares, resumes shed containers and admits new ones. Returns whether anything changed.
     pub fn lift_throttle(&mut self, now: Instant) -> bool {
         let mut was_any = core::mem::take(&mut self.throttle.is_closed);
         was_any |= core::mem::take(&mut self.throttle.halvings) > 0;

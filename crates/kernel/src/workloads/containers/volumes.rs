@@ -490,7 +490,7 @@ impl ContainerVolume {
                 kinds.is_some_and(|(old, new)| old.is_some() != new.is_some())
             })
         };
-        // Replacements follow the other writes, which may save files that were moved out of the way.
+        // Replace paths only after the other writes, which may save files that were moved from those paths.
         let (mut replacements, mut gone) = (VecDeque::new(), Vec::new());
         for path in self.on_disk.keys().rev() {
             if is_replaced(path) {

@@ -32,7 +32,7 @@ use rayos_socket::packet::Endpoint;
 /// How often loads check whether operations are due.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// One hour.
+/// Maximum duration of a load: one hour.
 pub const SECONDS_MAX: u64 = 3_600;
 /// Maximum rate per second; higher than any current machine can reach.
 pub const AMOUNT_MAX: u64 = 100_000_000_000;
@@ -47,7 +47,7 @@ pub const GPU_BYTES: u64 = 1 << 20;
 pub const LINE_BYTES: usize = 80;
 
 const READ_SECTORS: u64 = (READ_BYTES / SECTOR_BYTES) as u64;
-/// A load that is late catches up by at most 1/50 s at once.
+/// A load that has fallen behind issues at most 1/50 of a second's operations in one burst.
 const BURSTS_PER_S: u64 = 50;
 
 #[derive(Default)]
@@ -93,7 +93,6 @@ impl Loads {
         Ok(())
     }
 
-    /// Stops the load of a tenant.
     pub fn stop(&mut self, tenant: Tenant) -> Result<(), &'static str> {
         match self.runs.get_mut(&tenant) {
             Some(run) if run.is_running() => {
@@ -195,7 +194,6 @@ pub struct LoadSpec {
     pub duration: Duration,
 }
 
-/// The kind of operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LoadKind {
     /// Sends datagrams from the tenant's interface.
@@ -242,13 +240,13 @@ pub struct LoadRun {
     ended_at: Option<Instant>,
     is_stopped: bool,
     socket: Option<UdpSocket>,
-    /// Operations that hold resources until the load ends.
+    /// Number of operations that hold resources until the load ends.
     held: u64,
     /// Tickets of the held operations, for concurrency constraints.
     tickets: alloc::vec::Vec<ConcurrencyTicket>,
     /// The tickets of pending reads, by sector.
     read_tickets: Vec<(u64, ConcurrencyTicket), LOAD_BUFFERS_MAX>,
-    /// Pending reads.
+    /// Number of pending reads.
     in_flight: u64,
     next_sector: u64,
     done: u64,
@@ -361,7 +359,7 @@ impl LoadRun {
         }
     }
 
-    /// Requests an operation that only the device handlers account for.
+    /// Asks the device handlers to admit and account for an operation, without performing any I/O.
     fn admit(&mut self, now: Instant, operation: Operation, tx: &mut Tx<'_>) {
         match tx.handlers.admit(now, self.spec.tenant, operation) {
             Ok(Some(ticket)) if self.tickets.len() == LOAD_TICKETS_MAX => {

@@ -295,7 +295,7 @@ impl TaskOptions {
         read(arguments, &[TIMING, PLACEMENT_OPTIONS], &mut options)?;
         let spec = &mut options.spec;
         spec.deadline = options.deadline.unwrap_or(spec.period);
-        // The rest of the budget is for interrupts and context switches.
+        // By default, run for 90% of the budget, leaving the rest for interrupts and context switches.
         let run = if spec.has_budget() {
             spec.budget / 10 * 9
         } else {

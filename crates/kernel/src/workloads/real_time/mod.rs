@@ -67,7 +67,7 @@ counters! {
     }
 }
 
-/// The workload whose jobs a task runs. Names stay valid across restarts, which change the tenant.
+/// The workload whose jobs a task runs. It is identified by name, because a restart changes its tenant.
 #[derive(Clone)]
 enum Client {
     Tenant(Tenant),
@@ -168,7 +168,7 @@ impl RealTime {
         self.tasks.retain(|it| it.id != id);
         self.update_io_priorities(cx);
         if self.probe.take_if(|it| it.task == id).is_some() {
-            // Only starting a load can fail.
+            // Stopping a load cannot fail.
             let _ = cores.load(None);
         }
     }
@@ -188,7 +188,7 @@ impl RealTime {
     }
 
     fn update_io_priorities(&self, cx: &mut KernelContext) {
-        // Most requests are attributed to the kernel, so prioritising those would have no effect.
+        // Exclude the kernel's tenant: it issues most requests, so prioritising it would have no effect.
         let urgent = self
             .tasks
             .iter()
@@ -292,7 +292,7 @@ impl RealTime {
         analyze(&tasks, PERIOD_MAX / 100 * percent)
     }
 
-    /// The name and the subject of a test.
+    /// Returns the name of a test, and the name of the task or tasks that it covers.
     fn describe(&self, core: usize, test: SchedulabilityTest) -> (&'static str, &str) {
         let name = |index| self.at(core, index).map_or("the new task", |it| &it.name);
         match test {

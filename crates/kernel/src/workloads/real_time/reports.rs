@@ -76,7 +76,7 @@ pub fn tasks(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
         "measured",
         columns![name jobs misses throttled cpu_ns max_latency_ns max_response_ns],
     );
-    // A service's time is charged to its callers.
+    // Omit services, because their time is charged to their callers.
     for task in real_time
         .tasks
         .iter()

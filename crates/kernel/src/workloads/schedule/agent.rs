@@ -36,7 +36,7 @@ const INTERVAL: Duration = Duration::from_secs(2);
 const CPU_STEP_PERCENT: u64 = 5;
 const MEMORY_STEP_BYTES: u64 = 4 << 20;
 const NETWORK_STEP_BYTES: u64 = 64 << 10;
-/// One step stays free for the node and for the machines' page tables.
+/// Memory is offered to VMs in units of this size. One unit is kept back for the node and page tables.
 const MACHINE_STEP_BYTES: u64 = 16 << 20;
 
 #[derive(Default)]
@@ -227,7 +227,7 @@ impl Started {
             ReplicaAction::Run | ReplicaAction::Keep => false,
             ReplicaAction::Drain => {
                 let drained = now.since(*self.draining_since.get_or_insert(now));
-                // Removal drops the address, and would truncate responses to slow clients.
+                // Wait for queued data: removing the container drops its address and would cut off slow clients.
                 let is_sending = tcp.connections().any(|(_, it)| {
                     Some(it.local.address) == container.address && it.send_queue_bytes > 0
                 });

@@ -27,7 +27,7 @@ use rayos_base::time::Duration;
 
 /// Timeout of these commands. It is long because images may have to be read first.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
-/// A plan has up to three versions of each service, and a node has several copies of the plan.
+/// Services may use 1/1024 of the heap: a node keeps several plans, each with up to three versions of them.
 const SERVICES_HEAP_DIVISOR: usize = 1024;
 
 pub const COMMANDS: CommandTable = &[extend_command(
@@ -216,7 +216,7 @@ fn dropped_options(old: Option<&Service>, new: &Service) -> String {
         .collect()
 }
 
-/// The service keeps its revision, and so its containers, unless it has changed or was rolled back.
+/// Builds the updated service. It keeps its revision and containers unless it changed or was rolled back.
 fn revise(
     state: &ScheduleState,
     description: &ServiceSpec,

@@ -11,7 +11,7 @@ use rayos_base::time::{Duration, Instant};
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 const LEASE: Duration = Duration::from_secs(2);
 const GONE_AFTER: Duration = Duration::from_millis(2500);
-/// Time for nodes to report after a loss of quorum, when all of them appear gone.
+/// How long planning waits after quorum is regained. Until the nodes report again, they all appear gone.
 const GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 #[derive(Default)]

@@ -21,7 +21,7 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 const HISTORY_MAX: usize = 16;
-/// Failed migrations after which a replica that must leave its node is replaced.
+/// If a replica must leave its node, it is replaced after this many failed migrations.
 const TRIES_MAX: u8 = 2;
 
 /// Computes the next plan, or returns `None` if the current plan needs no change.
@@ -105,13 +105,13 @@ fn resolution(
 
 struct Planner {
     state: ScheduleState,
-    /// Nodes on which a preemption is in progress, and the priority it is for.
+    /// Nodes on which a preemption is in progress, each with the priority of the preempting replica.
     nominated: BTreeMap<NodeNumber, u8>,
 }
 
 impl Planner {
-    /// Removal takes two plans, so that a node that returns between them sees that it must stop the replica before it
-    /// gets a lease.
+    /// Removes stopped replicas from the plan. A replica on a lost node is first marked as leaving for one plan, so
+    /// that if the node returns, it learns to stop the replica before it gets a lease.
     fn forget_stopped(&mut self) {
         let ScheduleState {
             desired,

@@ -31,12 +31,12 @@ const FORMAT: u8 = 2;
 pub type NodeNumber = u8;
 pub type ReplicaId = u32;
 
-/// Connection count of a virtual machine, which its node cannot see. An `Option` would change the record format.
+/// Stands for a VM's connection count, which its node cannot see. An `Option` would change the record format.
 pub const UNCOUNTED: usize = usize::MAX;
 
 /// Replicas listen on these ports of their nodes.
 const PORTS: core::ops::Range<u32> = 20_000..30_000;
-/// Start of the replicas' addresses, one for each port.
+/// The first replica address. There is one address for each port in `PORTS`.
 const ADDRESSES: Ipv4Addr = Ipv4Addr::new(10, 77, 128, 0);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -266,7 +266,7 @@ pub const fn address_of(id: ReplicaId) -> IpAddr {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Rollout {
     pub target: ServiceTemplate,
-    /// The last version of which all replicas were ready.
+    /// The last version whose replicas all became ready.
     pub stable: Option<ServiceTemplate>,
     /// The stable version that preceded `stable`.
     pub previous: Option<ServiceTemplate>,
@@ -332,14 +332,13 @@ pub struct ReplicaCrash {
     pub output: String,
 }
 
-/// A node's status report.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct NodeReport {
     /// The number of the plan that the node follows.
     pub plan: u64,
     pub address: Option<IpAddr>,
     pub region: Option<String>,
-    /// Resources available to the scheduler, after manually started containers.
+    /// Resources available to the scheduler, excluding those used by manually started containers.
     pub capacity: Resources,
     /// Measured CPU, memory and bandwidth usage of all the node's containers.
     pub load: Resources,
@@ -478,7 +477,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<(T, &[u8])> {
 pub struct ScheduleReader {
     /// The version of each table when it was last read.
     versions: [u64; 3],
-    /// A plan that a later one has replaced.
+    /// The number of a plan that has been replaced by a later one.
     superseded: Option<u64>,
 }
 

@@ -1,4 +1,4 @@
-//! The scheduler's tick: reads the store, follows the plan, reports, plans.
+//! Each tick reads the store, follows the plan, reports and plans again.
 
 use super::agent::{ContainerAgent, ContainerMover, ResourceGauge};
 use super::images::ImageReplicator;

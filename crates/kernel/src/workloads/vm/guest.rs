@@ -1,6 +1,6 @@
 //! One VM of this node, and its life cycle.
 //!
-//! Invariant: a VM has at most one claim, and resumes when the claim is dropped, including on Ctrl-C.
+//! Invariant: one command at a time may claim a VM. Dropping the claim, as on Ctrl-C, resumes the VM.
 
 use super::devices::network_card::GuestLink;
 use super::linux::{self, LinuxLoader};
@@ -33,7 +33,7 @@ use rayos_volumes::VolumeChange;
 
 pub const OFF: &str = "the machine is off";
 pub const KILLED: &str = "killed";
-/// A VM that reboots sooner than this after starting stays off.
+/// Minimum uptime for a reboot. A VM that tries to reboot sooner stays off.
 const REBOOT_UPTIME_MIN: Duration = Duration::from_secs(10);
 /// Estimated time to clear a VM's memory.
 const CLEAR_DURATION: Duration = Duration::from_millis(50);

@@ -25,7 +25,7 @@ pub struct VirtualMachine {
     pub board: Mutex<VmBoard>,
     /// A device has work for the control loop.
     pub needs_service: AtomicBool,
-    /// The control loop failed to get the lock, and serves no device until the holder clears this flag and wakes it.
+    /// Set if the control loop failed to get the lock. Devices wait until the holder clears it and wakes the loop.
     pub is_contended: AtomicBool,
     /// Asks the vCPUs to end their slices.
     pub should_yield: AtomicBool,

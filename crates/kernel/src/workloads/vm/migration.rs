@@ -3,10 +3,10 @@
 //! Pre-copy: disk and memory are copied while the VM runs, then dirty data is resent in rounds until little remains.
 //! The VM stops only for the last round.
 //!
-//! Invariant: the destination runs the VM only after this node has released it for good.
+//! Invariant: the destination runs the VM only after the source has released it for good.
 //!
 //! If the stream ends before the VM is complete, everything is discarded. If it ends after that but before the commit,
-//! this node cannot know whether the source has released the VM, so the VM stays here, paused.
+//! the destination cannot know whether the source has released the VM, so the VM stays there, paused.
 
 use super::commands::name_argument;
 use super::devices::network_card::{FRAMES_MAX, GuestLink};
@@ -46,7 +46,7 @@ use rayos_volumes::{
 const ROUNDS_MAX: u64 = 20;
 /// Pre-copy ends once a round is this short.
 const SHORT_ROUND: Duration = Duration::from_millis(25);
-/// Sent pages that are cached, so that later rounds send only deltas.
+/// Maximum number of sent pages to cache, so that later rounds can send only their changes.
 const CACHED_PAGES_MAX: usize = 4096;
 
 pub fn bulk(cx: &mut KernelContext) -> Result<&mut BulkStreams, &'static str> {
@@ -357,7 +357,7 @@ pub struct IncomingMigration {
     stage: Stage,
     records: VmRecordBuffer,
     creation: Option<Receiver<Result<(), VolumeError>>>,
-    /// The volume created for the VM, until the VM is complete.
+    /// The volume created for the incoming VM. It is deleted if the stream ends before the VM is complete.
     volume: Option<VolumeName>,
     transfer: Option<Receiver<VolumeTransferResult>>,
     is_flushed: bool,
@@ -616,7 +616,7 @@ impl IncomingMigration {
     }
 
     fn end(&mut self, guests: &mut Guests, cx: &mut KernelContext, reason: &str) {
-        // The stream itself may have failed.
+        // Ignore errors, because the stream itself may have failed.
         let _ = self.answer(cx, VmRecordKind::Refused, reason);
         bulk(cx).into_iter().for_each(|it| it.close(self.stream));
         if let Some(name) = self.volume.take() {

@@ -154,7 +154,7 @@ impl RegisterOperand {
         low(general[self.register] >> shift, self.register_bytes)
     }
 
-    /// Stores the value of a read in the register.
+    /// Stores the value that was read in the destination register.
     pub fn set(&self, general: &mut [u64; 16], value: u64) {
         let register = &mut general[self.register];
         let value = low(value, self.bytes);

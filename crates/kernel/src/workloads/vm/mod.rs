@@ -257,7 +257,7 @@ impl Guests {
         moved.iter().for_each(|name| self.remove(name));
     }
 
-    /// The longest-waiting vCPU as `((due, vCPU index), VM index)`, if a job slot is free.
+    /// Returns the longest-waiting vCPU as `((due, vCPU index), VM index)`, or `None` if no job slot is free.
     fn next_slice(&self, cx: &KernelContext) -> Option<((Instant, usize), usize)> {
         let due = self
             .all

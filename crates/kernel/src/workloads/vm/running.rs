@@ -32,7 +32,7 @@ use rayos_base::virtual_processor::Doorbell;
 
 /// Slices per job while the core is uncontended.
 const SLICES_MAX: u32 = 20;
-/// Minimum charge of a slice against a CPU limit, since a slice also costs the control loop some ticks.
+/// Minimum time charged to the CPU limit per slice, since each slice also causes control loop ticks.
 const CHARGE_MIN: Duration = Duration::from_millis(2);
 /// A guest that receives this much in one tick gets an undisturbed slice; otherwise every further frame would pre-empt
 /// it.
@@ -80,7 +80,7 @@ pub struct RunningVm {
     throttled_until: Instant,
     shares_core: bool,
     pub is_paused: bool,
-    /// Lock held by the command that operates on the VM; released when it is dropped.
+    /// The claim held by the command that is operating on the VM. Dropping the claim releases the VM.
     pub claim: Weak<Cell<ClaimMode>>,
     /// If set, the VM stops as soon as it is quiescent.
     pub stop_reason: Option<SliceOutcome>,

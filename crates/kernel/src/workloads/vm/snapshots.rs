@@ -20,8 +20,8 @@ use rayos_base::time::Duration;
 use rayos_platform::memory::guest::{GuestMemory, PAGE_BYTES};
 use rayos_volumes::{VolumeChange, VolumeKind, VolumeName, VolumeOperation};
 
-/// As the number field of a snapshot's last record, indicates that the next chunk holds the SHA-256 of all earlier
-/// chunks. Old snapshots have no digest.
+/// Value of the number field in a snapshot's last record if the next chunk holds the SHA-256 of all earlier chunks. Old
+/// snapshots have no digest.
 const HAS_DIGEST: u32 = 1;
 
 /// Name of the disk snapshot that belongs to a VM snapshot or clone.
@@ -124,7 +124,7 @@ pub fn snapshot(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> Comm
     let claim = VmClaim::new(kernel, name_argument(call))?;
     let name = parse_name(call.text(1).unwrap_or_default())?;
     Ok(CommandOutcome::wait(COPY_TIMEOUT, async move |mut cx| {
-        // Only written blocks take up space in the pool.
+        // Size the volume for the worst case: only written blocks take up space in the pool.
         let bytes = (claim.settings.memory_bytes / 64 * 65 + RECORD_BYTES_MAX + CHUNK_BYTES)
             .next_multiple_of(CHUNK_BYTES) as u64;
         change_volumes(

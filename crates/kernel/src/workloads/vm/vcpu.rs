@@ -16,8 +16,8 @@ use rayos_platform::memory::guest::NO_MEMORY;
 
 /// How long a vCPU runs before other work may take its core.
 pub const SLICE: Duration = Duration::from_millis(5);
-/// A spinning vCPU yields its core after this many pause exits, for a quarter of the time it has spun and at most
-/// `SPIN_BACKOFF_MAX`.
+/// Number of pause exits after which a spinning vCPU yields its core. It yields for a quarter of the time it has spun,
+/// up to `SPIN_BACKOFF_MAX`.
 const SPINS_MAX: u32 = 4;
 const SPIN_BACKOFF_MAX: Duration = Duration::from_millis(10);
 

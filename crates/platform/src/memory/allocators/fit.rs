@@ -72,7 +72,7 @@ impl<'a, const UNIT: usize> FitAllocator<'a, UNIT> {
 
     #[inline]
     pub fn allocate(&mut self, layout: Layout, search: FitPolicy) -> Option<usize> {
-        // Both fit into 31 bits, so their sum cannot overflow.
+        // `units` and `slack` each fit in 31 bits, so their sum cannot overflow.
         let units = i32::try_from(layout.size().div_ceil(UNIT).max(1)).ok()? as u32;
         let slack = i32::try_from((layout.align() - 1) / UNIT).ok()? as u32;
         let block = match search {
@@ -107,7 +107,7 @@ impl<'a, const UNIT: usize> FitAllocator<'a, UNIT> {
         self.insert(start, end - start);
     }
 
-    /// The units up to the first aligned address.
+    /// Returns the number of units from the start of `block` to its first aligned address.
     fn padding(&self, block: u32, slack: u32) -> u32 {
         (self.base / UNIT + block as usize).wrapping_neg() as u32 & slack
     }

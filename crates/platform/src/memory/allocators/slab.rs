@@ -13,7 +13,7 @@ const HEADER_BYTES: usize = 64;
 const CACHED_BYTES: usize = 8192;
 const CACHED_OBJECTS: usize = 32;
 
-/// The blocks that slabs and large objects are made of.
+/// The allocator that provides memory for slabs and large objects.
 pub type Blocks<'a> = FitAllocator<'a, 512>;
 
 #[derive(Clone, Copy)]

@@ -1,4 +1,4 @@
-//! All strategies against simple models.
+//! Tests each allocation strategy against a simple model.
 
 use super::buddy::Buddy;
 use super::region::STRATEGIES;

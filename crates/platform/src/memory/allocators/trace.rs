@@ -36,7 +36,7 @@ pub struct Cost {
     pub median_ps: u64,
     /// The duration of the slowest call, including the time taken to read the clock.
     pub worst_ns: u64,
-    /// All pages that have held a block.
+    /// Total size of the pages that have ever held a block.
     pub touched_bytes: usize,
 }
 

@@ -39,7 +39,7 @@ counters! {
 #[derive(Clone, Default)]
 pub struct CompressionStatistics {
     pub counters: Counters,
-    /// The pages of each of `KINDS`, and their compressed bytes.
+    /// The page count and total compressed size for each of `KINDS`.
     pub held: [(u64, u64); KINDS.len()],
 }
 
@@ -89,7 +89,7 @@ impl Compressor {
 
 impl CompressedPage {
     fn parts(&self) -> (usize, usize, PageEncoding) {
-        // The upper 16 bits of an address repeat its sign.
+        // Sign-extend the 48-bit address.
         let first = (self.0 << 2) as isize >> 16;
         (
             first as usize,
@@ -108,7 +108,7 @@ impl CompressedPage {
     }
 }
 
-/// Page tables of programs own their compressed pages.
+/// Conversions to and from raw bits, so that a program's page table entry can own a compressed page.
 #[cfg(target_os = "none")]
 impl CompressedPage {
     pub fn into_bits(self) -> u64 {

@@ -66,7 +66,7 @@ pub mod source {
         with(|memory| memory.frames.maybe_reserve(count as u64, SPARED_BYTES)) == Some(true)
     }
 
-    /// Reserves the frame of a compressed page.
+    /// Reserves a frame into which a compressed page can be restored.
     pub fn maybe_reserve_for_restore() -> bool {
         maybe_reclaim(FAULT_WATERMARK_BYTES + FRAME_BYTES)
             && with(|memory| memory.frames.maybe_reserve(1, 0)) == Some(true)

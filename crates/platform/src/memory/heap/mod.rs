@@ -26,7 +26,7 @@ use rayos_base::memory_settings::{HeapDebug, MemorySettings};
 use rayos_base::metric::Counter;
 use rayos_base::sync::IrqLock;
 
-/// The last frames are reserved for the heap however large it is, because infallible allocations need them.
+/// Memory kept free for the heap even beyond its share, because some allocations must not fail.
 const LAST_RESERVE_BYTES: u64 = 2 << 20;
 /// Memory that `free_bytes` leaves for devices and stacks.
 const NON_HEAP_BYTES: u64 = 1 << 20;
@@ -44,7 +44,7 @@ struct Shared {
     slabs: Slabs<'static>,
     used_bytes: isize,
     high_water_bytes: isize,
-    /// Minimum of free bytes since the heap last shrank.
+    /// The lowest number of free bytes since the heap last shrank.
     low_water_bytes: usize,
 }
 
@@ -95,7 +95,7 @@ pub(super) fn start(total_bytes: u64, settings: &MemorySettings) -> Result<(), M
     Ok(())
 }
 
-/// The heap's share. On a small machine it is independent of the kernel's size, so that table sizes are stable.
+/// Memory guaranteed to the heap. On small machines it ignores the kernel's size, to keep table sizes stable.
 fn share_of(total: u64, free: u64, settings: &MemorySettings) -> u64 {
     const CLUSTER_NODE_BYTES: u64 = 30 << 20;
     const DEFAULT_BYTES_MAX: u64 = 1 << 30;
@@ -202,7 +202,7 @@ fn grow(layout: Layout) -> usize {
             // SAFETY: the range was just mapped for the heap.
             unsafe { shared.slabs.blocks.free(start, bytes) };
         }
-        // TLSF may overlook a block that fits exactly. Slabs are far smaller than an extent.
+        // Fall back to best fit: TLSF may overlook an exact fit. Slabs are too small to need this.
         let slabs = &mut shared.slabs;
         let exact = |slabs: &mut Slabs<'_>| {
             mapped.and_then(|_| slabs.blocks.allocate(layout, FitPolicy::Best))

@@ -101,7 +101,7 @@ impl ParsedReply {
                 .all(|((one, other), name)| one.is_same(other, name, skew_ms))
     }
 
-    /// Redis writes numbers with as many as 17 digits, which are not always the shortest.
+    /// Compares two replies. Numbers may differ in form: Redis writes up to 17 digits, even if fewer suffice.
     fn is_equal(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Many(kind, ours), Self::Many(other, theirs)) => {

@@ -3,12 +3,12 @@
 //! A model has no data and no clock. It computes completion times deterministically from requests and their submission
 //! times. Results are the model's times, never those of a real disk.
 //!
-//! Timings are those of an ordinary SATA disk: 9 ms average seek, 4.2 ms for half a rotation, 147 MB/s along a track.
-//! All tracks have the same length. The disk reads one track ahead, so a slightly late sequential read does not wait
-//! for a rotation. Writes are not cached.
+//! The hard disk model has the timings of an ordinary SATA disk: 9 ms average seek, 4.2 ms for half a rotation, 147
+//! MB/s along a track. All tracks have the same length. The disk reads one track ahead, so a slightly late sequential
+//! read does not wait for a rotation. Writes are not cached.
 //!
-//! 0.1 ms per page read, 0.25 ms per page written, eight channels, and a 2 GB/s link. Caching and garbage collection
-//! are not modelled.
+//! The SSD model reads a page in 0.1 ms and writes one in 0.25 ms. It has eight channels and a 2 GB/s link. Caching and
+//! garbage collection are not modelled.
 
 use rayos_base::disk::{DiskOperation, DiskRequest, SECTOR_BYTES};
 use rayos_base::time::{Duration, Instant};
@@ -48,7 +48,7 @@ const PAGES_MAX: u64 = 1 << 16;
 pub struct Access {
     pub operation: DiskOperation,
     pub sector: u64,
-    /// 0 for a flush.
+    /// Number of sectors accessed; 0 for a flush.
     pub sectors: u64,
 }
 

@@ -14,7 +14,7 @@ use rayos_sim::Heap;
 
 use crate::cluster::stamp_quota;
 
-/// The quota of the data, and that of the clients, on a node with eight times as much free memory.
+/// The quota for data, and also that for clients, as on a node with 64 MiB of free memory.
 const QUOTA: usize = 8 << 20;
 const TOO_MUCH_WORK: &str = "-ERR too much work";
 

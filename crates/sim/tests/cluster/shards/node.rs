@@ -156,7 +156,7 @@ impl Node {
                 *is_busy = true;
                 shards.submit(*id, request);
             } else if session.take_action().is_some() {
-                // The path of a store that is not split is tested with whole kernels.
+                // Fail requests that bypass the router. That path is tested with whole kernels.
                 session.fail(Failure::NoLeader);
             }
             has_output |= !session.output().is_empty();

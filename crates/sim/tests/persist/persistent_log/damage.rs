@@ -3,7 +3,7 @@
 use crate::persist::persistent_log::rig::Rig;
 use rayos_base::disk::SECTOR_BYTES;
 
-/// The log of the volumes on a disk of this size: an eighth of the log partition.
+/// First sector of the volume log on a disk of this size. The log takes an eighth of the log partition.
 const FIRST: usize = 2048 + (4 << 11);
 const SECTORS: usize = 1024;
 

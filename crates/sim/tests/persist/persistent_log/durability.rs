@@ -171,7 +171,7 @@ fn a_freshly_formatted_disk_can_be_used_at_once() {
 
 /// The sectors of the log partition, as they are on the disk.
 fn log_sectors(disk: &rayos_sim::SimDisk) -> (u64, Vec<u8>) {
-    // The layout of a disk of this size.
+    // The first sector of the log partition on a disk of this size.
     let first: usize = 2048 + (4 << 11);
     let bytes = first * SECTOR_BYTES..(first + (4 << 11)) * SECTOR_BYTES;
     (first as u64, disk.durable()[bytes].to_vec())

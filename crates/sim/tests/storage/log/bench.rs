@@ -10,7 +10,7 @@ use rayos_block::{BlockQueues, IoMemory};
 use rayos_sim::{DiskModel, DiskSettings, SimDisk};
 use rayos_wal::{Log, LogError, LogId, LogSetup, LogState, Lsn, ReadEnd};
 
-/// Sizes in sectors of the log region, which holds two copies, and of the largest batch.
+/// Size of the log region, which holds two copies, in sectors. `BATCH` is the size of the largest batch.
 pub const REGION_SECTORS: u64 = 16 + 2 * 90;
 const BATCH: usize = 6;
 const FIRST: u64 = 5;

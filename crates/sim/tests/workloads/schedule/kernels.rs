@@ -14,7 +14,7 @@ pub fn empty_cluster(lan: &Segment) -> World {
 
 fn cluster(lan: &Segment) -> World {
     let mut world = empty_cluster(lan);
-    // A custom section of 2^17 bytes: the image travels in several parts.
+    // Add a custom section of 2^17 bytes, so that the image is sent in several parts.
     let program = [
         programs::compile("web").unwrap(),
         vec![0, 0x80, 0x80, 8],

@@ -96,7 +96,7 @@ pub struct Model {
     pub nodes: Vec<Node>,
     pub desired: DesiredState,
     pub prng: Prng,
-    /// Writes that have not reached the log, and their nodes.
+    /// Writes that have not reached the log yet, each with the node that sent it.
     sent: Vec<(usize, Write)>,
     log: Vec<Write>,
     steps: u64,
@@ -135,7 +135,7 @@ impl Model {
         self.log.push(Write::Desired(desired));
     }
 
-    /// With `is_late`, writes overtake each other and nodes lag behind the log.
+    /// Runs one step. With `is_late`, writes overtake each other and nodes lag behind the log.
     pub fn step(&mut self, is_late: bool) {
         self.steps += 1;
         for source in 0..self.nodes.len() {
@@ -170,8 +170,8 @@ impl Model {
         }
     }
 
-    /// Transfers a container, even between nodes cut off from the log. It may fail before or after the source releases
-    /// it.
+    /// Transfers a container, even between nodes cut off from the log. The transfer may fail before or after the source
+    /// releases the container.
     fn hand_over(&mut self, source: usize, may_fail: bool) -> Option<()> {
         let open = |node: &Node| {
             node.transfer

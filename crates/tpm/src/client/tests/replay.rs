@@ -61,7 +61,7 @@ fn every_job_matches_the_swtpm_recording() {
         (client.banks.active.iter().count(), client.banks.unknown),
         (4, 0)
     );
-    // A key with dictionary attack protection would cost one retried command.
+    // No command is retried. One would be if the key had dictionary attack protection.
     assert_eq!(
         (client.counters.retries, client.counters.jobs_failed),
         (0, 4)

@@ -90,7 +90,7 @@ fn hmacs_match_those_of_swtpm() {
 #[test]
 fn a_flipped_bit_in_a_command_or_response_is_detected() {
     let (before, code, command, response_bytes) = exchanges().swap_remove(0);
-    // Skip tag and length. The code is hashed, but taken from `code`, not from the packet.
+    // Skip tag and length. A flip in the command code goes unnoticed, because the check hashes `code` instead.
     for at in (6 * 8)..(command.len() * 8) {
         let mut changed = command.clone();
         changed[at / 8] ^= 1 << (at % 8);

@@ -1,4 +1,4 @@
-//! The exchange partition for SFTP.
+//! SFTP access to the files of the exchange partition.
 
 use super::error::SftpError;
 use crate::storage::Storage;

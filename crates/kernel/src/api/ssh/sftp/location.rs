@@ -141,7 +141,7 @@ impl SftpLocation {
         }
     }
 
-    /// Scripts rely on `rmdir` never deleting data.
+    /// Removes a file or directory. Fails if `is_directory` does not match, so `rmdir` never deletes a file.
     pub async fn remove(
         cx: &mut TaskContext,
         path: &str,

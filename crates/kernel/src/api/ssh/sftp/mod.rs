@@ -175,7 +175,8 @@ impl SftpSession {
             };
             let response = match request {
                 Ok(request) => {
-                    // Clients create directories without checking whether they exist.
+                    // Keep `mkdir` errors quiet, because clients create directories without checking whether they
+                    // exist.
                     let is_quiet = matches!(request, Request::MakeDirectory(_));
                     let result = self.handle_request(cx, request).await;
                     result.unwrap_or_else(|failure| self.error_response(failure, is_quiet))
@@ -275,7 +276,7 @@ impl SftpSession {
                 bytes,
             } => self.upload(handle)?.write(cx, offset, bytes).await?,
             Request::SetStatOpen(handle, Some(size)) => self.upload(handle)?.set_size(size)?,
-            // There are no owners or permissions, and the timestamp is always the time of writing.
+            // Ignore the attributes: files have no owners or permissions, and their timestamp is the time of writing.
             Request::SetStat(_, None) | Request::SetStatOpen(_, None) => {}
             Request::Close(handle) => self.close(cx, handle).await?,
             Request::Remove(path) => SftpLocation::remove(cx, path, false).await?,

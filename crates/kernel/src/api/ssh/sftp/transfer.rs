@@ -42,7 +42,7 @@ impl SftpDownload {
         })
     }
 
-    /// Returns `None` at or past the end of the file.
+    /// Reads up to `bytes` bytes at `offset`. Returns `None` at or past the end of the file.
     pub async fn read(
         &mut self,
         cx: &mut TaskContext,
@@ -192,7 +192,7 @@ impl SftpUpload {
     fn check(&self) -> Result<(), SftpError> {
         match self.failure.clone() {
             None => Ok(()),
-            // Only the original request was unsupported; later ones just fail.
+            // Report a generic failure, because the specific status applied only to the request that first failed.
             Some(SftpError::Other(_, text)) => Err(SftpError::Other(Status::Failed, text)),
             Some(error) => Err(error),
         }

@@ -33,12 +33,12 @@ pub struct ShardHub {
     pub(super) config: ShardsConfig,
     pub(super) now: Instant,
     pub(super) prng: Prng,
-    /// This node's boot number, and the directory version when it was assigned.
+    /// This node's boot number, and the directory version at which that number was assigned.
     pub(super) registration: Option<(u64, u64)>,
     /// The nodes of the cluster.
     pub(super) members: Vec<Member>,
     pub(super) reports: BTreeMap<u8, (Instant, NodeReport)>,
-    /// When the directory or the planner's node last changed.
+    /// When the directory last changed.
     pub(super) changed: Instant,
     pub(super) planner_since: Option<Instant>,
     pub(super) transactions: TransactionTable,

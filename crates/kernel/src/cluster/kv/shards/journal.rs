@@ -66,7 +66,7 @@ impl RecoveredReplicas {
             self.images
                 .insert(replica_id, (lsn, RaftRecovery::default()));
         }
-        // An image whose start was truncated has been superseded by later records.
+        // Ignore an image whose start was truncated from the log, because later records supersede it.
         if let Some((begin, mut image)) = self.images.remove(&replica_id) {
             image.replay(begin, record)?;
             match kind & ENDS {

@@ -30,7 +30,7 @@ fn member_of(replica: &ShardReplica) -> Member {
 }
 
 impl Shards {
-    /// Starts and deletes replicas.
+    /// Starts and deletes this node's replicas to match the directory.
     pub(super) fn follow_directory(&mut self, tick: ShardTick, first: &Replica) {
         let Some(directory) = first
             .state

@@ -92,7 +92,7 @@ counters! {
     }
 }
 
-/// Rounds per step, in which this node serves its own calls.
+/// Maximum number of rounds per step. Each round delivers this node's calls to itself and polls the tasks.
 const ROUNDS: usize = 4;
 
 #[derive(Clone, Copy)]
@@ -141,7 +141,7 @@ pub struct Shards {
     write_cursor: usize,
     handle: SharedShardHub,
     tasks: LocalSet,
-    /// ID of the hello or planner task.
+    /// ID of the task that registers this node or, once it is registered, runs the planner.
     control_task: u64,
     outbox: ShardOutbox,
     /// When this node, as leader, first saw each unfinished transaction.
@@ -428,7 +428,7 @@ impl Shards {
         }
     }
 
-    /// Bytes that this node has left for the first shard.
+    /// The data quota left for the first shard, after subtracting this node's other shards.
     pub fn first_quota(&self) -> u64 {
         self.config
             .quota
@@ -504,7 +504,7 @@ pub struct ShardGroup {
     /// The shard's last known size, and the size that the other members have space for.
     pub bytes: u64,
     pub quota: u64,
-    /// Entries plus reads as of the last report, and their rate per second.
+    /// The number of entries and reads at the last report, and their rate per second.
     pub last_count: Option<u64>,
     pub rate: u64,
 }

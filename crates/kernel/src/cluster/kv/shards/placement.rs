@@ -1,4 +1,4 @@
-//! Plans the next directory, and moves keys until its goal is met.
+//! Plans the next shard directory, and moves keys to match its goal.
 //!
 //! The planner is stateless. The next leader repeats a transfer from the start, and a stale leader does no harm.
 

@@ -1,6 +1,6 @@
 //! Routes a client's commands, in order, to the shards that own their keys.
 //!
-//! Every node is a master, with the slots of the shards that it leads.
+//! Redis Cluster clients see every node as a master that owns the slots of the shards that it leads.
 
 use super::ShardHub;
 use super::hub::SharedShardHub;
@@ -231,7 +231,7 @@ impl SharedShardHub {
     }
 }
 
-/// Address and ranges of slots, by node.
+/// Maps each node to its address and slot ranges.
 type Masters = BTreeMap<u8, (SocketAddr, Vec<[usize; 2]>)>;
 
 fn id_of(node: u8) -> String {

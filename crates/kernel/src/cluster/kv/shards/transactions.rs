@@ -8,8 +8,8 @@
 //! which it holds locks. The first attempt prepares on all shards at once and waits only at the primary. Later attempts
 //! lock one shard at a time.
 //!
-//! Writes are buffered on this node until the commit. A serializable transaction also records the versions that it has
-//! read, and commits only if they are still current.
+//! `DTXN` buffers writes on this node until the commit. A serializable transaction also records the versions that it
+//! has read, and commits only if they are still current.
 
 use super::hub::SharedShardHub;
 use super::router::{error_reply, reply};
@@ -167,7 +167,7 @@ impl ShardHub {
         Some(table.last_number)
     }
 
-    /// Allocates the ID of a commit attempt. `None` until this boot has a number.
+    /// Allocates the ID of a commit attempt. Returns `None` until this node has been assigned a boot number.
     pub(super) fn next_attempt(&mut self) -> Option<TransactionId> {
         self.transactions.attempts += 1;
         Some(TransactionId {
@@ -234,7 +234,7 @@ impl ShardHub {
         Ok((open.summary.isolation, buffer))
     }
 
-    /// The uncommitted write of a key that a transaction sees.
+    /// Returns the uncommitted write to `key` that is visible to transaction `number`, if any.
     fn buffered_write(
         &self,
         number: u64,
@@ -360,7 +360,7 @@ impl SharedShardHub {
         }
     }
 
-    /// Ends a transaction that has been prepared in `shard` for too long.
+    /// Resolves a transaction that has stayed in the prepared state on `shard` for too long.
     pub async fn recover(self, shard: ShardId, id: TransactionId, primary: ShardId) {
         let is_committed = match self.call(primary, &ShardOperation::Resolve(id)).await {
             Ok(ShardResponse::Committed) => true,

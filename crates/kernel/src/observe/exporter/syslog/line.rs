@@ -1,4 +1,4 @@
-//! A record or an audit entry as a syslog message (RFC 5424).
+//! Formats a log record or an audit entry as a syslog message (RFC 5424).
 
 use crate::security::audit::{self, AuditEntry};
 use core::fmt::{self, Display, Write};

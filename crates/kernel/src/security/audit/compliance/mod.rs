@@ -157,7 +157,7 @@ impl Compliance {
         &self.rows
     }
 
-    /// Oldest first.
+    /// Returns the violations, oldest first.
     pub fn violations(&self) -> impl ExactSizeIterator<Item = &Violation> {
         self.violations.iter()
     }
@@ -197,7 +197,7 @@ pub struct ComplianceFacts {
     pub verification: Option<VerificationFacts>,
     pub anchors: Option<AnchorFacts>,
     pub policy: Option<PolicyFacts>,
-    /// Tenants other than the kernel that hold ADMIN.
+    /// Number of tenants, other than the kernel, that hold ADMIN.
     pub tenants_with_admin: Option<u32>,
     pub defaults: Option<DefaultFacts>,
     pub secrets: Option<SecretFacts>,
@@ -219,7 +219,7 @@ pub struct BootFacts {
     pub is_lost: bool,
     /// A part of the boot is missing from the measurements or the log.
     pub is_incomplete: bool,
-    /// Boot phases that have not been measured.
+    /// Number of boot phases that have not been measured.
     pub phases_unmeasured: u32,
 }
 
@@ -372,7 +372,7 @@ impl Requirement {
     }
 }
 
-/// The result is unknown until the first anchor, unless the first anchor is overdue.
+/// Evaluates the anchoring requirement. It is unknown until the first anchor is made or becomes overdue.
 fn evaluate_anchors(now: Instant, facts: &ComplianceFacts) -> ComplianceStatus {
     let Some(anchors) = facts.anchors else {
         return ComplianceStatus::Unknown;

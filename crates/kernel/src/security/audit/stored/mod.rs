@@ -1,7 +1,7 @@
 //! The trail as stored on disk: its records, and their verification.
 //!
-//! This module does no I/O. A record is either the start of a run of entries, which says
-//! where the run continues from, or an entry with the hash after it.
+//! This module does no I/O. There are two kinds of record. A start record begins a run of entries and gives the
+//! position that the run continues from. An entry record holds one entry and the chain's hash after it.
 
 mod record;
 
@@ -35,7 +35,7 @@ pub struct StoredTrailSummary {
     pub last: Option<TrailPosition>,
     pub entries: u64,
     pub boots: u64,
-    /// Records that cannot be parsed.
+    /// Number of records that cannot be parsed.
     pub malformed: u64,
 }
 
@@ -49,7 +49,7 @@ pub enum StoredTrailFinding {
     /// A boot does not continue where the previous one ended.
     #[error("boot {boot} does not continue the trail of the previous boot")]
     Discontinuous { boot: u64 },
-    /// The `join` entry of a boot names a different end of the previous boot.
+    /// A boot's `join` entry does not match the stored end of the previous boot.
     #[error("boot {boot} names a different end of the previous boot")]
     JoinMismatch { boot: u64 },
     /// The newest stored entry differs from the one in memory.
@@ -116,7 +116,7 @@ impl StoredTrailCheck {
         before: Option<TrailPosition>,
     ) -> Result<(), StoredTrailFinding> {
         let boot = from.boot;
-        // Dropped records cannot be compared. A boot whose start was dropped has number 0.
+        // Check continuity only if the log still has earlier records. A boot whose start was dropped has number 0.
         if let Some(at) = self.at {
             let is_same = before.is_some_and(|before| before.link == at.link);
             let is_named = at.boot == 0 || before.is_some_and(|before| before.boot == at.boot);
@@ -170,7 +170,7 @@ impl StoredTrailCheck {
         Ok(())
     }
 
-    /// Compares the end of the stored trail with the trail in memory, if it is of this boot.
+    /// Compares the end of the stored trail with the trail in memory, if both belong to the same boot.
     pub fn end(&self, boot: u64, chain: &AuditChain) -> Result<(), StoredTrailFinding> {
         let Some(at) = self.at.filter(|at| at.boot == boot) else {
             return Ok(());

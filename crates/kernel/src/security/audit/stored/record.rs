@@ -11,7 +11,7 @@ const START: u8 = b'B';
 const ENTRY: u8 = b'E';
 const POINT_BYTES: usize = 8 + 8 + size_of::<Digest>();
 const RECORD_BYTES_MAX: usize = 1 + size_of::<Digest>() + ENCODED_BYTES_MAX;
-/// Encodes `None`. It differs from every real point, since those have a hash.
+/// The encoding of `None`. It cannot be mistaken for a real position, which always has a hash.
 const NO_POSITION: TrailPosition = TrailPosition {
     boot: 0,
     link: ChainLink {
@@ -22,7 +22,7 @@ const NO_POSITION: TrailPosition = TrailPosition {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TrailRecord<'a> {
-    /// The entries that follow continue from `from`; the run stored before ended at `before`.
+    /// Starts a run of entries that continues from `from`. The previous stored run ended at `before`.
     Start {
         from: TrailPosition,
         before: Option<TrailPosition>,

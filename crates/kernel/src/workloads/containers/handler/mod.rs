@@ -6,7 +6,7 @@
 //!
 //! Limits: `RUN_TIME_MAX` for an instance; `Handler::buffer_bytes` for all requests and responses.
 //!
-//! Limits: `body_bytes_max`; `TIMEOUT` for a head, and for each chunk of a body or a response.
+//! Limits: `body_bytes_max`; `TIMEOUT` for the request headers, and for each chunk of a body or response.
 
 pub mod cgi;
 
@@ -86,7 +86,7 @@ fn waiting_bytes(clients: &VecDeque<HandlerConnection>) -> usize {
 }
 
 impl HttpHandler {
-    /// Buffer budget, given the memory that the program does not need initially.
+    /// Returns the buffer budget. `spare_bytes` is the memory that the program does not need at start-up.
     pub fn buffer_bytes(spare_bytes: usize) -> usize {
         (spare_bytes / 2).clamp(BUFFERED_BYTES_MIN, BUFFERED_BYTES_MAX)
     }

@@ -5,9 +5,9 @@
 //! Limits: a node takes part in one migration at a time.
 //! Invariant: at most one of the two nodes ever runs the program again.
 //!
-//! Invariant: after a failure before `Commit`, the program resumes here; after `Commit`, it never does.
+//! Invariant: the source resumes the program after a failure before `Commit`, but never after `Commit`.
 //!
-//! Invariant: the program's entry point is not called before `Commit`.
+//! Invariant: the destination does not call the program's entry point before `Commit`.
 
 pub(super) mod interpreted;
 #[cfg(target_os = "none")]
@@ -272,7 +272,7 @@ enum Stage {
     Copied,
     /// Waiting for the program's next system call, or the end of a handler's request.
     Stopping,
-    /// The last pass.
+    /// The program is stopped for the final copy pass.
     Stopped,
     Sent,
     HandedOver,
@@ -312,7 +312,7 @@ impl MigrationSource {
                     connections: self.links.used.len(),
                 })));
             }
-            // Removal can wait until the downtime is over, unless the container could be started again.
+            // Defer removing the container until the downtime is over, unless it could be restarted in the meantime.
             (Stage::HandedOver, None, frozen) => transfer.must_remove = frozen.is_none(),
             (_, _, None) => return Err(ENDED.into()),
             (
@@ -578,7 +578,7 @@ impl MigrationDestination {
             (Self::Receiving, MigrationMessage::Output, _) => transfer.stdout.add(&payload),
             (Self::Receiving, MigrationMessage::State, _) => {
                 *self = Self::Complete(decode(&payload)?.0);
-                // Packets that the source forwards may overtake `Commit`.
+                // Start holding segments now, because packets forwarded by the source may arrive before `Commit`.
                 cx.get_mut::<Network>()
                     .hold_segments(container.address.ok_or(ENDED)?);
                 transfer.wire.send(&MigrationMessage::Complete, &[]);

@@ -167,7 +167,7 @@ impl VmDevices {
     /// Does a bounded amount of the work that does not need the control loop.
     pub fn process(&mut self, memory: &mut GuestMemory) {
         if self.needs_service {
-            // The control loop is already due, and will find further requests without a notification.
+            // Turn notifications off: the control loop is about to serve the disk and will see new requests.
             self.transport(VmDeviceKind::Disk)
                 .set_notification(0, memory, false);
         }

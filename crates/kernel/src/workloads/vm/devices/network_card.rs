@@ -2,8 +2,7 @@
 //!
 //! Invariant: a frame is only sent with the card's own source address, and the guest cannot modify it after the check.
 //!
-//! Invariant: a frequently hit rule moves ahead only of rules with the same verdict, so reordering never changes a
-//! decision.
+//! Invariant: a frequently hit packet filter rule overtakes only rules with the same verdict, so no decision changes.
 
 use super::packet::{self, ETHERNET_BYTES, FRAME_BYTES_MAX, PacketLayout, ip_header};
 use super::virtio::{DescriptorChain, GuestTransport};
@@ -38,10 +37,10 @@ const HEADER_BYTES: usize = 12;
 const NEEDS_CHECKSUM: u8 = 1;
 const SEGMENT_BYTES_MAX: usize = 65_550;
 const VLAN_BYTES: usize = 4;
-/// Frames and bytes queued in each direction; further ones stay in the guest's queue or at the NIC.
+/// Limits on queued frames and bytes per direction. Further frames wait in the guest's queue or the NIC.
 pub const FRAMES_MAX: usize = 64;
 const BYTES_MAX: usize = 256 << 10;
-/// Receive buffers per frame.
+/// Maximum number of receive buffers per frame.
 const BUFFERS_MAX: usize = 64;
 
 /// The rules are re-sorted after this many packets.
@@ -227,7 +226,7 @@ pub struct GuestLink {
     pub rx_queue: VecDeque<VmFrame>,
     /// Admitted frames waiting for the NIC.
     tx_queue: VecDeque<VmFrame>,
-    /// Whether a full card or the quota blocks reception.
+    /// Whether reception is blocked, because the card is full or the quota is used up.
     is_blocked: bool,
     /// Bytes passed to the card since this counter was last reset.
     pub received_bytes: usize,

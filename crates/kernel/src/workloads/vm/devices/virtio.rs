@@ -2,9 +2,8 @@
 //!
 //! A protocol violation is counted, and disables the queue until the driver resets the device.
 //!
-//! The device's side of a split virtqueue (virtio 1.2, 2.7).
-//! Invariant: whatever a guest writes into the rings, only its own memory is accessed, each descriptor is read once,
-//! and every walk of a queue terminates.
+//! The queues are split virtqueues (virtio 1.2, 2.7). Invariant: whatever a guest writes into the rings, only its own
+//! memory is accessed, each descriptor is read once, and every walk of a queue terminates.
 
 use alloc::vec::Vec;
 use rayos_platform::memory::guest::GuestMemory;
@@ -19,7 +18,7 @@ const CONFIGURATION_CHANGED: u32 = 2;
 
 /// Descriptors per queue. This is enough for a disk's in-flight requests at their maximum length.
 pub const QUEUE_SIZE: u16 = 512;
-/// Descriptors per chain; the longest disk request has 34.
+/// Maximum number of descriptors per chain. The longest disk request has 34.
 const CHAIN_LENGTH_MAX: usize = 40;
 
 const DESCRIPTORS: usize = 0;

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::vec::Vec;
 
-/// An exit, and the guest's state changes before it.
+/// A VM exit, and a function that changes the guest's state before that exit.
 type Step = (VmExit, fn(&mut VcpuState));
 
 /// Replays scripted exits, one microsecond apart.
