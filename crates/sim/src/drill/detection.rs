@@ -161,7 +161,7 @@ pub fn train() -> Result<String, String> {
     let mut text = String::from(
         "//! The parameters of the models; `cargo xtask train` writes this file.\n//!\n\
          //! Each is what a feature at its highest adds to the log-odds of a failure, in hundredths.\n\n\
-         use super::trend::Weights;\n",
+         use super::watch::Weights;\n",
     );
     for (name, family) in [
         ("FILLING", Family::Filling),
