@@ -91,7 +91,7 @@ fn boot_disk(st: &SystemTable<Boot>, image: Handle) -> Option<ScopedProtocol<Blo
     open(st, *handles.iter().find(is_it)?)
 }
 
-/// Loads the updated kernel, if there is one.
+/// The kernel of an update.
 pub fn load(st: &SystemTable<Boot>, image: Handle) -> Option<&'static mut [u8]> {
     let allocate = |bytes: usize| {
         let pages = bytes.div_ceil(4096);

@@ -37,7 +37,7 @@ fn open(st: &SystemTable<Boot>) -> Option<ScopedProtocol<Tcg2>> {
     unsafe { services.open_protocol(params, OpenProtocolAttributes::GetProtocol) }.ok()
 }
 
-/// Asks the firmware to measure the kernel file. The logger is not set up yet; only the console is available.
+/// Has the firmware measure the kernel's file. There is no logger yet, but a console.
 pub fn measure_kernel(st: &mut SystemTable<Boot>, kernel: &[u8]) {
     const PCR: u32 = 8;
     const EV_IPL: u32 = 13;
