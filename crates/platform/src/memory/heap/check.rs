@@ -207,7 +207,12 @@ pub fn inject_errors() -> Option<()> {
     let heap = is_on().then_some(&super::HEAP)?;
     // SAFETY: all writes stay in the padding or the quarantine, and the second free is ignored.
     unsafe {
-        let blocks = [(); 5].map(|()| black_box(heap.alloc(LAYOUT)));
+        let mut blocks = [core::ptr::null_mut(); 5];
+        // Hide the loop's progress from the optimiser: unrolling would give each block its own allocation site.
+        let mut slots = blocks.iter_mut();
+        while let Some(slot) = black_box(&mut slots).next() {
+            *slot = heap.alloc(LAYOUT);
+        }
         let [over, under, twice, late, _leaked] =
             Some(blocks).filter(|it| it.iter().all(|it| !it.is_null()))?;
         over.add(LAYOUT.size()).write_volatile(0);
