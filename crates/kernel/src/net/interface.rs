@@ -448,7 +448,8 @@ impl Network {
         let interface = Interface::new(&name, Medium::Port(port), tenant, EthernetAddress(mac));
         let index = self.stack.interfaces.add(interface)?;
         self.links
-            .add_dhcp(&mut self.stack, index, facts.hardware_address)?;
+            .add_dhcp(&mut self.stack, index, facts.hardware_address)
+            .inspect_err(|Full| self.stack.interfaces.remove(index))?;
         let mut rx = self.stack.rx(&mut self.tcp, now, nics, handlers);
         rx.bring_up(port, &facts);
         Ok(index)

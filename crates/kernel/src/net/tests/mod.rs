@@ -20,6 +20,7 @@ use rayos_base::metric::Usage;
 use rayos_base::network_port::{ChecksumStatus, Frame, NetworkPort, NicCounters, NicInfo, Offload};
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
+use rayos_dhcp::limits::DHCP_CLIENTS_MAX;
 use rayos_firewall::{Rule, Verdict};
 use std::boxed::Box;
 use std::collections::VecDeque;
@@ -42,6 +43,22 @@ fn a_network_fits_on_the_stack_that_builds_it() {
         "{}",
         size_of::<Network>()
     );
+}
+
+#[test]
+fn a_tenant_interface_without_a_dhcp_client_is_not_added() {
+    let mut rig = Rig::new();
+    for number in 1..=DHCP_CLIENTS_MAX + 1 {
+        let tenant = Tenant::all().nth(number).unwrap();
+        let (network, port) = (&mut rig.network, &mut rig.port);
+        let added = network.add_tenant_interface(rig.now, 0, tenant, port, &mut rig.handlers);
+        let exists = network
+            .stack
+            .interfaces
+            .find(&std::format!("eth0t{tenant}"))
+            .is_some();
+        assert_eq!([added.is_ok(), exists], [number <= DHCP_CLIENTS_MAX; 2]);
+    }
 }
 
 pub struct TestPort {
