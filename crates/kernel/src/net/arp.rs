@@ -26,9 +26,7 @@ impl Tx<'_> {
         address: Ipv4Addr,
         unicast: Option<EthernetAddress>,
     ) {
-        let Some(iface) = self.stack.interfaces.get(interface) else {
-            return;
-        };
+        let iface = &self.stack.interfaces[interface];
         let Some(IpAddr::V4(source)) = iface.source_for(IpAddr::V4(address)) else {
             return;
         };
@@ -56,9 +54,7 @@ impl Tx<'_> {
         source: Ipv4Addr,
         target: Ipv4Addr,
     ) {
-        let Some(iface) = self.stack.interfaces.get(interface) else {
-            return;
-        };
+        let iface = &self.stack.interfaces[interface];
         let (own, tenant) = (iface.mac, iface.tenant);
         let frame_bytes = ETHERNET_HEADER_BYTES + ARP_BYTES;
         let Ok(mut buffer) = self.allocate(interface, frame_bytes) else {
@@ -109,9 +105,7 @@ impl Rx<'_> {
                 target_ip: target,
             },
         );
-        let Some(iface) = self.tx.stack.interfaces.get(ingress.interface) else {
-            return;
-        };
+        let iface = &self.tx.stack.interfaces[ingress.interface];
         let is_conflict = !has_client
             && iface.has_address(IpAddr::V4(source))
             && mac != iface.mac

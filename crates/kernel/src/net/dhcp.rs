@@ -58,8 +58,7 @@ impl Rx<'_> {
         interface: usize,
         command: rayos_dhcp::DhcpCommand,
     ) -> Result<(), &'static str> {
-        let entry = self.tx.stack.interfaces.get(interface);
-        let own = entry.and_then(|entry| entry.ipv4.first());
+        let own = self.tx.stack.interfaces[interface].ipv4.first();
         let static_address = own.and_then(|own| match own.address {
             IpAddr::V4(address) => Some(address),
             IpAddr::V6(_) => None,
@@ -105,42 +104,33 @@ impl Rx<'_> {
             return;
         };
         let message = message.get(..length).unwrap_or_default();
-        let Some(path) = self.dhcp_path(interface, source, destination) else {
-            return;
-        };
+        let path = self.dhcp_path(interface, source, destination);
         let content = IpParameters::new(protocol::UDP, UDP_HEADER_BYTES + message.len());
         self.tx.send_best_effort(&path, content, &mut |bytes| {
             write_udp(bytes, CLIENT_PORT, SERVER_PORT, message);
         });
     }
 
-    fn dhcp_path(
-        &self,
-        interface: usize,
-        source: Ipv4Addr,
-        destination: Ipv4Addr,
-    ) -> Option<TxPath> {
-        let entry = self.tx.stack.interfaces.get(interface)?;
+    fn dhcp_path(&self, interface: usize, source: Ipv4Addr, destination: Ipv4Addr) -> TxPath {
+        let entry = &self.tx.stack.interfaces[interface];
         let (source, destination) = (IpAddr::V4(source), IpAddr::V4(destination));
         let routed = self
             .tx
             .path(entry.tenant, None, destination, Some(interface))
             .filter(|_| destination != IpAddr::V4(Ipv4Addr::BROADCAST));
-        Some(TxPath {
+        TxPath {
             interface,
             tenant: entry.tenant,
             source,
             destination,
             hop: routed.map_or(Hop::Direct(EthernetAddress::BROADCAST), |path| path.hop),
             mtu: entry.mtu(),
-        })
+        }
     }
 
     fn apply_lease(&mut self, interface: usize, lease: &Lease) {
         self.set_leased_address(interface, lease.address, lease.prefix);
-        if let Some(entry) = self.tx.stack.interfaces.get_mut(interface) {
-            entry.leased_mtu = lease.parameters.mtu;
-        }
+        self.tx.stack.interfaces[interface].leased_mtu = lease.parameters.mtu;
         for route in lease.routes() {
             let gateway = (!route.router.is_unspecified()).then_some(IpAddr::V4(route.router));
             let added = self.tx.stack.routes.add(RouteEntry {
@@ -158,9 +148,7 @@ impl Rx<'_> {
     fn set_leased_address(&mut self, interface: usize, address: Ipv4Addr, length: u8) {
         let stack = &mut self.tx.stack;
         stack.routes.remove_if(|route| is_leased(route, interface));
-        let Some(entry) = stack.interfaces.get_mut(interface) else {
-            return;
-        };
+        let entry = &mut stack.interfaces[interface];
         let prefix = Prefix::new(IpAddr::V4(address), length);
         entry.leased_mtu = None;
         entry.ipv4.clear();
@@ -177,12 +165,10 @@ impl Rx<'_> {
 
     fn drop_address(&mut self, interface: usize, address: Ipv4Addr) {
         let stack = &mut self.tx.stack;
-        if let Some(entry) = stack.interfaces.get_mut(interface) {
-            let is_match = |own: &Prefix| own.address == IpAddr::V4(address);
-            if let Some(index) = entry.ipv4.iter().position(is_match) {
-                entry.ipv4.remove(index);
-                entry.leased_mtu = None;
-            }
+        let entry = &mut stack.interfaces[interface];
+        if let Some(index) = entry.ipv4.iter().position(|own| own.address == address) {
+            entry.ipv4.remove(index);
+            entry.leased_mtu = None;
         }
         stack.routes.remove_if(|route| is_leased(route, interface));
     }

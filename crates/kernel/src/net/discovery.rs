@@ -29,9 +29,7 @@ impl Tx<'_> {
         match address {
             IpAddr::V4(address) => self.send_arp_request(interface, address, unicast),
             IpAddr::V6(address) => {
-                let Some(iface) = self.stack.interfaces.get(interface) else {
-                    return;
-                };
+                let iface = &self.stack.interfaces[interface];
                 if let Some(IpAddr::V6(source)) = iface.source_for(IpAddr::V6(address)) {
                     // A lost solicitation is retransmitted.
                     let _ = self.solicit(interface, source, address, unicast);
@@ -69,8 +67,7 @@ impl Tx<'_> {
     }
 
     pub(super) fn solicit_routers(&mut self, interface: usize) -> Result<(), SendError> {
-        let iface = self.stack.interfaces.get(interface);
-        let iface = iface.ok_or(SendError::Unreachable)?;
+        let iface = &self.stack.interfaces[interface];
         let source = match iface.source_for(IpAddr::V6(ALL_ROUTERS)) {
             Some(IpAddr::V6(source)) => source,
             _ => Ipv6Addr::UNSPECIFIED,
@@ -114,8 +111,7 @@ impl Tx<'_> {
         unicast: Option<EthernetAddress>,
         repr: NdiscRepr<'_>,
     ) -> Result<(), SendError> {
-        let iface = self.stack.interfaces.get(interface);
-        let iface = iface.ok_or(SendError::Unreachable)?;
+        let iface = &self.stack.interfaces[interface];
         let group = multicast_mac(IpAddr::V6(destination));
         let path = TxPath {
             interface,
@@ -127,10 +123,8 @@ impl Tx<'_> {
         };
         let repr = Icmpv6Repr::Ndisc(repr);
         let content = IpParameters {
-            protocol: protocol::ICMPV6,
             hop_limit: HOP_LIMIT,
-            ecn: 0,
-            bytes: repr.buffer_len(),
+            ..IpParameters::new(protocol::ICMPV6, repr.buffer_len())
         };
         self.send_packet(&path, content, &mut |bytes| {
             let mut packet = Icmpv6Packet::new_unchecked(bytes);
@@ -181,9 +175,7 @@ impl Rx<'_> {
         let Some(source_mac) = link_layer(packet, wanted) else {
             return false;
         };
-        let Some(iface) = self.tx.stack.interfaces.get_mut(ingress.interface) else {
-            return true;
-        };
+        let iface = &mut self.tx.stack.interfaces[ingress.interface];
         if iface.slaac.is_tentative(target) {
             if source.is_unspecified() {
                 // Two hosts probe for the same address: neither may use it (RFC 4862 5.4.3).
@@ -226,9 +218,7 @@ impl Rx<'_> {
         let Some(target_mac) = link_layer(packet, NdiscOptionType::TargetLinkLayerAddr) else {
             return false;
         };
-        let Some(iface) = self.tx.stack.interfaces.get_mut(ingress.interface) else {
-            return true;
-        };
+        let iface = &mut self.tx.stack.interfaces[ingress.interface];
         if is_solicited {
             iface.slaac.on_neighbour(target);
         }
@@ -257,9 +247,8 @@ impl Rx<'_> {
             return false;
         };
         let now = self.tx.now;
-        if let Some(iface) = self.tx.stack.interfaces.get_mut(ingress.interface) {
-            iface.slaac.on_advertisement(now, source, &advertisement);
-        }
+        let iface = &mut self.tx.stack.interfaces[ingress.interface];
+        iface.slaac.on_advertisement(now, source, &advertisement);
         if let Some(mac) = advertisement.mac {
             self.on_claim(NeighbourClaim {
                 interface: ingress.interface,

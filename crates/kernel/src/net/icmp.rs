@@ -216,10 +216,7 @@ impl Rx<'_> {
     fn reply_to_echo(&mut self, ingress: &Ingress, header: &IpHeader, bytes: &[u8], kind: u8) {
         let own = match header.destination.is_multicast() {
             false => Some(header.destination),
-            true => {
-                let interface = self.tx.stack.interfaces.get(ingress.interface);
-                interface.and_then(|interface| interface.source_for(header.source))
-            }
+            true => self.tx.stack.interfaces[ingress.interface].source_for(header.source),
         };
         let path = own.and_then(|own| self.tx.reply_path(ingress, own, header.source));
         let Some(path) = path else {

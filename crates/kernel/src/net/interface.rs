@@ -11,6 +11,7 @@ use crate::config::{AddressSource, HostName};
 use crate::handlers::DeviceHandlers;
 use crate::net::limits::{INTERFACES_MAX, IPV4_ADDRESSES_MAX};
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use core::ops::{Deref, DerefMut};
 use rayos_base::fixed::{Full, Text, Vec};
 use rayos_base::network_port::NicInfo;
 use rayos_base::tenant::Tenant;
@@ -209,7 +210,7 @@ impl Interface {
     }
 }
 
-/// All interfaces, by index.
+/// All interfaces, by index. An index stays valid, because a removed interface keeps its slot.
 #[derive(Debug)]
 pub struct Interfaces {
     entries: alloc::vec::Vec<Interface>,
@@ -254,27 +255,11 @@ impl Interfaces {
         }
     }
 
-    pub fn get(&self, index: usize) -> Option<&Interface> {
-        self.entries.get(index)
-    }
-
-    pub fn get_mut(&mut self, index: usize) -> Option<&mut Interface> {
-        self.entries.get_mut(index)
-    }
-
     pub fn iter(&self) -> impl Iterator<Item = (usize, &Interface)> {
         self.entries
             .iter()
             .enumerate()
             .filter(|(_, it)| !it.is_removed)
-    }
-
-    pub fn len(&self) -> usize {
-        self.entries.len()
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.entries.is_empty()
     }
 
     /// Returns the index of the interface with the given name.
@@ -300,6 +285,20 @@ impl Interfaces {
 
     pub const fn refused(&self) -> u64 {
         self.refused
+    }
+}
+
+impl Deref for Interfaces {
+    type Target = [Interface];
+
+    fn deref(&self) -> &[Interface] {
+        &self.entries
+    }
+}
+
+impl DerefMut for Interfaces {
+    fn deref_mut(&mut self) -> &mut [Interface] {
+        &mut self.entries
     }
 }
 
@@ -350,10 +349,8 @@ impl Links {
             let iface = stack.interfaces.on_port(*index, port);
             iface.is_some_and(|iface| iface.is_primary)
         });
-        if let Some(iface) = primary.and_then(|index| stack.interfaces.get_mut(index)) {
-            let has_new_mac = iface.mac != mac;
-            iface.mac = mac;
-            if let (true, Some(index)) = (has_new_mac, primary) {
+        if let Some(index) = primary {
+            if core::mem::replace(&mut stack.interfaces[index].mac, mac) != mac {
                 self.configure(stack, port, index, facts);
             }
             return;
@@ -392,7 +389,7 @@ impl Links {
 
     /// Gives an interface a DHCP client.
     fn add_dhcp(&self, stack: &mut Stack, index: usize, machine: [u8; 6]) -> Result<(), Full> {
-        let iface = stack.interfaces.get(index).ok_or(Full)?;
+        let iface = &stack.interfaces[index];
         let identity = DhcpIdentity::new(iface.mac.0, machine, index as u32, &self.host_name);
         let (name, tenant) = (iface.name.clone(), iface.tenant);
         let seed = stack.prng.next_u64();

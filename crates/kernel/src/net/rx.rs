@@ -38,6 +38,19 @@ pub struct Ingress {
     pub is_checksum_valid: bool,
 }
 
+impl Ingress {
+    /// The ingress of a packet that the stack itself has built, which has no Ethernet source.
+    pub(super) const fn internal(interface: usize, tenant: Tenant) -> Self {
+        Self {
+            interface,
+            tenant,
+            from: EthernetAddress([0; 6]),
+            is_multicast: false,
+            is_checksum_valid: true,
+        }
+    }
+}
+
 /// What to do with a received packet's buffer.
 pub(super) enum Disposition {
     Recycle,
@@ -147,9 +160,7 @@ impl Rx<'_> {
             self.drop_at(ingress.interface, DropReason::Quota);
             return Disposition::Recycle;
         }
-        let Some(iface) = self.tx.stack.interfaces.get_mut(ingress.interface) else {
-            return Disposition::Recycle;
-        };
+        let iface = &mut self.tx.stack.interfaces[ingress.interface];
         iface.counters.received_frames += 1;
         iface.counters.received_bytes += bytes.len() as u64;
         if ingress.from == iface.mac || !ingress.from.is_unicast() {
@@ -173,17 +184,10 @@ impl Rx<'_> {
 
     /// Handles a frame that the machine has sent to itself.
     pub fn on_loopback(&mut self, tenant: Tenant, buffer: PacketBuffer) {
-        let ingress = Ingress {
-            interface: LOOPBACK,
-            tenant,
-            from: EthernetAddress([0; 6]),
-            is_multicast: false,
-            is_checksum_valid: true,
-        };
-        if let Some(iface) = self.tx.stack.interfaces.get_mut(LOOPBACK) {
-            iface.counters.received_frames += 1;
-            iface.counters.received_bytes += buffer.bytes().len() as u64;
-        }
+        let ingress = Ingress::internal(LOOPBACK, tenant);
+        let counters = &mut self.tx.stack.interfaces[LOOPBACK].counters;
+        counters.received_frames += 1;
+        counters.received_bytes += buffer.bytes().len() as u64;
         let disposition = self.on_ip(&ingress, buffer.bytes(), ETHERNET_HEADER_BYTES);
         self.dispose(&ingress, disposition, buffer);
     }
@@ -467,11 +471,9 @@ impl Rx<'_> {
                 return Disposition::Recycle;
             }
         }
-        let interfaces = &self.tx.stack.interfaces;
-        let interface = interfaces.get(ingress.interface);
         let is_ours = ingress.interface == LOOPBACK
             || ingress.is_multicast
-            || interface.is_some_and(|interface| interface.has_address(local.address));
+            || self.tx.stack.interfaces[ingress.interface].has_address(local.address);
         let socket = self.tx.stack.udp.listener(ingress.tenant, local);
         match socket.filter(|_| is_ours) {
             Some(socket) => Disposition::Enqueue(UdpDelivery {

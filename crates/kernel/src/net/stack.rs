@@ -38,7 +38,6 @@ use rayos_socket::packet::Direction;
 use rayos_socket::packet_buffer::{PacketBuffer, PacketPool, PacketPools};
 use rayos_tcp::Tcp;
 use rayos_tcp::segment::SendError;
-use smoltcp::wire::EthernetAddress;
 
 pub const ETHERNET_HEADER_BYTES: usize = 14;
 /// Number of large buffers reserved for fragmenting outgoing datagrams. Reassembly cannot use them.
@@ -162,10 +161,10 @@ impl Rx<'_> {
                     address,
                     pending,
                 } => {
-                    if let IpAddr::V6(address) = address
-                        && let Some(iface) = self.tx.stack.interfaces.get_mut(interface)
-                    {
-                        iface.slaac.on_unreachable(address);
+                    if let IpAddr::V6(address) = address {
+                        self.tx.stack.interfaces[interface]
+                            .slaac
+                            .on_unreachable(address);
                     }
                     if let Some(pending) = pending {
                         let reason = DropReason::Neighbour;
@@ -184,10 +183,7 @@ impl Rx<'_> {
         let Some(quoted) = transport::parse_quoted(packet) else {
             return;
         };
-        let tenant = self.tx.stack.interfaces.get(interface);
-        let Some(tenant) = tenant.map(|iface| iface.tenant) else {
-            return;
-        };
+        let tenant = self.tx.stack.interfaces[interface].tenant;
         self.notify_unreachable(tenant, &quoted, quoted_sequence(packet), Unreachable::Host);
     }
 
@@ -212,10 +208,8 @@ impl Rx<'_> {
                 };
                 // The packet was not sent (over quota or not yet permitted), so retry instead of treating it as
                 // unanswered.
-                if sent == Err(SendError::Busy)
-                    && let Some(iface) = self.tx.stack.interfaces.get_mut(index)
-                {
-                    iface.slaac.reschedule(now, due);
+                if sent == Err(SendError::Busy) {
+                    self.tx.stack.interfaces[index].slaac.reschedule(now, due);
                 }
             }
         }
@@ -227,9 +221,7 @@ impl Rx<'_> {
         let is_of_routers =
             |route: &RouteEntry| route.interface == index && route.source == RouteSource::Router;
         stack.routes.remove_if(is_of_routers);
-        let Some(iface) = stack.interfaces.get_mut(index) else {
-            return;
-        };
+        let iface = &mut stack.interfaces[index];
         let default_prefix = Prefix::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), 0);
         let routers = iface.slaac.routers();
         let prefixes = routers.on_link_prefixes().map(|prefix| (prefix, None));
@@ -256,15 +248,8 @@ impl Rx<'_> {
             let Some(buffer) = abandoned.buffer else {
                 continue;
             };
-            let iface = self.tx.stack.interfaces.get(index);
-            let ingress = iface.map(|iface| Ingress {
-                interface: index,
-                tenant: iface.tenant,
-                from: EthernetAddress([0; 6]),
-                is_multicast: false,
-                is_checksum_valid: true,
-            });
-            if let Some(ingress) = ingress.filter(|_| quoted_bytes > 0) {
+            if quoted_bytes > 0 {
+                let ingress = Ingress::internal(index, self.tx.stack.interfaces[index].tenant);
                 let packet = buffer.bytes().get(..quoted_bytes).unwrap_or_default();
                 self.tx
                     .send_icmp_error(&ingress, packet, IcmpError::ReassemblyTimeout);

@@ -96,12 +96,10 @@ impl Tx<'_> {
             });
         }
         let is_usable = |index: usize| {
-            let interface = interfaces.get(index);
-            interface.is_some_and(|interface| {
-                let is_chosen = on.is_none_or(|on| on == index);
-                let has_source = source.is_none_or(|source| interface.has_address(source));
-                interface.is_up && interface.tenant == tenant && is_chosen && has_source
-            })
+            let interface = &interfaces[index];
+            let is_chosen = on.is_none_or(|on| on == index);
+            let has_source = source.is_none_or(|source| interface.has_address(source));
+            interface.is_up && interface.tenant == tenant && is_chosen && has_source
         };
         let (index, hop) = self.next_hop(node.unwrap_or(destination), is_usable)?;
         let interface = interfaces.get(index)?;
@@ -114,10 +112,7 @@ impl Tx<'_> {
         Some(TxPath {
             interface: index,
             tenant,
-            source: match source {
-                Some(source) => source,
-                None => interface.source_via(destination, gateway)?,
-            },
+            source: source.or_else(|| interface.source_via(destination, gateway))?,
             destination,
             hop,
             mtu: path_mtu.map_or(mtu, |path_mtu| path_mtu.min(mtu)),
@@ -338,18 +333,13 @@ impl Tx<'_> {
         interface: usize,
         bytes: usize,
     ) -> Result<PacketBuffer, SendError> {
-        let medium = self
-            .stack
-            .interfaces
-            .get(interface)
-            .map(|iface| iface.medium);
-        let buffer = match medium {
-            Some(Medium::Loopback) => self.stack.pools.take(bytes),
-            Some(Medium::Port(NIC_COUNT..)) => {
+        let buffer = match self.stack.interfaces[interface].medium {
+            Medium::Loopback => self.stack.pools.take(bytes),
+            Medium::Port(NIC_COUNT..) => {
                 let frame = self.stack.handoff.pool.take(bytes);
                 frame.map(|frame| PacketBuffer::from_nic(POOL_OWNER, frame))
             }
-            Some(Medium::Port(index)) => self.nics.port(index).and_then(|port| {
+            Medium::Port(index) => self.nics.port(index).and_then(|port| {
                 let mut frame = port.take_frame(bytes)?;
                 frame.truncate(bytes);
                 if frame.len() < bytes {
@@ -358,7 +348,6 @@ impl Tx<'_> {
                 }
                 Some(PacketBuffer::from_nic(index, frame))
             }),
-            None => None,
         };
         buffer.ok_or_else(|| self.count_drop(interface, DropReason::NoFrame, SendError::Busy))
     }
@@ -389,8 +378,7 @@ impl Tx<'_> {
             IpAddr::V4(_) => EthernetProtocol::Ipv4,
             IpAddr::V6(_) => EthernetProtocol::Ipv6,
         };
-        let own = self.stack.interfaces.get(path.interface);
-        let own = own.map_or(EthernetAddress([0; 6]), |own| own.mac);
+        let own = self.stack.interfaces[path.interface].mac;
         write_ethernet(buffer.bytes_mut(), own, EthernetAddress([0; 6]), kind);
         let neighbour = match path.hop {
             Hop::Loopback => return self.submit(path.interface, path.tenant, buffer, offload),
@@ -441,10 +429,7 @@ impl Tx<'_> {
         mac: EthernetAddress,
         mut pending: PendingPacket,
     ) {
-        let Some(iface) = self.stack.interfaces.get(interface) else {
-            return self.recycle(pending.buffer);
-        };
-        let tenant = iface.tenant;
+        let tenant = self.stack.interfaces[interface].tenant;
         set_destination(pending.buffer.bytes_mut(), mac);
         // A drop is counted; the original send call has already returned success.
         let _ = self.submit(interface, tenant, pending.buffer, pending.offload);
@@ -459,10 +444,7 @@ impl Tx<'_> {
         offload: Offload,
     ) -> Result<(), SendError> {
         let bytes = buffer.bytes().len();
-        let Some(iface) = self.stack.interfaces.get_mut(interface) else {
-            self.recycle(buffer);
-            return Err(SendError::Unreachable);
-        };
+        let iface = &mut self.stack.interfaces[interface];
         if let Medium::Port(_) = iface.medium {
             let operation = Operation::NetworkSend { bytes };
             let admitted = self.handlers.admit_frame(self.now, tenant, operation, || {

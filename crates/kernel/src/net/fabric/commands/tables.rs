@@ -166,13 +166,7 @@ pub fn trees(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
 }
 
 pub fn routes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let name = |index| {
-        cx.get::<Network>()
-            .stack
-            .interfaces
-            .get(index)
-            .map(|it| it.name.as_str())
-    };
+    let name = |index| cx.get::<Network>().stack.name_of(index);
     let mut table = report.table("routes", columns![from to how]);
     for (one, other) in fabric(cx).into_iter().flat_map(|it| &it.routes) {
         table.row(cells![name(*one), name(*other), "both ways"]);
