@@ -4,7 +4,6 @@ use super::routes::{RouteEntry, RouteSource};
 use super::rx::Rx;
 use super::tx::{Hop, IpParameters, TxPath};
 use core::net::{IpAddr, Ipv4Addr};
-use rayos_base::fixed::Full;
 use rayos_dhcp::{CLIENT_PORT, DhcpMessage, DhcpOutput, Lease, SERVER_PORT};
 use rayos_socket::address::Prefix;
 use rayos_socket::packet::protocol;
@@ -133,14 +132,10 @@ impl Rx<'_> {
         self.tx.stack.interfaces[interface].leased_mtu = lease.parameters.mtu;
         for route in lease.routes() {
             let gateway = (!route.router.is_unspecified()).then_some(IpAddr::V4(route.router));
-            let added = self.tx.stack.routes.add(RouteEntry {
-                prefix: Prefix::new(IpAddr::V4(route.destination), route.prefix),
-                gateway,
-                interface,
-                source: RouteSource::Dhcp,
-            });
+            let prefix = Prefix::new(IpAddr::V4(route.destination), route.prefix);
+            let routes = &mut self.tx.stack.routes;
             // If the table is full, it records the failure, which `limits` shows.
-            let _: Result<(), Full> = added;
+            let _ = routes.add(interface, prefix, gateway, RouteSource::Dhcp);
         }
     }
 
@@ -155,12 +150,9 @@ impl Rx<'_> {
         let pushed = entry.ipv4.push(prefix);
         invariant!(pushed.is_ok(), "an empty list of addresses refuses one");
         // If the routing table is full, it records the failure.
-        let _ = stack.routes.add(RouteEntry {
-            prefix,
-            gateway: None,
-            interface,
-            source: RouteSource::Address,
-        });
+        let _ = stack
+            .routes
+            .add(interface, prefix, None, RouteSource::Address);
     }
 
     fn drop_address(&mut self, interface: usize, address: Ipv4Addr) {

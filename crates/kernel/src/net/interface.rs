@@ -3,7 +3,7 @@
 use super::counters::{DropReason, InterfaceCounters};
 use super::network::{Network, NetworkConfig, Nics};
 use super::routers::Router;
-use super::routes::{RouteEntry, RouteSource};
+use super::routes::RouteSource;
 use super::rx::Rx;
 use super::slaac::Slaac;
 use super::stack::Stack;
@@ -379,8 +379,12 @@ impl Links {
 
     fn configure(&self, stack: &mut Stack, port: usize, index: usize, facts: &NicInfo) {
         if let Some(own) = self.fixed_address(port) {
-            let gateway = self.config.gateway.filter(|_| port == EXTERNAL_NIC);
-            Self::add_routes(stack, index, own, gateway);
+            // These are the first routes in the table, which counts any rejection itself.
+            let _ = stack.routes.add(index, own, None, RouteSource::Address);
+            if let Some(gateway) = self.config.gateway.filter(|_| port == EXTERNAL_NIC) {
+                let (all, via) = (Prefix::new(Ipv4Addr::UNSPECIFIED.into(), 0), gateway.into());
+                let _ = stack.routes.add(index, all, Some(via), RouteSource::Static);
+            }
         } else if port == EXTERNAL_NIC && self.config.address == AddressSource::Dhcp {
             // This cannot fail, because there are more DHCP client slots than NICs.
             let _ = self.add_dhcp(stack, index, facts.hardware_address);
@@ -403,25 +407,6 @@ impl Links {
             .dhcp
             .step(index, Instant::ZERO, start, &mut stack.dhcp_outputs);
         Ok(())
-    }
-
-    fn add_routes(stack: &mut Stack, interface: usize, own: Prefix, gateway: Option<Ipv4Addr>) {
-        let own = RouteEntry {
-            prefix: own,
-            gateway: None,
-            interface,
-            source: RouteSource::Address,
-        };
-        let gateway = gateway.map(|gateway| RouteEntry {
-            prefix: Prefix::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0),
-            gateway: Some(IpAddr::V4(gateway)),
-            interface,
-            source: RouteSource::Static,
-        });
-        for route in [own].into_iter().chain(gateway) {
-            // Ignore the result: these are the first routes in the table, which counts any rejection itself.
-            let _ = stack.routes.add(route);
-        }
     }
 }
 

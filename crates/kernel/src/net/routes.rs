@@ -3,7 +3,6 @@
 //! Path MTUs that are lower than the interface's (RFC 1191, RFC 8201).
 
 use crate::net::limits::{PATH_MTUS_MAX, ROUTES_MAX};
-use alloc::vec::Vec;
 use core::net::IpAddr;
 use rayos_base::fixed::{Full, Table};
 use rayos_base::metric::Usage;
@@ -46,10 +45,18 @@ pub struct RouteTable {
 
 impl RouteTable {
     /// Adds a route, unless one with the same prefix, gateway and interface exists.
-    pub fn add(&mut self, entry: RouteEntry) -> Result<(), Full> {
+    pub fn add(
+        &mut self,
+        interface: usize,
+        prefix: Prefix,
+        gateway: Option<IpAddr>,
+        source: RouteSource,
+    ) -> Result<(), Full> {
         let entry = RouteEntry {
-            prefix: entry.prefix.network(),
-            ..entry
+            prefix: prefix.network(),
+            gateway,
+            interface,
+            source,
         };
         let is_same = |known: &RouteEntry| {
             (known.prefix, known.gateway, known.interface)
@@ -97,20 +104,13 @@ struct Path {
     until: Instant,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct PathMtuCache {
     /// The known paths in insertion order. The oldest is evicted first.
-    paths: Vec<Path>,
+    paths: Table<Path, PATH_MTUS_MAX>,
 }
 
 impl PathMtuCache {
-    /// Preallocates all memory.
-    pub fn new() -> Self {
-        Self {
-            paths: Vec::with_capacity(PATH_MTUS_MAX),
-        }
-    }
-
     /// Records the MTU from an ICMP error; returns the resulting path MTU.
     pub fn on_too_big(&mut self, now: Instant, to: IpAddr, reported: usize) -> usize {
         let min = match to {
@@ -127,10 +127,8 @@ impl PathMtuCache {
             path.until = until;
             return path.mtu;
         }
-        if self.paths.len() == PATH_MTUS_MAX {
-            self.paths.remove(0);
-        }
-        self.paths.push(Path { to, mtu, until });
+        // All keys are equal, so a full table evicts its first entry.
+        self.paths.push_evicting(Path { to, mtu, until }, |_| ());
         mtu
     }
 
@@ -144,33 +142,21 @@ impl PathMtuCache {
     }
 }
 
-impl Default for PathMtuCache {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn entry(prefix: &str, length: u8, gateway: Option<&str>, interface: usize) -> RouteEntry {
-        RouteEntry {
-            prefix: Prefix::new(prefix.parse().unwrap(), length),
-            gateway: gateway.map(|gateway| gateway.parse().unwrap()),
-            interface,
-            source: RouteSource::Static,
-        }
+    fn add(routes: &mut RouteTable, address: &str, length: u8, nic: usize) -> Result<(), Full> {
+        let prefix = Prefix::new(address.parse().unwrap(), length);
+        routes.add(nic, prefix, None, RouteSource::Static)
     }
 
     #[test]
     fn the_longest_prefix_over_a_usable_interface_wins() {
         let mut routes = RouteTable::default();
-        routes
-            .add(entry("0.0.0.0", 0, Some("10.0.2.2"), 1))
-            .unwrap();
-        routes.add(entry("10.0.2.15", 24, None, 1)).unwrap();
-        routes.add(entry("10.0.2.128", 25, None, 2)).unwrap();
+        add(&mut routes, "0.0.0.0", 0, 1).unwrap();
+        add(&mut routes, "10.0.2.15", 24, 1).unwrap();
+        add(&mut routes, "10.0.2.128", 25, 2).unwrap();
         let find = |address: &str, down: usize| {
             let route = routes.find(address.parse().unwrap(), |index| index != down);
             route.map(|route| (route.interface, route.prefix.length))
@@ -187,10 +173,10 @@ mod tests {
         let mut routes = RouteTable::default();
         for index in 0..ROUTES_MAX {
             let prefix = std::format!("10.{}.{}.0", index / 256, index % 256);
-            routes.add(entry(&prefix, 24, None, 1)).unwrap();
-            routes.add(entry(&prefix, 24, None, 1)).unwrap();
+            add(&mut routes, &prefix, 24, 1).unwrap();
+            add(&mut routes, &prefix, 24, 1).unwrap();
         }
-        assert_eq!(routes.add(entry("11.0.0.0", 8, None, 1)), Err(Full));
+        assert_eq!(add(&mut routes, "11.0.0.0", 8, 1), Err(Full));
         assert_eq!(routes.usage().refused, Some(1));
         routes.remove_if(|entry| entry.prefix.contains("10.0.3.9".parse().unwrap()));
         assert_eq!(routes.iter().count(), ROUTES_MAX - 1);

@@ -26,7 +26,6 @@ use crate::net::limits::{
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use core::net::{IpAddr, Ipv6Addr};
-use rayos_base::fixed::Full;
 use rayos_base::prng::Prng;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
@@ -228,14 +227,10 @@ impl Rx<'_> {
         let defaults = routers.default_routers();
         let defaults = defaults.map(|router| (default_prefix, Some(IpAddr::V6(router))));
         for (prefix, gateway) in prefixes.chain(defaults) {
-            let added = stack.routes.add(RouteEntry {
-                prefix,
-                gateway,
-                interface: index,
-                source: RouteSource::Router,
-            });
             // If the table is full, it counts the rejection, which `limits` reports.
-            let _: Result<(), Full> = added;
+            let _ = stack
+                .routes
+                .add(index, prefix, gateway, RouteSource::Router);
         }
     }
 

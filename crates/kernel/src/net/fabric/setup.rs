@@ -15,7 +15,7 @@ use super::tunnel::Tunnel;
 use super::{Fabric, NIC_COUNT, SWITCH_PORTS_MAX, VIRTUAL_NETWORKS_MAX, VLANS_MAX};
 use crate::net::interface::{Interface, Medium};
 use crate::net::network::Network;
-use crate::net::routes::{RouteEntry, RouteSource};
+use crate::net::routes::RouteSource;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -276,13 +276,10 @@ impl DataPath<'_> {
             has_nat: spec.has_nat,
             leases,
         });
-        let route = RouteEntry {
-            prefix,
-            gateway: None,
-            interface,
-            source: RouteSource::Address,
-        };
-        stack.routes.add(route).map_err(|_| TABLE_FULL)
+        stack
+            .routes
+            .add(interface, prefix, None, RouteSource::Address)
+            .map_err(|_| TABLE_FULL)
     }
 
     /// Connects a NIC, reserves a port for a workload, or changes a port's settings.
