@@ -6,7 +6,7 @@ use super::network::Network;
 use super::tx::Unreachable;
 use crate::net::limits::{PING_OUTSTANDING_MAX, PINGS_MAX};
 use core::net::IpAddr;
-use rayos_base::fixed::{Full, Handle, Pool, Vec};
+use rayos_base::fixed::{Full, Table, Vec};
 use rayos_base::metric::Usage;
 use rayos_base::oneshot::Sender;
 use rayos_base::report::{Report, Value};
@@ -32,14 +32,11 @@ pub fn report(view: &PingView, report: &mut Report) {
         .value("average_ns", view.average)
         .value("longest_ns", view.rtt_max)
         .value("deviation_ns", view.deviation);
-    let mut remarks = report.fields("remarks");
-    for (name, count) in [
-        ("duplicates", view.duplicates),
-        ("unreachable", view.unreachable),
-        ("not_sent", view.unsent),
-    ] {
-        remarks.value(name, count);
-    }
+    report
+        .fields("remarks")
+        .value("duplicates", view.duplicates)
+        .value("unreachable", view.unreachable)
+        .value("not_sent", view.unsent);
     if view.received == 0 {
         let (sent, target) = (view.sent, view.target);
         match view.error {
@@ -113,12 +110,9 @@ pub struct PingView {
     pub is_done: bool,
 }
 
-pub type PingId = Handle;
-
 /// One echo request that is due.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct EchoRequest {
-    pub id: PingId,
     pub tenant: Tenant,
     pub target: IpAddr,
     pub identifier: u16,
@@ -133,8 +127,8 @@ struct Outstanding {
     is_answered: bool,
 }
 
-#[derive(Debug)]
 struct Ping {
+    reply: Sender<PingView>,
     request: PingRequest,
     identifier: u16,
     view: PingView,
@@ -152,73 +146,46 @@ impl Network {
         request: PingRequest,
         reply: Sender<PingView>,
     ) -> Result<(), &'static str> {
-        let full = "too many pings run; wait until one has ended";
-        let id = self.stack.pings.start(now, request).map_err(|Full| full)?;
-        let pushed = self.stack.pings.awaited.push((reply, id));
-        invariant!(pushed.is_ok(), "more pings are awaited than run");
-        Ok(())
-    }
-}
-
-/// All running pings, and finished ones that have not been collected.
-#[derive(Default)]
-pub struct Pings {
-    /// Pings whose result a caller awaits.
-    pub(super) awaited: Vec<(Sender<PingView>, PingId), PINGS_MAX>,
-    pings: Pool<Ping, PINGS_MAX>,
-    next_identifier: u16,
-}
-
-impl Pings {
-    pub fn start(&mut self, now: Instant, request: PingRequest) -> Result<PingId, Full> {
-        self.next_identifier = self.next_identifier.wrapping_add(1);
-        self.pings.insert(Ping {
-            identifier: self.next_identifier,
+        let pings = &mut self.stack.pings;
+        pings.next_identifier = pings.next_identifier.wrapping_add(1);
+        let pushed = pings.pings.push(Ping {
+            reply,
+            identifier: pings.next_identifier,
             view: PingView::of(&request),
             request,
             next_at: now,
             outstanding: Vec::new(),
             sum_nanos: 0,
             sum_squares: 0,
+        });
+        pushed.map_err(|Full| "too many pings run; wait until one has ended")
+    }
+}
+
+/// All running pings, and finished ones that have not been collected.
+#[derive(Default)]
+pub struct Pings {
+    pings: Table<Ping, PINGS_MAX>,
+    next_identifier: u16,
+}
+
+impl Pings {
+    /// The next request that is due; call until it returns `None`.
+    pub fn next_due(&mut self, now: Instant) -> Option<EchoRequest> {
+        self.pings.iter_mut().find_map(|ping| {
+            Some(EchoRequest {
+                sequence: ping.step(now)?,
+                tenant: ping.request.tenant,
+                target: ping.request.target,
+                identifier: ping.identifier,
+                size: ping.request.size,
+            })
         })
     }
 
-    /// Ends a ping and discards its statistics.
-    pub fn stop(&mut self, id: PingId) {
-        self.pings.remove(id);
-    }
-
-    pub fn view(&self, id: PingId) -> Option<PingView> {
-        self.pings.get(id).map(|ping| ping.view)
-    }
-
-    /// The next request that is due; call until it returns `None`.
-    pub fn next_due(&mut self, now: Instant) -> Option<EchoRequest> {
-        let mut ids: Vec<PingId, PINGS_MAX> = Vec::new();
-        for (id, _) in self.pings.iter() {
-            let pushed = ids.push(id);
-            invariant!(pushed.is_ok(), "a pool holds more than its size");
-        }
-        for &id in &ids {
-            if let Some(ping) = self.pings.get_mut(id)
-                && let Some(sequence) = ping.step(now)
-            {
-                return Some(EchoRequest {
-                    id,
-                    tenant: ping.request.tenant,
-                    target: ping.request.target,
-                    identifier: ping.identifier,
-                    sequence,
-                    size: ping.request.size,
-                });
-            }
-        }
-        None
-    }
-
     /// Records a request that could not be sent. `reason` is `None` for transient failures.
-    pub fn on_unsent(&mut self, id: PingId, reason: Option<Unreachable>) {
-        if let Some(ping) = self.pings.get_mut(id) {
+    pub fn on_unsent(&mut self, echo: &EchoRequest, reason: Option<Unreachable>) {
+        if let Some(ping) = self.find(echo.target, echo.identifier) {
             ping.view.unsent += 1;
             if let Some(reason) = reason {
                 ping.on_error(reason);
@@ -226,17 +193,9 @@ impl Pings {
         }
     }
 
-    /// Returns whether the reply belongs to a ping.
-    pub fn on_reply(
-        &mut self,
-        now: Instant,
-        source: IpAddr,
-        identifier: u16,
-        sequence: u16,
-    ) -> bool {
-        match self.find(source, identifier) {
-            Some(ping) => ping.on_reply(now, sequence),
-            None => false,
+    pub fn on_reply(&mut self, now: Instant, source: IpAddr, identifier: u16, sequence: u16) {
+        if let Some(ping) = self.find(source, identifier) {
+            ping.on_reply(now, sequence);
         }
     }
 
@@ -249,16 +208,12 @@ impl Pings {
     }
 
     fn find(&mut self, target: IpAddr, identifier: u16) -> Option<&mut Ping> {
-        let is_wanted =
-            |ping: &Ping| ping.identifier == identifier && ping.request.target == target;
-        let found = self.pings.iter().find(|(_, ping)| is_wanted(ping));
-        let id = found.map(|(id, _)| id)?;
-        self.pings.get_mut(id)
+        let mut pings = self.pings.iter_mut();
+        pings.find(|ping| ping.identifier == identifier && ping.request.target == target)
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {
-        let pings = self.pings.iter();
-        pings.filter_map(|(_, ping)| ping.next_deadline()).min()
+        self.pings.iter().filter_map(Ping::next_deadline).min()
     }
 
     pub fn usage(&self) -> Usage {
@@ -267,15 +222,11 @@ impl Pings {
 
     /// Reports finished pings, and stops those whose receiver was dropped.
     pub(super) fn complete(&mut self) {
-        while let Some(index) = self.awaited.iter().position(|(reply, id)| {
-            reply.is_closed() || self.view(*id).is_none_or(|view| view.is_done)
-        }) {
-            if let Some((reply, id)) = self.awaited.remove(index) {
-                if let Some(view) = self.view(id) {
-                    reply.send(view);
-                }
-                self.stop(id);
-            }
+        let has_ended = |ping: &Ping| ping.view.is_done || ping.reply.is_closed();
+        while let Some(index) = self.pings.iter().position(has_ended)
+            && let Some(ping) = self.pings.remove(index)
+        {
+            ping.reply.send(ping.view);
         }
     }
 }
@@ -342,14 +293,14 @@ impl Ping {
         self.view.is_done |= self.view.received == 0;
     }
 
-    fn on_reply(&mut self, now: Instant, sequence: u16) -> bool {
+    fn on_reply(&mut self, now: Instant, sequence: u16) {
         let mut waiting = self.outstanding.iter_mut();
         let Some(request) = waiting.find(|request| request.sequence == sequence) else {
-            return false;
+            return;
         };
         if request.is_answered {
             self.view.duplicates += 1;
-            return true;
+            return;
         }
         request.is_answered = true;
         let time = now.since(request.at);
@@ -357,7 +308,6 @@ impl Ping {
         let is_last = self.view.sent == self.request.count;
         let mut waiting = self.outstanding.iter();
         self.view.is_done = is_last && waiting.all(|request| request.is_answered);
-        true
     }
 
     fn measure(&mut self, time: Duration) {

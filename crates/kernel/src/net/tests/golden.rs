@@ -1,7 +1,6 @@
 //! Golden tests: fixed input frames must produce exact output bytes.
 
 use super::{OWN_IP, OWN_MAC, PEER_IP, PEER_MAC, Rig, TENANT, arp, echo, ethernet, ipv4, udp};
-use crate::net::ping::PingRequest;
 use core::net::IpAddr;
 use rayos_base::network_port::Offload;
 use rayos_base::time::Duration;
@@ -172,8 +171,7 @@ fn a_full_queue_drops_and_closing_releases_all_frames() {
 #[test]
 fn a_packet_waits_for_resolution_and_is_dropped_if_it_fails() {
     let mut rig = Rig::new();
-    let request = PingRequest::new(PEER_IP.into());
-    let id = rig.network.stack.pings.start(rig.now, request).unwrap();
+    let ping = rig.ping(PEER_IP);
     rig.tick();
     let sent = rig.take_sent();
     assert_eq!(
@@ -187,12 +185,10 @@ fn a_packet_waits_for_resolution_and_is_dropped_if_it_fails() {
     let sent = rig.inject(&reply);
     assert_eq!((sent.len(), sent[0][34]), (1, 8), "the request went out");
     assert_eq!(sent[0][..6], PEER_MAC);
-    rig.network.stack.pings.stop(id);
-    let silent = PingRequest::new([10, 0, 0, 77].into());
-    let id = rig.network.stack.pings.start(rig.now, silent).unwrap();
+    drop(ping);
+    let ping = rig.ping([10, 0, 0, 77]);
     rig.run_for(Duration::from_secs(9));
-    assert!(rig.network.stack.pings.view(id).unwrap().unreachable > 0);
-    rig.network.stack.pings.stop(id);
+    assert!(ping.try_recv().unwrap().unwrap().unreachable > 0);
     assert_eq!(rig.in_use()[0].1, 0, "nothing waits any more");
 }
 

@@ -13,11 +13,13 @@ use crate::config::AddressSource;
 use crate::config::values::TestServiceSet;
 use crate::handlers::DeviceHandlers;
 use crate::net::network::{NetworkConfig, Nics};
+use crate::net::ping::{PingRequest, PingView};
 use crate::net::tx::Tx;
-use core::net::Ipv4Addr;
+use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::buffer::Buffer;
 use rayos_base::metric::Usage;
 use rayos_base::network_port::{ChecksumStatus, Frame, NetworkPort, NicCounters, NicInfo, Offload};
+use rayos_base::oneshot::{self, Receiver};
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_dhcp::limits::DHCP_CLIENTS_MAX;
@@ -223,6 +225,14 @@ impl Rig {
         self.port.incoming.push_back(frame.to_vec());
         self.tick();
         self.take_sent()
+    }
+
+    /// Starts a ping, which runs until it ends or the receiver is dropped.
+    pub fn ping(&mut self, target: impl Into<IpAddr>) -> Receiver<PingView> {
+        let (reply, result) = oneshot::channel();
+        let request = PingRequest::new(target.into());
+        self.network.ping_for(self.now, request, reply).unwrap();
+        result
     }
 
     pub fn take_sent(&mut self) -> Vec<Vec<u8>> {

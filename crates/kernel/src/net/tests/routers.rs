@@ -219,10 +219,8 @@ fn an_unreachable_router_is_replaced_by_another() {
     answer(&mut rig, ip(other), sent);
     assert_eq!(default_router(&mut rig).as_deref(), Some(REAL));
     // Traffic triggers probes, which the first router does not answer.
-    let request = crate::net::ping::PingRequest::new("2001:db8:9::1".parse().unwrap());
-    let ping = rig.network.stack.pings.start(rig.now, request).unwrap();
+    let _ping = rig.ping(ip("2001:db8:9::1"));
     rig.run_for(Duration::from_secs(20));
-    rig.network.stack.pings.stop(ping);
     assert_eq!(default_router(&mut rig).as_deref(), Some(other));
 }
 

@@ -1,7 +1,7 @@
 //! Unreachable hosts are reported promptly, with the reason.
 
 use super::{OWN_IP, PEER_IP, Rig, TENANT, ipv4};
-use crate::net::ping::{PingRequest, PingView};
+use crate::net::ping::PingView;
 use crate::net::tx::Unreachable;
 use Unreachable::{Filtered, Host, Network, NoRoute, Port, TimeExceeded};
 use rayos_base::time::Duration;
@@ -11,12 +11,9 @@ use rayos_tcp::TcpCloseReason;
 use std::vec::Vec;
 
 fn ping(rig: &mut Rig, target: [u8; 4], span: Duration) -> PingView {
-    let request = PingRequest::new(target.into());
-    let id = rig.network.stack.pings.start(rig.now, request).unwrap();
+    let result = rig.ping(target);
     rig.run_for(span);
-    let view = rig.network.stack.pings.view(id).unwrap();
-    rig.network.stack.pings.stop(id);
-    view
+    result.try_recv().unwrap().unwrap()
 }
 
 /// Connects, waits for `span` and returns why the connection ended, if it did.
@@ -61,12 +58,11 @@ fn an_icmp_error_ends_pings_and_connection_attempts() {
     ] {
         let mut rig = Rig::with_peer();
         let far = [192, 0, 2, 1];
-        let request = PingRequest::new(far.into());
-        let id = rig.network.stack.pings.start(rig.now, request).unwrap();
+        let result = rig.ping(far);
         rig.tick();
         let icmp_error = error(&mut rig, kind, code);
         rig.inject(&icmp_error);
-        let view = rig.network.stack.pings.view(id).unwrap();
+        let view = result.try_recv().unwrap().unwrap();
         assert_eq!((view.is_done, view.error), (true, Some(reason)));
         assert_eq!(connect(&mut rig, far, Duration::from_millis(1)), None);
         let icmp_error = error(&mut rig, kind, code);
