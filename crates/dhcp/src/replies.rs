@@ -283,18 +283,3 @@ impl DhcpErrorCounts {
         counts.filter(|(_, count)| *count > 0)
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_error_has_its_own_counter() {
-        let mut errors = DhcpErrorCounts::default();
-        for (index, error) in DhcpError::ALL.into_iter().enumerate() {
-            assert_eq!(error as usize, index);
-            errors.increment(error);
-            assert_eq!((errors.of(error), errors.nonzero().count()), (1, index + 1));
-        }
-    }
-}

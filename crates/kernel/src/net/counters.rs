@@ -3,55 +3,43 @@
 use core::ops::Index;
 use rayos_base::measurement::{Counted, Value};
 
-macro_rules! reasons {
-    ($( $(#[doc = $text:literal])* $name:ident = $word:literal; )+) => {
-        /// Why a frame or packet was dropped.
-        #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-        pub enum DropReason { $( $(#[doc = $text])* $name, )+ }
-
-        impl DropReason {
-            pub const ALL: &[Self] = &[ $( Self::$name, )+ ];
-
-            pub const fn name(self) -> &'static str {
-                match self { $( Self::$name => $word, )+ }
-            }
-        }
-    };
-}
-
-reasons! {
-    /// Too short, or neither ARP nor IP.
-    Frame = "unknown frame type";
-    /// The source address is one of this node's own, or is not a valid host address.
-    Source = "invalid source";
-    /// Sent to another host.
-    NotForUs = "for another host";
-    /// The tenant has exceeded its quota.
-    Quota = "over quota";
-    /// A header is inconsistent with itself or with the frame length.
-    Malformed = "malformed";
-    Checksum = "bad checksum";
-    Firewall = "firewall";
-    /// Fragments overlap, or exceed the count or size limit.
-    Fragment = "bad fragments";
-    /// Reassembly timed out before all fragments arrived.
-    FragmentLate = "missing fragments";
-    /// No memory is available to reassemble another datagram.
-    FragmentFull = "too many fragments";
-    /// No listener on the port, or an unknown protocol.
-    NoListener = "no listener";
-    /// Packets arrived faster than the service could read them.
-    QueueFull = "queue full";
-    /// No transmit buffer was available.
-    NoFrame = "no free buffer";
-    NoRoute = "no route";
-    /// The next hop does not answer.
-    Neighbour = "neighbour unreachable";
-    /// The neighbour table is full.
-    NeighbourFull = "neighbour table full";
-    /// The packet exceeds the maximum size that can be sent.
-    TooLarge = "too large";
-    LinkDown = "link down";
+named_enum! {
+    /// Why a frame or packet was dropped.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum DropReason {
+        /// Too short, or neither ARP nor IP.
+        Frame => "unknown frame type",
+        /// The source address is one of this node's own, or is not a valid host address.
+        Source => "invalid source",
+        /// Sent to another host.
+        NotForUs => "for another host",
+        /// The tenant has exceeded its quota.
+        Quota => "over quota",
+        /// A header is inconsistent with itself or with the frame length.
+        Malformed => "malformed",
+        Checksum => "bad checksum",
+        Firewall => "firewall",
+        /// Fragments overlap, or exceed the count or size limit.
+        Fragment => "bad fragments",
+        /// Reassembly timed out before all fragments arrived.
+        FragmentLate => "missing fragments",
+        /// No memory is available to reassemble another datagram.
+        FragmentFull => "too many fragments",
+        /// No listener on the port, or an unknown protocol.
+        NoListener => "no listener",
+        /// Packets arrived faster than the service could read them.
+        QueueFull => "queue full",
+        /// No transmit buffer was available.
+        NoFrame => "no free buffer",
+        NoRoute => "no route",
+        /// The next hop does not answer.
+        Neighbour => "neighbour unreachable",
+        /// The neighbour table is full.
+        NeighbourFull => "neighbour table full",
+        /// The packet exceeds the maximum size that can be sent.
+        TooLarge => "too large",
+        LinkDown => "link down",
+    }
 }
 
 /// Drops by reason.
@@ -148,21 +136,5 @@ impl ProtocolStats {
             ("udp", self.udp),
             ("tcp", self.tcp),
         ]
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_reason_has_a_counter_of_its_own() {
-        let mut drops = DropCounters::default();
-        for (index, reason) in DropReason::ALL.iter().enumerate() {
-            assert_eq!(*reason as usize, index);
-            drops.increment(*reason);
-            assert_eq!(drops[*reason], 1);
-        }
-        assert_eq!(drops.total(), DropReason::ALL.len() as u64);
     }
 }

@@ -43,8 +43,8 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
     let mut table = report.table("drops", columns![interface reason received sent]);
     for (_, iface) in network.interfaces() {
         for reason in DropReason::ALL {
-            let received = iface.counters.received_drops[*reason];
-            let sent = iface.counters.sent_drops[*reason];
+            let received = iface.counters.received_drops[reason];
+            let sent = iface.counters.sent_drops[reason];
             if received + sent > 0 {
                 table.row(cells! { iface.name.as_str(), reason.name(), received, sent });
             }
