@@ -36,7 +36,7 @@ impl Subsystem for NetClients {
             let leased = network.view().time_servers();
             let names = network.view().name_servers(&cx.boot().config.dns);
             cx.with(|storage: &mut Storage, cx| {
-                storage.files.clock = *self.time.clock();
+                storage.files.clock = self.time.clock;
                 let files = &mut *storage.files;
                 let ports = (&mut cx.machine as _, &mut *cx.handlers);
                 network.with_sockets(
@@ -49,7 +49,7 @@ impl Subsystem for NetClients {
                 );
             });
         });
-        cx.clock = *self.time.clock();
+        cx.clock = self.time.clock;
         if let Some(setting) = self.time.take_adjustment() {
             on_clock_set(cx, &setting);
         }
@@ -65,14 +65,17 @@ impl Subsystem for NetClients {
         }
         let fetches = self.fetches.iter();
         let fetches = fetches.filter_map(|pending| pending.fetch.next_deadline());
-        let others = [self.resolver.next_deadline(), self.time.next_deadline()];
+        let others = [
+            self.resolver.next_deadline(),
+            self.time.client.next_deadline(),
+        ];
         fetches.chain(others.into_iter().flatten()).min()
     }
 
     fn is_idle(&self, _: &KernelContext) -> bool {
         self.fetches.is_empty()
             && self.resolver.next_deadline().is_none()
-            && !self.time.is_querying()
+            && !self.time.client.is_querying()
     }
 
     fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {

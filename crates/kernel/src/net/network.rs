@@ -17,6 +17,7 @@ use super::stack::Stack;
 use super::tls::Tls;
 use super::tx::Tx;
 use crate::config::AddressSource;
+use crate::config::values::TestService;
 use crate::config::values::TestServiceSet;
 use crate::handlers::DeviceHandlers;
 use crate::net::limits::{INTERFACES_MAX, LOOPBACK_FRAMES_MAX, ROUTERS_MAX};
@@ -127,7 +128,7 @@ pub struct Network {
     pub tls: Box<Tls>,
     pub quic: Box<QuicSockets>,
     pub mdns: Mdns,
-    pub(super) services: Box<ServiceHost>,
+    pub(super) test_host: Box<ServiceHost>,
     pub links: Links,
     /// Whether the last `receive` left frames in a device.
     has_more: bool,
@@ -149,7 +150,7 @@ impl Network {
             tls: Box::new(Tls::new(config.tcp_buffer_bytes)),
             quic: Box::new(QuicSockets::new(config.secret, config.memory_bytes)),
             mdns: Mdns::new(&config.secret),
-            services: Box::new(ServiceHost::new(config.services)),
+            test_host: Box::new(ServiceHost::new(config.services)),
             links: Links::new(config),
             has_more: false,
         }
@@ -208,7 +209,7 @@ impl Network {
             rx.step_dhcp(*interface, rayos_dhcp::DhcpInput::Timer);
         }
         rx.tx.stack.firewall.step(now);
-        self.services.step(rx.tcp, &mut rx.tx);
+        self.test_host.step(rx.tcp, &mut rx.tx);
         self.tls.step(now, &mut self.tcp);
         self.stack.pings.complete();
     }
@@ -230,7 +231,7 @@ impl Network {
 
     /// When the next tick is needed if nothing arrives; a time in the past means at once.
     pub fn next_deadline(&self) -> Option<Instant> {
-        if self.has_more || self.services.has_more() || !self.stack.loopback.is_empty() {
+        if self.has_more || self.test_host.has_more() || !self.stack.loopback.is_empty() {
             return Some(Instant::ZERO);
         }
         let stack = &self.stack;
@@ -310,10 +311,10 @@ impl Network {
         }
         self.tcp.view().counters.visit(&[], visit);
         self.stack.firewall.visit_measurements(visit);
-        self.services.visit(&mut |view| {
-            view.counters
-                .visit(&[("service", view.service.name())], visit);
-        });
+        for service in TestService::ALL {
+            let counters = self.test_host.services.view(service).counters;
+            counters.visit(&[("service", service.name())], visit);
+        }
     }
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
@@ -334,7 +335,7 @@ impl Network {
         stack.firewall.visit_usages(visit);
         stack.vm_nics.visit_usages(visit);
         self.stack.dhcp.visit_usages(visit);
-        visit(&self.services.usage());
+        visit(&self.test_host.services.usage());
         let tcp = self.tcp.view();
         for usage in [
             tcp.connections,

@@ -498,13 +498,12 @@ impl Rx<'_> {
 
     /// Queues the buffer on its socket.
     fn enqueue_udp(&mut self, ingress: &Ingress, delivery: UdpDelivery, buffer: PacketBuffer) {
-        let (index, now) = (ingress.interface, self.tx.now);
+        let index = ingress.interface;
         let (local, remote) = delivery.endpoints;
         let datagram = Datagram {
             local,
             remote,
             interface: index,
-            at: now,
             buffer,
             window: delivery.window,
         };

@@ -16,7 +16,6 @@ use rayos_base::fixed::{Full, Handle, Pool};
 use rayos_base::metric::Usage;
 use rayos_base::prng::Prng;
 use rayos_base::tenant::Tenant;
-use rayos_base::time::Instant;
 use rayos_socket::packet::{Endpoint, protocol};
 use rayos_socket::packet_buffer::PacketBuffer;
 use rayos_tcp::segment::SendError;
@@ -48,7 +47,6 @@ pub struct Datagram {
     pub remote: Endpoint,
     /// The interface index.
     pub interface: usize,
-    pub at: Instant,
     pub(super) buffer: PacketBuffer,
     /// The payload's range within the buffer.
     pub(super) window: Range<usize>,
@@ -76,9 +74,7 @@ pub struct Socket {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct UdpCounters {
     pub received: u64,
-    pub received_bytes: u64,
     pub sent: u64,
-    pub sent_bytes: u64,
     /// Datagrams dropped because a queue limit was reached.
     pub dropped: u64,
 }
@@ -93,8 +89,8 @@ pub struct Udp {
     refused: u64,
 }
 
-impl Udp {
-    pub fn new() -> Self {
+impl Default for Udp {
+    fn default() -> Self {
         let queue = |_| VecDeque::with_capacity(UDP_QUEUE_MAX);
         Self {
             sockets: Pool::default(),
@@ -104,7 +100,9 @@ impl Udp {
             refused: 0,
         }
     }
+}
 
+impl Udp {
     /// Whether to stop receiving after `frames` frames in this tick, so that no queue overflows.
     ///
     /// A tick may always read one queue's worth, so an unread socket does not stall the others.
@@ -183,7 +181,7 @@ impl Udp {
     }
 
     /// Queues a datagram on its socket, or returns it if a limit is reached.
-    #[expect(
+    #[allow(
         clippy::result_large_err,
         reason = "the error is the datagram itself, which its owner has to release"
     )]
@@ -197,29 +195,10 @@ impl Udp {
             return Err(datagram);
         }
         socket.counters.received += 1;
-        socket.counters.received_bytes += datagram.window.len() as u64;
         socket.queue.push_back(datagram);
         self.held += 1;
         self.held_high_water = self.held_high_water.max(self.held);
         Ok(())
-    }
-
-    /// Dequeues the oldest datagram; the caller must release it.
-    pub fn take(&mut self, socket: UdpSocket) -> Option<Datagram> {
-        self.sockets.get_mut(socket)?.queue.pop_front()
-    }
-
-    /// Records that a datagram's buffer was released.
-    pub fn on_released(&mut self) {
-        invariant!(self.held > 0, "a datagram was released twice");
-        self.held -= 1;
-    }
-
-    pub fn on_sent(&mut self, socket: UdpSocket, bytes: usize) {
-        if let Some(socket) = self.sockets.get_mut(socket) {
-            socket.counters.sent += 1;
-            socket.counters.sent_bytes += bytes as u64;
-        }
     }
 
     pub fn sockets(&self) -> impl Iterator<Item = &Socket> {
@@ -236,19 +215,11 @@ impl Udp {
     }
 }
 
-impl Default for Udp {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
 impl Socket {
     /// Whether a binding with these parameters would conflict with this socket.
     fn collides(&self, tenant: Tenant, address: Option<IpAddr>, port: u16) -> bool {
-        let is_same_address = match (self.address, address) {
-            (Some(one), Some(other)) => one == other,
-            _ => true,
-        };
+        let is_same_address =
+            self.address.is_none() || address.is_none() || self.address == address;
         self.tenant == tenant && self.port == port && is_same_address
     }
 }
@@ -312,10 +283,8 @@ impl Tx<'_> {
         let path = self.path(tenant, source.or(address), to.address, interface);
         let path = path.ok_or(SendError::Unreachable)?;
         let content = IpParameters {
-            protocol: protocol::UDP,
             hop_limit,
-            ecn: 0,
-            bytes: UDP_HEADER_BYTES + payload.len(),
+            ..IpParameters::new(protocol::UDP, UDP_HEADER_BYTES + payload.len())
         };
         if content.bytes > usize::from(u16::MAX) {
             return Err(SendError::TooLarge);
@@ -323,18 +292,21 @@ impl Tx<'_> {
         self.send_packet(&path, content, &mut |bytes| {
             write_udp(bytes, port, to.port, payload);
         })?;
-        self.stack.udp.on_sent(socket, payload.len());
+        if let Some(socket) = self.stack.udp.sockets.get_mut(socket) {
+            socket.counters.sent += 1;
+        }
         Ok(())
     }
 
     /// Dequeues the oldest datagram without copying. Pass it to `release_udp` afterwards.
     pub fn take_udp(&mut self, socket: UdpSocket) -> Option<Datagram> {
-        self.stack.udp.take(socket)
+        self.stack.udp.sockets.get_mut(socket)?.queue.pop_front()
     }
 
     /// Recycles the datagram's buffer.
     pub fn release_udp(&mut self, datagram: Datagram) {
-        self.stack.udp.on_released();
+        invariant!(self.stack.udp.held > 0, "a datagram was released twice");
+        self.stack.udp.held -= 1;
         self.recycle(datagram.buffer);
     }
 

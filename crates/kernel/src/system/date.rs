@@ -16,18 +16,18 @@ pub const COMMANDS: CommandTable = &[command(
 
 fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let (now, keeper) = (cx.now(), &cx.get::<NetClients>().time);
-    let time = keeper.clock().at(now);
+    let time = keeper.clock.at(now);
     let text = time.map(WallTime::text);
     let mut fields = report.fields("date");
     fields
         .value("time", text.as_deref())
         .value("seconds_since_1970", time.map(WallTime::as_secs));
-    match keeper.clock().adjustment() {
+    match keeper.clock.adjustment() {
         Some(setting) => fields
             .value("source", format_args!("{}", setting.source))
             .value("offset_ns", setting.offset_ns.map(Value::Signed)),
         None => fields.unknown("source").unknown("offset_ns"),
     };
-    fields.value("ntp", format_args!("{}", keeper.status()));
+    fields.value("ntp", format_args!("{}", keeper.client.status()));
     Ok(())
 }

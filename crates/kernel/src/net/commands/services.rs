@@ -26,7 +26,7 @@ fn serve(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRes
     let name = call.arguments.first().copied().unwrap_or_default();
     let wanted = match TestService::parse(name) {
         Some(service) => {
-            let offered = cx.get::<Network>().services.enabled();
+            let offered = cx.get::<Network>().test_host.services.enabled();
             offered.with(service, true)
         }
         None => TestServiceSet::NONE,
@@ -36,7 +36,7 @@ fn serve(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRes
             .stack
             .tx(cx.now(), &mut cx.machine, &mut cx.handlers);
         network
-            .services
+            .test_host
             .set_enabled(wanted, &mut network.tcp, &mut tx)
     })?;
     report
@@ -47,7 +47,8 @@ fn serve(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRes
 
 fn show(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table("services", COLUMNS);
-    cx.get::<Network>().services.visit(&mut |view| {
+    for service in TestService::ALL {
+        let view = cx.get::<Network>().test_host.services.view(service);
         let last = view.last.unwrap_or_default();
         let (bytes, sum) = (last.0, format_args!("{:016x}", last.1));
         let known = |value| match view.last {
@@ -55,11 +56,11 @@ fn show(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
             None => Value::Unknown,
         };
         table.row(cells! {
-            view.service.name(), u32::from(view.service.port()), view.is_offered,
+            service.name(), u32::from(service.port()), view.is_offered,
             view.counters.connections, view.open as u64, view.counters.connections_refused,
             view.counters.received_bytes, view.counters.sent_bytes, view.counters.datagrams,
             view.counters.datagrams_ignored, known(bytes.into()), known(Value::Format(sum))
         });
-    });
+    }
     Ok(())
 }

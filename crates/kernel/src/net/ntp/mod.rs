@@ -32,8 +32,8 @@ const INTERVAL_MAX: Duration = Duration::from_secs(1024);
 const REPLIES_PER_STEP: usize = 16;
 
 pub struct TimeKeeper {
-    clock: WallClock,
-    client: NtpClient,
+    pub clock: WallClock,
+    pub client: NtpClient,
     /// The latest clock adjustment that has not been reported yet.
     adjustment: Option<ClockAdjustment>,
 }
@@ -58,22 +58,6 @@ impl TimeKeeper {
             let source = TimeSource::Ntp(sample.server);
             self.adjustment = Some(self.clock.set(cx.now, sample.time, source));
         }
-    }
-
-    pub fn next_deadline(&self) -> Option<Instant> {
-        self.client.next_deadline()
-    }
-
-    pub const fn is_querying(&self) -> bool {
-        self.client.is_querying()
-    }
-
-    pub const fn clock(&self) -> &WallClock {
-        &self.clock
-    }
-
-    pub const fn status(&self) -> NtpStatus {
-        self.client.status()
     }
 
     /// Takes the latest unreported clock adjustment.

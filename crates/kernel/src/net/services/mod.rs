@@ -16,7 +16,6 @@ use crate::net::udp::{UdpError, UdpSocket};
 use rayos_base::fixed::{Full, Map, Table, Vec};
 use rayos_base::metric::Usage;
 use rayos_base::tenant::Tenant;
-use rayos_firewall::Firewall;
 use rayos_socket::fairness::{ClientKey, greediest};
 use rayos_socket::packet::{Endpoint, protocol};
 use rayos_socket::stream::{StreamId, StreamState, Streams};
@@ -69,6 +68,7 @@ struct Connection {
     sent_bytes: u64,
 }
 
+#[derive(Default)]
 pub struct TestServices {
     offered: TestServiceSet,
     connections: Table<Connection, SERVICE_CONNECTIONS_MAX>,
@@ -78,16 +78,6 @@ pub struct TestServices {
 }
 
 impl TestServices {
-    pub fn new() -> Self {
-        Self {
-            offered: TestServiceSet::NONE,
-            connections: Table::default(),
-            counters: Default::default(),
-            last: [None; TestService::ALL.len()],
-            pattern: Pattern::new(),
-        }
-    }
-
     /// Enables exactly the `wanted` services. Connections of a disabled service continue.
     pub fn set_enabled(
         &mut self,
@@ -137,14 +127,11 @@ impl TestServices {
         }
         let mut index = 0;
         while index < self.connections.len() {
-            let is_finished = {
-                let connection = &mut self.connections[index];
-                let counters = &mut self.counters[connection.service as usize];
-                let moved = connection.move_bytes(streams, &self.pattern, counters);
-                has_more |= moved >= STEP_BYTES;
-                connection.is_finished(streams)
-            };
-            if is_finished {
+            let connection = &mut self.connections[index];
+            let counters = &mut self.counters[connection.service as usize];
+            let moved = connection.move_bytes(streams, &self.pattern, counters);
+            has_more |= moved >= STEP_BYTES;
+            if connection.is_finished(streams) {
                 self.end(index, streams);
             } else {
                 index += 1;
@@ -238,16 +225,13 @@ impl TestServices {
         (0..STEP_DATAGRAMS).all(|_| datagrams.answer(service.port(), generated, &mut decide))
     }
 
-    pub fn visit(&self, visit: &mut dyn FnMut(&ServiceView)) {
-        for service in TestService::ALL {
-            let is_of_service = |connection: &&Connection| connection.service == service;
-            visit(&ServiceView {
-                service,
-                is_offered: self.offered.contains(service),
-                open: self.connections.iter().filter(is_of_service).count(),
-                counters: self.counters[service as usize],
-                last: self.last[service as usize],
-            });
+    pub fn view(&self, service: TestService) -> ServiceView {
+        let connections = self.connections.iter();
+        ServiceView {
+            is_offered: self.offered.contains(service),
+            open: connections.filter(|it| it.service == service).count(),
+            counters: self.counters[service as usize],
+            last: self.last[service as usize],
         }
     }
 
@@ -255,12 +239,6 @@ impl TestServices {
         let refused = self.counters.iter().map(|it| it.connections_refused).sum();
         let level = self.connections.occupancy("SERVICE_CONNECTIONS_MAX");
         level.refused(refused)
-    }
-}
-
-impl Default for TestServices {
-    fn default() -> Self {
-        Self::new()
     }
 }
 
@@ -355,7 +333,6 @@ counters! {
 /// A row of `net serve`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ServiceView {
-    pub service: TestService,
     pub is_offered: bool,
     pub open: usize,
     pub counters: ServiceCounters,
@@ -365,8 +342,9 @@ pub struct ServiceView {
 
 type Sockets = Map<u16, UdpSocket, { TestService::ALL.len() }>;
 
+#[derive(Default)]
 pub struct ServiceHost {
-    services: TestServices,
+    pub services: TestServices,
     listeners: ServicePorts,
     sockets: Sockets,
     /// The services to enable in the first step; `None` afterwards.
@@ -377,11 +355,8 @@ pub struct ServiceHost {
 impl ServiceHost {
     pub fn new(wanted: TestServiceSet) -> Self {
         Self {
-            services: TestServices::new(),
-            listeners: ServicePorts::default(),
-            sockets: Map::new(),
             wanted: (wanted != TestServiceSet::NONE).then_some(wanted),
-            has_more: false,
+            ..Self::default()
         }
     }
 
@@ -427,18 +402,6 @@ impl ServiceHost {
     pub const fn has_more(&self) -> bool {
         self.has_more || self.wanted.is_some()
     }
-
-    pub const fn enabled(&self) -> TestServiceSet {
-        self.services.enabled()
-    }
-
-    pub fn visit(&self, visit: &mut dyn FnMut(&ServiceView)) {
-        self.services.visit(visit);
-    }
-
-    pub fn usage(&self) -> Usage {
-        self.services.usage()
-    }
 }
 
 struct NetworkBinder<'a, 'b> {
@@ -446,12 +409,6 @@ struct NetworkBinder<'a, 'b> {
     sockets: &'a mut Sockets,
     tcp: &'a mut Tcp,
     tx: &'a mut Tx<'b>,
-}
-
-impl NetworkBinder<'_, '_> {
-    fn firewall(&mut self) -> &mut Firewall {
-        &mut self.tx.stack.firewall
-    }
 }
 
 impl PortBinder for NetworkBinder<'_, '_> {
@@ -465,14 +422,12 @@ impl PortBinder for NetworkBinder<'_, '_> {
             self.tx.close_udp(socket);
             return Err("the TCP port is already in use; see net sockets");
         }
-        if self.sockets.insert(port, socket).is_err() {
-            self.listeners.unlisten(self.tcp, port);
-            self.tx.close_udp(socket);
-            return Err("all services are already running");
-        }
+        let inserted = self.sockets.insert(port, socket);
+        invariant!(inserted.is_ok(), "each service has one port");
+        let firewall = &mut self.tx.stack.firewall;
         for number in [protocol::TCP, protocol::UDP] {
             // If the firewall's table of open ports is full, its rules alone decide.
-            let _ = self.firewall().open_port(Tenant::KERNEL, number, port);
+            let _ = firewall.open_port(Tenant::KERNEL, number, port);
         }
         Ok(())
     }
@@ -482,8 +437,9 @@ impl PortBinder for NetworkBinder<'_, '_> {
         if let Some(socket) = self.sockets.remove(&port) {
             self.tx.close_udp(socket);
         }
+        let firewall = &mut self.tx.stack.firewall;
         for number in [protocol::TCP, protocol::UDP] {
-            self.firewall().close_port(Tenant::KERNEL, number, port);
+            firewall.close_port(Tenant::KERNEL, number, port);
         }
     }
 }

@@ -52,6 +52,7 @@ impl DatagramResponder for FakePorts {
     }
 }
 
+#[derive(Default)]
 struct Rig {
     services: TestServices,
     streams: MemoryStreams,
@@ -60,11 +61,7 @@ struct Rig {
 
 impl Rig {
     fn offering(wanted: &[TestService]) -> Self {
-        let mut rig = Self {
-            services: TestServices::new(),
-            streams: MemoryStreams::default(),
-            ports: FakePorts::default(),
-        };
+        let mut rig = Self::default();
         let wanted = wanted.iter().fold(TestServiceSet::NONE, |set, service| {
             set.with(*service, true)
         });
@@ -74,13 +71,6 @@ impl Rig {
 
     fn step(&mut self) -> bool {
         self.services.step(&mut self.streams, &mut self.ports)
-    }
-
-    fn row(&self, service: TestService) -> ServiceView {
-        let mut found = None;
-        self.services
-            .visit(&mut |view| found = (view.service == service).then_some(*view).or(found));
-        found.unwrap()
     }
 }
 
@@ -100,7 +90,7 @@ fn a_service_that_is_no_longer_wanted_closes_its_port() {
     let wanted = TestServiceSet::NONE.with(TestService::Chargen, true);
     rig.services.set_enabled(wanted, &mut rig.ports).unwrap();
     assert_eq!(rig.ports.open, [19]);
-    assert!(!rig.row(TestService::Echo).is_offered);
+    assert!(!rig.services.view(TestService::Echo).is_offered);
 }
 
 #[test]
@@ -127,7 +117,7 @@ fn discard_consumes_everything_and_reports_the_sum() {
     }
     rig.streams.finish(client);
     rig.step();
-    let row = rig.row(TestService::Discard);
+    let row = rig.services.view(TestService::Discard);
     assert_eq!(row.last, Some((100_000, sum.value())));
     assert_eq!((row.open, row.counters.received_bytes), (0, 100_000));
     rig.streams.release(client);
@@ -167,7 +157,7 @@ fn the_generator_sends_its_pattern_until_the_client_goes() {
     }
     rig.streams.abort(client);
     rig.step();
-    assert_eq!(rig.row(TestService::Chargen).open, 0);
+    assert_eq!(rig.services.view(TestService::Chargen).open, 0);
 }
 
 #[test]
@@ -187,7 +177,7 @@ fn connections_beyond_the_limit_are_refused_and_counted() {
         .map(|_| rig.streams.dial(9))
         .collect();
     rig.step();
-    let row = rig.row(TestService::Discard);
+    let row = rig.services.view(TestService::Discard);
     assert_eq!(row.open, SERVICE_CONNECTIONS_MAX);
     assert_eq!(row.counters.connections_refused, 3);
     // A new client evicts a connection of the client that holds all slots.
@@ -215,7 +205,10 @@ fn datagrams_are_echoed_generated_and_discarded() {
     assert_eq!(rig.ports.sent.len(), 2);
     assert_eq!(rig.ports.sent[0], (4000, vec![5; 64]));
     assert_eq!(rig.ports.sent[1].1.len(), CHARGEN_DATAGRAM_BYTES);
-    assert_eq!(rig.row(TestService::Discard).counters.datagrams, 1);
+    assert_eq!(
+        rig.services.view(TestService::Discard).counters.datagrams,
+        1
+    );
 }
 
 #[test]
@@ -227,7 +220,13 @@ fn a_datagram_from_another_service_is_not_answered() {
     }
     rig.step();
     assert!(rig.ports.sent.is_empty());
-    assert_eq!(rig.row(TestService::Echo).counters.datagrams_ignored, 4);
+    assert_eq!(
+        rig.services
+            .view(TestService::Echo)
+            .counters
+            .datagrams_ignored,
+        4
+    );
 }
 
 #[test]
