@@ -433,6 +433,14 @@ pub struct TcpOptions {
     pub keep_alive: Option<Duration>,
 }
 
+impl TcpOptions {
+    /// The default options with Nagle's algorithm off.
+    pub const NO_DELAY: Self = Self {
+        nagle: false,
+        keep_alive: None,
+    };
+}
+
 impl Default for TcpOptions {
     fn default() -> Self {
         Self {
@@ -567,11 +575,7 @@ impl Streams for TcpStreams<'_> {
     }
 
     fn set_no_delay(&mut self, id: StreamId) {
-        let options = TcpOptions {
-            nagle: false,
-            ..TcpOptions::default()
-        };
-        self.tcp.set_options(id, options);
+        self.tcp.set_options(id, TcpOptions::NO_DELAY);
     }
 
     fn state(&self, id: StreamId) -> StreamState {

@@ -60,8 +60,7 @@ impl Tx<'_> {
         let Some(path) = self.error_path(ingress, packet) else {
             return;
         };
-        if self.stack.icmp_error_limit.take(self.now, 1).is_err() {
-            self.stack.icmp_errors_withheld += 1;
+        if !self.may_send_error() {
             return;
         }
         let is_ipv6 = path.source.is_ipv6();
@@ -81,6 +80,13 @@ impl Tx<'_> {
             head[4..].copy_from_slice(&rest.to_be_bytes());
             body.copy_from_slice(quoted);
         });
+    }
+
+    /// Applies the rate limit for ICMP errors and firewall resets, and counts those withheld.
+    pub(super) fn may_send_error(&mut self) -> bool {
+        let is_allowed = self.stack.icmp_error_limit.take(self.now, 1).is_ok();
+        self.stack.icmp_errors_withheld += u64::from(!is_allowed);
+        is_allowed
     }
 
     /// The path for an error about `packet`; `None` if no error may be sent.
@@ -161,9 +167,7 @@ fn is_icmp_error(number: u8, payload: &[u8]) -> bool {
 impl Rx<'_> {
     /// Handles a complete ICMP message whose checksum has been verified.
     pub(super) fn on_icmp(&mut self, ingress: &Ingress, header: &IpHeader, bytes: &[u8]) {
-        let [kind, code, ..] = *bytes else {
-            return;
-        };
+        let [kind, code] = *invariant!(some bytes.first_chunk(), "the header was parsed");
         match header.protocol {
             protocol::ICMP => match Icmpv4Message::from(kind) {
                 // Ignore broadcast and multicast pings, to avoid amplification (RFC 1122 3.2.2.6).

@@ -35,7 +35,7 @@ pub struct IpHeader {
     pub fragment: Option<Fragment>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Fragment {
     pub identification: u32,
     /// The fragment's byte offset in the original payload.
@@ -76,7 +76,7 @@ fn parse_ipv4(bytes: &[u8]) -> Result<IpHeader, IpError> {
     let packet = Ipv4Packet::new_checked(bytes).map_err(|_| IpError::Malformed)?;
     let header_bytes = usize::from(packet.header_len());
     let end = usize::from(packet.total_len());
-    if packet.version() != 4 || header_bytes < IPV4_HEADER_BYTES || end < header_bytes {
+    if header_bytes < IPV4_HEADER_BYTES || end < header_bytes {
         return Err(IpError::Malformed);
     }
     let header = bytes.get(..header_bytes).ok_or(IpError::Malformed)?;
@@ -127,9 +127,6 @@ fn has_source_route(mut options: &[u8]) -> Result<bool, IpError> {
 
 fn parse_ipv6(bytes: &[u8]) -> Result<IpHeader, IpError> {
     let packet = Ipv6Packet::new_checked(bytes).map_err(|_| IpError::Malformed)?;
-    if packet.version() != 6 {
-        return Err(IpError::Malformed);
-    }
     let end = IPV6_HEADER_BYTES + usize::from(packet.payload_len());
     let mut header = IpHeader {
         source: IpAddr::V6(packet.src_addr()),
@@ -279,11 +276,7 @@ impl OutgoingIpHeader {
         packet.set_total_len((IPV4_HEADER_BYTES + self.payload_bytes) as u16);
         packet.clear_flags();
         packet.set_dont_frag(!self.may_fragment);
-        let fragment = self.fragment.unwrap_or(Fragment {
-            identification: 0,
-            offset: 0,
-            has_more: false,
-        });
+        let fragment = self.fragment.unwrap_or_default();
         packet.set_ident(fragment.identification as u16);
         packet.set_more_frags(fragment.has_more);
         packet.set_frag_offset(fragment.offset as u16);

@@ -294,16 +294,11 @@ impl NeighbourCache {
 
     fn find(&mut self, interface: usize, address: IpAddr) -> Option<&mut Neighbour> {
         let key = self.key(interface, address);
-        for (index, cached) in self.keys.iter().enumerate() {
-            if *cached != key {
-                continue;
-            }
-            let entry = self.entries.get(index)?;
-            if entry.interface == interface && entry.address == address {
-                return self.entries.get_mut(index);
-            }
-        }
-        None
+        let mut entries = self.keys.iter().zip(self.entries.iter_mut());
+        let (_, entry) = entries.find(|(cached, entry)| {
+            **cached == key && entry.interface == interface && entry.address == address
+        })?;
+        Some(entry)
     }
 
     /// Hashes an entry's identity for cheap comparison. The hash is seeded, so remote hosts cannot predict it.
@@ -355,10 +350,8 @@ impl NeighbourCache {
         let idle = self.entries.iter().enumerate();
         let idle = idle.filter(|(_, entry)| is_idle(entry));
         let oldest = idle.min_by_key(|(_, entry)| entry.used_at);
-        match oldest.map(|(index, _)| index) {
-            Some(index) => self.remove(index).is_some(),
-            None => false,
-        }
+        let index = oldest.map(|(index, _)| index);
+        index.is_some_and(|index| self.remove(index).is_some())
     }
 
     fn remove(&mut self, index: usize) -> Option<Neighbour> {
@@ -416,28 +409,19 @@ impl Neighbour {
     /// Returns the target of the next solicitation, where `Some(None)` means the whole link. Returns `None` after the
     /// last attempt.
     fn next_solicitation(&mut self, now: Instant) -> Option<Option<EthernetAddress>> {
-        let retry_at = now + RETRANS_TIMER;
         match &mut self.state {
-            NeighbourState::Incomplete {
-                attempts,
-                retry_at: next,
-            } if *attempts < SOLICITATIONS_MAX => {
+            NeighbourState::Incomplete { attempts, retry_at }
+            | NeighbourState::Probe { attempts, retry_at }
+                if *attempts < SOLICITATIONS_MAX =>
+            {
                 *attempts += 1;
-                *next = retry_at;
-                Some(None)
-            }
-            NeighbourState::Probe {
-                attempts,
-                retry_at: next,
-            } if *attempts < SOLICITATIONS_MAX => {
-                *attempts += 1;
-                *next = retry_at;
-                Some(Some(self.mac))
+                *retry_at = now + RETRANS_TIMER;
+                Some((!self.is_incomplete()).then_some(self.mac))
             }
             NeighbourState::Delay { .. } => {
                 self.state = NeighbourState::Probe {
                     attempts: 1,
-                    retry_at,
+                    retry_at: now + RETRANS_TIMER,
                 };
                 Some(Some(self.mac))
             }

@@ -174,10 +174,7 @@ impl Network {
                     continue;
                 }
                 let port = rx.tx.nics.port(index);
-                let Some((port, frame)) = port.and_then(|port| {
-                    let frame = port.receive()?;
-                    Some((port, frame))
-                }) else {
+                let Some((frame, port)) = port.and_then(|it| Some((it.receive()?, it))) else {
                     *is_empty = true;
                     continue;
                 };

@@ -94,12 +94,8 @@ impl Reassembly {
             .datagrams
             .iter()
             .position(|datagram| datagram.key == key);
-        let index = match known {
-            Some(index) => index,
-            None => match self.begin(now, key, header, pool) {
-                Some(index) => index,
-                None => return FragmentOutcome::NoMemory,
-            },
+        let Some(index) = known.or_else(|| self.begin(now, key, header, pool)) else {
+            return FragmentOutcome::NoMemory;
         };
         let datagram = &mut self.datagrams[index];
         match datagram.put(header, fragment, payload) {

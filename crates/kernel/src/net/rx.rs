@@ -73,24 +73,19 @@ pub struct Rx<'a> {
 impl Rx<'_> {
     /// Delivers a frame to every interface on the port that accepts it.
     pub(super) fn on_buffer(&mut self, port: usize, buffer: PacketBuffer) {
-        let is_checksum_valid = buffer.checksums() == ChecksumStatus::Trusted;
         let mut waiting = Some(buffer);
         let mut next = LOOPBACK + 1;
         while let Some(buffer) = waiting.take() {
-            let Some((index, ingress)) =
-                self.next_recipient(port, next, buffer.bytes(), is_checksum_valid)
-            else {
+            let Some(ingress) = self.next_recipient(port, next, &buffer) else {
                 if next == LOOPBACK + 1 {
                     self.count_stray(port, buffer.bytes());
                 }
                 self.tx.recycle(buffer);
                 return;
             };
-            let has_more = self
-                .next_recipient(port, index + 1, buffer.bytes(), is_checksum_valid)
-                .is_some();
+            next = ingress.interface + 1;
+            let has_more = self.next_recipient(port, next, &buffer).is_some();
             let disposition = self.on_ethernet(&ingress, buffer.bytes());
-            next = index + 1;
             waiting = match disposition {
                 Disposition::Recycle => Some(buffer),
                 Disposition::Enqueue(delivery) if has_more => {
@@ -106,28 +101,21 @@ impl Rx<'_> {
     }
 
     /// The first interface at or after `next` that accepts the frame.
-    fn next_recipient(
-        &self,
-        port: usize,
-        next: usize,
-        bytes: &[u8],
-        is_checksum_valid: bool,
-    ) -> Option<(usize, Ingress)> {
-        let frame = EthernetFrame::new_checked(bytes).ok()?;
+    fn next_recipient(&self, port: usize, next: usize, buffer: &PacketBuffer) -> Option<Ingress> {
+        let frame = EthernetFrame::new_checked(buffer.bytes()).ok()?;
         let (to, from) = (frame.dst_addr(), frame.src_addr());
         let accepts = |iface: &Interface| {
             iface.medium == Medium::Port(port) && iface.is_up && iface.accepts(to)
         };
         let mut interfaces = self.tx.stack.interfaces.iter();
         let (index, iface) = interfaces.find(|(index, iface)| *index >= next && accepts(iface))?;
-        let ingress = Ingress {
+        Some(Ingress {
             interface: index,
             tenant: iface.tenant,
             from,
             is_multicast: to.is_multicast(),
-            is_checksum_valid,
-        };
-        Some((index, ingress))
+            is_checksum_valid: buffer.checksums() == ChecksumStatus::Trusted,
+        })
     }
 
     /// Counts a frame that no interface accepts as a drop on the port's first interface.
@@ -168,18 +156,13 @@ impl Rx<'_> {
             return Disposition::Recycle;
         }
         match EthernetFrame::new_unchecked(bytes).ethertype() {
-            EthernetProtocol::Arp => {
-                self.on_arp(ingress, &bytes[ETHERNET_HEADER_BYTES..]);
-                Disposition::Recycle
-            }
+            EthernetProtocol::Arp => self.on_arp(ingress, &bytes[ETHERNET_HEADER_BYTES..]),
             EthernetProtocol::Ipv4 | EthernetProtocol::Ipv6 => {
-                self.on_ip(ingress, bytes, ETHERNET_HEADER_BYTES)
+                return self.on_ip(ingress, bytes, ETHERNET_HEADER_BYTES);
             }
-            _ => {
-                self.drop_at(ingress.interface, DropReason::Frame);
-                Disposition::Recycle
-            }
+            _ => self.drop_at(ingress.interface, DropReason::Frame),
         }
+        Disposition::Recycle
     }
 
     /// Handles a frame that the machine has sent to itself.
@@ -474,23 +457,20 @@ impl Rx<'_> {
         let is_ours = ingress.interface == LOOPBACK
             || ingress.is_multicast
             || self.tx.stack.interfaces[ingress.interface].has_address(local.address);
-        let socket = self.tx.stack.udp.listener(ingress.tenant, local);
-        match socket.filter(|_| is_ours) {
+        if !is_ours {
+            self.drop_at(ingress.interface, DropReason::NotForUs);
+            return Disposition::Recycle;
+        }
+        match self.tx.stack.udp.listener(ingress.tenant, local) {
             Some(socket) => Disposition::Enqueue(UdpDelivery {
                 socket,
                 endpoints,
                 window,
             }),
             None => {
-                let reason = match is_ours {
-                    true => DropReason::NoListener,
-                    false => DropReason::NotForUs,
-                };
-                self.drop_at(ingress.interface, reason);
-                if is_ours {
-                    self.tx
-                        .send_icmp_error(ingress, packet, IcmpError::PortUnreachable);
-                }
+                self.drop_at(ingress.interface, DropReason::NoListener);
+                self.tx
+                    .send_icmp_error(ingress, packet, IcmpError::PortUnreachable);
                 Disposition::Recycle
             }
         }
@@ -547,12 +527,7 @@ impl Rx<'_> {
         let Ok(segment) = TcpPacket::new_checked(payload) else {
             return;
         };
-        if segment.rst() || ingress.is_multicast {
-            return;
-        }
-        let now = self.tx.now;
-        if self.tx.stack.icmp_error_limit.take(now, 1).is_err() {
-            self.tx.stack.icmp_errors_withheld += 1;
+        if segment.rst() || ingress.is_multicast || !self.tx.may_send_error() {
             return;
         }
         let Some(path) = self

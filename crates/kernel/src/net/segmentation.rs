@@ -19,7 +19,7 @@ use rayos_socket::packet::protocol;
 use rayos_tcp::Tcp;
 use rayos_tcp::limits::TCP_CHUNK_BYTES;
 use rayos_tcp::segment::{OutgoingSegment, Route, SegmentSink, SendError};
-use smoltcp::wire::{EthernetAddress, EthernetProtocol};
+use smoltcp::wire::EthernetAddress;
 
 /// The size of a TCP header without options.
 const TCP_HEADER_BYTES: usize = 20;
@@ -71,8 +71,7 @@ impl SegmentSink for Tx<'_> {
         {
             return self.send_tso(&path, segment, total);
         }
-        let mut start = 0;
-        while start < total {
+        for start in (0..total).step_by(segment_bytes) {
             let end = (start + segment_bytes).min(total);
             let result = self.send_segment(&path, segment, start..end, total);
             if start == 0 {
@@ -81,7 +80,6 @@ impl SegmentSink for Tx<'_> {
                 // Earlier segments are already sent, so treat the rest as lost in transit.
                 return Ok(());
             }
-            start = end;
         }
         Ok(())
     }
@@ -181,7 +179,7 @@ impl Tx<'_> {
             u16::try_from(segment.segment_bytes),
         ) else {
             self.recycle(buffer);
-            return Err(self.count_drop(path.interface, DropReason::TooLarge, SendError::TooLarge));
+            return Err(self.count_drop(path.interface, DropReason::TooLarge));
         };
         self.count_sent(path, protocol::TCP);
         let offload = Offload::Segments {
@@ -238,13 +236,9 @@ impl Tx<'_> {
         let iface = self.stack.interfaces.get_mut(path.interface);
         let (Ok(_), Some(iface), Some(nic)) = (admitted, iface, self.nics.port(port)) else {
             self.recycle_frame(port, headers);
-            return Err(self.count_drop(path.interface, DropReason::Quota, SendError::Busy));
+            return Err(self.count_drop(path.interface, DropReason::Quota));
         };
-        let kind = match path.destination.is_ipv4() {
-            true => EthernetProtocol::Ipv4,
-            false => EthernetProtocol::Ipv6,
-        };
-        write_ethernet(headers.bytes_mut(), iface.mac, to, kind);
+        write_ethernet(headers.bytes_mut(), iface.mac, to, path.ether_type());
         iface.counters.sent_frames += 1;
         iface.counters.sent_bytes += bytes as u64;
         match nic.transmit_gathered(headers, tail) {

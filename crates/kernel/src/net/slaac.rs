@@ -25,11 +25,10 @@ const LINK_LOCAL: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0);
 /// The DAD state of an address.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AddressState {
-    /// Waiting to send the DAD probe, or for its timeout.
-    Tentative {
-        is_probed: bool,
-        at: Instant,
-    },
+    /// The DAD probe is due at this time.
+    Tentative(Instant),
+    /// The DAD probe was sent; the address is valid unless a host answers by this time.
+    Probed(Instant),
     Valid,
     /// Another host has the address.
     Duplicate,
@@ -51,13 +50,20 @@ impl SlaacAddress {
         matches!(self.state, AddressState::Valid)
     }
 
+    const fn dad_deadline(&self) -> Option<Instant> {
+        match self.state {
+            AddressState::Tentative(at) | AddressState::Probed(at) => Some(at),
+            _ => None,
+        }
+    }
+
     pub const fn is_preferred(&self) -> bool {
         !self.is_deprecated
     }
 
     pub const fn state_name(&self) -> &'static str {
         match self.state {
-            AddressState::Tentative { .. } => "tentative",
+            AddressState::Tentative(_) | AddressState::Probed(_) => "tentative",
             AddressState::Valid if self.is_deprecated => "deprecated",
             AddressState::Valid => "preferred",
             AddressState::Duplicate => "duplicate",
@@ -102,10 +108,9 @@ impl Slaac {
             self.addresses.clear();
             self.mac = mac;
         }
-        let is_probed = false;
         let at = now + delay;
         for own in self.addresses.iter_mut() {
-            own.state = AddressState::Tentative { is_probed, at };
+            own.state = AddressState::Tentative(at);
         }
         self.add_address(LINK_LOCAL, None, None, at);
         self.routers.reset_reachability();
@@ -138,7 +143,7 @@ impl Slaac {
     /// Whether DAD is in progress for the address, in which case another host's probe is a conflict too.
     pub fn is_tentative(&self, address: Ipv6Addr) -> bool {
         let own = self.find(address);
-        own.is_some_and(|own| matches!(own.state, AddressState::Tentative { .. }))
+        own.is_some_and(|own| own.dad_deadline().is_some())
     }
 
     /// Marks an address as a duplicate (RFC 4862 5.4.5).
@@ -190,7 +195,7 @@ impl Slaac {
 
     /// Whether router solicitation or DAD is still in progress.
     pub fn is_configuring(&self) -> bool {
-        let is_tentative = |own: &SlaacAddress| matches!(own.state, AddressState::Tentative { .. });
+        let is_tentative = |own: &SlaacAddress| own.dad_deadline().is_some();
         self.solicitation.is_some() || self.addresses.iter().any(is_tentative)
     }
 
@@ -202,20 +207,11 @@ impl Slaac {
         }
         for own in self.addresses.iter_mut() {
             match own.state {
-                AddressState::Tentative {
-                    is_probed: false,
-                    at,
-                } if at <= now => {
-                    own.state = AddressState::Tentative {
-                        is_probed: true,
-                        at: now + DAD_TIMEOUT,
-                    };
+                AddressState::Tentative(at) if at <= now => {
+                    own.state = AddressState::Probed(now + DAD_TIMEOUT);
                     return Some(SlaacAction::SendDadProbe(own.address));
                 }
-                AddressState::Tentative {
-                    is_probed: true,
-                    at,
-                } if at <= now => {
+                AddressState::Probed(at) if at <= now => {
                     own.state = AddressState::Valid;
                     return Some(SlaacAction::Changed);
                 }
@@ -245,10 +241,7 @@ impl Slaac {
             SlaacAction::SendDadProbe(address) => {
                 let mut own = self.addresses.iter_mut();
                 if let Some(own) = own.find(|own| own.address == address) {
-                    own.state = AddressState::Tentative {
-                        is_probed: false,
-                        at: now + DAD_TIMEOUT,
-                    };
+                    own.state = AddressState::Tentative(now + DAD_TIMEOUT);
                 }
             }
             SlaacAction::SolicitRouters => {
@@ -268,10 +261,7 @@ impl Slaac {
         if self.has_changed {
             return Some(Instant::ZERO);
         }
-        let tentative = self.addresses.iter().filter_map(|own| match own.state {
-            AddressState::Tentative { at, .. } => Some(at),
-            _ => None,
-        });
+        let tentative = self.addresses.iter().filter_map(SlaacAddress::dad_deadline);
         let lifetimes = self.addresses.iter().flat_map(|own| {
             let preferred = own.preferred_until.filter(|_| !own.is_deprecated);
             preferred.into_iter().chain(own.valid_until)
@@ -302,10 +292,7 @@ impl Slaac {
         let added = self.addresses.push(SlaacAddress {
             address,
             prefix_length: SLAAC_PREFIX_LENGTH,
-            state: AddressState::Tentative {
-                is_probed: false,
-                at,
-            },
+            state: AddressState::Tentative(at),
             preferred_until,
             valid_until,
             is_deprecated: false,
@@ -362,12 +349,10 @@ impl Slaac {
 
     fn expire(&mut self, now: Instant) {
         let is_over = |until: Option<Instant>| until.is_some_and(|until| until <= now);
-        let mut has_changed = false;
-        has_changed |= remove(&mut self.addresses, |own| is_over(own.valid_until));
-        has_changed |= self.routers.expire(now);
+        self.has_changed |= remove(&mut self.addresses, |own| is_over(own.valid_until));
+        self.has_changed |= self.routers.expire(now);
         for own in self.addresses.iter_mut() {
             own.is_deprecated |= is_over(own.preferred_until);
         }
-        self.has_changed |= has_changed;
     }
 }

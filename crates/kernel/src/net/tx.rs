@@ -51,6 +51,15 @@ pub struct TxPath {
     pub mtu: usize,
 }
 
+impl TxPath {
+    pub(super) const fn ether_type(&self) -> EthernetProtocol {
+        match self.destination {
+            IpAddr::V4(_) => EthernetProtocol::Ipv4,
+            IpAddr::V6(_) => EthernetProtocol::Ipv6,
+        }
+    }
+}
+
 /// The IP header fields that the `TxPath` does not determine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct IpParameters {
@@ -218,8 +227,8 @@ impl Tx<'_> {
         let Some(mut whole) = self.stack.pools.long.take(content.bytes) else {
             let is_too_large = content.bytes > self.stack.pools.long.frame_bytes();
             return Err(match is_too_large {
-                true => self.count_drop(path.interface, DropReason::TooLarge, SendError::TooLarge),
-                false => self.count_drop(path.interface, DropReason::NoFrame, SendError::Busy),
+                true => self.count_drop(path.interface, DropReason::TooLarge),
+                false => self.count_drop(path.interface, DropReason::NoFrame),
             });
         };
         fill(whole.bytes_mut());
@@ -242,14 +251,10 @@ impl Tx<'_> {
     ) -> Result<(), SendError> {
         let identification = self.stack.identification();
         let mut header = self.header(path, content);
-        header.fragment = Some(Fragment {
-            identification,
-            offset: 0,
-            has_more: true,
-        });
+        header.fragment = Some(Fragment::default());
         let fragment_bytes = path.mtu.saturating_sub(header.header_len()) & !7;
         if fragment_bytes == 0 {
-            return Err(self.count_drop(path.interface, DropReason::TooLarge, SendError::TooLarge));
+            return Err(self.count_drop(path.interface, DropReason::TooLarge));
         }
         for (index, fragment_data) in whole.chunks(fragment_bytes).enumerate() {
             let offset = index * fragment_bytes;
@@ -277,11 +282,7 @@ impl Tx<'_> {
     ) -> Result<(), SendError> {
         let number = content.protocol;
         let Some(parsed) = TransportHeader::parse(number, payload) else {
-            return Err(self.count_drop(
-                path.interface,
-                DropReason::Malformed,
-                SendError::TooLarge,
-            ));
+            return Err(self.count_drop(path.interface, DropReason::Malformed));
         };
         let addresses = (path.source, path.destination);
         let facts = parsed.facts(
@@ -296,20 +297,19 @@ impl Tx<'_> {
         match self.stack.firewall.check(self.now, &facts, || true) {
             Verdict::Allow => Ok(()),
             Verdict::Deny | Verdict::Reject => {
-                Err(self.count_drop(path.interface, DropReason::Firewall, SendError::Forbidden))
+                Err(self.count_drop(path.interface, DropReason::Firewall))
             }
         }
     }
 
-    /// Counts an outgoing drop and returns `error`.
-    pub(super) fn count_drop(
-        &mut self,
-        interface: usize,
-        reason: DropReason,
-        error: SendError,
-    ) -> SendError {
+    /// Counts an outgoing drop, and returns the error to report to the sender.
+    pub(super) fn count_drop(&mut self, interface: usize, reason: DropReason) -> SendError {
         self.stack.count_drop(interface, Direction::Out, reason);
-        error
+        match reason {
+            DropReason::TooLarge | DropReason::Malformed => SendError::TooLarge,
+            DropReason::Firewall => SendError::Forbidden,
+            _ => SendError::Busy,
+        }
     }
 
     pub(super) fn count_sent(&mut self, path: &TxPath, number: u8) {
@@ -349,7 +349,7 @@ impl Tx<'_> {
                 Some(PacketBuffer::from_nic(index, frame))
             }),
         };
-        buffer.ok_or_else(|| self.count_drop(interface, DropReason::NoFrame, SendError::Busy))
+        buffer.ok_or_else(|| self.count_drop(interface, DropReason::NoFrame))
     }
 
     pub fn recycle(&mut self, buffer: PacketBuffer) {
@@ -374,10 +374,7 @@ impl Tx<'_> {
         mut buffer: PacketBuffer,
         offload: Offload,
     ) -> Result<(), SendError> {
-        let kind = match path.destination {
-            IpAddr::V4(_) => EthernetProtocol::Ipv4,
-            IpAddr::V6(_) => EthernetProtocol::Ipv6,
-        };
+        let kind = path.ether_type();
         let own = self.stack.interfaces[path.interface].mac;
         write_ethernet(buffer.bytes_mut(), own, EthernetAddress([0; 6]), kind);
         let neighbour = match path.hop {
@@ -404,7 +401,7 @@ impl Tx<'_> {
                     .neighbours
                     .enqueue(path.interface, neighbour, pending);
                 if let Some(displaced) = displaced {
-                    self.count_drop(path.interface, DropReason::Neighbour, SendError::Busy);
+                    self.count_drop(path.interface, DropReason::Neighbour);
                     self.recycle(displaced.buffer);
                 }
                 if must_solicit {
@@ -415,8 +412,7 @@ impl Tx<'_> {
             NeighbourLookup::Full => {
                 self.recycle(buffer);
                 // Treat it as packet loss: an immediate retry would fail too.
-                let stack = &mut self.stack;
-                stack.count_drop(path.interface, Direction::Out, DropReason::NeighbourFull);
+                self.count_drop(path.interface, DropReason::NeighbourFull);
                 Ok(())
             }
         }
@@ -452,7 +448,7 @@ impl Tx<'_> {
             });
             if admitted.is_err() {
                 self.recycle(buffer);
-                return Err(self.count_drop(interface, DropReason::Quota, SendError::Busy));
+                return Err(self.count_drop(interface, DropReason::Quota));
             }
         }
         iface.counters.sent_frames += 1;
@@ -477,12 +473,12 @@ impl Tx<'_> {
                     port.transmit(frame, offload);
                     Ok(())
                 }
-                None => Err(self.count_drop(interface, DropReason::LinkDown, SendError::Busy)),
+                None => Err(self.count_drop(interface, DropReason::LinkDown)),
             },
             (Err(own), _) => {
                 if self.stack.loopback.len() == LOOPBACK_FRAMES_MAX {
                     self.recycle(own);
-                    return Err(self.count_drop(interface, DropReason::NoFrame, SendError::Busy));
+                    return Err(self.count_drop(interface, DropReason::NoFrame));
                 }
                 self.stack.loopback.push_back((tenant, own));
                 Ok(())

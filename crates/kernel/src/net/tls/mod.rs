@@ -240,13 +240,7 @@ impl Tls {
         };
         tcp.set_owner(id, TLS_OWNER);
         // Disable Nagle: writes are already coalesced, and a response must not wait for the ACK of a session ticket.
-        tcp.set_options(
-            id,
-            TcpOptions {
-                nagle: false,
-                ..TcpOptions::default()
-            },
-        );
+        tcp.set_options(id, TcpOptions::NO_DELAY);
         self.links
             .insert(TlsLink::new(self.tick.now, id, peer, role, owner, service));
     }
