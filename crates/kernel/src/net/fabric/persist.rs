@@ -4,7 +4,7 @@ use super::headers::Mac;
 use super::path::DataPath;
 use super::queues::{PORT_QUEUES, QueueDiscipline, RateShaper};
 use super::router::PortForward;
-use super::setup::{NO_NIC, NetworkSpec, refuse_if};
+use super::setup::{NO_NIC, NetworkSpec};
 use super::switch::{NetworkState, PortKind, PortSettings, Switch};
 use super::{Fabric, NIC_COUNT, PORT_FORWARDS_MAX};
 use crate::net::network::Network;
@@ -153,10 +153,9 @@ impl DataPath<'_> {
         let (network, fabric) = (self.fabric.find(name), &mut *self.fabric);
         match setting {
             Setting::Network { plan, is_suspended } => {
-                refuse_if([(
-                    plan.subnet.is_some_and(|it| !(8..=30).contains(&it.length)),
-                    "invalid subnet",
-                )])?;
+                if plan.subnet.is_some_and(|it| !(8..=30).contains(&it.length)) {
+                    return Err("invalid subnet");
+                }
                 let network = self.create(name, &plan)?;
                 if is_suspended {
                     self.fabric.switches[network].admin_state = NetworkState::Suspended;
@@ -179,10 +178,10 @@ impl DataPath<'_> {
                     .for_each(|(address, of)| pool.restore(self.now, address, Mac::of(of)));
             }
             Setting::Forward(forward) => {
-                network.and(refuse_if([(
-                    fabric.forwards.len() == PORT_FORWARDS_MAX,
-                    "too many port forwards",
-                )]))?;
+                network?;
+                if fabric.forwards.len() == PORT_FORWARDS_MAX {
+                    return Err("too many port forwards");
+                }
                 fabric.forwards.push(forward);
             }
             Setting::Queues(shaper, discipline, shares) => {

@@ -56,14 +56,6 @@ pub struct NetworkSpec {
     pub node: Option<u8>,
 }
 
-/// Fails with the message of the first true condition.
-pub fn refuse_if<const N: usize>(checks: [(bool, &'static str); N]) -> Result<(), &'static str> {
-    checks
-        .into_iter()
-        .find(|(applies, _)| *applies)
-        .map_or(Ok(()), |(_, text)| Err(text))
-}
-
 impl Fabric {
     pub(super) fn find(&self, name: &str) -> Result<usize, &'static str> {
         Ok(self
@@ -89,16 +81,13 @@ impl Fabric {
 
     fn check_capacity(&self, network: usize) -> Result<(), &'static str> {
         let count = self.port_count(network);
-        refuse_if([
-            (
-                count == 2 && self.switches[network].is_direct,
-                "a direct network has only two ports",
-            ),
-            (
-                count == SWITCH_PORTS_MAX,
-                "all 16 ports of the network are in use; see network ports",
-            ),
-        ])
+        if count == 2 && self.switches[network].is_direct {
+            return Err("a direct network has only two ports");
+        }
+        if count == SWITCH_PORTS_MAX {
+            return Err("all 16 ports of the network are in use; see network ports");
+        }
+        Ok(())
     }
 
     pub(super) fn add_port(
@@ -131,33 +120,27 @@ impl DataPath<'_> {
         let fabric = &mut *self.fabric;
         let has_switch =
             spec.has_nat || spec.subnet.is_some() || spec.vni.is_some() || spec.priority.is_some();
-        refuse_if([
-            (
-                !is_label(name) || name.len() > NAME_BYTES_MAX,
-                "invalid name; use at most 15 letters, digits and -",
-            ),
-            (
-                name == "lo" || is_nic_name(name),
-                "that name is reserved for an interface",
-            ),
-            (fabric.find(name).is_ok(), "a network has that name already"),
-            (
-                fabric.networks().count() == VIRTUAL_NETWORKS_MAX,
-                "there are 8 networks already; delete one",
-            ),
-            (
-                spec.is_direct && has_switch,
-                "--direct goes only with --uplink and --limit",
-            ),
-            (
-                spec.is_encrypted && spec.vni.and(spec.node).is_none(),
-                "--encrypt needs --overlay and a node of a cluster",
-            ),
-            (
-                fabric.tunnels().any(|(_, it)| Some(it.vni) == spec.vni),
-                "another overlay has that VNI",
-            ),
-        ])?;
+        if !is_label(name) || name.len() > NAME_BYTES_MAX {
+            return Err("invalid name; use at most 15 letters, digits and -");
+        }
+        if name == "lo" || is_nic_name(name) {
+            return Err("that name is reserved for an interface");
+        }
+        if fabric.find(name).is_ok() {
+            return Err("a network has that name already");
+        }
+        if fabric.networks().count() == VIRTUAL_NETWORKS_MAX {
+            return Err("there are 8 networks already; delete one");
+        }
+        if spec.is_direct && has_switch {
+            return Err("--direct goes only with --uplink and --limit");
+        }
+        if spec.is_encrypted && spec.vni.and(spec.node).is_none() {
+            return Err("--encrypt needs --overlay and a node of a cluster");
+        }
+        if fabric.tunnels().any(|(_, it)| Some(it.vni) == spec.vni) {
+            return Err("another overlay has that VNI");
+        }
         let mut switch = Switch::new(name, NetworkState::Active);
         (switch.is_direct, switch.limit) = (spec.is_direct, spec.limit);
         switch.ageing = spec.ageing_ms.map_or(switch.ageing, Duration::from_millis);
@@ -300,20 +283,15 @@ impl DataPath<'_> {
             .collect();
         let is_gateway = existing.is_some_and(|it| self.fabric.ports[it].kind == PortKind::Gateway);
         let reads_frames = settings.class.is_some() || settings.vlans().ne([1]);
-        refuse_if([
-            (
-                vlans.len() > VLANS_MAX,
-                "a network has at most 16 VLANs; see network vlans",
-            ),
-            (
-                is_gateway && !settings.tagged.is_empty(),
-                "the gateway is in one VLAN; use --access",
-            ),
-            (
-                reads_frames && self.fabric.switches[network].is_direct,
-                "a direct network has no VLANs or classes",
-            ),
-        ])?;
+        if vlans.len() > VLANS_MAX {
+            return Err("a network has at most 16 VLANs; see network vlans");
+        }
+        if is_gateway && !settings.tagged.is_empty() {
+            return Err("the gateway is in one VLAN; use --access");
+        }
+        if reads_frames && self.fabric.switches[network].is_direct {
+            return Err("a direct network has no VLANs or classes");
+        }
         let index = match (existing, self.fabric.nic(name)) {
             (Some(index), _) => index,
             (None, Some(nic)) => self.check_nic(network, nic).map(|()| nic)?,
@@ -338,20 +316,18 @@ impl DataPath<'_> {
             .iter()
             .any(|(_, it)| it.port() == Some(nic) && !it.ipv4.is_empty());
         self.fabric.check_capacity(network)?;
-        refuse_if([
-            (
-                self.fabric.ports[nic].network.is_some(),
-                "that card belongs to another network; see network ports",
-            ),
-            (
-                stack.vm_nics.any_on_port(nic),
-                "virtual machines share that card; stop them first",
-            ),
-            (
-                has_address && self.fabric.switches[network].is_direct,
+        if self.fabric.ports[nic].network.is_some() {
+            return Err("that card belongs to another network; see network ports");
+        }
+        if stack.vm_nics.any_on_port(nic) {
+            return Err("virtual machines share that card; stop them first");
+        }
+        if has_address && self.fabric.switches[network].is_direct {
+            return Err(
                 "the node has an address on that card, and a direct network would cut it off",
-            ),
-        ])
+            );
+        }
+        Ok(())
     }
 }
 
@@ -381,10 +357,9 @@ impl Network {
         let fabric = self.fabric.as_deref_mut().ok_or(NO_NETWORK)?;
         let network = fabric.find(network)?;
         let switch = &mut fabric.switches[network];
-        refuse_if([(
-            switch.admin_state == NetworkState::Deactivating,
-            "it is being deleted",
-        )])?;
+        if switch.admin_state == NetworkState::Deactivating {
+            return Err("it is being deleted");
+        }
         let gateway = switch.gateway.as_mut().ok_or(NO_POOL)?;
         let interface = self
             .stack

@@ -5,7 +5,7 @@ use crate::net::fabric::PORT_FORWARDS_MAX;
 use crate::net::fabric::path::DataPath;
 use crate::net::fabric::queues::TrafficClass;
 use crate::net::fabric::router::PortForward;
-use crate::net::fabric::setup::{NO_PORT, NetworkSpec, refuse_if};
+use crate::net::fabric::setup::{NO_PORT, NetworkSpec};
 use crate::net::fabric::switch::{MirrorRing, NetworkState, PortKind, PortSettings};
 use crate::subsystem::*;
 use alloc::format;
@@ -209,16 +209,12 @@ fn disconnect(call: &Call, cx: &mut KernelContext, report: &mut Report) -> Comma
             .port_named(path.fabric.find(name)?, port)
             .ok_or(NO_PORT)?;
         let it = &path.fabric.ports[index];
-        refuse_if([
-            (
-                matches!(it.kind, PortKind::Gateway | PortKind::Tunnel),
-                "that port is part of the network",
-            ),
-            (
-                it.kind == PortKind::Workload && it.is_up,
-                "its virtual machine is running; stop it first",
-            ),
-        ])?;
+        if matches!(it.kind, PortKind::Gateway | PortKind::Tunnel) {
+            return Err("that port is part of the network".into());
+        }
+        if it.kind == PortKind::Workload && it.is_up {
+            return Err("its virtual machine is running; stop it first".into());
+        }
         path.release_port(index);
         Ok(format!("disconnected {port} from {name}"))
     })
@@ -243,11 +239,15 @@ fn route(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRes
         let (pair, fabric) = (ordered(one, two), &mut *path.fabric);
         let is_known = fabric.routes.contains(&pair);
         if call.action.name == "routes add" {
-            refuse_if([(one == two || is_known, "they reach each other already")])?;
+            if one == two || is_known {
+                return Err("they reach each other already".into());
+            }
             fabric.routes.push(pair);
             return Ok(format!("routing between {name} and {other}"));
         }
-        refuse_if([(!is_known, "no such route; see network routes")])?;
+        if !is_known {
+            return Err("no such route; see network routes".into());
+        }
         fabric.routes.retain(|it| *it != pair);
         fabric
             .connections
@@ -281,28 +281,24 @@ fn add_forward(call: &Call, cx: &mut KernelContext, report: &mut Report) -> Comm
             .path_to(*to.ip(), None)
             .is_some_and(|it| path.fabric.gateway_at(it.interface).is_some());
         let (forwards, firewall) = (&mut path.fabric.forwards, &path.rx.tx.stack.firewall);
-        refuse_if([
-            (
-                !is_inside,
-                "that address is no host of a network; see network list",
-            ),
-            (
-                firewall
-                    .open_ports()
-                    .any(|it| (it.protocol, it.port) == (protocol, port)),
-                "the node listens on that port; see net sockets",
-            ),
-            (
-                forwards
-                    .iter()
-                    .any(|it| (it.protocol, it.port) == (protocol, port)),
-                "that port is already forwarded; see network nat",
-            ),
-            (
-                forwards.len() == PORT_FORWARDS_MAX,
-                "too many port forwards; remove one",
-            ),
-        ])?;
+        if !is_inside {
+            return Err("that address is no host of a network; see network list".into());
+        }
+        if firewall
+            .open_ports()
+            .any(|it| (it.protocol, it.port) == (protocol, port))
+        {
+            return Err("the node listens on that port; see net sockets".into());
+        }
+        if forwards
+            .iter()
+            .any(|it| (it.protocol, it.port) == (protocol, port))
+        {
+            return Err("that port is already forwarded; see network nat".into());
+        }
+        if forwards.len() == PORT_FORWARDS_MAX {
+            return Err("too many port forwards; remove one".into());
+        }
         forwards.push(PortForward { protocol, port, to });
         Ok(format!("forwarding {name} port {port} to {to}"))
     })
@@ -345,10 +341,9 @@ fn peer(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResu
             .tunnel
             .as_mut()
             .ok_or("that network is no overlay")?;
-        refuse_if([(
-            tunnel.is_encrypted,
-            "the peers of an encrypted overlay are the nodes of the cluster",
-        )])?;
+        if tunnel.is_encrypted {
+            return Err("the peers of an encrypted overlay are the nodes of the cluster".into());
+        }
         if call.action.name == "peers add" {
             tunnel
                 .add_peer(address, None)
@@ -362,7 +357,9 @@ fn peer(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResu
                 .values()
                 .any(|it| it.address == address && it.node.is_none()),
         );
-        refuse_if([(!is_known, "no such peer was added; see network peers")])?;
+        if !is_known {
+            return Err("no such peer was added; see network peers".into());
+        }
         path.fabric
             .remove_peers(|vni, it| vni == own && it.address == address);
         Ok(format!("removed peer {address} from {name}"))
