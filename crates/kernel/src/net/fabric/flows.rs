@@ -176,13 +176,9 @@ impl FlowCache {
             return Some(self.entries.len());
         }
         self.hand = (self.hand + 1) % CACHED_FLOWS_MAX;
-        let CachedFlow {
-            hash,
-            next,
-            seen_at,
-            ..
-        } = self.entries[self.hand];
-        if now < seen_at + IDLE_AFTER {
+        let flow = &self.entries[self.hand];
+        let (hash, next) = (flow.hash, flow.next);
+        if now < flow.seen_at + IDLE_AFTER {
             return None;
         }
         let mut link = &mut self.buckets[hash as usize % BUCKETS];

@@ -65,7 +65,7 @@ fn add_option(message: &mut Vec<u8>, kind: u8, data: &[u8]) {
 
 impl LeasePool {
     /// Leases addresses from the `block`th /24 of the server's subnet.
-    pub fn new((server, length): (Ipv4Addr, u8), block: u8, network: &str, mtu: usize) -> Self {
+    pub fn new(server: Ipv4Addr, length: u8, block: u8, network: &str, mtu: usize) -> Self {
         let hosts = u32::MAX >> length;
         let first = (server.to_bits() & !hosts) + (u32::from(block) << 8);
         let mut options = Vec::new();
@@ -101,13 +101,8 @@ impl LeasePool {
     }
 
     pub fn find(&self, name: &str) -> Option<Ipv4Addr> {
-        Some(
-            *self
-                .entries
-                .iter()
-                .find(|(_, it)| it.name.eq_ignore_ascii_case(name))?
-                .0,
-        )
+        let mut leases = self.entries.iter();
+        leases.find_map(|(address, it)| it.name.eq_ignore_ascii_case(name).then_some(*address))
     }
 
     /// Returns the destination and the reply, if any. `workload` overrides the client's host name option.

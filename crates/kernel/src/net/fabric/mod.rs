@@ -173,6 +173,10 @@ impl Fabric {
         }
     }
 
+    fn has_route(&self, one: usize, other: usize) -> bool {
+        self.routes.contains(&(one.min(other), one.max(other)))
+    }
+
     fn is_in_use(&self) -> bool {
         self.is_configured || self.is_changed || self.lent.iter().any(|it| *it > 0)
     }

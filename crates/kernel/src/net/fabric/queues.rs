@@ -125,14 +125,8 @@ impl PortQueues {
                 false => class,
             };
         if index >= self.queues.len() {
-            self.queues.resize(
-                if index < PORT_QUEUES {
-                    PORT_QUEUES
-                } else {
-                    PORT_QUEUES + FLOW_QUEUES
-                },
-                Queue::default(),
-            );
+            let flows = if index < PORT_QUEUES { 0 } else { FLOW_QUEUES };
+            self.queues.resize(PORT_QUEUES + flows, Queue::default());
         }
         let queue = &mut self.queues[index];
         store.push(&mut queue.packets, packet)?;

@@ -156,12 +156,8 @@ impl DataPath<'_> {
             None => {}
         }
         let gateway = fabric.gateway_at(interface).map(|(_, it)| it);
-        let is_routed = |path: &TxPath| {
-            forward.is_some()
-                || fabric
-                    .routes
-                    .contains(&(interface.min(path.interface), interface.max(path.interface)))
-        };
+        let is_routed =
+            |path: &TxPath| forward.is_some() || fabric.has_route(interface, path.interface);
         let is_masqueraded =
             |path: &TxPath| gateway.is_some_and(|it| it.has_nat) && Some(path.interface) == outside;
         let Some(path) = self
@@ -323,10 +319,7 @@ impl DataPath<'_> {
 
     /// Queues a copy of the packet during address resolution, because a NIC cannot lend its buffer for seconds.
     pub(super) fn resolve(&mut self, hop: Option<NextHop>, packet: FabricPacket) {
-        if let Some(NextHop {
-            egress: (interface, tuple),
-            ..
-        }) = hop
+        if let Some((interface, tuple)) = hop.map(|it| it.egress)
             && let Some(path) = self.path_to(*tuple.to.ip(), Some(interface))
             && let Some(copy) = self.copy(&packet)
         {
@@ -509,14 +502,10 @@ impl Conntrack {
     }
 
     pub fn close_if(&mut self, should_close: impl Fn(&InterfaceTuple, &RoutedConnection) -> bool) {
-        self.entries.retain(|ingress, it| {
-            let should_close = should_close(ingress, it);
-            if should_close {
-                self.replies.remove(&reversed(it.egress));
-                self.owned[usize::from(it.owner)] -= 1;
-            }
-            !should_close
-        });
+        for (_, old) in self.entries.extract_if(.., |key, it| should_close(key, it)) {
+            self.replies.remove(&reversed(old.egress));
+            self.owned[usize::from(old.owner)] -= 1;
+        }
     }
 }
 

@@ -110,11 +110,8 @@ impl Fabric {
             _ => return None,
         };
         let gateway = switch.gateway.as_ref()?;
-        let (one, other) = (
-            gateway.interface,
-            self.switches[origin].gateway.as_ref()?.interface,
-        );
-        if one != other && !self.routes.contains(&(one.min(other), one.max(other))) {
+        let from = self.switches[origin].gateway.as_ref()?.interface;
+        if from != gateway.interface && !self.has_route(from, gateway.interface) {
             return None;
         }
         let own = host

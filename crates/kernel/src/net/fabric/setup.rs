@@ -243,14 +243,9 @@ impl DataPath<'_> {
         (own.is_up, own.port_mtu) = (true, switch.mtu());
         own.ipv4.push(prefix).map_err(|_| TABLE_FULL)?;
         let interface = stack.interfaces.add(own).map_err(|_| TABLE_FULL)?;
-        let leases = (!spec.is_dhcp_disabled).then(|| {
-            LeasePool::new(
-                (address, subnet.length),
-                block.unwrap_or(0),
-                &switch.name,
-                switch.mtu(),
-            )
-        });
+        let (block, mtu) = (block.unwrap_or(0), switch.mtu());
+        let leases = (!spec.is_dhcp_disabled)
+            .then(|| LeasePool::new(address, subnet.length, block, &switch.name, mtu));
         switch.gateway = Some(Gateway {
             port,
             interface,

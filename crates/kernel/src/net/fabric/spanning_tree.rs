@@ -467,6 +467,9 @@ impl Bpdu {
             BpduKind::Tcn => (0, 0x80, 7),
         };
         let Self { path, times, .. } = self;
+        // Times are in units of 1/256 s.
+        let seconds =
+            [times.age, times.max_age, times.hello, times.forward_delay].map(|it| [it, 0]);
         let parts: [&[u8]; 7] = [
             &PREAMBLE,
             &[version, kind, self.flags],
@@ -474,15 +477,7 @@ impl Bpdu {
             &path.cost.to_be_bytes(),
             &path.bridge.to_be_bytes(),
             &path.port.to_be_bytes(),
-            &[
-                times.age,
-                0,
-                times.max_age,
-                0,
-                times.hello,
-                0,
-                times.forward_delay,
-            ],
+            seconds.as_flattened(),
         ];
         let mut frame = [0; 60];
         set_macs(&mut frame, from, BRIDGE_GROUP);

@@ -34,9 +34,10 @@ pub fn uplink_of(port: usize) -> usize {
 }
 
 named_enum! {
-    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
     pub enum NetworkState {
         /// Nothing is connected.
+        #[default]
         Created => "created",
         /// The spanning tree has not converged, or the overlay has no peer.
         Configuring => "configuring",
@@ -60,6 +61,7 @@ pub struct Gateway {
     pub leases: Option<LeasePool>,
 }
 
+#[derive(Default)]
 pub struct Switch {
     pub name: String,
     /// The options that the network was created with.
@@ -81,16 +83,9 @@ impl Switch {
     pub fn new(name: &str, admin_state: NetworkState) -> Self {
         Self {
             name: name.into(),
-            spec: NetworkSpec::default(),
             admin_state,
-            is_direct: false,
             ageing: Duration::from_secs(300),
-            limit: RateShaper::default(),
-            addresses: MacTable::default(),
-            tree: None,
-            gateway: None,
-            tunnel: None,
-            mirror: None,
+            ..Self::default()
         }
     }
 
@@ -187,18 +182,9 @@ impl Fabric {
     }
 
     pub(super) fn locate(&self, network: usize, vlan: u16, mac: Mac) -> Option<PortPeer> {
-        let learned = || {
-            Some(
-                self.switches[network]
-                    .addresses
-                    .entries
-                    .get(&(vlan, mac))?
-                    .0,
-            )
-        };
-        self.owner_of(network, mac)
-            .map(PortPeer::at)
-            .or_else(learned)
+        let learned = &self.switches[network].addresses.entries;
+        let own = self.owner_of(network, mac).map(PortPeer::at);
+        own.or_else(|| Some(learned.get(&(vlan, mac))?.0))
     }
 
     pub(super) fn vlans_of(&self, network: usize) -> BTreeSet<u16> {
@@ -250,11 +236,9 @@ impl MacTable {
     }
 
     pub fn remove_if(&mut self, is_stale: impl Fn(PortPeer, Instant) -> bool) {
-        self.entries.retain(|_, (at, seen)| {
-            let is_stale = is_stale(*at, *seen);
-            self.counts[uplink_of(at.index())] -= usize::from(is_stale);
-            !is_stale
-        });
+        for (_, (at, _)) in self.entries.extract_if(.., |_, it| is_stale(it.0, it.1)) {
+            self.counts[uplink_of(at.index())] -= 1;
+        }
     }
 }
 
@@ -290,8 +274,9 @@ impl PortPeer {
 }
 
 named_enum! {
-    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
     pub enum PortKind {
+        #[default]
         Nic => "uplink",
         Workload => "workload",
         Gateway => "gateway",
@@ -335,6 +320,7 @@ impl PortSettings {
     }
 }
 
+#[derive(Default)]
 pub struct SwitchPort {
     pub kind: PortKind,
     pub name: String,
@@ -360,7 +346,7 @@ pub struct SwitchPort {
 }
 
 /// The MTU and offloads that a port supports.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub struct PortCapabilities {
     pub mtu: usize,
     pub completes_checksums: bool,
@@ -373,24 +359,14 @@ impl SwitchPort {
         Self {
             kind,
             name: name.into(),
-            network: None,
-            mac: None,
             is_up: matches!(kind, PortKind::Gateway | PortKind::Tunnel),
-            is_persistent: false,
-            settings: PortSettings::default(),
             queues: PortQueues::new(),
             capabilities: PortCapabilities {
                 mtu: u16::MAX.into(),
                 completes_checksums: is_local,
                 segments_bytes_max: if is_local { usize::MAX } else { 0 },
             },
-            is_shaped: false,
-            is_monitored: false,
-            is_direct: false,
-            partner: None,
-            received: 0,
-            sent: 0,
-            dropped: 0,
+            ..Self::default()
         }
     }
 

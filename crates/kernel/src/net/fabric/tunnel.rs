@@ -105,17 +105,9 @@ impl Tunnel {
     }
 
     pub(super) fn find(&self, host: &str) -> Option<Ipv4Addr> {
-        let mut names = self
-            .peers
-            .values()
-            .flat_map(|it| &it.hosts)
-            .flat_map(|it| &it.name);
-        Some(
-            names
-                .find(|(name, _)| name.eq_ignore_ascii_case(host))?
-                .1
-                .into(),
-        )
+        let hosts = self.peers.values().flat_map(|it| &it.hosts);
+        let mut names = hosts.flat_map(|it| &it.name);
+        names.find_map(|(name, ip)| name.eq_ignore_ascii_case(host).then_some((*ip).into()))
     }
 }
 
@@ -185,24 +177,15 @@ impl Fabric {
 
     /// Removes the peers for which `is_gone(vni, peer)` is true.
     pub fn remove_peers(&mut self, is_gone: impl Fn(u32, &OverlayPeer) -> bool) {
-        for Switch {
-            tunnel, addresses, ..
-        } in &mut self.switches
-        {
-            let Some(Tunnel {
-                port, vni, peers, ..
-            }) = tunnel
-            else {
+        for switch in &mut self.switches {
+            let Some(tunnel) = &mut switch.tunnel else {
                 continue;
             };
-            peers.retain(|number, peer| {
-                let is_gone = is_gone(*vni, peer);
-                if is_gone {
-                    addresses.remove_if(|at, _| at == PortPeer::with_peer(*port, *number));
-                    self.flows.invalidate();
-                }
-                !is_gone
-            });
+            for (number, _) in tunnel.peers.extract_if(.., |_, it| is_gone(tunnel.vni, it)) {
+                let gone = PortPeer::with_peer(tunnel.port, number);
+                switch.addresses.remove_if(|at, _| at == gone);
+                self.flows.invalidate();
+            }
         }
     }
 
