@@ -90,17 +90,6 @@ pub struct Firewall {
     pub guard: ThreatGuard,
 }
 
-/// A change requested by an operator.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum FirewallChange {
-    Add(parser::NewRule),
-    Remove {
-        number: usize,
-    },
-    /// Removes the flows with a remote address.
-    RemoveFlows(parser::RemoteFilter),
-}
-
 /// Verdict counts since boot.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct VerdictCounts {
@@ -312,27 +301,6 @@ impl Firewall {
     /// to rules that name the interface.
     pub fn set_loopback(&mut self, interface: usize, is_loopback: bool) {
         self.policy.set_loopback(interface, is_loopback);
-    }
-
-    pub fn is_loopback(&self, interface: usize) -> bool {
-        self.policy.is_loopback(interface)
-    }
-
-    pub fn apply(&mut self, change: FirewallChange) -> Result<(), &'static str> {
-        match change {
-            FirewallChange::Add(new) => match self.add(new.rule, new.number) {
-                Ok(_) => Ok(()),
-                Err(Full) => Err("the list of rules is full; remove one first"),
-            },
-            FirewallChange::Remove { number } => match self.remove(number) {
-                Some(_) => Ok(()),
-                None => Err("no rule has that number any more; see firewall list"),
-            },
-            FirewallChange::RemoveFlows(remote) => {
-                self.remove_flows(&remote);
-                Ok(())
-            }
-        }
     }
 
     /// Removes expired flows.

@@ -1,9 +1,10 @@
 //! `dhcp`: leases, the state of each client, and its errors.
 
-use super::display_or;
 use crate::net::network::Network;
 use crate::subsystem::*;
-use core::fmt::{self, Display};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
 use rayos_base::report::Report;
 use rayos_base::report::{Fields, Value};
 use rayos_base::time::{Duration, Instant};
@@ -32,23 +33,24 @@ const SENT: &str = "request sent; see dhcp history";
 
 fn status(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let now = cx.now();
-    visit(call, cx, &mut |view| show(view, now, report))?;
+    let clients = clients(call, cx)?;
+    clients.iter().for_each(|view| show(view, now, report));
     let columns = columns![
         interface discover offer request decline ack nak release inform inputs_ignored
     ];
     let mut table = report.table("messages", columns);
-    visit(call, cx, &mut |view| {
+    for view in &clients {
         let client = &view.client;
         let of = |kind| Value::Count(client.messages.of(kind));
         let [a, b, c, d, e, f, g, h] = DhcpMessageType::ALL.map(of);
         table.row(cells! { view.name, a, b, c, d, e, f, g, h, client.ignored });
-    })?;
+    }
     let mut table = report.table("flaws", columns![interface flaw times]);
-    visit(call, cx, &mut |view| {
+    for view in &clients {
         for (flaw, times) in view.client.errors.nonzero() {
             table.row(cells! { view.name, flaw.name(), times });
         }
-    })?;
+    }
     Ok(())
 }
 
@@ -59,34 +61,34 @@ fn leases(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
         expires_in_ns
     ];
     let mut table = report.table("leases", columns);
-    visit(call, cx, &mut |view| {
+    for view in clients(call, cx)? {
         let Some(lease) = view.client.lease else {
-            return;
+            continue;
         };
         let times = &lease.times;
         table.row(cells! {
             view.name, view.tenant.index(), format_args!("{}/{}", lease.address, lease.prefix),
-            format_args!("{}", lease.server), format_args!("{}", display_or(lease.gateway(), "none")),
-            format_args!("{}", List(&lease.parameters.name_servers)), until(times.renew, now),
+            format_args!("{}", lease.server), &*list(lease.gateway().as_slice()),
+            &*list(&lease.parameters.name_servers), until(times.renew, now),
             until(times.rebind, now), until(times.expire, now)
         });
-    })?;
+    }
     Ok(())
 }
 
 fn history(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = columns![at_ns interface event times transaction address server];
     let mut table = report.table("transactions", columns);
-    visit(call, cx, &mut |view| {
+    for view in clients(call, cx)? {
         for event in view.client.history.iter() {
             table.row(cells! {
                 event.at, view.name, event.kind.name(), event.times,
-                format_args!("{}", hex(event.transaction)),
-                format_args!("{}", display_or(event.address, "none")),
-                format_args!("{}", display_or(event.server, "none"))
+                &*hex(event.transaction),
+                &*list(event.address.as_slice()),
+                &*list(event.server.as_slice())
             });
         }
-    })?;
+    }
     Ok(())
 }
 
@@ -139,27 +141,16 @@ fn run_command(
 
 /// The interface that was named; `None` for all that have a client.
 fn selected_interface(call: &Call, cx: &KernelContext) -> Result<Option<usize>, Failure> {
-    let mut interface = None;
-    visit(call, cx, &mut |view| interface = Some(view.interface))?;
-    Ok(interface.filter(|_| call.text(0).is_some()))
+    let clients = clients(call, cx)?;
+    Ok(call.text(0).and(clients.last()).map(|it| it.interface))
 }
 
-/// Visits the selected clients; fails if there are none.
-fn visit(
-    call: &Call,
-    cx: &KernelContext,
-    each: &mut dyn FnMut(&DhcpInterfaceView<'_>),
-) -> Result<(), Failure> {
-    let name = call.text(0);
-    let mut found = false;
-    for view in cx.get::<Network>().stack.dhcp.views() {
-        if name.is_none_or(|name| name == view.name) {
-            found = true;
-            each(&view);
-        }
-    }
+/// The selected clients; fails if there are none.
+fn clients<'a>(call: &Call, cx: &'a KernelContext) -> Result<Vec<DhcpInterfaceView<'a>>, Failure> {
+    let (name, all) = (call.text(0), cx.get::<Network>().stack.dhcp.views());
+    let found = Vec::from_iter(all.filter(|it| name.is_none_or(|name| name == it.name)));
     match name {
-        _ if found => Ok(()),
+        _ if !found.is_empty() => Ok(found),
         None => Err("no DHCP client runs; it needs a network port and ip=dhcp".into()),
         Some(_) => Err(Failure::new(format_args!(
             "\"{}\" has no DHCP client; see dhcp status",
@@ -189,15 +180,12 @@ fn show(view: &DhcpInterfaceView<'_>, now: Instant, report: &mut Report) {
     }
     fields
         .value("acts_in_ns", until(client.next_at, now))
-        .value("transaction", format_args!("{}", hex(client.transaction)))
-        .value(
+        .text("transaction", &hex(client.transaction))
+        .text(
             "hardware_address",
-            format_args!("{}", Bytes(&client.identity.hardware_address)),
+            &hex_bytes(&client.identity.hardware_address),
         )
-        .value(
-            "client_id",
-            format_args!("{}", Bytes(&client.identity.client_id)),
-        );
+        .text("client_id", &hex_bytes(&client.identity.client_id));
 }
 
 fn show_lease(lease: &Lease, now: Instant, fields: &mut Fields<'_>) {
@@ -212,31 +200,19 @@ fn show_lease(lease: &Lease, now: Instant, fields: &mut Fields<'_>) {
         .value("renews_in_ns", until(times.renew, now))
         .value("rebinds_in_ns", until(times.rebind, now))
         .value("expires_in_ns", until(times.expire, now))
-        .value(
-            "gateway",
-            format_args!("{}", display_or(lease.gateway(), "none")),
-        )
-        .value("routers", format_args!("{}", List(&options.routers)))
-        .value("routes", format_args!("{}", List(&options.routes)))
-        .value(
-            "name_servers",
-            format_args!("{}", List(&options.name_servers)),
-        )
-        .value(
-            "time_servers",
-            format_args!("{}", List(&options.time_servers)),
-        )
-        .value(
+        .text("gateway", &list(lease.gateway().as_slice()))
+        .text("routers", &list(&options.routers))
+        .text("routes", &list(&options.routes))
+        .text("name_servers", &list(&options.name_servers))
+        .text("time_servers", &list(&options.time_servers))
+        .text(
             "broadcast_address",
-            format_args!("{}", display_or(options.broadcast_address, "none")),
+            &list(options.broadcast_address.as_slice()),
         )
-        .value("mtu", format_args!("{}", display_or(options.mtu, "none")))
+        .text("mtu", &list(options.mtu.as_slice()))
         .text("host_name", or_none(&options.host_name))
         .text("domain_name", or_none(&options.domain_name))
-        .value(
-            "search_domains",
-            format_args!("{}", List(&options.search_domains)),
-        );
+        .text("search_domains", &list(&options.search_domains));
 }
 
 /// The time until a deadline, or "never".
@@ -248,34 +224,17 @@ fn or_none(text: &str) -> &str {
     if text.is_empty() { "none" } else { text }
 }
 
-fn hex(number: Option<u32>) -> impl Display {
-    let digits = number.map(|it| fmt::from_fn(move |f| write!(f, "{it:08x}")));
-    display_or(digits, "none")
+fn hex(number: Option<u32>) -> String {
+    number.map_or("none".into(), |it| format!("{it:08x}"))
 }
 
-struct List<'a, T>(&'a [T]);
-
-impl<T: Display> Display for List<'_, T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.0.is_empty() {
-            return f.write_str("none");
-        }
-        for (index, item) in self.0.iter().enumerate() {
-            let separator = if index == 0 { "" } else { ", " };
-            write!(f, "{separator}{item}")?;
-        }
-        Ok(())
-    }
+/// Joins the items with commas; "none" if there are none.
+fn list<T: ToString>(items: &[T]) -> String {
+    let texts: Vec<_> = items.iter().map(T::to_string).collect();
+    or_none(&texts.join(", ")).into()
 }
 
-struct Bytes<'a>(&'a [u8]);
-
-impl Display for Bytes<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, byte) in self.0.iter().enumerate() {
-            let separator = if index == 0 { "" } else { ":" };
-            write!(f, "{separator}{byte:02x}")?;
-        }
-        Ok(())
-    }
+fn hex_bytes(bytes: &[u8]) -> String {
+    let texts: Vec<_> = bytes.iter().map(|it| format!("{it:02x}")).collect();
+    texts.join(":")
 }

@@ -1,5 +1,6 @@
 //! `firewall`: packet rules and tracked flows.
 
+use crate::net::interface::LOOPBACK;
 use crate::net::network::Network;
 use crate::subsystem::*;
 use rayos_base::closest::closest_match;
@@ -7,9 +8,7 @@ use rayos_base::report::Report;
 use rayos_base::report::Value;
 use rayos_firewall::limits::FIREWALL_RULES_MAX;
 use rayos_firewall::parser::{RemoteFilter, RuleSyntax, complete, parse_packet, parse_rule};
-use rayos_firewall::{
-    Firewall, FirewallChange, Flow, FlowState, RuleParseError, VerdictReason, protocol_name,
-};
+use rayos_firewall::{Firewall, Flow, FlowState, RuleParseError, VerdictReason, protocol_name};
 
 const PACKET: ArgumentKind =
     ArgumentKind::Phrase(|arguments, offer| complete(RuleSyntax::Packet, arguments, offer));
@@ -128,7 +127,8 @@ fn forget(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRe
     let flows = cx.get::<Network>().firewall().flows().iter();
     let count = flows.filter(|(_, flow)| remote.contains(&flow.key.remote));
     report.fields("").value("forgotten_flows", count.count());
-    apply(cx, FirewallChange::RemoveFlows(remote))
+    firewall_mut(cx).remove_flows(&remote);
+    Ok(CommandOutcome::Done)
 }
 
 fn parse_remote(word: &str) -> Result<RemoteFilter, Failure> {
@@ -184,7 +184,9 @@ fn add(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResul
         .fields("")
         .value("added_as", number)
         .value("rule", format_args!("{}", new.rule));
-    apply(cx, FirewallChange::Add(new))
+    let added = firewall_mut(cx).add(new.rule, new.number);
+    added.map_err(|_| "the list of rules is full; remove one first")?;
+    Ok(CommandOutcome::Done)
 }
 
 fn remove(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
@@ -198,13 +200,14 @@ fn remove(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRe
         .fields("")
         .value("removed", number)
         .value("rule", format_args!("{}", entry.rule));
-    apply(cx, FirewallChange::Remove { number })
+    firewall_mut(cx).remove(number);
+    Ok(CommandOutcome::Done)
 }
 
-fn apply(cx: &mut KernelContext, change: FirewallChange) -> CommandResult {
-    cx.get_mut::<Network>().firewall_mut().apply(change)?;
+/// Borrows the firewall for a change, and marks the settings as unsaved.
+fn firewall_mut(cx: &mut KernelContext) -> &mut Firewall {
     cx.is_unsaved = true;
-    Ok(CommandOutcome::Done)
+    cx.get_mut::<Network>().firewall_mut()
 }
 
 fn no_such_rule(number: usize, count: usize) -> Failure {
@@ -223,9 +226,7 @@ fn test(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
     let (now, firewall) = (cx.now(), cx.get::<Network>().firewall());
     if !arguments.contains(&"interface") {
         // Default to an external interface, the common case.
-        let mut interfaces = 0..INTERFACES_SEARCHED;
-        let outside = interfaces.find(|interface| !firewall.is_loopback(*interface));
-        facts.interface = outside.unwrap_or_default();
+        facts.interface = LOOPBACK + 1;
     }
     let decision = firewall.explain(now, &facts);
     let mut fields = report.fields("");
@@ -245,19 +246,13 @@ fn test(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
     Ok(())
 }
 
-/// An upper bound on the number of interfaces.
-const INTERFACES_SEARCHED: usize = 64;
-
 /// Describes a parse error, with a suggestion if a keyword is similar.
 fn explain(error: RuleParseError, form: RuleSyntax, arguments: &[&str]) -> Failure {
     let wrong = error.unknown_word();
     let suggestion = wrong.and_then(|wrong| {
         let index = arguments.iter().position(|word| *word == wrong)?;
-        let mut keywords = rayos_base::fixed::Vec::<&'static str, 16>::new();
-        complete(form, &arguments[..index], &mut |word| {
-            // Cannot fail: the list has room for all keywords.
-            let _ = keywords.push(word);
-        });
+        let mut keywords = alloc::vec::Vec::new();
+        complete(form, &arguments[..index], &mut |word| keywords.push(word));
         closest_match(wrong, keywords.iter().copied())
     });
     match (wrong, suggestion) {
@@ -277,8 +272,5 @@ fn never_or(value: Option<Value<'_>>) -> Value<'_> {
 }
 
 fn protocol_value(number: u8) -> Value<'static> {
-    match protocol_name(number) {
-        Some(name) => name.into(),
-        None => number.into(),
-    }
+    protocol_name(number).map_or(number.into(), Value::from)
 }
