@@ -75,26 +75,8 @@ mod tests {
 
     #[test]
     fn only_the_first_fragment_has_a_port() {
-        let fragment = |offset: u8| {
-            [
-                17,
-                0,
-                0,
-                offset | 1,
-                0,
-                0,
-                0,
-                7,
-                0x12,
-                0x34,
-                0,
-                80,
-                0,
-                0,
-                0,
-                0,
-            ]
-        };
+        let udp = [0x12, 0x34, 0, 80, 0, 0, 0, 0];
+        let fragment = |offset: u8| [[17, 0, 0, offset | 1, 0, 0, 0, 7], udp].concat();
         assert_eq!(ports(&frame(44, &fragment(0))), [Some(0x1234), Some(80)]);
         assert_eq!(ports(&frame(44, &fragment(8))), [None; 2]);
     }

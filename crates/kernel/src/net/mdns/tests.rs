@@ -9,13 +9,12 @@ fn host(number: u8, is_eager: bool) -> MdnsResponder {
     host
 }
 
+fn query(name: &str) -> Vec<u8> {
+    build_query(0, &DomainName::parse(name).unwrap(), DnsRecordType::A).to_vec()
+}
+
 fn question() -> Vec<u8> {
-    build_query(
-        0,
-        &DomainName::parse("RayOS.local").unwrap(),
-        DnsRecordType::A,
-    )
-    .to_vec()
+    query("RayOS.local")
 }
 
 /// Runs until all are quiet, and returns what was sent.
@@ -45,12 +44,7 @@ fn names(hosts: &[MdnsResponder]) -> Vec<&str> {
 #[test]
 fn nothing_is_sent_before_a_question_and_no_answer_before_three_probes() {
     let (mut hosts, mut now) = ([host(2, false)], Instant::ZERO);
-    let other = build_query(
-        0,
-        &DomainName::parse("rayosx.local").unwrap(),
-        DnsRecordType::A,
-    );
-    hosts[0].receive(now, 1, PORT, &other);
+    hosts[0].receive(now, 1, PORT, &query("rayosx.local"));
     assert_eq!(run_until_idle(&mut hosts, &mut now), []);
     assert_eq!(hosts[0].receive(now, 1, 40_000, &question()), None);
     let sent = run_until_idle(&mut hosts, &mut now);

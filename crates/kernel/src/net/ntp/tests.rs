@@ -138,16 +138,11 @@ fn a_configured_name_is_resolved_and_overrides_the_lease() {
     let servers = [rig::FIRST_SERVER];
     let (now, wire, streams) = (rig.now, &mut rig.wire, &mut rig.streams);
     rig.resolver.step(now, &servers, wire, streams);
-    let (socket, to, request) = rig.wire.sent.pop_front().unwrap();
+    let (socket, to, request) = wire.sent.pop_front().unwrap();
     assert_eq!(to.port, 53);
     let records = [rig::a_record("time.test", 60, 7)];
-    rig.wire.reply(
-        socket,
-        to.address,
-        &rig::reply(&request, rig::OK, &records, &[]),
-    );
-    rig.resolver
-        .step(now, &servers, &mut rig.wire, &mut rig.streams);
+    wire.reply_from(socket, to, &rig::reply(&request, rig::OK, &records, &[]));
+    rig.resolver.step(now, &servers, wire, streams);
     let (request, _) = rig.next_request();
     assert_eq!(request.1, IpAddr::from([192, 0, 2, 7]));
 }

@@ -1,9 +1,7 @@
 //! Hostile hosts: floods, spoofing and inconsistent fragments.
 
-use super::{OWN_IP, PEER_IP, PEER_MAC, Rig, TENANT, arp, echo, ethernet, ipv4, udp};
+use super::*;
 use rayos_base::prng::Prng;
-use rayos_base::time::Duration;
-use std::vec::Vec;
 
 const ATTACKER: [u8; 6] = [0x66, 0, 0, 0, 0, 0x66];
 
@@ -85,10 +83,10 @@ fn fragments_that_overlap_are_never_delivered() {
     rig.inject(&fragment(0, 16, true));
     let mut other = fragment(8, 32, false);
     other[40] ^= 0xff;
-    assert!(rig.inject(&other).is_empty());
+    assert!(rig.ignores(&other));
     // The datagram is not reassembled even if consistent fragments follow.
-    assert!(rig.inject(&fragment(0, 16, true)).is_empty());
-    assert!(rig.inject(&fragment(16, 32, false)).is_empty());
+    assert!(rig.ignores(&fragment(0, 16, true)));
+    assert!(rig.ignores(&fragment(16, 32, false)));
     rig.run_for(Duration::from_secs(31));
     rig.assert_no_leaks();
     // After the timeout, the same fragments reassemble normally.
@@ -106,12 +104,7 @@ fn a_fragment_flood_stays_within_the_reassembly_limit() {
         let bytes = std::vec![7; 8 * (1 + prng.below(20) as usize)];
         rig.inject(&ipv4(PEER_IP, 17, fragment, &bytes));
     }
-    let long = rig
-        .in_use()
-        .iter()
-        .find(|(name, _)| *name == "LONG")
-        .map(|(_, used)| *used);
-    assert!(long.is_some_and(|used| used <= crate::net::limits::REASSEMBLIES_MAX as u64));
+    assert!(rig.network.stack.pools.long.used() <= crate::net::limits::REASSEMBLIES_MAX);
     rig.run_for(Duration::from_secs(31));
     rig.assert_no_leaks();
 }
@@ -152,11 +145,8 @@ fn packets_from_invalid_sources_are_dropped() {
         OWN_IP,
         [0, 0, 0, 5],
     ] {
-        assert!(
-            rig.inject(&ipv4(source, 1, (0, 0, false), &echo(8)))
-                .is_empty()
-        );
+        assert!(rig.ignores(&ipv4(source, 1, (0, 0, false), &echo(8))));
     }
     let from_group = ethernet(super::OWN_MAC, [1, 0, 0, 0, 0, 1], 0x0800, &[0x45; 40]);
-    assert!(rig.inject(&from_group).is_empty());
+    assert!(rig.ignores(&from_group));
 }

@@ -1,10 +1,8 @@
 //! A full or flushed flow table must not interrupt traffic.
 
-use super::{OWN_IP, PEER_IP, Rig, TENANT, echo, ipv4};
-use rayos_base::time::Duration;
+use super::*;
 use rayos_firewall::parser::{RemoteFilter, parse_rule};
 use rayos_socket::packet::Endpoint;
-use std::vec::Vec;
 
 const WHOLE: (u16, u16, bool) = (0, 0, false);
 const SYN: u8 = 2;
@@ -25,7 +23,7 @@ fn segment(to: u16, numbers: (u32, u32), flags: u8, data: &[u8]) -> Vec<u8> {
     bytes.extend_from_slice(&numbers.1.to_be_bytes());
     bytes.extend_from_slice(&[0x50, flags, 0xff, 0xff, 0, 0, 0, 0]);
     bytes.extend_from_slice(data);
-    ipv4(PEER_IP, 6, WHOLE, &bytes)
+    from_peer(6, &bytes)
 }
 
 #[test]
@@ -76,10 +74,7 @@ fn a_connection_survives_flow_removal_and_a_deny_all_rule() {
     firewall.remove_flows(&RemoteFilter::parse("10.0.0.2").unwrap());
     assert_eq!(firewall.flows().used(), 0);
 
-    assert!(
-        rig.inject(&segment(local ^ 1, (1_001, ours), ACK, b"lost"))
-            .is_empty()
-    );
+    assert!(rig.ignores(&segment(local ^ 1, (1_001, ours), ACK, b"lost")));
     rig.inject(&segment(local, (1_001, ours), ACK, b"data"));
     assert_eq!(rig.network.tcp().readable(id), b"data");
     assert_eq!(rig.network.firewall().flows().used(), 1);

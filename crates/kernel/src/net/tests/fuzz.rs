@@ -1,11 +1,9 @@
 //! Mutation fuzzing of the receive path.
 
-use super::{OWN_MAC, PEER_IP, PEER_MAC, Rig, TENANT, arp, echo, ethernet, ipv4, udp};
+use super::*;
 use core::net::{IpAddr, Ipv6Addr};
 use rayos_base::prng::Prng;
-use rayos_base::time::Duration;
 use rayos_socket::checksum::{InternetChecksum, checksum};
-use std::vec::Vec;
 
 const FRAMES: usize = 100_000;
 
@@ -42,11 +40,8 @@ fn icmpv6(mut message: Vec<u8>) -> Vec<u8> {
 }
 
 fn seeds() -> Vec<Vec<u8>> {
-    let whole = (0, 0, false);
-    let mut solicitation = std::vec![135, 0, 0, 0, 0, 0, 0, 0];
-    solicitation.extend_from_slice(&own_ipv6().octets());
-    solicitation.extend_from_slice(&[1, 1]);
-    solicitation.extend_from_slice(&PEER_MAC);
+    let header = [135, 0, 0, 0, 0, 0, 0, 0];
+    let solicitation = [&header[..], &own_ipv6().octets(), &[1, 1], &PEER_MAC].concat();
     let mut advertisement = std::vec![134, 0, 0, 0, 64, 0, 7, 8, 0, 0, 0, 0, 0, 0, 0, 0];
     advertisement.extend_from_slice(&[3, 4, 64, 0xc0, 0, 0, 7, 8, 0, 0, 3, 0, 0, 0, 0, 0]);
     advertisement.extend_from_slice(&"2001:db8::".parse::<Ipv6Addr>().unwrap().octets());
@@ -54,7 +49,7 @@ fn seeds() -> Vec<Vec<u8>> {
     advertisement.extend_from_slice(&[25, 3, 0, 0, 0, 0, 0, 9]);
     advertisement.extend_from_slice(&peer_ipv6().octets());
     let mut unreachable = std::vec![3, 3, 0, 0, 0, 0, 5, 0xdc];
-    unreachable.extend_from_slice(&ipv4(PEER_IP, 17, whole, &udp(7, 9, b"quoted"))[14..]);
+    unreachable.extend_from_slice(&from_peer(17, &udp(7, 9, b"quoted"))[14..]);
     let mut segment = std::vec![0; 32];
     segment[..4].copy_from_slice(&[0x13, 0x88, 0, 80]);
     segment[12..14].copy_from_slice(&[0x80, 2]);
@@ -62,14 +57,14 @@ fn seeds() -> Vec<Vec<u8>> {
     std::vec![
         arp(1, PEER_MAC, PEER_IP, super::OWN_IP),
         arp(2, PEER_MAC, PEER_IP, super::OWN_IP),
-        ipv4(PEER_IP, 1, whole, &echo(64)),
-        ipv4(PEER_IP, 1, whole, &unreachable),
+        from_peer(1, &echo(64)),
+        from_peer(1, &unreachable),
         ipv4(PEER_IP, 1, (3, 0, true), &echo(24)[..32]),
         ipv4(PEER_IP, 1, (3, 32, false), &echo(24)),
-        ipv4(PEER_IP, 17, whole, &udp(5000, 7, b"a datagram")),
-        ipv4(PEER_IP, 17, whole, &udp(67, 68, &[2; 300])),
-        ipv4(PEER_IP, 6, whole, &segment),
-        ipv4(PEER_IP, 132, whole, b"another protocol"),
+        from_peer(17, &udp(5000, 7, b"a datagram")),
+        from_peer(17, &udp(67, 68, &[2; 300])),
+        from_peer(6, &segment),
+        from_peer(132, b"another protocol"),
         ipv6(58, 255, &[], &icmpv6(solicitation)),
         ipv6(58, 255, &[], &icmpv6(advertisement)),
         ipv6(
@@ -180,6 +175,6 @@ fn malformed_frames_break_no_invariant_and_leak_no_memory() {
     rig.port.are_checksums_trusted = false;
     rig.take_sent();
     rig.introduce_peer();
-    let sent = rig.inject(&ipv4(PEER_IP, 1, (0, 0, false), &echo(56)));
+    let sent = rig.inject(&from_peer(1, &echo(56)));
     assert!(sent.iter().any(|frame| frame[34] == 0), "it still answers");
 }

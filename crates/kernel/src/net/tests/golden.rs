@@ -1,45 +1,32 @@
 //! Golden tests: fixed input frames must produce exact output bytes.
 
-use super::{OWN_IP, OWN_MAC, PEER_IP, PEER_MAC, Rig, TENANT, arp, echo, ethernet, ipv4, udp};
+use super::*;
 use core::net::IpAddr;
 use rayos_base::network_port::Offload;
-use rayos_base::time::Duration;
 use rayos_socket::checksum::{InternetChecksum, checksum};
 use rayos_socket::packet::Endpoint;
 use rayos_tcp::Flow;
 use rayos_tcp::segment::{OutgoingSegment, SegmentSink, SendError};
-use std::vec::Vec;
-
-const WHOLE: (u16, u16, bool) = (0, 0, false);
 
 #[test]
 fn an_arp_request_gets_a_unicast_reply() {
     let mut rig = Rig::new();
     let sent = rig.inject(&arp(1, PEER_MAC, PEER_IP, OWN_IP));
-    let mut expected = std::vec![0, 1, 8, 0, 6, 4, 0, 2];
-    expected.extend_from_slice(&OWN_MAC);
-    expected.extend_from_slice(&OWN_IP);
-    expected.extend_from_slice(&PEER_MAC);
-    expected.extend_from_slice(&PEER_IP);
+    let header = [0, 1, 8, 0, 6, 4, 0, 2];
+    let expected = [&header[..], &OWN_MAC, &OWN_IP, &PEER_MAC, &PEER_IP].concat();
     assert_eq!(sent, [ethernet(PEER_MAC, OWN_MAC, 0x0806, &expected)]);
-    assert!(
-        rig.inject(&arp(1, PEER_MAC, PEER_IP, [10, 0, 0, 9]))
-            .is_empty()
-    );
+    assert!(rig.ignores(&arp(1, PEER_MAC, PEER_IP, [10, 0, 0, 9])));
 }
 
 #[test]
 fn an_echo_request_comes_back_with_the_same_data() {
     let mut rig = Rig::with_peer();
-    let sent = rig.inject(&ipv4(PEER_IP, 1, WHOLE, &echo(56)));
+    let sent = rig.inject(&from_peer(1, &echo(56)));
     assert_eq!(sent.len(), 1);
     let reply = &sent[0];
     assert_eq!((&reply[..6], &reply[6..12]), (&PEER_MAC[..], &OWN_MAC[..]));
     assert_eq!(checksum(&reply[14..34]), 0);
-    assert_eq!(
-        (&reply[26..30], &reply[30..34]),
-        (&OWN_IP[..], &PEER_IP[..])
-    );
+    assert_eq!(reply[26..34], [OWN_IP, PEER_IP].concat());
     assert_eq!((reply[34], checksum(&reply[34..])), (0, 0));
     assert_eq!(reply[38..], echo(56)[4..]);
 }
@@ -57,9 +44,9 @@ fn a_large_echo_is_reassembled_and_answered_in_fragments() {
         })
         .collect();
     parts.swap(0, 2);
-    assert!(rig.inject(&parts[0]).is_empty() && rig.inject(&parts[1]).is_empty());
+    assert!(rig.ignores(&parts[0]) && rig.ignores(&parts[1]));
     // A duplicate fragment is harmless.
-    assert!(rig.inject(&parts[1]).is_empty());
+    assert!(rig.ignores(&parts[1]));
     let sent = rig.inject(&parts[2]);
     assert_eq!(sent.len(), 3);
     let mut reply = Vec::new();
@@ -78,7 +65,7 @@ fn a_large_echo_is_reassembled_and_answered_in_fragments() {
 #[test]
 fn a_datagram_to_a_closed_port_gets_port_unreachable() {
     let mut rig = Rig::with_peer();
-    let frame = ipv4(PEER_IP, 17, WHOLE, &udp(5000, 9, b"hello"));
+    let frame = from_peer(17, &udp(5000, 9, b"hello"));
     let sent = rig.inject(&frame);
     assert_eq!(sent.len(), 1);
     assert_eq!(sent[0][34..36], [3, 3]);
@@ -86,7 +73,7 @@ fn a_datagram_to_a_closed_port_gets_port_unreachable() {
     // No error is sent for a broadcast.
     let mut to_all = frame;
     to_all[..6].fill(0xff);
-    assert!(rig.inject(&to_all).is_empty());
+    assert!(rig.ignores(&to_all));
 }
 
 #[test]
@@ -94,27 +81,18 @@ fn errors_are_sent_at_a_bounded_rate() {
     let mut rig = Rig::with_peer();
     let mut count = 0;
     for _ in 0..1000 {
-        count += rig
-            .inject(&ipv4(PEER_IP, 17, WHOLE, &udp(5000, 9, b"x")))
-            .len();
+        count += rig.inject(&from_peer(17, &udp(5000, 9, b"x"))).len();
     }
     assert_eq!(count, crate::net::limits::ICMP_ERRORS_PER_S);
     rig.run_for(Duration::from_secs(1));
-    assert_eq!(
-        rig.inject(&ipv4(PEER_IP, 17, WHOLE, &udp(1, 9, b"x")))
-            .len(),
-        1
-    );
+    assert_eq!(rig.inject(&from_peer(17, &udp(1, 9, b"x"))).len(), 1);
 }
 
 #[test]
 fn a_socket_receives_datagrams_without_copying() {
     let mut rig = Rig::with_peer();
     let socket = rig.tx().bind_udp(TENANT, None, 7).unwrap();
-    assert!(
-        rig.inject(&ipv4(PEER_IP, 17, WHOLE, &udp(5000, 7, b"hello")))
-            .is_empty()
-    );
+    assert!(rig.ignores(&from_peer(17, &udp(5000, 7, b"hello"))));
     assert_eq!(rig.in_use()[0], ("FRAMES", 1));
     let datagram = rig.tx().take_udp(socket).unwrap();
     assert_eq!(datagram.payload(), b"hello");
@@ -135,7 +113,7 @@ fn a_socket_receives_datagrams_without_copying() {
 fn a_burst_is_lossless_if_read_and_blocks_nothing_if_not() {
     let mut rig = Rig::with_peer();
     let socket = rig.tx().bind_udp(TENANT, None, 7).unwrap();
-    let burst = std::vec![ipv4(PEER_IP, 17, WHOLE, &udp(5000, 7, b"hello")); 200];
+    let burst = std::vec![from_peer(17, &udp(5000, 7, b"hello")); 200];
     rig.port.incoming.extend(burst.clone());
     let mut read = 0;
     while !rig.port.incoming.is_empty() {
@@ -148,9 +126,7 @@ fn a_burst_is_lossless_if_read_and_blocks_nothing_if_not() {
     assert_eq!(read, burst.len());
 
     rig.port.incoming.extend(burst);
-    rig.port
-        .incoming
-        .push_back(ipv4(PEER_IP, 1, WHOLE, &echo(8)));
+    rig.port.incoming.push_back(from_peer(1, &echo(8)));
     (0..4).for_each(|_| rig.tick());
     assert_eq!(rig.take_sent().len(), 1);
     rig.tx().close_udp(socket);
@@ -161,7 +137,7 @@ fn a_full_queue_drops_and_closing_releases_all_frames() {
     let mut rig = Rig::with_peer();
     let socket = rig.tx().bind_udp(TENANT, None, 7).unwrap();
     for _ in 0..200 {
-        rig.inject(&ipv4(PEER_IP, 17, WHOLE, &udp(5000, 7, b"hello")));
+        rig.inject(&from_peer(17, &udp(5000, 7, b"hello")));
     }
     assert_eq!(rig.in_use()[0].1, crate::net::limits::UDP_QUEUE_MAX as u64);
     rig.tx().close_udp(socket);
@@ -271,7 +247,7 @@ fn sending_fails_without_a_route_or_a_buffer() {
     let mut nowhere = segment(&[], &header);
     nowhere.flow.remote.address = "2001:db8::1".parse().unwrap();
     assert_eq!(rig.tx().send(&nowhere), Err(SendError::Unreachable));
-    rig.port.drain_frames();
+    rig.port.free.clear();
     let result = rig.tx().send(&segment(&[], &header));
     assert_eq!(result, Err(SendError::Busy));
 }

@@ -90,11 +90,6 @@ impl TestPort {
         }
     }
 
-    /// Simulates buffer exhaustion.
-    pub fn drain_frames(&mut self) {
-        self.free.clear();
-    }
-
     fn frame(&mut self, bytes: usize) -> Option<Frame> {
         let memory = self.free.pop()?;
         memory.fill(0xa5);
@@ -165,13 +160,12 @@ impl Rig {
     }
 
     pub fn with_nic_info(change: impl FnOnce(&mut NicInfo)) -> Self {
-        let [a, b, c, d] = OWN_IP;
         let setup = NetworkConfig {
             secret: [7; 32],
             memory_bytes: 64 << 20,
             tcp_buffer_bytes: 1 << 20,
             address: AddressSource::Fixed {
-                address: Ipv4Addr::new(a, b, c, d),
+                address: OWN_IP.into(),
                 prefix: 24,
             },
             gateway: Some(Ipv4Addr::from(PEER_IP)),
@@ -185,17 +179,12 @@ impl Rig {
             now: Instant::from_nanos(1_000_000_000),
         };
         change(&mut rig.port.facts);
-        rig.open_firewall();
+        // Allow everything, so that tests exercise the stack rather than the firewall.
+        let firewall = rig.network.firewall_mut();
+        firewall.add(Rule::any(Verdict::Allow), None).unwrap();
         rig.run_for(Duration::from_secs(20));
         rig.port.sent.clear();
         rig
-    }
-
-    /// Allows all inbound traffic, so that tests exercise the stack rather than the firewall.
-    fn open_firewall(&mut self) {
-        let rule = Rule::any(Verdict::Allow);
-        let firewall = self.network.firewall_mut();
-        firewall.add(rule, None).unwrap();
     }
 
     pub fn tick(&mut self) {
@@ -233,6 +222,11 @@ impl Rig {
         let request = PingRequest::new(target.into());
         self.network.ping_for(self.now, request, reply).unwrap();
         result
+    }
+
+    /// Whether the stack sends nothing in response to the frame.
+    pub fn ignores(&mut self, frame: &[u8]) -> bool {
+        self.inject(frame).is_empty()
     }
 
     pub fn take_sent(&mut self) -> Vec<Vec<u8>> {
@@ -291,17 +285,23 @@ pub fn ipv4(source: [u8; 4], protocol: u8, fragment: (u16, u16, bool), payload: 
     let (identification, offset, has_more) = fragment;
     let total = (20 + payload.len()) as u16;
     let flags = (offset / 8) | (u16::from(has_more) << 13);
-    let mut packet = std::vec![0x45, 0];
-    packet.extend_from_slice(&total.to_be_bytes());
-    packet.extend_from_slice(&identification.to_be_bytes());
-    packet.extend_from_slice(&flags.to_be_bytes());
-    packet.extend_from_slice(&[64, protocol, 0, 0]);
-    packet.extend_from_slice(&source);
-    packet.extend_from_slice(&OWN_IP);
+    let words = [0x4500, total, identification, flags].map(u16::to_be_bytes);
+    let mut packet = [
+        words.as_flattened(),
+        &[64, protocol, 0, 0],
+        &source,
+        &OWN_IP,
+    ]
+    .concat();
     let sum = rayos_socket::checksum::checksum(&packet);
     packet[10..12].copy_from_slice(&sum.to_be_bytes());
     packet.extend_from_slice(payload);
     ethernet(OWN_MAC, PEER_MAC, 0x0800, &packet)
+}
+
+/// An unfragmented IPv4 packet from the peer.
+pub fn from_peer(protocol: u8, payload: &[u8]) -> Vec<u8> {
+    ipv4(PEER_IP, protocol, (0, 0, false), payload)
 }
 
 pub fn echo(size: usize) -> Vec<u8> {

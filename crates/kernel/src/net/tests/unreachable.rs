@@ -1,14 +1,12 @@
 //! Unreachable hosts are reported promptly, with the reason.
 
-use super::{OWN_IP, PEER_IP, Rig, TENANT, ipv4};
+use super::*;
 use crate::net::ping::PingView;
 use crate::net::tx::Unreachable;
 use Unreachable::{Filtered, Host, Network, NoRoute, Port, TimeExceeded};
-use rayos_base::time::Duration;
 use rayos_socket::checksum::checksum;
 use rayos_socket::packet::Endpoint;
 use rayos_tcp::TcpCloseReason;
-use std::vec::Vec;
 
 fn ping(rig: &mut Rig, target: [u8; 4], span: Duration) -> PingView {
     let result = rig.ping(target);
@@ -34,7 +32,7 @@ fn error(rig: &mut Rig, kind: u8, code: u8) -> Vec<u8> {
     message.extend_from_slice(&quoted.unwrap()[14..]);
     let sum = checksum(&message);
     message[2..4].copy_from_slice(&sum.to_be_bytes());
-    ipv4(PEER_IP, 1, (0, 0, false), &message)
+    from_peer(1, &message)
 }
 
 #[test]

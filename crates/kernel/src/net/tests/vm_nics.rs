@@ -14,12 +14,8 @@ fn frame(to: [u8; 6], from: [u8; 6]) -> Vec<u8> {
 
 fn rig() -> Rig {
     let mut rig = Rig::new();
-    rig.network
-        .attach_vm_nic("eth0", ONE)
-        .expect("there is room");
-    rig.network
-        .attach_vm_nic("eth0", TWO)
-        .expect("there is room");
+    rig.network.attach_vm_nic("eth0", ONE).unwrap();
+    rig.network.attach_vm_nic("eth0", TWO).unwrap();
     rig
 }
 
