@@ -5,6 +5,7 @@
 use crate::eviction::GROUPS;
 use crate::sequence::Sequence;
 use crate::table::Flow;
+use core::hash::Hasher;
 use core::net::IpAddr;
 use rayos_socket::fairness::ClientKey;
 
@@ -60,27 +61,10 @@ impl Secret {
     }
 
     fn hash(&self, message: &[u8]) -> u64 {
-        let mut state = [
-            self.low ^ 0x736f_6d65_7073_6575,
-            self.high ^ 0x646f_7261_6e64_6f6d,
-            self.low ^ 0x6c79_6765_6e65_7261,
-            self.high ^ 0x7465_6462_7974_6573,
-        ];
-        let words = message.chunks_exact(8);
-        let mut last = [0; 8];
-        last[..words.remainder().len()].copy_from_slice(words.remainder());
-        last[7] = message.len() as u8;
-        for word in words.chain([&last[..]]) {
-            let word = word
-                .first_chunk()
-                .map_or(0, |word| u64::from_le_bytes(*word));
-            state[3] ^= word;
-            rounds(&mut state, 2);
-            state[0] ^= word;
-        }
-        state[2] ^= 0xff;
-        rounds(&mut state, 4);
-        state[0] ^ state[1] ^ state[2] ^ state[3]
+        #[expect(deprecated, reason = "its replacement needs std and takes no key")]
+        let mut hasher = core::hash::SipHasher::new_with_keys(self.low, self.high);
+        hasher.write(message);
+        hasher.finish()
     }
 }
 
@@ -88,22 +72,6 @@ fn octets(address: IpAddr) -> [u8; 16] {
     match address {
         IpAddr::V4(address) => address.to_ipv6_mapped().octets(),
         IpAddr::V6(address) => address.octets(),
-    }
-}
-
-fn rounds(state: &mut [u64; 4], count: usize) {
-    let [a, b, c, d] = state;
-    for _ in 0..count {
-        *a = a.wrapping_add(*b);
-        *b = b.rotate_left(13) ^ *a;
-        *a = a.rotate_left(32);
-        *c = c.wrapping_add(*d);
-        *d = d.rotate_left(16) ^ *c;
-        *a = a.wrapping_add(*d);
-        *d = d.rotate_left(21) ^ *a;
-        *c = c.wrapping_add(*b);
-        *b = b.rotate_left(17) ^ *c;
-        *c = c.rotate_left(32);
     }
 }
 
