@@ -34,7 +34,8 @@ pub(crate) type Chunk = u16;
 /// At most `chunks / CHUNKS_PER_SPILL` connections at a time can spill their lists into pooled memory.
 const CHUNKS_PER_SPILL: usize = 16;
 
-#[derive(Clone, Copy, Default)]
+/// Who uses a chunk. The default state is that of a free chunk.
+#[derive(Clone, Copy, Default, PartialEq)]
 struct ChunkState {
     is_in_ring: bool,
     /// Number of frames for which a NIC has yet to read the chunk.
@@ -47,7 +48,7 @@ pub(crate) struct ChunkPool {
     free: Vec<Chunk>,
     /// State of every chunk allocated so far.
     states: Vec<ChunkState>,
-    small_buffers: SmallBuffers,
+    pub small_buffers: SmallBuffers,
     count: usize,
     used: usize,
     high_water: usize,
@@ -104,21 +105,11 @@ impl ChunkPool {
         Some(chunk)
     }
 
-    /// Allocates a small buffer if `bytes` fit in one.
-    pub(crate) fn take_small(&mut self, bytes: usize) -> Option<Chunk> {
-        self.small_buffers.take(bytes)
-    }
-
     /// Copies a small buffer into a full chunk.
     pub(crate) fn copy(&mut self, small: Chunk, whole: Chunk) {
         let start = usize::from(whole) * TCP_CHUNK_BYTES;
         let bytes = self.small_buffers.get(small).unwrap_or_default();
         self.bytes[start..start + bytes.len()].copy_from_slice(bytes);
-    }
-
-    /// Bytes that an empty ring can get from a small buffer.
-    pub(crate) const fn small_bytes(&self) -> usize {
-        self.small_buffers.available_bytes()
     }
 
     /// Records a failed allocation, so that the writer is woken when memory is freed.
@@ -138,11 +129,7 @@ impl ChunkPool {
     }
 
     fn free_if_unused(&mut self, index: usize) {
-        if let ChunkState {
-            is_in_ring: false,
-            pins: 0,
-        } = self.states[index]
-        {
+        if self.states[index] == ChunkState::default() {
             self.free.push(index as Chunk);
             self.used -= 1;
             self.should_wake |= core::mem::replace(&mut self.has_waiters, false);
@@ -152,11 +139,7 @@ impl ChunkPool {
     /// Pins the chunk at `address` while a NIC reads it. The chunk may have just been released by its ring.
     pub(crate) fn pin(&mut self, address: usize) {
         let index = self.index_of(address);
-        if let ChunkState {
-            is_in_ring: false,
-            pins: 0,
-        } = self.states[index]
-        {
+        if self.states[index] == ChunkState::default() {
             self.free.retain(|free| usize::from(*free) != index);
             self.used += 1;
         }

@@ -158,12 +158,7 @@ impl Connection {
             },
             sender,
             // Placeholders until the peer's SYN arrives.
-            receiver: Receiver::new(
-                Sequence::default(),
-                Ring::new(group),
-                0,
-                Sequence::default(),
-            ),
+            receiver: Receiver::new(Ring::new(group)),
             options: TcpOptions::default(),
             initial_sequence,
             has_sack: true,
@@ -230,16 +225,8 @@ impl Connection {
         if let Some(timestamps) = syn.timestamps {
             self.receiver.start_timestamps(now, timestamps.value);
         }
-        match syn.window_shift {
-            Some(shift) => {
-                self.sender.window_shift = shift;
-                self.receiver.window_shift = WINDOW_SHIFT;
-            }
-            None => {
-                self.sender.window_shift = 0;
-                self.receiver.window_shift = 0;
-            }
-        }
+        self.sender.window_shift = syn.window_shift.unwrap_or(0);
+        self.receiver.window_shift = syn.window_shift.map_or(0, |_| WINDOW_SHIFT);
         self.sender.window = usize::from(syn.window);
         self.sender.window_max = self.sender.window;
         self.sender.last_window_update = (syn.sequence, self.sender.unacked);
@@ -333,10 +320,8 @@ impl Connection {
 
     /// Whether `idle_timeout` has passed without progress.
     pub(crate) fn is_idle_expired(&self, now: Instant) -> bool {
-        let end = self
-            .idle_timeout
-            .map(|idle_timeout| self.progress_at + idle_timeout);
-        end.is_some_and(|end| end <= now)
+        self.idle_timeout
+            .is_some_and(|timeout| self.progress_at + timeout <= now)
     }
 
     pub(crate) fn notify(&mut self, event: TcpEvent) {

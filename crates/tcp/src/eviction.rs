@@ -128,9 +128,7 @@ impl Tcp {
     }
 
     pub(crate) fn on_idle_timeout(&mut self, index: u16) {
-        let Some(connection) = self.table.get_mut(index) else {
-            return;
-        };
+        let connection = invariant!(some self.table.get_mut(index), "its timeout was just checked");
         if let Some(listener) = connection.listener {
             if let Some(listener) = self.listeners.get_mut(listener) {
                 listener.idle_closed += 1;

@@ -122,9 +122,7 @@ impl HalfOpenTable {
 
     /// Records that the SYN-ACK was sent and arms its retransmission timer.
     pub(crate) fn on_sent(&mut self, index: u16, now: Instant) {
-        let Some(entry) = self.get_mut(index) else {
-            return;
-        };
+        let entry = invariant!(some self.get_mut(index), "its SYN-ACK was just built");
         entry.is_due = false;
         entry.sent = now;
         let wait = Duration::from_secs(1).doubled(entry.retries.min(RETRIES_MAX));
@@ -133,9 +131,7 @@ impl HalfOpenTable {
 
     /// Marks the SYN-ACK for retransmission. Returns false if the retries are used up.
     pub(crate) fn on_deadline(&mut self, index: u16) -> bool {
-        let Some(entry) = self.get_mut(index) else {
-            return false;
-        };
+        let entry = invariant!(some self.get_mut(index), "removal disarms the timer");
         entry.retries += 1;
         entry.was_retransmitted = true;
         entry.is_due = true;
@@ -164,7 +160,7 @@ impl Tcp {
         let fallback = crate::connection::default_mss(flow.remote.address) as u16;
         let mss = syn.mss.unwrap_or(fallback);
         let size = MSS_TABLE.iter().rposition(|size| *size <= mss);
-        let cookie = self.cookie(&flow, syn.sequence, period(now)) & !MSS_BITS;
+        let cookie = self.secret.cookie(&flow, syn.sequence, period(now)) & !MSS_BITS;
         let timestamps = syn.timestamps.map(|theirs| Timestamps {
             value: encode_options(
                 clock_at(now, self.clock_offset(&flow)),
@@ -207,7 +203,7 @@ impl Tcp {
         let (current, number) = (period(now), syn_ack.number());
         let is_valid = [current, current.wrapping_sub(1)]
             .into_iter()
-            .any(|period| self.cookie(&flow, syn, period) & !MSS_BITS == number & !MSS_BITS);
+            .any(|period| self.secret.cookie(&flow, syn, period) & !MSS_BITS == number & !MSS_BITS);
         if !is_valid {
             return None;
         }
@@ -237,10 +233,6 @@ impl Tcp {
             retries: 0,
         })
     }
-
-    fn cookie(&self, flow: &Flow, syn: Sequence, period: u32) -> u32 {
-        self.secret.cookie(flow, syn, period)
-    }
 }
 
 const fn period(now: Instant) -> u32 {
@@ -248,11 +240,8 @@ const fn period(now: Instant) -> u32 {
 }
 
 /// Encodes the options in the low bits of `clock`. The result is never later than `clock`.
-const fn encode_options(clock: u32, shift: Option<u8>, has_sack: bool) -> u32 {
-    let shift = match shift {
-        Some(shift) => shift as u32,
-        None => NO_SHIFT,
-    };
+fn encode_options(clock: u32, shift: Option<u8>, has_sack: bool) -> u32 {
+    let shift = shift.map_or(NO_SHIFT, u32::from);
     let sack = if has_sack { SACK_BIT } else { 0 };
     let value = clock & !CLOCK_BITS | shift | sack;
     match value & CLOCK_BITS > clock & CLOCK_BITS {

@@ -17,7 +17,7 @@ impl Tcp {
     pub fn on_segment(&mut self, now: Instant, arrival: &IncomingSegment<'_>) {
         self.counters.segments_received += 1;
         self.now = now;
-        let flow = arrival.flow;
+        let (flow, payload) = (arrival.flow, arrival.payload);
         let (Ok(header), false) = (Header::parse(arrival.header), has_invalid_endpoint(&flow))
         else {
             self.counters.malformed += 1;
@@ -25,21 +25,10 @@ impl Tcp {
         };
         let hash = self.flows.hash(&flow);
         match self.lookup(hash, &flow) {
-            Some(FlowSlot::Connection(index)) => {
-                let reply = self.with_connection(now, index, |connection, context| {
-                    connection.on_segment(context, &header, arrival.payload)
-                });
-                if let Some(Some(reset)) = reply {
-                    self.replies.push(flow, reset);
-                }
-            }
-            Some(FlowSlot::HalfOpen(index)) => {
-                self.on_half_open(now, index, &header, arrival.payload);
-            }
-            Some(FlowSlot::TimeWait(index)) => {
-                self.on_time_wait(now, index, &header, arrival.payload);
-            }
-            None => self.on_unknown_flow(now, flow, &header, arrival.payload),
+            Some(FlowSlot::Connection(index)) => self.deliver(now, index, flow, &header, payload),
+            Some(FlowSlot::HalfOpen(index)) => self.on_half_open(now, index, &header, payload),
+            Some(FlowSlot::TimeWait(index)) => self.on_time_wait(now, index, &header, payload),
+            None => self.on_unknown_flow(now, flow, &header, payload),
         }
     }
 
@@ -214,6 +203,12 @@ impl Tcp {
         self.inbound.insert(group, index);
         self.counters.connections_accepted += 1;
         self.maybe_enqueue(index);
+        self.deliver(now, index, flow, header, payload);
+    }
+
+    /// Passes a segment to its connection, and queues the reset that it may answer with.
+    #[inline]
+    fn deliver(&mut self, now: Instant, index: u16, flow: Flow, header: &Header, payload: &[u8]) {
         let reply = self.with_connection(now, index, |connection, context| {
             connection.on_segment(context, header, payload)
         });

@@ -40,6 +40,7 @@ impl Listener {
     }
 }
 
+#[derive(Default)]
 struct Slot {
     generation: u32,
     listener: Option<Listener>,
@@ -54,10 +55,7 @@ pub(crate) struct Listeners {
 
 impl Listeners {
     pub(crate) fn new(connections: usize) -> Self {
-        let slots = (0..TCP_LISTENERS_MAX).map(|_| Slot {
-            generation: 0,
-            listener: None,
-        });
+        let slots = (0..TCP_LISTENERS_MAX).map(|_| Slot::default());
         Self {
             slots: slots.collect(),
             links: Links::new(connections),

@@ -2,8 +2,8 @@
 //!
 //! Retransmissions go first, then new data, then a pure ACK.
 
-use crate::connection::{Connection, State, TcpContext, clock_at, ip_and_tcp_bytes};
-use crate::header::{HEADER_BYTES, HEADER_BYTES_MAX, Header, Timestamps, flags};
+use crate::connection::{Connection, State, TcpContext, ip_and_tcp_bytes};
+use crate::header::{HEADER_BYTES, HEADER_BYTES_MAX, Header, flags};
 use crate::limits::TCP_DEPARTURE_BYTES_MAX;
 use crate::receiver::AckDue;
 use crate::segment::{OutgoingSegment, Route, SegmentSink, SendError};
@@ -89,26 +89,18 @@ impl Connection {
         };
         let header = Header {
             sequence: self.initial_sequence,
-            acknowledgement: match is_syn_ack {
-                true => self.receiver.next,
-                false => Sequence::default(),
-            },
+            // Until the peer's SYN arrives, this and the echoed timestamp are zero.
+            acknowledgement: self.receiver.next,
             flags: flags::SYN | if is_syn_ack { flags::ACK } else { 0 },
             window: self.syn_window,
             mss: Some(advertised_mss(self.mtu, self.flow.remote.address)),
             window_shift: (!is_syn_ack || self.receiver.window_shift > 0)
                 .then_some(crate::connection::WINDOW_SHIFT),
             is_sack_permitted: self.has_sack,
-            timestamps: self.has_timestamps.then(|| Timestamps {
-                value: clock_at(now, self.clock_offset),
-                echo: match is_syn_ack {
-                    true => self.receiver.timestamp_echo(),
-                    false => 0,
-                },
-            }),
+            timestamps: self.timestamps(now),
             ..Header::default()
         };
-        match self.send(context, sink, &header, &[], 1) {
+        match send_control(self.flow, sink, &header, &[], context.counters) {
             Ok(()) => {}
             Err(SendError::Busy) => return TransmitStatus::Busy,
             Err(SendError::Forbidden) => {
@@ -119,18 +111,12 @@ impl Connection {
                 self.soft_error = Some(TcpCloseReason::Unreachable);
             }
         }
-        let retry_at = now + self.sender.rtt.rto();
         self.sender.last_sent = now;
-        self.state = match is_syn_ack {
-            true => State::SynReceived {
-                is_due: false,
-                retry_at,
-            },
-            false => State::SynSent {
-                is_due: false,
-                retry_at,
-            },
-        };
+        if let State::SynSent { is_due, retry_at } | State::SynReceived { is_due, retry_at } =
+            &mut self.state
+        {
+            (*is_due, *retry_at) = (false, now + self.sender.rtt.rto());
+        }
         TransmitStatus::Done
     }
 
@@ -199,16 +185,11 @@ impl Connection {
 
     /// The next range to send, if any. `batch_max` is the largest payload of one send.
     fn next_range(&mut self, mss: usize, batch_max: usize) -> Option<SendRange> {
-        if self.sender.scoreboard.lost() > 0 {
-            if let Some(range) = self.lost_range(mss, batch_max) {
-                return Some(range);
-            }
-            return self.tail_probe(mss);
-        }
-        if let Some(range) = self.new_range(mss, batch_max) {
-            return Some(range);
-        }
-        self.tail_probe(mss)
+        let range = match self.sender.scoreboard.lost() {
+            0 => self.new_range(mss, batch_max),
+            _ => self.lost_range(mss, batch_max),
+        };
+        range.or_else(|| self.tail_probe(mss))
     }
 
     fn lost_range(&self, mss: usize, batch_max: usize) -> Option<SendRange> {
@@ -232,11 +213,7 @@ impl Connection {
         let sender = &self.sender;
         let unsent = sender.unsent().min(mss);
         if unsent > 0 && unsent <= sender.usable_window() && sender.scoreboard.can_push() {
-            let range = self.range(sender.next, unsent, SendReason::New);
-            return Some(SendRange {
-                reason: SendReason::TailProbe,
-                ..range
-            });
+            return Some(self.range(sender.next, unsent, SendReason::TailProbe));
         }
         let mut ranges = sender.scoreboard.iter().rev();
         let last = ranges.find(|sent| sent.state != crate::scoreboard::RangeState::Sacked)?;
@@ -408,7 +385,8 @@ impl Connection {
                 header.sequence = self.sender.unacked - 1;
                 payload = &[&[0]];
             }
-            if self.send(context, sink, &header, payload, 1) == Err(SendError::Busy) {
+            let sent = send_control(self.flow, sink, &header, payload, context.counters);
+            if sent == Err(SendError::Busy) {
                 return TransmitStatus::Busy;
             }
             if is_probe {
@@ -424,31 +402,31 @@ impl Connection {
         }
         TransmitStatus::Done
     }
+}
 
-    /// Sends a control segment. If the sink rejects it, the rejection is counted and the segment is treated as lost.
-    fn send(
-        &mut self,
-        context: &mut TcpContext<'_>,
-        sink: &mut dyn SegmentSink,
-        header: &Header,
-        payload: &[&[u8]],
-        mss: usize,
-    ) -> Result<(), SendError> {
-        let result = send_from(self.flow, sink, header, payload, mss);
-        match result {
-            Ok(()) => {
-                context.counters.departures += 1;
-                context.counters.segments_sent += 1;
-            }
-            Err(SendError::Busy) => {}
-            Err(_) => context.counters.sends_refused += 1,
+/// Sends a control segment and counts it. One that the sink rejects is treated as lost.
+pub(crate) fn send_control(
+    flow: crate::table::Flow,
+    sink: &mut dyn SegmentSink,
+    header: &Header,
+    payload: &[&[u8]],
+    counters: &mut crate::TcpCounters,
+) -> Result<(), SendError> {
+    let result = send_from(flow, sink, header, payload, 1);
+    match result {
+        Ok(()) => {
+            counters.departures += 1;
+            counters.segments_sent += 1;
+            counters.resets_sent += u64::from(header.has(flags::RST));
         }
-        result
+        Err(SendError::Busy) => {}
+        Err(_) => counters.sends_refused += 1,
     }
+    result
 }
 
 /// Passes a segment, or a batch of segments, to the sink.
-pub(crate) fn send_from(
+fn send_from(
     flow: crate::table::Flow,
     sink: &mut dyn SegmentSink,
     header: &Header,

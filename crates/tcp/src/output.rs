@@ -4,7 +4,7 @@ use crate::Tcp;
 use crate::connection::{clock_at, ip_and_tcp_bytes};
 use crate::header::{Header, flags};
 use crate::limits::{TCP_REPLIES_MAX, TCP_RESETS_A_SECOND};
-use crate::outgoing::{TransmitStatus, advertised_mss, send_from};
+use crate::outgoing::{TransmitStatus, advertised_mss, send_control};
 use crate::segment::{SegmentSink, SendError};
 use crate::socket::TcpEvent;
 use crate::table::Flow;
@@ -109,17 +109,10 @@ impl Tcp {
                 let route = sink.route(tenant, Some(local), remote);
                 reply.header.mss = route.map(|it| advertised_mss(it.mtu, remote));
             }
-            match send_from(reply.flow, sink, &reply.header, &[], 1) {
-                Ok(()) => {
-                    self.counters.departures += 1;
-                    self.counters.segments_sent += 1;
-                    self.counters.resets_sent += u64::from(reply.header.has(flags::RST));
-                }
-                Err(SendError::Busy) => {
-                    self.busy_since = Some(now);
-                    self.replies.requeue(reply);
-                }
-                Err(_) => self.counters.sends_refused += 1,
+            let sent = send_control(reply.flow, sink, &reply.header, &[], &mut self.counters);
+            if sent == Err(SendError::Busy) {
+                self.busy_since = Some(now);
+                self.replies.requeue(reply);
             }
         }
     }
@@ -127,12 +120,9 @@ impl Tcp {
     fn send_syn_acks(&mut self, now: Instant, sink: &mut dyn SegmentSink) {
         for _ in 0..self.syn_ack_queue.len() {
             let index = invariant!(some self.syn_ack_queue.pop(), "length checked");
-            let Some(half_open) = self.half_opens.get_mut(index) else {
+            let Some(half_open) = self.half_opens.get_mut(index).filter(|it| it.is_due) else {
                 continue;
             };
-            if !half_open.is_due {
-                continue;
-            }
             let flow = half_open.flow;
             let route = sink.route(flow.tenant, Some(flow.local.address), flow.remote.address);
             let Some(route) = route else {
@@ -143,20 +133,12 @@ impl Tcp {
             half_open.mtu = route.mtu.max(ip_and_tcp_bytes(flow.remote.address) + 88);
             let mss = advertised_mss(route.mtu, flow.remote.address);
             let header = half_open.syn_ack(clock_at(now, half_open.clock_offset), mss);
-            match send_from(flow, sink, &header, &[], 1) {
+            match send_control(flow, sink, &header, &[], &mut self.counters) {
                 Err(SendError::Busy) => {
                     self.busy_since = Some(now);
                     self.syn_ack_queue.push(index);
                 }
-                Err(_) => {
-                    self.counters.sends_refused += 1;
-                    self.half_opens.on_sent(index, now);
-                }
-                Ok(()) => {
-                    self.counters.departures += 1;
-                    self.counters.segments_sent += 1;
-                    self.half_opens.on_sent(index, now);
-                }
+                _ => self.half_opens.on_sent(index, now),
             }
         }
     }

@@ -64,15 +64,16 @@ pub(crate) struct Receiver {
 }
 
 impl Receiver {
-    /// Creates a receiver. `next` is the sequence number of the first byte after the peer's SYN.
-    pub(crate) fn new(next: Sequence, ring: Ring, window_shift: u8, edge: Sequence) -> Self {
+    /// Creates a receiver. Its sequence numbers are zero until `restart`.
+    pub(crate) fn new(ring: Ring) -> Self {
+        let next = Sequence::default();
         Self {
             ring,
             next,
             readable: 0,
             reassembly: ReassemblyQueue::default(),
-            edge,
-            window_shift,
+            edge: next,
+            window_shift: 0,
             capacity: INITIAL_CAPACITY,
             measure_end: next.wrapping_add(INITIAL_CAPACITY),
             end: None,

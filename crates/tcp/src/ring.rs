@@ -87,7 +87,7 @@ impl Ring {
         let allocated = self.owned_bytes().saturating_sub(length);
         let more = pool.available(self.group, self.owned) * TCP_CHUNK_BYTES;
         match self.owned {
-            0 => more.max(pool.small_bytes()),
+            0 => more.max(pool.small_buffers.available_bytes()),
             _ => allocated + more,
         }
     }
@@ -121,7 +121,9 @@ impl Ring {
         let mut chunk = self.slots()[index];
         let end = within + length;
         if chunk == ABSENT {
-            let small = (self.owned == 0).then(|| pool.take_small(end)).flatten();
+            let small = (self.owned == 0)
+                .then(|| pool.small_buffers.take(end))
+                .flatten();
             chunk = small.or_else(|| pool.take(self.group, self.owned))?;
             self.slots_mut()[index] = chunk;
             self.owned += 1;

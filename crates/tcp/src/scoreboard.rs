@@ -139,7 +139,9 @@ impl Scoreboard {
             }
             passed += 1;
         }
-        self.drop_first(passed);
+        if passed > 0 {
+            self.ranges.drop_first(passed);
+        }
     }
 
     /// Applies a SACK block; calls `visit` for newly SACKed ranges.
@@ -308,12 +310,6 @@ impl Scoreboard {
         }
     }
 
-    fn drop_first(&mut self, count: usize) {
-        if count > 0 {
-            self.ranges.drop_first(count);
-        }
-    }
-
     #[cfg(test)]
     pub(crate) fn assert_consistent(&self, start: Sequence, end: Sequence) {
         let (mut at, mut sums) = (start, [0; 3]);
@@ -379,14 +375,7 @@ mod tests {
                     }
                     _ => {}
                 }
-                scoreboard.assert_consistent(
-                    if scoreboard.is_empty() {
-                        at(next)
-                    } else {
-                        at(una)
-                    },
-                    at(next),
-                );
+                scoreboard.assert_consistent(at(una), at(next));
             }
             scoreboard.release(&mut pool);
         }

@@ -478,12 +478,8 @@ impl Sender {
 
     /// Handles a D-SACK for the tail probe, which shows that the original arrived too and nothing was lost.
     fn on_probe_dsack(&mut self, duplicate: Range) {
-        if self
-            .tail_probe
-            .is_some_and(|probe| probe.was_retransmission && duplicate.1 == probe.end)
-        {
-            self.tail_probe = None;
-        }
+        self.tail_probe
+            .take_if(|probe| probe.was_retransmission && duplicate.1 == probe.end);
     }
 
     /// Resolves an acknowledged tail probe. If it filled a hole, that counts as a loss (RFC 8985, section 7.4).
@@ -582,20 +578,8 @@ impl Sender {
         outcome: &AckOutcome,
         has_new_loss: bool,
     ) {
-        if let Phase::Recovery {
-            initial_in_flight,
-            delivered,
-            sent,
-            until,
-        } = self.phase
-        {
-            let delivered = delivered + outcome.delivered;
-            self.phase = Phase::Recovery {
-                initial_in_flight,
-                delivered,
-                sent,
-                until,
-            };
+        if let Phase::Recovery { delivered, .. } = &mut self.phase {
+            *delivered += outcome.delivered;
             if outcome.delivered > 0 {
                 self.reduce(mss, outcome, has_new_loss);
             }

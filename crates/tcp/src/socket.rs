@@ -241,9 +241,7 @@ impl Tcp {
     }
 
     pub(crate) fn shutdown_at(&mut self, index: u16) {
-        let Some(connection) = self.table.get_mut(index) else {
-            return;
-        };
+        let connection = invariant!(some self.table.get_mut(index), "the caller found it");
         if connection.state.is_closed() || connection.sender.is_finished {
             return;
         }

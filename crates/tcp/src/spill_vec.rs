@@ -102,12 +102,8 @@ impl<T: Copy, const FEW: usize> SpillVec<T, FEW> {
 
     pub(crate) fn remove(&mut self, index: usize) {
         match self.is_spilled() {
-            true => {
-                self.spilled.remove(index);
-            }
-            false => {
-                self.inline.remove(index);
-            }
+            true => _ = self.spilled.remove(index),
+            false => _ = self.inline.remove(index),
         }
     }
 

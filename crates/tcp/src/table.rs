@@ -12,6 +12,7 @@ use rayos_socket::packet::Endpoint;
 /// owner has been notified.
 const ENDED_MAX: usize = 128;
 
+#[derive(Default)]
 struct Slot {
     generation: u32,
     connection: Option<Connection>,
@@ -53,10 +54,7 @@ impl ConnectionTable {
             return None;
         }
         let index = self.free.pop().unwrap_or_else(|| {
-            self.slots.push(Slot {
-                generation: 0,
-                connection: None,
-            });
+            self.slots.push(Slot::default());
             (self.slots.len() - 1) as u16
         });
         self.slots[usize::from(index)].connection = Some(connection);

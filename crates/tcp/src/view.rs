@@ -112,17 +112,11 @@ pub struct ConnectionFilter {
 impl ConnectionFilter {
     /// Reads `10.0.2.2`, `10.0.2.2:80`, `fe80::2` or `[fe80::2]:80`.
     pub fn parse(text: &str) -> Option<Self> {
-        if let Ok(end) = text.parse::<SocketAddr>() {
-            return Some(Self {
-                address: end.ip(),
-                port: Some(end.port()),
-            });
-        }
-        let address = text.parse().ok()?;
-        Some(Self {
-            address,
-            port: None,
-        })
+        let (address, port) = match text.parse::<SocketAddr>() {
+            Ok(end) => (end.ip(), Some(end.port())),
+            Err(_) => (text.parse().ok()?, None),
+        };
+        Some(Self { address, port })
     }
 
     pub fn matches(&self, connection: &ConnectionView) -> bool {
