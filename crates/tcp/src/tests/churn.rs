@@ -1,19 +1,14 @@
 //! Opening and closing many connections leaks nothing.
 
+use super::pressure::{peer, syn};
 use super::simulation::{LinkConditions, Simulation, address};
-use crate::header::{Header, flags};
 use crate::limits::{TCP_HALF_OPEN_MAX, TCP_TIME_WAIT_MAX};
-use crate::sequence::Sequence;
 use crate::{Tcp, TcpError, TcpEvent};
+use rayos_base::seeds::short_or_long;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;
 use rayos_socket::packet::Endpoint;
 use std::vec::Vec;
-
-fn used(tcp: &Tcp) -> [Option<u64>; 2] {
-    let view = tcp.view();
-    [view.connections.used, view.chunks.used]
-}
 
 /// Runs one request and response, then closes from either side or aborts.
 fn serve_one(sim: &mut Simulation, round: usize) {
@@ -38,11 +33,7 @@ fn serve_one(sim: &mut Simulation, round: usize) {
 
 #[test]
 fn a_thousand_connections_leave_every_pool_as_it_was() {
-    let is_long = std::env::var_os("RAYOS_LONG").is_some();
-    let rounds = if is_long { 100_000 } else { 1_000 };
-    if !is_long {
-        std::println!("shortened to 1,000; RAYOS_LONG=1 opens and closes 100,000");
-    }
+    let rounds = short_or_long(1_000, 100_000);
     let mut sim = Simulation::new(1, LinkConditions::default());
     sim.is_checked = false;
     for round in 0..rounds {
@@ -54,13 +45,8 @@ fn a_thousand_connections_leave_every_pool_as_it_was() {
     }
     sim.run_for(Duration::from_secs(300));
     for tcp in &sim.sides {
-        assert_eq!(used(tcp), [Some(0); 2]);
-        let view = tcp.view();
-        assert_eq!(
-            (view.time_wait.used, view.half_open.used),
-            (Some(0), Some(0))
-        );
-        assert!(view.time_wait.high_water <= Some(TCP_TIME_WAIT_MAX as u64));
+        assert_eq!(tcp.in_use(), [0; 4]);
+        assert!(tcp.view().time_wait.high_water <= Some(TCP_TIME_WAIT_MAX as u64));
     }
     assert_eq!(
         sim.sides[1].view().counters.connections_accepted,
@@ -101,17 +87,8 @@ fn a_syn_flood_does_not_affect_open_connections() {
     let mut sim = Simulation::new(3, LinkConditions::default());
     let (client, server) = sim.open();
     for index in 0..4 * TCP_HALF_OPEN_MAX as u32 {
-        let header = Header {
-            sequence: Sequence::new(index),
-            flags: flags::SYN,
-            window: 1000,
-            ..Header::default()
-        };
-        let remote = Endpoint::new(
-            core::net::IpAddr::V4(core::net::Ipv4Addr::from_bits(0x0b00_0000 + index)),
-            1 + index as u16,
-        );
-        sim.sides[1].inject(sim.now, 80, remote, &header, &[]);
+        let remote = peer(index, index as u16);
+        sim.sides[1].inject(sim.now, 80, remote, &syn(index), &[]);
     }
     sim.sides[1].assert_consistent();
     let counters = sim.sides[1].view().counters;
@@ -129,14 +106,7 @@ fn a_syn_flood_does_not_affect_open_connections() {
 fn events_are_delivered_once_and_in_order() {
     let mut sim = Simulation::new(4, LinkConditions::default());
     let (client, server) = sim.open();
-    let mut block = 0;
-    loop {
-        let count = sim.sides[0].write(client, &[1; 50_000]);
-        block += count;
-        if count == 0 {
-            break;
-        }
-    }
+    let block = sim.sides[0].fill(client, &[1; 50_000]);
     assert!(block >= 256 * 1024 && sim.sides[0].writable(client) == 0);
     sim.run_for(Duration::from_millis(500));
     let events = core::iter::from_fn(|| sim.sides[1].next_event(0)).collect::<Vec<_>>();
@@ -166,7 +136,7 @@ fn closing_a_listener_aborts_unaccepted_connections() {
     sim.sides[1].unlisten(listener);
     sim.run_for(Duration::from_millis(50));
     assert!(sim.sides[0].status(client).unwrap().end.is_some());
-    assert_eq!(used(&sim.sides[1]), [Some(0); 2]);
+    assert_eq!(sim.sides[1].in_use()[..2], [0; 2]);
     assert_eq!(sim.sides[1].accept(listener), None);
     assert!(sim.sides[1].listen(Tenant::KERNEL, None, 80, 1).is_ok());
     assert_eq!(

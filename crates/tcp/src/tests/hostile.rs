@@ -241,7 +241,6 @@ fn hostile_segments_break_no_invariant_for_any_seed() {
                 break;
             }
         }
-        let view = attack.tcp.view();
         let left: Vec<_> = attack.tcp.connections().collect();
         assert!(
             left.is_empty(),
@@ -249,10 +248,7 @@ fn hostile_segments_break_no_invariant_for_any_seed() {
             attack.tcp.next_deadline(),
             attack.now
         );
-        assert_eq!(
-            (view.chunks.used, view.connections.used),
-            (Some(0), Some(0))
-        );
+        assert_eq!(attack.tcp.in_use()[..2], [0; 2]);
     }
     assert!(
         states.len() >= 8 || chosen_seed().is_some(),

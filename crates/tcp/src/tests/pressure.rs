@@ -117,7 +117,7 @@ impl Server {
     }
 }
 
-fn syn(sequence: u32) -> Header {
+pub(super) fn syn(sequence: u32) -> Header {
     Header {
         sequence: Sequence::new(sequence),
         flags: flags::SYN,
@@ -150,11 +150,8 @@ fn timestamped_ack(theirs: &Header, ticks: u32) -> Header {
 }
 
 /// An endpoint on the numbered test host.
-fn peer(host: u32, port: u16) -> Endpoint {
-    Endpoint::new(
-        IpAddr::V4(Ipv4Addr::from_bits(0x0b00_0000 + host)),
-        1000 + port,
-    )
+pub(super) fn peer(host: u32, port: u16) -> Endpoint {
+    Endpoint::new(Ipv4Addr::from_bits(0x0b00_0000 + host).into(), 1000 + port)
 }
 
 #[test]
@@ -342,8 +339,6 @@ fn a_deferred_listener_accepts_only_clients_that_send_data() {
     let listener = server.listener;
     server.tcp.park(first, listener);
     assert_eq!((server.accept(), server.tcp.status(first)), (None, None));
-    let theirs = server.peers.0[&chatty];
-    server.peers.0.insert(chatty, theirs);
     server.send_ack(chatty, b"GET /2");
     let again = server.accept().unwrap();
     assert_ne!(first, again);
@@ -371,15 +366,7 @@ fn a_peer_that_never_reads_leaves_memory_for_others() {
         assert!(server.open(remote));
         server.send_ack(remote, b"GET /");
         let id = server.accept().unwrap();
-        let mut bytes = 0;
-        loop {
-            let count = server.tcp.write(id, &[1; TCP_CHUNK_BYTES]);
-            bytes += count;
-            if count == 0 {
-                break;
-            }
-        }
-        written.push((id, bytes));
+        written.push((id, server.tcp.fill(id, &[1; TCP_CHUNK_BYTES])));
     }
     let greedy: usize = written[..4].iter().map(|(_, bytes)| bytes).sum();
     assert!(greedy <= chunks * 2 / 3 * TCP_CHUNK_BYTES, "{greedy}");

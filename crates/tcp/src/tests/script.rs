@@ -66,7 +66,6 @@ struct Script {
     tcp: Tcp,
     now: Instant,
     began: Instant,
-    mtu: usize,
     listener: Option<ListenerId>,
     connection: Option<ConnectionId>,
     local_port: u16,
@@ -77,16 +76,13 @@ struct Script {
 }
 
 /// Records sent segments.
-struct Recorder {
-    mtu: usize,
-    out: Vec<(Header, usize, u16)>,
-}
+struct Recorder(Vec<(Header, usize, u16)>);
 
 impl SegmentSink for Recorder {
     fn route(&mut self, _: Tenant, _: Option<IpAddr>, _: IpAddr) -> Option<Route> {
         Some(Route {
             source: address(1),
-            mtu: self.mtu,
+            mtu: 1500,
             payload_bytes_max: 1,
         })
     }
@@ -94,7 +90,7 @@ impl SegmentSink for Recorder {
     fn send(&mut self, departure: &OutgoingSegment<'_>) -> Result<(), SendError> {
         let header = Header::parse(departure.header).unwrap();
         let bytes = departure.payload.iter().map(|slice| slice.len()).sum();
-        self.out.push((header, bytes, departure.flow.local.port));
+        self.0.push((header, bytes, departure.flow.local.port));
         Ok(())
     }
 }
@@ -105,7 +101,6 @@ impl Script {
             tcp: Tcp::new([7; 16], 4 << 20),
             now: Instant::from_nanos(5_000_000_000),
             began: Instant::ZERO,
-            mtu: 1500,
             listener: None,
             connection: None,
             local_port: PORT,
@@ -259,12 +254,9 @@ impl Script {
             let listener = self.listener;
             self.connection = listener.and_then(|listener| self.tcp.accept(listener));
         }
-        let mut recorder = Recorder {
-            mtu: self.mtu,
-            out: Vec::new(),
-        };
+        let mut recorder = Recorder(Vec::new());
         self.tcp.transmit(self.now, &mut recorder);
-        for (header, bytes, port) in recorder.out {
+        for (header, bytes, port) in recorder.0 {
             self.local_port = port;
             self.record(&header, bytes);
         }

@@ -9,7 +9,7 @@ use rayos_base::prng::Prng;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::Endpoint;
-use std::collections::BinaryHeap;
+use std::collections::BTreeMap;
 use std::vec::Vec;
 
 pub(crate) const PORT: u16 = 80;
@@ -35,6 +35,18 @@ impl Tcp {
             payload,
         };
         self.on_segment(now, &segment);
+    }
+
+    /// The numbers of connections, chunks, half-open entries and TIME-WAIT entries in use.
+    pub(crate) fn in_use(&self) -> [u64; 4] {
+        let it = self.view();
+        [it.connections, it.chunks, it.half_open, it.time_wait].map(|usage| usage.used.unwrap())
+    }
+
+    /// Writes `block` until nothing more is accepted, and returns the total length.
+    pub(crate) fn fill(&mut self, id: ConnectionId, block: &[u8]) -> usize {
+        let counts = core::iter::repeat_with(|| self.write(id, block));
+        counts.take_while(|count| *count > 0).sum()
     }
 
     /// Consumes all received data and returns its length.
@@ -85,36 +97,20 @@ impl Default for LinkConditions {
     }
 }
 
-#[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Packet {
-    arrives: Instant,
-    number: u64,
+#[derive(Clone)]
+struct Packet {
     to: usize,
-    local: Endpoint,
-    remote: Endpoint,
+    flow: Flow,
     pub header: Vec<u8>,
     pub payload: Vec<u8>,
-}
-
-impl Ord for Packet {
-    fn cmp(&self, other: &Self) -> core::cmp::Ordering {
-        (other.arrives, other.number).cmp(&(self.arrives, self.number))
-    }
-}
-
-impl PartialOrd for Packet {
-    fn partial_cmp(&self, other: &Self) -> Option<core::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
 }
 
 pub(crate) struct Wire {
     pub conditions: LinkConditions,
     pub prng: Prng,
-    packets: BinaryHeap<Packet>,
+    /// The packets in flight, by arrival time and serial number.
+    packets: BTreeMap<(Instant, u64), Packet>,
     sent: u64,
-    pub segments: u64,
-    pub dropped: u64,
     free_at: [Instant; 2],
     /// Whether the link drops every segment.
     pub is_cut: bool,
@@ -167,11 +163,8 @@ impl SegmentSink for Socket<'_> {
                 header[13] &= !0x09;
             }
             let packet = Packet {
-                arrives: self.now,
-                number: 0,
                 to: 1 - self.side,
-                local: departure.flow.remote,
-                remote: departure.flow.local,
+                flow: Flow::new(Tenant::KERNEL, departure.flow.remote, departure.flow.local),
                 header,
                 payload: payload[start..end].to_vec(),
             };
@@ -182,10 +175,8 @@ impl SegmentSink for Socket<'_> {
 }
 
 impl Wire {
-    fn enqueue(&mut self, now: Instant, mut packet: Packet) {
-        self.segments += 1;
+    fn enqueue(&mut self, now: Instant, packet: Packet) {
         if self.is_cut || self.prng.below(1000) < self.conditions.lost {
-            self.dropped += 1;
             return;
         }
         let mut leaves = now;
@@ -194,7 +185,6 @@ impl Wire {
             let free_at = &mut self.free_at[packet.to];
             leaves = (*free_at).max(now);
             if leaves.since(now) > self.conditions.queue {
-                self.dropped += 1;
                 return;
             }
             leaves = leaves + Duration::from_nanos(bytes * 1_000_000_000 / rate);
@@ -203,10 +193,9 @@ impl Wire {
         let copies = 1 + u64::from(self.prng.below(1000) < self.conditions.duplicated);
         for _ in 0..copies {
             let jitter = self.prng.below(self.conditions.jitter.as_nanos() + 1);
-            packet.arrives = leaves + self.conditions.delay + Duration::from_nanos(jitter);
+            let arrives = leaves + self.conditions.delay + Duration::from_nanos(jitter);
             self.sent += 1;
-            packet.number = self.sent;
-            self.packets.push(packet.clone());
+            self.packets.insert((arrives, self.sent), packet.clone());
         }
     }
 }
@@ -235,10 +224,8 @@ impl Simulation {
             wire: Wire {
                 conditions,
                 prng: Prng::new(seed),
-                packets: BinaryHeap::new(),
+                packets: BTreeMap::new(),
                 sent: 0,
-                segments: 0,
-                dropped: 0,
                 free_at: [Instant::ZERO; 2],
                 is_cut: false,
             },
@@ -284,18 +271,17 @@ impl Simulation {
     pub(crate) fn step(&mut self, deadline: Instant) -> bool {
         self.transmit();
         let timers = self.sides.iter().filter_map(Tcp::next_deadline);
-        let arrival = self.wire.packets.peek().map(|packet| packet.arrives);
+        let arrival = self.wire.packets.keys().next().map(|key| key.0);
         let Some(next) = timers.chain(arrival).min().filter(|it| *it <= deadline) else {
             self.now = deadline;
             return false;
         };
         self.now = self.now.max(next);
-        while let Some(packet) = self.wire.packets.peek()
-            && packet.arrives <= self.now
+        while let Some(first) = self.wire.packets.first_entry()
+            && first.key().0 <= self.now
         {
-            if let Some(packet) = self.wire.packets.pop() {
-                self.deliver(&packet);
-            }
+            let packet = first.remove();
+            self.deliver(&packet);
         }
         true
     }
@@ -304,7 +290,7 @@ impl Simulation {
         self.sides[packet.to].on_segment(
             self.now,
             &IncomingSegment {
-                flow: Flow::new(Tenant::KERNEL, packet.local, packet.remote),
+                flow: packet.flow,
                 header: &packet.header,
                 payload: &packet.payload,
             },

@@ -3,6 +3,7 @@
 use super::simulation::{LinkConditions, Simulation};
 use crate::{ConnectionId, Tcp};
 use rayos_base::prng::Prng;
+use rayos_base::seeds::short_or_long;
 use rayos_base::time::Duration;
 use std::vec::Vec;
 
@@ -49,18 +50,11 @@ impl Peer {
             if count == 0 {
                 break;
             }
-            if self.written == self.to_write {
-                tcp.shutdown(self.id);
-            }
         }
-        if self.to_write == 0 && !self.is_done {
+        if self.written == self.to_write {
             tcp.shutdown(self.id);
         }
-        loop {
-            let bytes = tcp.readable(self.id);
-            if bytes.is_empty() {
-                break;
-            }
+        while let bytes @ [_, ..] = tcp.readable(self.id) {
             while self.expected.len() < bytes.len() {
                 let mut block = [0; BLOCK];
                 self.receiving.fill(&mut block);
@@ -78,9 +72,10 @@ impl Peer {
     }
 }
 
-/// Sends `bytes` each way and returns the simulated time that it took.
-fn transfer(sim: &mut Simulation, bytes: [usize; 2]) -> Duration {
-    transfer_with(sim, bytes, |_, _| {})
+/// Sends `bytes` each way and prints the simulated time and the counters.
+fn transfer(sim: &mut Simulation, bytes: [usize; 2]) {
+    let took = transfer_with(sim, bytes, |_, _| {});
+    std::println!("{bytes:?} bytes in {took}: {:?}", sim.sides[0].counters);
 }
 
 /// Like `transfer`, but calls `before_step` with the server's connection before each step.
@@ -89,7 +84,6 @@ fn transfer_with(
     bytes: [usize; 2],
     before_step: fn(&mut Simulation, &mut ConnectionId),
 ) -> Duration {
-    let before = usages(sim);
     let (client, server) = sim.open();
     let start = sim.now;
     let mut peers = [
@@ -113,46 +107,8 @@ fn transfer_with(
         tcp.release(peer.id);
     }
     sim.run_for(Duration::from_secs(200));
-    assert_eq!(usages(sim), before, "something was not given back");
+    assert_eq!(sim.sides.each_ref().map(Tcp::in_use), [[0; 4]; 2]);
     took
-}
-
-fn usages(sim: &Simulation) -> Vec<Option<u64>> {
-    let views = sim.sides.iter().map(Tcp::view);
-    views
-        .flat_map(|view| {
-            [
-                view.connections.used,
-                view.chunks.used,
-                view.half_open.used,
-                view.time_wait.used,
-            ]
-        })
-        .collect()
-}
-
-/// 10 MB, or the full 100 MB with `RAYOS_LONG`.
-fn bulk_bytes() -> usize {
-    if std::env::var_os("RAYOS_LONG").is_some() {
-        100 << 20
-    } else {
-        std::println!("shortened to a tenth; RAYOS_LONG=1 runs all of it");
-        10 << 20
-    }
-}
-
-fn report(name: &str, sim: &Simulation, took: Duration, bytes: usize) {
-    let rate = bytes as u64 * 1_000 / took.as_millis().max(1);
-    let counters = sim.sides[0].view().counters;
-    std::println!(
-        "{name}: {took}, {rate} bytes/s, {} of {} segments sent again, {} time-outs, {} recoveries, {} undone, {} probes",
-        counters.segments_retransmitted,
-        counters.segments_sent,
-        counters.timeouts,
-        counters.fast_recoveries,
-        counters.spurious_recoveries,
-        counters.tail_probes,
-    );
 }
 
 fn lossy(lost: u64) -> LinkConditions {
@@ -166,21 +122,19 @@ fn lossy(lost: u64) -> LinkConditions {
 
 #[test]
 fn a_bulk_transfer_is_intact_without_loss() {
-    let bytes = bulk_bytes();
+    let bytes = short_or_long(10 << 20, 100 << 20);
     let mut sim = Simulation::new(1, LinkConditions::default());
     sim.is_checked = false;
-    let took = transfer(&mut sim, [bytes, bytes]);
-    report("0 %", &sim, took, bytes);
+    transfer(&mut sim, [bytes, bytes]);
     assert_eq!(sim.sides[0].view().counters.segments_retransmitted, 0);
 }
 
 #[test]
 fn a_bulk_transfer_survives_five_percent_loss_with_reordering() {
-    let bytes = bulk_bytes();
+    let bytes = short_or_long(10 << 20, 100 << 20);
     let mut sim = Simulation::new(2, lossy(50));
     sim.is_checked = false;
-    let took = transfer(&mut sim, [bytes, bytes]);
-    report("5 %", &sim, took, bytes);
+    transfer(&mut sim, [bytes, bytes]);
 }
 
 #[test]
@@ -193,8 +147,7 @@ fn invariants_hold_under_all_link_faults() {
             ..lossy([0, 50, 200][seed as usize % 3])
         };
         let mut sim = Simulation::new(seed, conditions);
-        let took = transfer(&mut sim, [300_000, 100_000]);
-        report("rough", &sim, took, 300_000);
+        transfer(&mut sim, [300_000, 100_000]);
     }
 }
 
@@ -202,8 +155,7 @@ fn invariants_hold_under_all_link_faults() {
 fn a_transfer_survives_twenty_percent_loss() {
     let mut sim = Simulation::new(4, lossy(200));
     sim.is_checked = false;
-    let took = transfer(&mut sim, [1 << 20, 1 << 20]);
-    report("20 %", &sim, took, 1 << 20);
+    transfer(&mut sim, [1 << 20, 1 << 20]);
 }
 
 #[test]
@@ -216,8 +168,7 @@ fn reordering_alone_is_not_taken_for_loss() {
     };
     let mut sim = Simulation::new(5, conditions);
     sim.is_checked = false;
-    let took = transfer(&mut sim, [4 << 20, 0]);
-    report("reordered", &sim, took, 4 << 20);
+    transfer(&mut sim, [4 << 20, 0]);
     let counters = sim.sides[0].view().counters;
     assert!(counters.segments_retransmitted * 20 < counters.segments_sent);
 }
@@ -235,8 +186,7 @@ fn retransmissions_barely_exceed_losses() {
         },
     );
     sim.is_checked = false;
-    let took = transfer(&mut sim, [bytes, 0]);
-    report("selective", &sim, took, bytes);
+    transfer(&mut sim, [bytes, 0]);
     let counters = sim.sides[0].view().counters;
     let again = counters.segments_retransmitted as f64 / counters.segments_sent as f64;
     assert!(again < 0.07, "{again} of all segments were sent again");
@@ -246,8 +196,7 @@ fn retransmissions_barely_exceed_losses() {
 #[test]
 fn a_transfer_completes_with_little_memory() {
     let mut sim = Simulation::with_memory(7, lossy(20), [4 * 8192, 2 * 8192]);
-    let took = transfer(&mut sim, [400_000, 50_000]);
-    report("little memory", &sim, took, 400_000);
+    transfer(&mut sim, [400_000, 50_000]);
 }
 
 #[test]
@@ -281,7 +230,7 @@ fn two_streams_share_a_link_fairly() {
     sim.is_checked = false;
     let pairs = [sim.open(), sim.open()];
     let block = [1; 16_384];
-    let (mut read, mut counted) = ([0_u64; 2], [0_u64; 2]);
+    let mut counted = [0_u64; 2];
     let (begin, end) = (
         sim.now + Duration::from_secs(5),
         sim.now + Duration::from_secs(65),
@@ -291,7 +240,6 @@ fn two_streams_share_a_link_fairly() {
             while sim.sides[0].write(*client, &block) > 0 {}
             let count = sim.sides[1].readable(*server).len();
             sim.sides[1].consume(*server, count);
-            read[index] += count as u64;
             if sim.now >= begin {
                 counted[index] += count as u64;
             }
