@@ -12,9 +12,7 @@ use crate::conflict::{ConflictAction, Defence, ObservedArp, Probe, ProbeStep};
 use crate::lease::Lease;
 use crate::link_local::{LinkLocal, LinkLocalAction};
 use crate::replies::DhcpErrorCounts;
-use crate::state::{
-    ActiveLease, DhcpEvent, DhcpEventKind, DhcpHistory, Exchange, Offer, State, earlier,
-};
+use crate::state::{ActiveLease, DhcpEventKind, DhcpHistory, Exchange, Offer, State, earlier};
 use crate::timing::{DECLINE_WAIT, FAILURE_WAIT, FAILURES_MAX, INFORMS_MAX};
 use crate::wire::{DhcpMessage, DhcpMessageType};
 use crate::{DhcpIdentity, DhcpInput, DhcpOutput, DhcpOutputs, put};
@@ -655,11 +653,8 @@ impl DhcpClient {
         address: Option<Ipv4Addr>,
         server: Option<Ipv4Addr>,
     ) {
-        let event = DhcpEvent {
-            transaction: Some(exchange.transaction),
-            ..event(at, kind, address, server)
-        };
-        self.history.push(event);
+        let transaction = Some(exchange.transaction);
+        self.history.push(at, kind, transaction, address, server);
     }
 
     pub(crate) fn record_unanswered(&mut self, exchange: &Exchange, at: Instant) {
@@ -674,23 +669,7 @@ impl DhcpClient {
         address: Option<Ipv4Addr>,
         server: Option<Ipv4Addr>,
     ) {
-        self.history.push(event(at, kind, address, server));
-    }
-}
-
-fn event(
-    at: Instant,
-    kind: DhcpEventKind,
-    address: Option<Ipv4Addr>,
-    server: Option<Ipv4Addr>,
-) -> DhcpEvent {
-    DhcpEvent {
-        at,
-        kind,
-        transaction: None,
-        address,
-        server,
-        times: 1,
+        self.history.push(at, kind, None, address, server);
     }
 }
 

@@ -3,7 +3,6 @@
 use crate::client::{DhcpClient, DhcpClientView};
 use crate::limits::DHCP_CLIENTS_MAX;
 use crate::{DhcpIdentity, DhcpInput, DhcpOutputs};
-use alloc::vec::Vec;
 use core::net::Ipv4Addr;
 use rayos_base::fixed::{self, Full, Text};
 use rayos_base::metric::Usage;
@@ -13,8 +12,6 @@ use rayos_base::time::Instant;
 /// The name of an interface, as tables show it.
 pub type InterfaceName = Text<16>;
 
-pub type DhcpInterfaces = fixed::Vec<usize, DHCP_CLIENTS_MAX>;
-
 /// A user command for a client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DhcpCommand {
@@ -23,19 +20,10 @@ pub enum DhcpCommand {
     Inform,
 }
 
-impl DhcpCommand {
-    const fn input(self, address: Option<Ipv4Addr>) -> DhcpInput<'static> {
-        match self {
-            Self::Renew => DhcpInput::Renew,
-            Self::Release => DhcpInput::Release,
-            Self::Inform => DhcpInput::Inform { address },
-        }
-    }
-}
-
 /// Up to `DHCP_CLIENTS_MAX` clients, allocated up front.
+#[derive(Default)]
 pub struct DhcpClients {
-    entries: Vec<Entry>,
+    entries: fixed::Table<Entry, DHCP_CLIENTS_MAX>,
     refused: u64,
 }
 
@@ -57,13 +45,6 @@ pub struct DhcpInterfaceView<'a> {
 }
 
 impl DhcpClients {
-    pub fn new() -> Self {
-        Self {
-            entries: Vec::with_capacity(DHCP_CLIENTS_MAX),
-            refused: 0,
-        }
-    }
-
     /// Adds or replaces the interface's client. It stays idle until `Start` and `LinkUp`.
     pub fn add(
         &mut self,
@@ -73,23 +54,14 @@ impl DhcpClients {
         identity: DhcpIdentity,
         seed: u64,
     ) -> Result<(), Full> {
-        self.remove(interface);
-        if self.entries.len() == DHCP_CLIENTS_MAX {
-            self.refused += 1;
-            return Err(Full);
-        }
-        self.entries.push(Entry {
+        self.entries.retain(|entry| entry.interface != interface);
+        let pushed = self.entries.push(Entry {
             interface,
             name: Text::truncated(name),
             tenant,
             client: DhcpClient::new(identity, seed),
         });
-        Ok(())
-    }
-
-    /// Removes the client. The caller must undo its configuration by sending `LinkDown` first.
-    pub(crate) fn remove(&mut self, interface: usize) {
-        self.entries.retain(|entry| entry.interface != interface);
+        pushed.inspect_err(|Full| self.refused += 1)
     }
 
     /// Passes an input to the interface's client. Returns false if there is none.
@@ -102,11 +74,7 @@ impl DhcpClients {
     ) -> bool {
         let mut entries = self.entries.iter_mut();
         let entry = entries.find(|entry| entry.interface == interface);
-        if let Some(entry) = entry {
-            entry.client.step(now, input, out);
-            return true;
-        }
-        false
+        entry.map(|it| it.client.step(now, input, out)).is_some()
     }
 
     /// Runs a user command on the interface's client, or returns why it cannot.
@@ -124,7 +92,14 @@ impl DhcpClients {
         let entry = entries.find(|entry| entry.interface == interface);
         let entry = entry.ok_or("the interface has no DHCP client; see dhcp status")?;
         entry.client.check_command(command, static_address)?;
-        entry.client.step(now, command.input(static_address), out);
+        let input = match command {
+            DhcpCommand::Renew => DhcpInput::Renew,
+            DhcpCommand::Release => DhcpInput::Release,
+            DhcpCommand::Inform => DhcpInput::Inform {
+                address: static_address,
+            },
+        };
+        entry.client.step(now, input, out);
         Ok(())
     }
 
@@ -136,10 +111,10 @@ impl DhcpClients {
     }
 
     /// The interfaces whose clients are due for `DhcpInput::Timer`.
-    pub fn due_interfaces(&self, now: Instant) -> DhcpInterfaces {
+    pub fn due_interfaces(&self, now: Instant) -> [Option<usize>; DHCP_CLIENTS_MAX] {
         let is_due = |entry: &&Entry| entry.client.next_deadline().is_some_and(|at| at <= now);
-        let due = self.entries.iter().filter(is_due);
-        collect(due.map(|entry| entry.interface))
+        let mut due = self.entries.iter().filter(is_due);
+        core::array::from_fn(|_| Some(due.next()?.interface))
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {
@@ -160,23 +135,8 @@ impl DhcpClients {
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
         visit(&usage!(DHCP_CLIENTS_MAX, used: self.entries.len(), refused: self.refused));
-        for entry in &self.entries {
+        for entry in self.entries.iter() {
             visit(&entry.client.view().history.usage());
         }
     }
-}
-
-impl Default for DhcpClients {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
-fn collect(interfaces: impl Iterator<Item = usize>) -> DhcpInterfaces {
-    let mut list = DhcpInterfaces::new();
-    for interface in interfaces {
-        let pushed = list.push(interface);
-        invariant!(pushed.is_ok(), "more DHCP clients than DHCP_CLIENTS_MAX");
-    }
-    list
 }

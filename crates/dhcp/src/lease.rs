@@ -138,12 +138,12 @@ impl LeaseTimes {
         errors: &mut DhcpErrorCounts,
     ) -> Result<Self, DhcpError> {
         let seconds = match message.lease_seconds {
-            Some(LEASE_INFINITE) => return Ok(Self::infinite(obtained)),
             Some(seconds) if seconds >= LEASE_SECONDS_MIN => seconds,
             _ => return Err(DhcpError::LeaseTime),
         };
         let lease = Duration::from_secs(seconds.into());
         let (renew, rebind) = match (message.renew_seconds, message.rebind_seconds) {
+            _ if seconds == LEASE_INFINITE => (lease, lease),
             (Some(renew), Some(rebind)) if 0 < renew && renew < rebind && rebind < seconds => (
                 Duration::from_secs(renew.into()),
                 Duration::from_secs(rebind.into()),
@@ -154,21 +154,13 @@ impl LeaseTimes {
                 default_timers(lease)
             }
         };
+        let after = |span| (seconds != LEASE_INFINITE).then(|| obtained + span);
         Ok(Self {
             obtained,
-            renew: Some(obtained + renew),
-            rebind: Some(obtained + rebind),
-            expire: Some(obtained + lease),
+            renew: after(renew),
+            rebind: after(rebind),
+            expire: after(lease),
         })
-    }
-
-    const fn infinite(obtained: Instant) -> Self {
-        Self {
-            obtained,
-            renew: None,
-            rebind: None,
-            expire: None,
-        }
     }
 
     pub fn is_expired(&self, now: Instant) -> bool {

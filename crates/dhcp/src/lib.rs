@@ -46,7 +46,7 @@ mod wire;
 
 pub use client::DhcpClient;
 pub use client::{DhcpClientView, DhcpMessageCounts};
-pub use clients::{DhcpClients, DhcpCommand, DhcpInterfaceView, DhcpInterfaces, InterfaceName};
+pub use clients::{DhcpClients, DhcpCommand, DhcpInterfaceView, InterfaceName};
 pub use lease::{LEASE_INFINITE, Lease, LeaseTimes};
 pub use parameters::{DhcpParameters, LeaseAddresses, LeaseName, LeasedRoute};
 pub use replies::{DhcpError, DhcpErrorCounts};

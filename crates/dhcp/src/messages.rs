@@ -4,7 +4,7 @@ use crate::DhcpIdentity;
 use crate::state::{Exchange, Offer};
 use crate::wire::{DhcpMessage, DhcpMessageType, code};
 use core::net::Ipv4Addr;
-use rayos_base::fixed::{Text, Vec};
+use rayos_base::fixed::Text;
 
 /// The parameter request list; classless routes come before routers (RFC 3442).
 const PARAMETERS: [u8; 12] = [
@@ -103,7 +103,6 @@ impl DhcpIdentity {
         message.message_bytes_max = Some(MESSAGE_BYTES_MAX);
         message.vendor_class = Text::truncated(VENDOR_CLASS);
         message.parameters.host_name = self.host_name.clone();
-        message.parameter_list = Vec::new();
         let pushed = message.parameter_list.extend_from_slice(&PARAMETERS);
         invariant!(
             pushed.is_ok(),

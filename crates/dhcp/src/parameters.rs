@@ -129,9 +129,9 @@ fn search_domains(
     errors: &mut DhcpErrorCounts,
 ) -> Vec<LeaseName, LEASE_DOMAINS_MAX> {
     let mut list = Vec::new();
-    let Some(value) = options.value(code::DOMAIN_SEARCH, errors) else {
-        return list;
-    };
+    let value = options
+        .value(code::DOMAIN_SEARCH, errors)
+        .unwrap_or_default();
     for name in domain_names::parse(&value) {
         let pushed = name.and_then(|name| list.push(name).map_err(|_| DhcpError::OptionCount));
         if let Err(error) = pushed {
@@ -147,9 +147,7 @@ fn routes(
     errors: &mut DhcpErrorCounts,
 ) -> Vec<LeasedRoute, LEASE_ROUTES_MAX> {
     let mut list = Vec::new();
-    let Some(value) = options.value(code::ROUTES, errors) else {
-        return list;
-    };
+    let value = options.value(code::ROUTES, errors).unwrap_or_default();
     let mut reader = Reader::over(&value);
     while let Ok(prefix) = reader.u8() {
         let significant = reader.bytes(prefix.div_ceil(8).into());

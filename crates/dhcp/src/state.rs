@@ -252,16 +252,24 @@ impl DhcpHistory {
     }
 
     /// Records the event, or counts it as a repeat of the newest.
-    pub(crate) fn push(&mut self, event: DhcpEvent) {
-        let is_repeat = |newest: &&DhcpEvent| {
-            let retimed = DhcpEvent {
-                at: event.at,
-                times: event.times,
-                ..**newest
-            };
-            retimed == event
+    pub(crate) fn push(
+        &mut self,
+        at: Instant,
+        kind: DhcpEventKind,
+        transaction: Option<u32>,
+        address: Option<Ipv4Addr>,
+        server: Option<Ipv4Addr>,
+    ) {
+        let event = DhcpEvent {
+            at,
+            kind,
+            transaction,
+            address,
+            server,
+            times: 1,
         };
-        match self.events.newest().filter(is_repeat) {
+        let key = |it: &DhcpEvent| (it.kind, it.transaction, it.address, it.server);
+        match self.events.newest().filter(|it| key(it) == key(&event)) {
             Some(newest) => {
                 let times = newest.times.saturating_add(1);
                 self.events.replace_newest(DhcpEvent { times, ..event });

@@ -149,12 +149,9 @@ impl DhcpMessage {
         let bytes_max = options.array(code::MESSAGE_BYTES_MAX, errors);
         self.message_bytes_max = bytes_max.map(u16::from_be_bytes);
         self.is_rapid_commit = options.array::<0>(code::RAPID_COMMIT, errors).is_some();
-        if let Some(message) = options.value(code::MESSAGE, errors) {
-            self.message = parameters::printable(&message);
-        }
-        if let Some(class) = options.value(code::VENDOR_CLASS, errors) {
-            self.vendor_class = parameters::printable(&class);
-        }
+        let mut value = |code| options.value(code, errors).unwrap_or_default();
+        self.message = parameters::printable(&value(code::MESSAGE));
+        self.vendor_class = parameters::printable(&value(code::VENDOR_CLASS));
         self.parameter_list = bounded(options, code::PARAMETER_LIST, errors);
         self.client_id = bounded(options, code::CLIENT_ID, errors);
         self.parameters = DhcpParameters::parse(options, errors);
@@ -478,17 +475,10 @@ mod tests {
     #[test]
     fn file_and_sname_are_read_only_when_overloaded() {
         let name = [15, 1, b'e'];
-        assert!(
-            checked(&[255], &name, &name)
-                .value(15, &mut DhcpErrorCounts::default())
-                .is_none()
-        );
-        let only_name = [52, 1, 2];
-        let options = checked(&only_name, &[15, 200], &name);
-        assert_eq!(
-            &options.value(15, &mut DhcpErrorCounts::default()).unwrap()[..],
-            b"e"
-        );
+        let errors = &mut DhcpErrorCounts::default();
+        assert!(checked(&[255], &name, &name).value(15, errors).is_none());
+        let options = checked(&[52, 1, 2], &[15, 200], &name);
+        assert_eq!(&options.value(15, errors).unwrap()[..], b"e");
     }
 
     #[test]
@@ -498,17 +488,12 @@ mod tests {
             &[53, 1],
             &[1, 4, 255, 255, 0],
             &[0, 0, 12, 255, 0],
+            // This one is whole, but points to the truncated option in `file`.
+            &[52, 1, 1],
         ] {
-            let checked = Options::new_checked(options, &[], &[], &mut DhcpErrorCounts::default());
-            assert_eq!(
-                checked.err(),
-                Some(DhcpError::OptionTruncated),
-                "{options:?}"
-            );
+            let error = Options::new_checked(options, &[15, 9], &[], &mut Default::default()).err();
+            assert_eq!(error, Some(DhcpError::OptionTruncated), "{options:?}");
         }
-        let overloaded =
-            Options::new_checked(&[52, 1, 1], &[15, 9], &[], &mut DhcpErrorCounts::default());
-        assert_eq!(overloaded.err(), Some(DhcpError::OptionTruncated));
     }
 
     #[test]

@@ -12,35 +12,39 @@ const SENDER: DhcpSource = DhcpSource {
 };
 
 /// A plausible random reply to the client's latest message.
-fn answer(request: &DhcpMessage, prng: &mut Prng) -> DhcpMessage {
-    let kinds = [
-        DhcpMessageType::Offer,
-        DhcpMessageType::Ack,
-        DhcpMessageType::Ack,
-        DhcpMessageType::Nak,
-    ];
+fn answer(request: &DhcpMessage, prng: &mut Prng) -> Vec<u8> {
+    use DhcpMessageType::{Ack, Discover, Nak, Offer};
     let kind = match request.kind {
-        DhcpMessageType::Discover => DhcpMessageType::Offer,
-        _ => kinds[prng.below(4) as usize],
+        Discover => Offer,
+        _ => [Offer, Ack, Ack, Nak][prng.below(4) as usize],
     };
     let mut message = DhcpMessage::new(kind, request.transaction, request.hardware_address);
     message.your_address = Ipv4Addr::new(10, 0, 0, 2 + prng.below(3) as u8);
     message.server = Some(SENDER.address);
     message.lease_seconds = Some(5 + prng.below(100) as u32);
-    message.parameters.subnet_mask = Some(Ipv4Addr::new(255, 255, 255, 0));
-    for list in [
-        &mut message.parameters.routers,
-        &mut message.parameters.name_servers,
-    ] {
-        list.push(SENDER.address).unwrap();
+    let parameters = &mut message.parameters;
+    parameters.subnet_mask = Some(Ipv4Addr::new(255, 255, 255, 0));
+    parameters.routers.push(SENDER.address).unwrap();
+    parameters.name_servers.push(SENDER.address).unwrap();
+    let domain = LeaseName::truncated("lan.test");
+    parameters.domain_name = domain.clone();
+    parameters.search_domains.push(domain).unwrap();
+    super::wire::emitted(&message)
+}
+
+/// Steps the client, checks its invariants, and stores the last message that it sent in `request`.
+fn step(client: &mut DhcpClient, now: Instant, input: DhcpInput<'_>, request: &mut DhcpMessage) {
+    let mut out = DhcpOutputs::new();
+    client.step(now, input, &mut out);
+    assert_eq!(out.refused_count(), 0);
+    while let Some(output) = out.pop() {
+        if let DhcpOutput::SendDatagram { repr, .. } = output {
+            assert!(repr.emit(&mut [0; CLIENT_MESSAGE_BYTES_MAX]).is_ok());
+            *request = repr;
+        }
     }
-    message.parameters.domain_name.push_truncated("lan.test");
-    message
-        .parameters
-        .search_domains
-        .push(LeaseName::truncated("lan.test"))
-        .unwrap();
-    message
+    let lease = client.view().lease;
+    assert!(lease.is_none_or(|lease| !lease.times.is_expired(now)));
 }
 
 fn mutate(bytes: &mut Vec<u8>, prng: &mut Prng) {
@@ -71,9 +75,7 @@ fn mutated_messages_break_no_invariant() {
     let mut request = DhcpMessage::new(DhcpMessageType::Discover, 0, own);
     let mut states = std::collections::BTreeSet::new();
     for packet in 0..PACKETS {
-        let mut bytes = std::vec![0; 1024];
-        let length = answer(&request, &mut prng).emit(&mut bytes).unwrap();
-        bytes.truncate(length);
+        let mut bytes = answer(&request, &mut prng);
         mutate(&mut bytes, &mut prng);
         now = now + Duration::from_millis(prng.below(2_000));
         let input = match packet % 4 {
@@ -87,19 +89,8 @@ fn mutated_messages_break_no_invariant() {
                 sender: SENDER,
             },
         };
-        let mut out = DhcpOutputs::new();
-        client.step(now, input, &mut out);
+        step(&mut client, now, input, &mut request);
         states.insert(client.view().state);
-        assert_eq!(out.refused_count(), 0);
-        while let Some(output) = out.pop() {
-            if let DhcpOutput::SendDatagram { repr: message, .. } = output {
-                let mut frame = [0; CLIENT_MESSAGE_BYTES_MAX];
-                assert!(message.emit(&mut frame).is_ok());
-                request = message;
-            }
-        }
-        let lease = client.view().lease;
-        assert!(lease.is_none_or(|lease| !lease.times.is_expired(now)));
     }
     // Check that enough packets were accepted to reach the main states.
     for state in [
@@ -127,8 +118,7 @@ fn random_inputs_break_no_invariant() {
         let mut now = Instant::from_nanos(1);
         let mut request = DhcpMessage::new(DhcpMessageType::Discover, 0, own);
         for _ in 0..300 {
-            let mut bytes = std::vec![0; 1024];
-            let length = answer(&request, &mut prng).emit(&mut bytes).unwrap();
+            let bytes = answer(&request, &mut prng);
             now = now + Duration::from_millis(prng.below(3_000));
             let address = Ipv4Addr::new(10, 0, 0, 2 + prng.below(3) as u8);
             let input = match prng.below(30) {
@@ -148,21 +138,12 @@ fn random_inputs_break_no_invariant() {
                     target_ip: Ipv4Addr::UNSPECIFIED,
                 },
                 9..=20 => DhcpInput::Datagram {
-                    bytes: &bytes[..length],
+                    bytes: &bytes,
                     sender: SENDER,
                 },
                 _ => DhcpInput::Timer,
             };
-            let mut out = DhcpOutputs::new();
-            client.step(now, input, &mut out);
-            assert_eq!(out.refused_count(), 0);
-            while let Some(output) = out.pop() {
-                if let DhcpOutput::SendDatagram { repr: message, .. } = output {
-                    request = message;
-                }
-            }
-            let lease = client.view().lease;
-            assert!(lease.is_none_or(|lease| !lease.times.is_expired(now)));
+            step(&mut client, now, input, &mut request);
         }
     }
 }

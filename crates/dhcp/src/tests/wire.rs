@@ -57,7 +57,7 @@ fn message(head: &[u8], options: &[u8]) -> Vec<u8> {
     bytes
 }
 
-fn emitted(repr: &DhcpMessage) -> Vec<u8> {
+pub(super) fn emitted(repr: &DhcpMessage) -> Vec<u8> {
     // Old buffer contents must not leak into the message.
     let mut bytes = vec![0xa5; 1024];
     let length = repr.emit(&mut bytes).unwrap();

@@ -202,7 +202,7 @@ impl Network {
         rx.step_interfaces();
         rx.step_reassembly();
         rx.step_pings();
-        for interface in &rx.tx.stack.dhcp.due_interfaces(now) {
+        for interface in rx.tx.stack.dhcp.due_interfaces(now).iter().flatten() {
             rx.step_dhcp(*interface, rayos_dhcp::DhcpInput::Timer);
         }
         rx.tx.stack.firewall.step(now);
