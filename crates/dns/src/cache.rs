@@ -43,7 +43,8 @@ impl Cache {
     pub(crate) fn insert(
         &mut self,
         now: Instant,
-        (name, kind): (&DomainName, DnsRecordType),
+        name: &DomainName,
+        kind: DnsRecordType,
         ttl: Duration,
         result: Result<DnsAnswer, DnsError>,
     ) {
@@ -51,10 +52,8 @@ impl Cache {
             Ok(_) => TTL_MAX,
             Err(_) => NEGATIVE_TTL_MAX,
         });
-        let is_same = |entry: &Entry| entry.kind == kind && entry.name == *name;
-        if let Some(index) = self.entries.iter().position(is_same) {
-            self.entries.remove(index);
-        }
+        self.entries
+            .retain(|it| it.kind != kind || it.name != *name);
         if ttl == Duration::ZERO {
             return;
         }
@@ -87,7 +86,7 @@ impl Cache {
     }
 
     pub(crate) fn flush(&mut self) {
-        self.entries.retain(|_| false);
+        self.entries.clear();
     }
 
     pub(crate) fn usage(&self) -> Usage {

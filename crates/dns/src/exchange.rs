@@ -52,8 +52,9 @@ pub(crate) struct Exchange {
     id: u16,
     transport: Transport,
     tries: usize,
-    server: Option<IpAddr>,
-    deadline: Instant,
+    /// The server queried last.
+    pub server: Option<IpAddr>,
+    pub deadline: Instant,
     has_refused: bool,
     /// Bytes received over TCP, including the length prefix.
     message: Vec<u8, { LENGTH_BYTES + DNS_MESSAGE_MAX }>,
@@ -82,15 +83,6 @@ impl Exchange {
         self.has_refused = false;
     }
 
-    /// The server queried last.
-    pub(crate) const fn server(&self) -> Option<IpAddr> {
-        self.server
-    }
-
-    pub(crate) const fn deadline(&self) -> Instant {
-        self.deadline
-    }
-
     /// Advances as far as possible without blocking.
     pub(crate) fn step(&mut self, cx: &mut DnsContext<'_>) -> Option<Result<DnsReply, DnsError>> {
         loop {
@@ -106,27 +98,27 @@ impl Exchange {
                 Some(DnsReply::Truncated) => self.open_stream(cx),
                 Some(DnsReply::Refused) => {
                     self.has_refused = true;
-                    self.close(cx);
+                    self.close(cx.datagrams, cx.streams);
                 }
                 Some(reply) => {
-                    self.close(cx);
+                    self.close(cx.datagrams, cx.streams);
                     return Some(Ok(reply));
                 }
                 None if matches!(self.transport, Transport::Idle) => {}
-                None if cx.now >= self.deadline => self.close(cx),
+                None if cx.now >= self.deadline => self.close(cx.datagrams, cx.streams),
                 None => return None,
             }
         }
     }
 
     /// Closes the socket or stream; the next step queries the next server.
-    pub(crate) fn close(&mut self, cx: &mut DnsContext<'_>) {
+    pub(crate) fn close(&mut self, datagrams: &mut dyn DatagramSockets, streams: &mut dyn Streams) {
         match core::mem::replace(&mut self.transport, Transport::Idle) {
             Transport::Idle => {}
-            Transport::Datagram(socket) => cx.datagrams.close(socket),
+            Transport::Datagram(socket) => datagrams.close(socket),
             Transport::Stream { id, .. } => {
-                cx.streams.abort(id);
-                cx.streams.release(id);
+                streams.abort(id);
+                streams.release(id);
             }
         }
     }
@@ -188,7 +180,7 @@ impl Exchange {
     }
 
     fn open_stream(&mut self, cx: &mut DnsContext<'_>) {
-        self.close(cx);
+        self.close(cx.datagrams, cx.streams);
         let port = if *cx.tls_mode == Protection::None {
             PORT
         } else {

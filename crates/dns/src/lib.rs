@@ -41,4 +41,4 @@ pub use message::DomainName;
 pub use message::{DnsQuestion, DnsVerdict};
 pub use resolver::HostLookup;
 pub use resolver::{LookupId, Resolver};
-pub use view::{CacheEntryView, DnsAnswer, DnsCounters, DnsError, DnsRecordType, DnsView};
+pub use view::{CacheEntryView, DnsAnswer, DnsCounters, DnsError, DnsRecordType};

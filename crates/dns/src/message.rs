@@ -6,7 +6,7 @@
 use crate::limits::{DNS_ADDRESSES_MAX, DNS_NAME_MAX};
 use crate::view::DnsRecordType;
 use core::fmt;
-use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use core::net::IpAddr;
 use rayos_base::codec::{BIG_ENDIAN, ByteReader, ReadError};
 use rayos_base::fixed::{Text, Vec};
 
@@ -225,7 +225,7 @@ impl Section {
         queried: &DomainName,
         kind: DnsRecordType,
     ) -> Result<DnsReply, DnsReplyError> {
-        let (mut name, mut ttl) = (queried.clone(), u32::MAX);
+        let (mut name, mut ttl_secs) = (queried.clone(), u32::MAX);
         for _ in 0..=ALIASES_MAX {
             let (mut addresses, mut omitted, mut alias) = (Vec::new(), 0, None);
             let mut reader = Reader::over(&bytes[self.start..]);
@@ -236,11 +236,11 @@ impl Section {
                 }
                 if let Some(address) = record.address(kind) {
                     omitted += usize::from(addresses.push(address).is_err());
-                    ttl = ttl.min(record.ttl_secs);
+                    ttl_secs = ttl_secs.min(record.ttl_secs);
                 } else if record.record_type == TYPE_CNAME {
                     let mut target = record.data_reader;
                     alias = Some(read_name(&mut target, bytes)?);
-                    ttl = ttl.min(record.ttl_secs);
+                    ttl_secs = ttl_secs.min(record.ttl_secs);
                 }
             }
             if !addresses.is_empty() {
@@ -248,17 +248,14 @@ impl Section {
                     name,
                     addresses,
                     omitted,
-                    ttl_secs: ttl,
+                    ttl_secs,
                 });
             }
             match alias {
                 Some(target) => name = target,
                 None if name == *queried => return Ok(DnsReply::NoAddress { ttl_secs: None }),
                 None => {
-                    return Ok(DnsReply::Alias {
-                        name,
-                        ttl_secs: ttl,
-                    });
+                    return Ok(DnsReply::Alias { name, ttl_secs });
                 }
             }
         }
@@ -302,12 +299,8 @@ impl Record<'_> {
             return None;
         }
         match kind {
-            DnsRecordType::A => <[u8; 4]>::try_from(self.data)
-                .ok()
-                .map(|octets| Ipv4Addr::from(octets).into()),
-            DnsRecordType::Aaaa => <[u8; 16]>::try_from(self.data)
-                .ok()
-                .map(|octets| Ipv6Addr::from(octets).into()),
+            DnsRecordType::A => <[u8; 4]>::try_from(self.data).ok().map(IpAddr::from),
+            DnsRecordType::Aaaa => <[u8; 16]>::try_from(self.data).ok().map(IpAddr::from),
         }
     }
 }

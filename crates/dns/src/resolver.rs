@@ -6,7 +6,7 @@ use crate::cache::Cache;
 use crate::exchange::{DnsContext, Exchange};
 use crate::limits::DNS_LOOKUPS_MAX;
 use crate::message::{DnsReply, DomainName};
-use crate::view::{CacheEntryView, DnsAnswer, DnsCounters, DnsError, DnsRecordType, DnsView};
+use crate::view::{CacheEntryView, DnsAnswer, DnsCounters, DnsError, DnsRecordType};
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use rayos_base::fixed::{Handle, Vec as FixedVec};
@@ -50,7 +50,7 @@ pub struct Resolver {
     high_water: usize,
     refused: u64,
     cache: Cache,
-    counters: DnsCounters,
+    pub counters: DnsCounters,
     prng: Prng,
 }
 
@@ -98,7 +98,7 @@ impl Resolver {
             lookup.state = State::Done(known);
         }
         let id = Handle::new(slot as u32, lookup.generation);
-        self.high_water = self.high_water.max(self.used());
+        self.high_water = self.high_water.max(self.lookup_count());
         Ok(id)
     }
 
@@ -121,15 +121,7 @@ impl Resolver {
             return;
         }
         let lookup = &mut self.lookups[id.slot()];
-        lookup.exchange.close(&mut DnsContext {
-            now: Instant::ZERO,
-            servers: &[],
-            tls_mode: &self.tls_mode,
-            datagrams,
-            streams,
-            counters: &mut self.counters,
-            prng: &mut self.prng,
-        });
+        lookup.exchange.close(datagrams, streams);
         lookup.state = State::Free;
         lookup.generation = lookup.generation.wrapping_add(1);
     }
@@ -161,15 +153,7 @@ impl Resolver {
     pub fn next_deadline(&self) -> Option<Instant> {
         let running = self.lookups.iter();
         let running = running.filter(|lookup| matches!(lookup.state, State::Running));
-        running.map(|lookup| lookup.exchange.deadline()).min()
-    }
-
-    pub fn view(&self, now: Instant) -> DnsView {
-        DnsView {
-            counters: self.counters,
-            running: self.used(),
-            cached: self.cache.len(now),
-        }
+        running.map(|lookup| lookup.exchange.deadline).min()
     }
 
     pub fn cached_count(&self, now: Instant) -> usize {
@@ -186,7 +170,7 @@ impl Resolver {
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
         visit(&usage!(
-            DNS_LOOKUPS_MAX, used: self.used(), high_water: self.high_water, refused: self.refused
+            DNS_LOOKUPS_MAX, used: self.lookup_count(), high_water: self.high_water, refused: self.refused
         ));
         visit(&self.cache.usage());
     }
@@ -196,7 +180,8 @@ impl Resolver {
         (lookup.generation == id.generation()).then_some(lookup)
     }
 
-    fn used(&self) -> usize {
+    /// The number of lookups that have not been released.
+    pub fn lookup_count(&self) -> usize {
         let lookups = self.lookups.iter();
         lookups
             .filter(|lookup| !matches!(lookup.state, State::Free))
@@ -243,7 +228,7 @@ impl Lookup {
                     addresses,
                     omitted,
                     ttl,
-                    server: self.exchange.server(),
+                    server: self.exchange.server,
                     took: cx.now.since(self.started_at),
                     is_cached: false,
                 };
@@ -286,7 +271,7 @@ impl Lookup {
         }
         if let Some(ttl) = ttl {
             let ttl = ttl.min(self.ttl);
-            cache.insert(cx.now, (&self.name, self.kind), ttl, result.clone());
+            cache.insert(cx.now, &self.name, self.kind, ttl, result.clone());
         }
         self.state = State::Done(result);
     }

@@ -49,13 +49,8 @@ impl DatagramSockets for Wire {
 
     fn receive(&mut self, socket: SocketId, take: &mut dyn FnMut(Endpoint, &[u8])) -> bool {
         let queue = self.sockets.get_mut(socket);
-        match queue.and_then(VecDeque::pop_front) {
-            Some((from, bytes)) => {
-                take(from, &bytes);
-                true
-            }
-            None => false,
-        }
+        let datagram = queue.and_then(VecDeque::pop_front);
+        datagram.map(|(from, bytes)| take(from, &bytes)).is_some()
     }
 
     fn close(&mut self, socket: SocketId) {

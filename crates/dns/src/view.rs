@@ -108,13 +108,6 @@ counters! {
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct DnsView {
-    pub counters: DnsCounters,
-    pub running: usize,
-    pub cached: usize,
-}
-
 /// One cached answer.
 #[derive(Clone, Copy, Debug)]
 pub struct CacheEntryView<'a> {

@@ -10,6 +10,12 @@ use std::vec::Vec;
 
 const X: &str = "x.example";
 
+/// Starts a lookup, and returns its result if that needs no reply from a server.
+fn look_up(rig: &mut Rig, name: &str) -> Option<Result<crate::DnsAnswer, DnsError>> {
+    let id = rig.resolve(name, DnsRecordType::A);
+    rig.result(id)
+}
+
 fn address(last: u8) -> IpAddr {
     Ipv4Addr::new(192, 0, 2, last).into()
 }
@@ -30,21 +36,14 @@ fn an_answer_names_its_server_and_is_cached_for_its_ttl() {
     );
     let answer = rig.result(id).unwrap().unwrap();
     assert_eq!(&answer.addresses[..], [address(1), address(2)]);
-    assert_eq!(
-        (
-            answer.server,
-            answer.ttl.as_millis(),
-            answer.took.as_millis()
-        ),
-        (Some(FIRST_SERVER), 60_000, 30)
-    );
+    assert_eq!(answer.server, Some(FIRST_SERVER));
+    assert_eq!(answer.ttl.as_millis(), 60_000);
+    assert_eq!(answer.took.as_millis(), 30);
     rig.wait(59_000);
-    let id = rig.resolve(X, DnsRecordType::A);
-    let cached = rig.result(id).unwrap().unwrap();
+    let cached = look_up(&mut rig, X).unwrap().unwrap();
     assert!(cached.is_cached && cached.ttl.as_millis() == 1_000);
     rig.wait(1_000);
-    let id = rig.resolve(X, DnsRecordType::A);
-    assert_eq!(rig.result(id), None);
+    assert_eq!(look_up(&mut rig, X), None);
     assert_eq!((rig.wire.sent.len(), rig.wire.open_sockets()), (1, 1));
 }
 
@@ -134,7 +133,7 @@ fn endless_alias_chains_are_rejected() {
         ],
     );
     assert_eq!(rig.result(id), None);
-    assert_eq!(rig.resolver.view(rig.now).counters.malformed, 1);
+    assert_eq!(rig.resolver.counters.malformed, 1);
 }
 
 #[test]
@@ -154,16 +153,14 @@ fn negative_answers_are_cached_for_the_soa_ttl() {
         rig.step();
         assert_eq!(rig.result(id), Some(Err(failure)));
         rig.wait(9_999);
-        let id = rig.resolve(X, DnsRecordType::A);
-        assert_eq!(rig.result(id), Some(Err(failure)));
+        assert_eq!(look_up(&mut rig, X), Some(Err(failure)));
         rig.wait(1);
         let id = rig.resolve(X, DnsRecordType::A);
         assert_eq!(rig.result(id), None);
         // Without an SOA record nothing is cached.
         rig.answer_next(flags, &[]);
         assert_eq!(rig.result(id), Some(Err(failure)));
-        let id = rig.resolve(X, DnsRecordType::A);
-        assert_eq!(rig.result(id), None);
+        assert_eq!(look_up(&mut rig, X), None);
     }
 }
 
@@ -209,7 +206,7 @@ fn a_truncated_reply_is_retried_over_tcp() {
     assert_eq!(answer.omitted, 20 - DNS_ADDRESSES_MAX);
     rig.streams.release(stream);
     assert_eq!((rig.streams.in_use(), rig.wire.open_sockets()), (0, 0));
-    assert_eq!(rig.resolver.view(rig.now).counters.by_tcp, 1);
+    assert_eq!(rig.resolver.counters.by_tcp, 1);
 }
 
 #[test]
@@ -243,24 +240,20 @@ fn the_cache_evicts_the_entry_that_expires_first() {
         rig.answer_next(OK, &[a_record(&host, 1000 + index as u32, 1)]);
         assert!(rig.result(id).unwrap().is_ok());
     }
-    assert_eq!(rig.resolver.view(rig.now).cached, DNS_CACHE_MAX);
-    let id = rig.resolve("n0", DnsRecordType::A);
-    assert_eq!(rig.result(id), None);
-    let id = rig.resolve("n1", DnsRecordType::A);
-    assert!(rig.result(id).is_some());
+    assert_eq!(rig.resolver.cached_count(rig.now), DNS_CACHE_MAX);
+    assert_eq!(look_up(&mut rig, "n0"), None);
+    assert!(look_up(&mut rig, "n1").is_some());
 }
 
 #[test]
 fn localhost_needs_no_server() {
     let mut rig = Rig::default();
-    let id = rig.resolve("localhost", DnsRecordType::A);
     assert_eq!(
-        rig.result(id).unwrap().unwrap().addresses[0],
+        look_up(&mut rig, "localhost").unwrap().unwrap().addresses[0],
         IpAddr::V4(Ipv4Addr::LOCALHOST)
     );
     rig.servers.clear();
-    let id = rig.resolve(X, DnsRecordType::A);
-    assert_eq!(rig.result(id), Some(Err(DnsError::NoServer)));
+    assert_eq!(look_up(&mut rig, X), Some(Err(DnsError::NoServer)));
 }
 
 #[test]

@@ -1,8 +1,10 @@
 //! Queries and replies: golden bytes, forgeries and malformed messages.
 
-use crate::message::{self, DnsReply, DnsReplyError};
+use crate::DnsRecordType::{A, Aaaa};
+use crate::DomainName;
+use crate::message::DnsReplyError::{Malformed, WrongId, WrongQuestion};
+use crate::message::{self, DnsReply};
 use crate::rig::{FIRST_SERVER, OK, Rig, SECOND, a_record, cname, reply};
-use crate::{DnsRecordType, DomainName};
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use rayos_base::prng::Prng;
 
@@ -14,7 +16,7 @@ fn named(text: &str) -> DomainName {
 
 #[test]
 fn a_query_matches_its_golden_bytes() {
-    let query = message::build_query(0x1234, &named("Www.Example.com."), DnsRecordType::Aaaa);
+    let query = message::build_query(0x1234, &named("Www.Example.com."), Aaaa);
     assert_eq!(
         &query[..],
         b"\x12\x34\x01\x00\x00\x01\x00\x00\x00\x00\x00\x00\x03www\x07example\x03com\x00\x00\x1c\x00\x01"
@@ -33,28 +35,23 @@ fn a_reply_with_pointers_is_read() {
         addresses,
         omitted,
         ttl_secs,
-    } = message::parse(reply, 0x1234, &queried, DnsRecordType::A).unwrap()
+    } = message::parse(reply, 0x1234, &queried, A).unwrap()
     else {
         panic!("no addresses");
     };
     assert_eq!(name.as_str(), "b.example.com");
     assert_eq!(&addresses[..], [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 7))]);
     assert_eq!((omitted, ttl_secs), (0, 60));
-    assert_eq!(
-        message::parse(reply, 0x1235, &queried, DnsRecordType::A),
-        Err(DnsReplyError::WrongId)
-    );
-    assert_eq!(
-        message::parse(reply, 0x1234, &queried, DnsRecordType::Aaaa),
-        Err(DnsReplyError::WrongQuestion)
-    );
-    assert_eq!(
-        message::parse(reply, 0x1234, &named("x.com"), DnsRecordType::A),
-        Err(DnsReplyError::WrongQuestion)
-    );
+    for (id, name, kind, error) in [
+        (0x1235, &queried, A, WrongId),
+        (0x1234, &queried, Aaaa, WrongQuestion),
+        (0x1234, &named("x.com"), A, WrongQuestion),
+    ] {
+        assert_eq!(message::parse(reply, id, name, kind), Err(error));
+    }
     for cut in 0..reply.len() {
         assert!(
-            message::parse(&reply[..cut], 0x1234, &queried, DnsRecordType::A).is_err(),
+            message::parse(&reply[..cut], 0x1234, &queried, A).is_err(),
             "cut at {cut}"
         );
     }
@@ -62,13 +59,13 @@ fn a_reply_with_pointers_is_read() {
 
 #[test]
 fn an_ipv6_address_is_read() {
-    let mut reply = message::build_query(7, &named("x"), DnsRecordType::Aaaa).to_vec();
+    let mut reply = message::build_query(7, &named("x"), Aaaa).to_vec();
     reply[2..4].copy_from_slice(b"\x81\x80");
     reply[7] = 1;
     reply.extend_from_slice(b"\xc0\x0c\x00\x1c\x00\x01\x00\x00\x00\x05\x00\x10");
     let address = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 9);
     reply.extend_from_slice(&address.octets());
-    match message::parse(&reply, 7, &named("x"), DnsRecordType::Aaaa) {
+    match message::parse(&reply, 7, &named("x"), Aaaa) {
         Ok(DnsReply::Addresses { addresses, .. }) => assert_eq!(addresses[0], IpAddr::V6(address)),
         other => panic!("{other:?}"),
     }
@@ -89,7 +86,7 @@ fn names_are_checked() {
 #[test]
 fn forged_replies_are_counted_and_change_nothing() {
     let mut rig = Rig::default();
-    let id = rig.resolve(X, DnsRecordType::A);
+    let id = rig.resolve(X, A);
     let (socket, server, question) = rig.next_query();
     let good = reply(&question, OK, &[a_record(X, 60, 1)], &[]);
     rig.wire.reply(socket, SECOND, &good);
@@ -106,7 +103,7 @@ fn forged_replies_are_counted_and_change_nothing() {
     rig.wire.reply(socket, server, &[]);
     rig.step();
     assert_eq!(rig.result(id), None);
-    let counters = rig.resolver.view(rig.now).counters;
+    let counters = rig.resolver.counters;
     assert_eq!((counters.wrong_sender, counters.wrong_id), (1, 1));
     assert_eq!((counters.wrong_question, counters.malformed), (2, 2));
     rig.wire.reply(socket, FIRST_SERVER, &good);
@@ -117,7 +114,7 @@ fn forged_replies_are_counted_and_change_nothing() {
 #[test]
 fn pointer_loops_and_false_counts_are_malformed() {
     let queried = DomainName::parse(X).unwrap();
-    let question = message::build_query(7, &queried, DnsRecordType::A);
+    let question = message::build_query(7, &queried, A);
     let good = reply(&question, OK, &[], &[]);
     for tail in [
         // Compression pointers that point to themselves, forwards, and outside the message.
@@ -131,23 +128,17 @@ fn pointer_loops_and_false_counts_are_malformed() {
         bytes[6..8].copy_from_slice(&1u16.to_be_bytes());
         bytes.extend_from_slice(tail);
         bytes.extend_from_slice(&[0; 20]);
-        assert_eq!(
-            message::parse(&bytes, 7, &queried, DnsRecordType::A),
-            Err(message::DnsReplyError::Malformed)
-        );
+        assert_eq!(message::parse(&bytes, 7, &queried, A), Err(Malformed));
     }
     let mut huge = good;
     huge[6..12].fill(0xff);
-    assert_eq!(
-        message::parse(&huge, 7, &queried, DnsRecordType::A),
-        Err(message::DnsReplyError::Malformed)
-    );
+    assert_eq!(message::parse(&huge, 7, &queried, A), Err(Malformed));
 }
 
 #[test]
 fn mutated_replies_do_not_panic() {
     let queried = DomainName::parse(X).unwrap();
-    let question = message::build_query(7, &queried, DnsRecordType::A);
+    let question = message::build_query(7, &queried, A);
     let records = [
         cname(X, 60, "b.example"),
         a_record("b.example", 60, 1),
@@ -167,7 +158,7 @@ fn mutated_replies_do_not_panic() {
                 _ => bytes.insert(at, prng.next_u64() as u8),
             }
         }
-        read += usize::from(message::parse(&bytes, 7, &queried, DnsRecordType::A).is_ok());
+        read += usize::from(message::parse(&bytes, 7, &queried, A).is_ok());
     }
     assert!(read > 1_000);
 }

@@ -194,12 +194,11 @@ fn names(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
         table.row(cells! { format_args!("{server}") });
     }
     let resolver = cx.get::<NetClients>().resolver();
-    let view = resolver.view(now);
     report
         .fields("lookups")
-        .value("running", view.running)
-        .value("remembered", view.cached)
-        .counters(&view.counters);
+        .value("running", resolver.lookup_count())
+        .value("remembered", resolver.cached_count(now))
+        .counters(&resolver.counters);
     let mut table = report.table("remembered", columns![name kind address ttl_ns]);
     resolver.visit_cache(now, &mut |entry| {
         let address = entry.address.map(|it| alloc::format!("{it}"));

@@ -83,8 +83,8 @@ impl Subsystem for NetClients {
         visit(&self.fetches.usage("HTTP_FETCHES_MAX"));
     }
 
-    fn visit_measurements(&self, cx: &KernelContext, visit: &mut Visit<'_>) {
-        self.resolver().view(cx.now()).counters.visit(&[], visit);
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
+        self.resolver().counters.visit(&[], visit);
     }
 }
 
