@@ -229,18 +229,15 @@ pub struct Flow {
     progress: Progress,
 }
 
-#[derive(Clone, Copy, Debug)]
-enum Progress {
-    Tcp {
-        is_open: bool,
-        /// Whether a FIN was seen, indexed by `Direction`.
-        has_fin: [bool; 2],
-        is_reset: bool,
-    },
-    Other {
-        is_answered: bool,
-        has_lasted: bool,
-    },
+#[derive(Clone, Copy, Debug, Default)]
+struct Progress {
+    /// Whether the TCP handshake is over or, for other protocols, a reply was seen.
+    is_open: bool,
+    /// Whether a FIN was seen, indexed by `Direction`.
+    has_fin: [bool; 2],
+    is_reset: bool,
+    /// Whether a flow other than TCP was still exchanging packets after `STREAM_AFTER`.
+    has_lasted: bool,
 }
 
 /// An exchange shorter than this is a query rather than a stream.
@@ -303,17 +300,6 @@ impl FlowKey {
 impl Flow {
     /// `origin` may differ from the packet's direction if the TCP connection predates the flow.
     pub(crate) fn new(now: Instant, facts: &PacketFacts, origin: Direction, grant: Grant) -> Self {
-        let progress = match facts.protocol {
-            protocol::TCP => Progress::Tcp {
-                is_open: false,
-                has_fin: [false; 2],
-                is_reset: false,
-            },
-            _ => Progress::Other {
-                is_answered: false,
-                has_lasted: false,
-            },
-        };
         let mut flow = Self {
             key: FlowKey::of(&Tuple::of(facts)),
             origin,
@@ -322,7 +308,7 @@ impl Flow {
             last_at: now,
             packets: 0,
             bytes: 0,
-            progress,
+            progress: Progress::default(),
         };
         flow.on_packet(now, facts);
         flow
@@ -333,31 +319,19 @@ impl Flow {
         self.packets += 1;
         self.bytes += facts.bytes as u64;
         self.last_at = self.last_at.max(now);
-        match &mut self.progress {
-            Progress::Tcp {
-                is_open,
-                has_fin,
-                is_reset,
-            } => {
-                let flags = facts.tcp_flags;
-                if flags & RST != 0 {
-                    *is_reset = true;
-                    return;
-                }
-                // Our TCP is still sending, which means that it rejected the reset (RFC 5961).
-                if facts.direction == Direction::Out && flags & SYN == 0 {
-                    *is_reset = false;
-                }
-                *is_open |= flags & SYN == 0;
-                has_fin[facts.direction as usize] |= flags & FIN != 0;
+        let (progress, flags) = (&mut self.progress, facts.tcp_flags);
+        if self.key.protocol != protocol::TCP {
+            progress.is_open |= facts.direction != self.origin;
+            progress.has_lasted |= progress.is_open && now.since(self.started_at) >= STREAM_AFTER;
+        } else if flags & RST != 0 {
+            progress.is_reset = true;
+        } else {
+            // Our TCP is still sending, which means that it rejected the reset (RFC 5961).
+            if facts.direction == Direction::Out && flags & SYN == 0 {
+                progress.is_reset = false;
             }
-            Progress::Other {
-                is_answered,
-                has_lasted,
-            } => {
-                *is_answered |= facts.direction != self.origin;
-                *has_lasted |= *is_answered && now.since(self.started_at) >= STREAM_AFTER;
-            }
+            progress.is_open |= flags & SYN == 0;
+            progress.has_fin[facts.direction as usize] |= flags & FIN != 0;
         }
     }
 
@@ -367,21 +341,14 @@ impl Flow {
     }
 
     pub const fn state(&self) -> FlowState {
-        match self.progress {
-            Progress::Tcp {
-                is_open,
-                has_fin,
-                is_reset,
-            } => match (is_reset, has_fin, is_open) {
-                (true, ..) | (_, [true, true], _) => FlowState::Closing,
-                (_, _, false) => FlowState::Opening,
-                (_, [false, false], true) => FlowState::Established,
-                (_, _, true) => FlowState::HalfClosed,
-            },
-            Progress::Other { has_lasted, .. } => match has_lasted {
-                true => FlowState::Stream,
-                false => FlowState::Query,
-            },
+        let progress = self.progress;
+        match (progress.is_reset, progress.has_fin, progress.is_open) {
+            _ if progress.has_lasted => FlowState::Stream,
+            _ if self.key.protocol != protocol::TCP => FlowState::Query,
+            (true, ..) | (_, [true, true], _) => FlowState::Closing,
+            (_, _, false) => FlowState::Opening,
+            (_, [false, false], true) => FlowState::Established,
+            (_, _, true) => FlowState::HalfClosed,
         }
     }
 

@@ -102,10 +102,7 @@ impl FlowTable {
 
     /// Modifies a flow and marks it as recently used.
     pub(crate) fn update(&mut self, slot: u16, change: impl FnOnce(&mut Flow)) {
-        let flow = self.slots.get_mut(usize::from(slot));
-        let Some(flow) = flow.and_then(Option::as_mut) else {
-            return;
-        };
+        let flow = invariant!(some self.slots[usize::from(slot)].as_mut(), "the slot is in use");
         let before = flow.state() as usize;
         change(flow);
         let after = flow.state() as usize;
@@ -170,16 +167,13 @@ impl FlowTable {
     }
 
     /// Removes a flow before it expires.
-    pub fn end(&mut self, slot: u16) {
+    pub(crate) fn end(&mut self, slot: u16) {
         self.counts.ended += 1;
         self.remove(slot);
     }
 
     fn remove(&mut self, slot: u16) {
-        let flow = self.slots.get_mut(usize::from(slot));
-        let Some(flow) = flow.and_then(Option::take) else {
-            return;
-        };
+        let flow = invariant!(some self.slots[usize::from(slot)].take(), "the slot is in use");
         self.buckets.remove(self.hash(&flow.key), slot);
         self.shares.remove(slot);
         self.order

@@ -218,10 +218,7 @@ impl Firewall {
             return by_default(VerdictReason::EchoLimit);
         }
         if self.guard.should_drop(now, facts, decision.reason) {
-            return FirewallDecision {
-                verdict: Verdict::Deny,
-                reason: VerdictReason::Threat,
-            };
+            return by_default(VerdictReason::Threat);
         }
         if decision.verdict != Verdict::Allow {
             return self
@@ -294,13 +291,13 @@ impl Firewall {
 
     /// Sets whether a DHCP client is running on the interface. While one is, its messages are allowed.
     pub fn set_dhcp_client(&mut self, interface: usize, is_running: bool) {
-        self.policy.set_dhcp_client(interface, is_running);
+        policy::set_bit(&mut self.policy.dhcp_clients, interface, is_running);
     }
 
     /// Sets whether the interface is a loopback, which only this machine uses. All its traffic is allowed, subject only
     /// to rules that name the interface.
     pub fn set_loopback(&mut self, interface: usize, is_loopback: bool) {
-        self.policy.set_loopback(interface, is_loopback);
+        policy::set_bit(&mut self.policy.loopbacks, interface, is_loopback);
     }
 
     /// Removes expired flows.
@@ -353,11 +350,8 @@ impl Firewall {
     }
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
-        visit(
-            &Usage::of("FIREWALL_RULES_MAX", FIREWALL_RULES_MAX)
-                .used(self.rules().len() as u64)
-                .refused(self.counts.rules_refused),
-        );
+        let refused = self.counts.rules_refused;
+        visit(&usage!(FIREWALL_RULES_MAX, used: self.rules().len(), refused: refused));
         self.flows.visit_usages(visit);
         visit(&self.policy.usage());
     }

@@ -63,7 +63,8 @@ pub struct Parser {
     state: State,
     rule: Rule,
     number: Option<usize>,
-    seen: [bool; Clause::ALL.len()],
+    /// The clauses given so far, one bit each.
+    seen: u16,
 }
 
 /// The kind of word expected next.
@@ -99,22 +100,6 @@ enum Clause {
     Number,
 }
 
-impl Clause {
-    const ALL: [Self; 9] = [
-        Self::Direction,
-        Self::Protocol,
-        Self::Source,
-        Self::SourcePort,
-        Self::Destination,
-        Self::Port,
-        Self::Tenant,
-        Self::Interface,
-        Self::Number,
-    ];
-}
-
-const VERDICTS: [Verdict; 3] = [Verdict::Allow, Verdict::Deny, Verdict::Reject];
-const DIRECTIONS: [Direction; 2] = [Direction::In, Direction::Out];
 /// The words that begin a clause and are followed by its value.
 const KEYWORDS: [(&str, Clause, State); 8] = [
     ("protocol", Clause::Protocol, State::Protocol),
@@ -155,7 +140,7 @@ impl Parser {
             },
             rule: Rule::any(Verdict::Deny),
             number: None,
-            seen: [false; Clause::ALL.len()],
+            seen: 0,
         }
     }
 
@@ -169,59 +154,31 @@ impl Parser {
 
     /// Consumes the next word.
     fn feed(&mut self, word: &str) -> Result<(), RuleParseError> {
-        let next = match self.state {
-            State::Verdict => {
-                let mut known = VERDICTS.into_iter();
-                let verdict = known.find(|verdict| verdict.name() == word);
-                self.rule.verdict =
-                    verdict.ok_or_else(|| RuleParseError::InvalidVerdict(excerpt(word)))?;
-                State::Clause
-            }
-            State::Clause => self.begin_clause(word)?,
-            State::Address(end) => {
-                self.end(end).prefix = parse_prefix(self.syntax, word)?;
-                State::Clause
-            }
-            State::Port(end) => {
-                self.end(end).ports = Some(parse_ports(self.syntax, word)?);
-                State::Clause
-            }
-            State::Protocol => {
-                let number = word
-                    .parse()
-                    .map_err(|_| RuleParseError::InvalidProtocol(excerpt(word)))?;
-                self.rule.protocol = Some(number);
-                State::Clause
-            }
-            State::Tenant => {
-                let tenant = Tenant::parse(word);
-                self.rule.tenant =
-                    Some(tenant.ok_or_else(|| RuleParseError::InvalidTenant(excerpt(word)))?);
-                State::Clause
-            }
+        use RuleParseError::*;
+        let (rule, text) = (&mut self.rule, excerpt(word));
+        match core::mem::replace(&mut self.state, State::Clause) {
+            State::Verdict => rule.verdict = Verdict::parse(word).ok_or(InvalidVerdict(text))?,
+            State::Clause => self.state = self.begin_clause(word)?,
+            State::Address(end) => self.end(end).prefix = parse_prefix(self.syntax, word)?,
+            State::Port(end) => self.end(end).ports = Some(parse_ports(self.syntax, word)?),
+            State::Protocol => rule.protocol = Some(word.parse().or(Err(InvalidProtocol(text)))?),
+            State::Tenant => rule.tenant = Some(Tenant::parse(word).ok_or(InvalidTenant(text))?),
             State::Interface => {
-                let interface = word.parse::<u8>().ok().map(usize::from);
-                let interface =
-                    interface.ok_or_else(|| RuleParseError::InvalidInterface(excerpt(word)))?;
-                self.rule.interface = Some(interface);
-                State::Clause
+                let interface: u8 = word.parse().or(Err(InvalidInterface(text)))?;
+                rule.interface = Some(interface.into());
             }
             State::Number => {
                 let numbers = 1..=FIREWALL_RULES_MAX;
                 let number = word.parse().ok().filter(|number| numbers.contains(number));
-                self.number =
-                    Some(number.ok_or_else(|| RuleParseError::InvalidNumber(excerpt(word)))?);
-                State::Clause
+                self.number = Some(number.ok_or(InvalidNumber(text))?);
             }
-        };
-        self.state = next;
+        }
         Ok(())
     }
 
     /// Parses the first word of a clause.
     fn begin_clause(&mut self, word: &str) -> Result<State, RuleParseError> {
-        let is_word = |direction: &Direction| direction.name() == word;
-        if let Some(direction) = DIRECTIONS.into_iter().find(is_word) {
+        if let Some(direction) = Direction::parse(word) {
             self.mark_seen(Clause::Direction, word)?;
             self.rule.direction = Some(direction);
             return Ok(State::Clause);
@@ -247,10 +204,9 @@ impl Parser {
     }
 
     fn mark_seen(&mut self, clause: Clause, word: &str) -> Result<(), RuleParseError> {
-        match (
-            core::mem::replace(&mut self.seen[clause as usize], true),
-            clause,
-        ) {
+        let is_repeated = self.seen & 1 << clause as u8 != 0;
+        self.seen |= 1 << clause as u8;
+        match (is_repeated, clause) {
             (false, _) => Ok(()),
             (true, Clause::Port) => Err(RuleParseError::DuplicatePort),
             (true, _) => Err(RuleParseError::Duplicate(excerpt(word))),
@@ -267,24 +223,17 @@ impl Parser {
     /// Offers every word that may come next.
     fn complete(&self, offer: &mut dyn FnMut(&'static str)) {
         match self.state {
-            State::Verdict => VERDICTS.iter().for_each(|verdict| offer(verdict.name())),
+            State::Verdict => Verdict::NAMES.into_iter().for_each(offer),
             State::Clause => self.complete_clauses(offer),
             State::Address(_) if self.syntax == RuleSyntax::Rule => offer(ANY),
-            State::Address(_)
-            | State::Port(_)
-            | State::Protocol
-            | State::Tenant
-            | State::Interface
-            | State::Number => {}
+            _ => {}
         }
     }
 
     fn complete_clauses(&self, offer: &mut dyn FnMut(&'static str)) {
-        let is_open = |clause: Clause| !self.seen[clause as usize] && self.allows(clause);
+        let is_open = |clause: Clause| self.seen & 1 << clause as u8 == 0 && self.allows(clause);
         if is_open(Clause::Direction) {
-            DIRECTIONS
-                .iter()
-                .for_each(|direction| offer(direction.name()));
+            Direction::NAMES.into_iter().for_each(&mut *offer);
         }
         if is_open(Clause::Protocol) {
             PROTOCOLS.iter().for_each(|(name, _)| offer(name));
@@ -315,7 +264,7 @@ impl Parser {
             return Err(RuleParseError::Missing(missing));
         }
         // Reject a bare `deny`, because a rule that matches everything must say `any` explicitly.
-        if !self.seen.contains(&true) {
+        if self.seen == 0 {
             return Err(RuleParseError::Missing(Missing::Clause));
         }
         let rule = self.rule;
@@ -323,25 +272,19 @@ impl Parser {
         if rule.has_ports() && !allows_ports {
             return Err(RuleParseError::ProtocolHasNoPorts);
         }
-        let family = |side: &EndpointMatch| side.prefix.map(|prefix| prefix.address().is_ipv6());
-        let families = [family(&rule.source), family(&rule.destination)];
+        let family = |side: &EndpointMatch| side.prefix.map(|prefix| prefix.address.is_ipv6());
+        let (source, destination) = (family(&rule.source), family(&rule.destination));
         let protocol_family = match rule.protocol {
             Some(protocol::ICMP) => Some(false),
             Some(protocol::ICMPV6) => Some(true),
             _ => None,
         };
-        let [source, destination] = families;
-        if source
-            .zip(destination)
-            .is_some_and(|(left, right)| left != right)
-        {
+        let differ =
+            |one: Option<bool>, other: Option<bool>| one.zip(other).is_some_and(|it| it.0 != it.1);
+        if differ(source, destination) {
             return Err(RuleParseError::MixedFamilies);
         }
-        let family = source.or(destination);
-        if family
-            .zip(protocol_family)
-            .is_some_and(|(left, right)| left != right)
-        {
+        if differ(source.or(destination), protocol_family) {
             return Err(RuleParseError::WrongIcmpFamily);
         }
         Ok(NewRule {
@@ -353,10 +296,10 @@ impl Parser {
     fn finish_packet(self) -> Result<PacketFacts, RuleParseError> {
         let NewRule { rule, .. } = self.finish()?;
         let address = |side: &EndpointMatch, missing| match side.prefix {
-            Some(prefix) => Ok(prefix.address()),
+            Some(prefix) => Ok(prefix.address),
             None => Err(RuleParseError::Missing(missing)),
         };
-        let port = |side: &EndpointMatch| side.ports.map_or(0, |ports| ports.first());
+        let port = |side: &EndpointMatch| side.ports.map_or(0, |ports| ports.first);
         let missing = |missing| move || RuleParseError::Missing(missing);
         let protocol = rule.protocol.ok_or_else(missing(Missing::ProtocolName))?;
         Ok(PacketFacts {
@@ -402,9 +345,9 @@ fn parse_prefix(syntax: RuleSyntax, word: &str) -> Result<Option<Prefix>, RulePa
     let address: IpAddr = address.parse().map_err(|_| error())?;
     let length = length.parse().map_err(|_| error())?;
     let network = Prefix::containing(address, length).ok_or_else(error)?;
-    match Prefix::new(address, length) {
-        Some(prefix) => Ok(Some(prefix)),
-        None => Err(RuleParseError::HostBitsSet {
+    match network.address == address {
+        true => Ok(Some(network)),
+        false => Err(RuleParseError::HostBitsSet {
             word: excerpt(word),
             suggestion: network,
         }),

@@ -22,9 +22,9 @@ pub(crate) struct DefaultPolicy {
     open_ports: Map<OpenPort, u16, FIREWALL_OFFERS_MAX>,
     refused: u64,
     /// Bit set of the interfaces with a running DHCP client.
-    dhcp_clients: u64,
+    pub dhcp_clients: u64,
     /// Bit set of the interfaces that only this machine uses.
-    loopbacks: u64,
+    pub loopbacks: u64,
 }
 
 const DHCP_SERVER_PORT: u16 = 67;
@@ -46,14 +46,6 @@ impl DefaultPolicy {
             Some(count) if *count > 1 => *count -= 1,
             _ => drop(self.open_ports.remove(&open_port)),
         }
-    }
-
-    pub(crate) fn set_dhcp_client(&mut self, interface: usize, is_running: bool) {
-        set_bit(&mut self.dhcp_clients, interface, is_running);
-    }
-
-    pub(crate) fn set_loopback(&mut self, interface: usize, is_loopback: bool) {
-        set_bit(&mut self.loopbacks, interface, is_loopback);
     }
 
     pub(crate) fn is_loopback(&self, interface: usize) -> bool {
@@ -124,7 +116,7 @@ impl DefaultPolicy {
     }
 }
 
-fn set_bit(set: &mut u64, interface: usize, is_set: bool) {
+pub(crate) fn set_bit(set: &mut u64, interface: usize, is_set: bool) {
     match is_set {
         true => *set |= bit_of(interface),
         false => *set &= !bit_of(interface),
@@ -133,10 +125,7 @@ fn set_bit(set: &mut u64, interface: usize, is_set: bool) {
 
 /// Returns the interface's bit in a set. An interface whose index is too large has no bit, and so is in no set.
 fn bit_of(interface: usize) -> u64 {
-    u32::try_from(interface)
-        .ok()
-        .and_then(|interface| 1_u64.checked_shl(interface))
-        .unwrap_or(0)
+    if interface < 64 { 1 << interface } else { 0 }
 }
 
 /// Types of ICMP messages.

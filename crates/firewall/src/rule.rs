@@ -42,30 +42,26 @@ pub struct EndpointMatch {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Prefix {
     /// The network address. Its bits beyond `length` are zero.
-    address: IpAddr,
-    length: u8,
+    pub(crate) address: IpAddr,
+    pub(crate) length: u8,
 }
 
 /// An inclusive range of ports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PortRange {
-    first: u16,
-    last: u16,
+    pub(crate) first: u16,
+    pub(crate) last: u16,
 }
 
 impl Rule {
     /// Matches every packet.
-    pub const fn any(verdict: Verdict) -> Self {
-        const ANY: EndpointMatch = EndpointMatch {
-            prefix: None,
-            ports: None,
-        };
+    pub fn any(verdict: Verdict) -> Self {
         Self {
             verdict,
             direction: None,
             protocol: None,
-            source: ANY,
-            destination: ANY,
+            source: EndpointMatch::default(),
+            destination: EndpointMatch::default(),
             tenant: None,
             interface: None,
         }
@@ -84,13 +80,13 @@ impl Rule {
     }
 
     /// Displays the text after `from`.
-    pub const fn display_source(&self) -> EndpointDisplay<'_> {
-        EndpointDisplay(&self.source, "source-port")
+    pub fn display_source(&self) -> impl fmt::Display {
+        self.source.display("source-port")
     }
 
     /// Displays the text after `to`.
-    pub const fn display_destination(&self) -> EndpointDisplay<'_> {
-        EndpointDisplay(&self.destination, "port")
+    pub fn display_destination(&self) -> impl fmt::Display {
+        self.destination.display("port")
     }
 
     pub(crate) const fn has_ports(&self) -> bool {
@@ -99,6 +95,17 @@ impl Rule {
 }
 
 impl EndpointMatch {
+    /// Displays the conditions in command syntax, with `keyword` before the ports.
+    fn display(&self, keyword: &'static str) -> impl fmt::Display {
+        fmt::from_fn(move |f| {
+            match self.prefix {
+                Some(prefix) => write!(f, "{prefix}")?,
+                None => f.write_str("any")?,
+            }
+            self.ports.map_or(Ok(()), |it| write!(f, " {keyword} {it}"))
+        })
+    }
+
     fn matches(&self, address: IpAddr, port: u16) -> bool {
         self.prefix.is_none_or(|prefix| prefix.contains(address))
             && self.ports.is_none_or(|ports| ports.contains(port))
@@ -106,12 +113,6 @@ impl EndpointMatch {
 }
 
 impl Prefix {
-    /// Creates a prefix. Returns `None` if `length` is too large or the address has host bits set.
-    pub(crate) fn new(address: IpAddr, length: u8) -> Option<Self> {
-        let prefix = Self::containing(address, length)?;
-        (prefix.address == address).then_some(prefix)
-    }
-
     /// The prefix of this length that contains `address`.
     pub(crate) fn containing(address: IpAddr, length: u8) -> Option<Self> {
         let network = rayos_socket::address::Prefix::new(address, length).network();
@@ -129,14 +130,6 @@ impl Prefix {
         rayos_socket::address::Prefix::new(self.address, self.length).contains(address)
     }
 
-    pub(crate) const fn address(&self) -> IpAddr {
-        self.address
-    }
-
-    pub(crate) const fn length(&self) -> u8 {
-        self.length
-    }
-
     pub(crate) const fn is_host(&self) -> bool {
         self.length == if self.address.is_ipv4() { 32 } else { 128 }
     }
@@ -144,24 +137,12 @@ impl Prefix {
 
 impl PortRange {
     /// `None` if `last` is below `first`.
-    pub(crate) const fn new(first: u16, last: u16) -> Option<Self> {
-        if first <= last {
-            Some(Self { first, last })
-        } else {
-            None
-        }
+    pub(crate) fn new(first: u16, last: u16) -> Option<Self> {
+        (first <= last).then_some(Self { first, last })
     }
 
     pub(crate) const fn contains(&self, port: u16) -> bool {
         self.first <= port && port <= self.last
-    }
-
-    pub(crate) const fn first(&self) -> u16 {
-        self.first
-    }
-
-    pub(crate) const fn last(&self) -> u16 {
-        self.last
     }
 }
 
@@ -180,23 +161,6 @@ impl fmt::Display for PortRange {
         match self.first == self.last {
             true => write!(f, "{}", self.first),
             false => write!(f, "{}-{}", self.first, self.last),
-        }
-    }
-}
-
-/// Displays one side of a rule in command syntax, with its port keyword.
-pub struct EndpointDisplay<'a>(&'a EndpointMatch, &'static str);
-
-impl fmt::Display for EndpointDisplay<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self(side, port) = self;
-        match side.prefix {
-            Some(prefix) => write!(f, "{prefix}")?,
-            None => f.write_str("any")?,
-        }
-        match side.ports {
-            Some(ports) => write!(f, " {port} {ports}"),
-            None => Ok(()),
         }
     }
 }

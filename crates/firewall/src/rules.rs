@@ -70,8 +70,6 @@ impl Hits {
 /// Number of rule lookups by path.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct RuleLookupCounts {
-    /// Lookups made while there were no rules.
-    pub no_rules: u64,
     pub deny_list: u64,
     pub table: u64,
     pub search: u64,
@@ -100,7 +98,6 @@ impl Rules {
     /// The index of the first matching rule.
     pub(crate) fn decide(&mut self, tuple: &Tuple) -> Option<usize> {
         if self.entries.is_empty() {
-            self.paths.no_rules += 1;
             return None;
         }
         if !self.has_fast_paths {
@@ -140,10 +137,7 @@ impl Rules {
         tuple: &Tuple,
         applies: fn(&Rule) -> bool,
     ) -> Option<usize> {
-        match self.entries.is_empty() {
-            true => self.paths.no_rules += 1,
-            false => self.paths.search += 1,
-        }
+        self.paths.search += u64::from(!self.entries.is_empty());
         self.find_among(tuple, applies)
     }
 
@@ -257,7 +251,7 @@ fn denied_host(rule: &Rule, direction: Direction) -> Option<IpAddr> {
         ..*rule
     } == match_all
         && rule.source.ports.is_none();
-    (is_source_only && rule.verdict != Verdict::Allow).then_some(prefix.address())
+    (is_source_only && rule.verdict != Verdict::Allow).then_some(prefix.address)
 }
 
 /// A bit set of rule indexes.
@@ -314,7 +308,7 @@ impl RuleIndex {
         fill(&mut self.protocols, protocols);
         let prefix_of = |prefix: Option<Prefix>| prefix.map_or((0, u128::MAX), |own| bounds(&own));
         let ports_of =
-            |ports: Option<PortRange>| ports.map_or((0, u16::MAX), |own| (own.first(), own.last()));
+            |ports: Option<PortRange>| ports.map_or((0, u16::MAX), |own| (own.first, own.last));
         self.sources
             .rebuild(rules.clone().map(|rule| prefix_of(rule.source.prefix)));
         self.destinations
@@ -327,10 +321,7 @@ impl RuleIndex {
 
     /// Returns, in ascending order, the indexes of the rules that may match the packet. No other rule can match.
     pub(crate) fn candidates(&self, tuple: &Tuple) -> impl Iterator<Item = usize> + use<> {
-        let mut set = match tuple.direction {
-            Direction::In => self.directions[Direction::In as usize],
-            Direction::Out => self.directions[Direction::Out as usize],
-        };
+        let mut set = self.directions[tuple.direction as usize];
         set.intersect(&self.tenants[tuple.tenant.index() % TENANTS]);
         set.intersect(&self.interfaces[tuple.interface % INTERFACES]);
         set.intersect(&self.protocols[usize::from(tuple.protocol)]);
@@ -349,18 +340,10 @@ impl RuleIndex {
 
 /// The first and last address with the prefix.
 fn bounds(prefix: &Prefix) -> (u128, u128) {
-    let first = bits(prefix.address());
-    let width = if matches!(prefix.address(), IpAddr::V4(_)) {
-        32
-    } else {
-        128
-    };
-    let free_bits = width - u32::from(prefix.length());
-    let rest = match free_bits {
-        128 => u128::MAX,
-        _ => (1 << free_bits) - 1,
-    };
-    (first, first | rest)
+    let first = bits(prefix.address);
+    let width = if prefix.address.is_ipv4() { 32 } else { 128 };
+    let hosts = u128::MAX.unbounded_shr(128 - width + u32::from(prefix.length));
+    (first, first | hosts)
 }
 
 /// Fills sets that are indexed by value; a rule without the condition is in all of them.
@@ -374,7 +357,7 @@ fn fill(sets: &mut [RuleSet], values: impl Iterator<Item = Option<usize>>) {
     }
 }
 
-impl<T: Copy + Ord + Default + Successor> Ranges<T> {
+impl<T: Copy + Ord + Default + Into<u128> + TryFrom<u128>> Ranges<T> {
     /// At most two boundaries per rule, plus the minimum value.
     const INTERVALS_MAX: usize = 2 * BLOCK_RULES + 1;
 
@@ -392,7 +375,8 @@ impl<T: Copy + Ord + Default + Successor> Ranges<T> {
         self.starts.push(T::default());
         for (first, last) in bounds.clone() {
             self.starts.push(first);
-            self.starts.extend(last.successor());
+            let next = last.into().checked_add(1);
+            self.starts.extend(next.and_then(|it| T::try_from(it).ok()));
         }
         self.starts.sort_unstable();
         self.starts.dedup();
@@ -413,23 +397,6 @@ impl<T: Copy + Ord + Default + Successor> Ranges<T> {
     /// The interval that contains `value`.
     fn interval_of(&self, value: T) -> usize {
         self.starts.partition_point(|start| *start <= value) - 1
-    }
-}
-
-/// The next value, unless it overflows.
-trait Successor: Sized {
-    fn successor(self) -> Option<Self>;
-}
-
-impl Successor for u16 {
-    fn successor(self) -> Option<Self> {
-        self.checked_add(1)
-    }
-}
-
-impl Successor for u128 {
-    fn successor(self) -> Option<Self> {
-        self.checked_add(1)
     }
 }
 

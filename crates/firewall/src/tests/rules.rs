@@ -15,12 +15,12 @@ fn naive(rules: &[Rule], facts: &PacketFacts) -> Option<usize> {
     rules.iter().position(|rule| {
         let prefix_fits = |side: &EndpointMatch, address: core::net::IpAddr| match side.prefix {
             None => true,
-            Some(prefix) => match (prefix.address(), address) {
-                (core::net::IpAddr::V4(own), core::net::IpAddr::V4(other)) => (0..prefix.length())
+            Some(prefix) => match (prefix.address, address) {
+                (core::net::IpAddr::V4(own), core::net::IpAddr::V4(other)) => (0..prefix.length)
                     .all(|bit| {
                         own.to_bits() >> (31 - bit) & 1 == other.to_bits() >> (31 - bit) & 1
                     }),
-                (core::net::IpAddr::V6(own), core::net::IpAddr::V6(other)) => (0..prefix.length())
+                (core::net::IpAddr::V6(own), core::net::IpAddr::V6(other)) => (0..prefix.length)
                     .all(|bit| {
                         own.to_bits() >> (127 - bit) & 1 == other.to_bits() >> (127 - bit) & 1
                     }),
@@ -30,7 +30,7 @@ fn naive(rules: &[Rule], facts: &PacketFacts) -> Option<usize> {
         let port_fits = |side: &EndpointMatch, port: u16| match side.ports {
             None => true,
             Some(ports) => {
-                [6, 17].contains(&facts.protocol) && (ports.first()..=ports.last()).contains(&port)
+                [6, 17].contains(&facts.protocol) && (ports.first..=ports.last).contains(&port)
             }
         };
         [None, Some(facts.direction)].contains(&rule.direction)
