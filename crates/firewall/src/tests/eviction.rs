@@ -23,24 +23,24 @@ fn flows_of(firewall: &Firewall, remote: u32) -> usize {
 
 #[test]
 fn a_syn_flood_creates_no_flows() {
-    let mut firewall = with_open_port(80);
+    let mut firewall = with_open_port(protocol::TCP, 80);
     connect_in(&mut firewall, at(0), 1, 5_000);
     for number in 0..100_000 {
         let port = number as u16;
         let syn = with_remote(tcp(In, port, 80, SYN), 10_000 + number);
-        assert!(passes(&mut firewall, at(1), &syn));
+        assert!(firewall.passes(at(1), &syn));
         let reply = with_remote(tcp(Out, port, 80, SYN | ACK), 10_000 + number);
-        assert!(passes(&mut firewall, at(1), &reply));
+        assert!(firewall.passes(at(1), &reply));
         // Stray segments, which TCP answers with a reset, create no flow either.
         let stray = with_remote(tcp(In, port, 80, ACK), 10_000 + number);
-        assert!(passes(&mut firewall, at(1), &stray));
+        assert!(firewall.passes(at(1), &stray));
     }
     assert_eq!(firewall.flows().used(), 1);
 }
 
 #[test]
 fn abandoned_flows_are_evicted_for_other_hosts() {
-    let mut firewall = with_open_port(80);
+    let mut firewall = with_open_port(protocol::TCP, 80);
     for port in 0..3 * FLOWS as u16 {
         connect_in(&mut firewall, at(0), ATTACKER, port);
     }
@@ -66,7 +66,7 @@ fn abandoned_flows_are_evicted_for_other_hosts() {
 
 #[test]
 fn the_least_recently_used_flow_is_evicted_first() {
-    let mut firewall = with_open_port(80);
+    let mut firewall = with_open_port(protocol::TCP, 80);
     for port in 0..FLOWS as u16 {
         connect_in(&mut firewall, at(0), ATTACKER, port);
     }
@@ -75,7 +75,7 @@ fn the_least_recently_used_flow_is_evicted_first() {
         flows.any(|(_, flow)| flow.key.remote.port == port)
     };
     let used = with_remote(tcp(In, 0, 80, ACK), ATTACKER);
-    assert!(passes(&mut firewall, at(1), &used));
+    assert!(firewall.passes(at(1), &used));
     connect_in(&mut firewall, at(2), 1, 60_000);
     assert!(is_tracked(&firewall, 0) && !is_tracked(&firewall, 1));
     assert!(is_tracked(&firewall, 60_000) && is_tracked(&firewall, 2));
@@ -83,10 +83,7 @@ fn the_least_recently_used_flow_is_evicted_first() {
 
 #[test]
 fn an_ipv6_network_counts_as_one_host() {
-    let mut firewall = firewall(1);
-    firewall
-        .open_port(Tenant::KERNEL, protocol::UDP, 9)
-        .unwrap();
+    let mut firewall = with_open_port(protocol::UDP, 9);
     let query = |network: u128, host: u32| PacketFacts {
         source: IpAddr::V6(Ipv6Addr::from_bits(
             (0xfd00 << 112) + (network << 64) + u128::from(host),
@@ -96,10 +93,10 @@ fn an_ipv6_network_counts_as_one_host() {
     };
     for number in 0..300 {
         let honest = query(1 + number, 1);
-        assert!(passes(&mut firewall, at(0), &honest));
+        assert!(firewall.passes(at(0), &honest));
     }
     for host in 0..10 * FLOWS {
-        assert!(passes(&mut firewall, at(1), &query(0, host)));
+        assert!(firewall.passes(at(1), &query(0, host)));
     }
     let networks = firewall.flows().remotes().count();
     assert_eq!(networks, 301);
@@ -107,20 +104,17 @@ fn an_ipv6_network_counts_as_one_host() {
 
 #[test]
 fn inbound_flows_do_not_evict_outbound_ones() {
-    let mut firewall = firewall(1);
-    firewall
-        .open_port(Tenant::KERNEL, protocol::UDP, 9)
-        .unwrap();
+    let mut firewall = with_open_port(protocol::UDP, 9);
     for port in 40_000..40_100 {
-        assert!(passes(&mut firewall, at(0), &udp(Out, 53, port)));
+        assert!(firewall.passes(at(0), &udp(Out, 53, port)));
     }
     // Each source is different, so each has fewer flows than the name server.
     for number in 0..20 * FLOWS {
         let query = with_remote(udp(In, 5, 9), number);
-        assert!(passes(&mut firewall, at(1), &query));
+        assert!(firewall.passes(at(1), &query));
     }
     for port in 40_000..40_100 {
-        assert!(passes(&mut firewall, at(2), &udp(In, 53, port)));
+        assert!(firewall.passes(at(2), &udp(In, 53, port)));
     }
 }
 
@@ -132,9 +126,9 @@ fn a_tenant_is_limited_to_its_flow_quota() {
         tenant,
         ..with_remote(udp(Out, 53, 40_000), number)
     };
-    assert!(passes(&mut firewall, at(0), &query(next, 0)));
+    assert!(firewall.passes(at(0), &query(next, 0)));
     for number in 0..5_000 {
-        assert!(passes(&mut firewall, at(0), &query(tenant, number)));
+        assert!(firewall.passes(at(0), &query(tenant, number)));
     }
     assert_eq!(firewall.flows().used(), 1 + FLOWS_TENANT_MAX);
     let pushed_out = firewall.flows().counts().pushed_out_for_tenant;
@@ -146,13 +140,13 @@ fn a_tenant_is_limited_to_its_flow_quota() {
             tenant,
             ..with_remote(udp(In, 5, 9), number)
         };
-        assert!(passes(&mut firewall, at(1), &inbound));
+        assert!(firewall.passes(at(1), &inbound));
     }
     let reply = PacketFacts {
         tenant,
         ..with_remote(udp(In, 53, 40_000), 4_999)
     };
-    assert!(passes(&mut firewall, at(1), &reply));
+    assert!(firewall.passes(at(1), &reply));
 }
 
 #[test]
@@ -200,11 +194,7 @@ fn tenants_with_the_most_flows_are_evicted_first() {
     for tenant in Tenant::all() {
         for number in 0..if tenant == Tenant::KERNEL { 2 } else { 128 } {
             let query = with_remote(udp(Out, 53, 40_000), number);
-            assert!(passes(
-                &mut firewall,
-                at(0),
-                &PacketFacts { tenant, ..query }
-            ));
+            assert!(firewall.passes(at(0), &PacketFacts { tenant, ..query }));
         }
     }
     let flows = firewall.flows();

@@ -12,54 +12,30 @@ use rayos_socket::packet::{PacketFacts, QuotedPacket, protocol};
 #[test]
 fn only_replies_to_outbound_traffic_pass() {
     let mut firewall = firewall(1);
-    assert!(!passes(
-        &mut firewall,
-        at(0),
-        &tcp(In, 80, 50_000, SYN | ACK)
-    ));
-    assert!(passes(&mut firewall, at(0), &tcp(Out, 80, 50_000, SYN)));
-    assert!(passes(
-        &mut firewall,
-        at(0),
-        &tcp(In, 80, 50_000, SYN | ACK)
-    ));
-    assert!(!passes(
-        &mut firewall,
-        at(0),
-        &tcp(In, 81, 50_000, SYN | ACK)
-    ));
-    assert!(!passes(
-        &mut firewall,
-        at(0),
-        &tcp(In, 80, 50_001, SYN | ACK)
-    ));
-    assert!(passes(&mut firewall, at(0), &udp(Out, 53, 40_000)));
-    assert!(passes(&mut firewall, at(29), &udp(In, 53, 40_000)));
-    assert!(!passes(&mut firewall, at(0), &udp(In, 54, 40_000)));
-    assert!(passes(&mut firewall, at(0), &icmp(Out, 8, 77)));
-    assert!(passes(&mut firewall, at(1), &icmp(In, 0, 77)));
-    assert!(!passes(&mut firewall, at(1), &icmp(In, 0, 78)));
+    assert!(!firewall.passes(at(0), &tcp(In, 80, 50_000, SYN | ACK)));
+    assert!(firewall.passes(at(0), &tcp(Out, 80, 50_000, SYN)));
+    assert!(firewall.passes(at(0), &tcp(In, 80, 50_000, SYN | ACK)));
+    assert!(!firewall.passes(at(0), &tcp(In, 81, 50_000, SYN | ACK)));
+    assert!(!firewall.passes(at(0), &tcp(In, 80, 50_001, SYN | ACK)));
+    assert!(firewall.passes(at(0), &udp(Out, 53, 40_000)));
+    assert!(firewall.passes(at(29), &udp(In, 53, 40_000)));
+    assert!(!firewall.passes(at(0), &udp(In, 54, 40_000)));
+    assert!(firewall.passes(at(0), &icmp(Out, 8, 77)));
+    assert!(firewall.passes(at(1), &icmp(In, 0, 77)));
+    assert!(!firewall.passes(at(1), &icmp(In, 0, 78)));
 }
 
 #[test]
 fn flows_are_scoped_to_their_tenant_and_interface() {
     let mut firewall = firewall(1);
     let query = udp(Out, 53, 40_000);
-    assert!(passes(&mut firewall, at(0), &query));
+    assert!(firewall.passes(at(0), &query));
     let reply = udp(In, 53, 40_000);
     let tenant = Tenant::new(2).unwrap();
-    assert!(!passes(
-        &mut firewall,
-        at(0),
-        &PacketFacts { tenant, ..reply }
-    ));
+    assert!(!firewall.passes(at(0), &PacketFacts { tenant, ..reply }));
     let interface = 1;
-    assert!(!passes(
-        &mut firewall,
-        at(0),
-        &PacketFacts { interface, ..reply }
-    ));
-    assert!(passes(&mut firewall, at(0), &reply));
+    assert!(!firewall.passes(at(0), &PacketFacts { interface, ..reply }));
+    assert!(firewall.passes(at(0), &reply));
 }
 
 #[test]
@@ -67,27 +43,21 @@ fn a_port_is_open_while_it_has_a_listener() {
     let mut firewall = firewall(1);
     let syn = tcp(In, 5, 80, SYN);
     let tenant = Tenant::KERNEL;
-    assert!(!passes(&mut firewall, at(0), &syn));
+    assert!(!firewall.passes(at(0), &syn));
     firewall.open_port(tenant, protocol::TCP, 80).unwrap();
     firewall.open_port(tenant, protocol::TCP, 80).unwrap();
     firewall.close_port(tenant, protocol::TCP, 80);
-    assert!(passes(&mut firewall, at(0), &syn));
-    assert!(!passes(&mut firewall, at(0), &udp(In, 5, 80)));
-    let other_tenant = Tenant::new(1).unwrap();
-    assert!(!passes(
-        &mut firewall,
-        at(0),
-        &PacketFacts {
-            tenant: other_tenant,
-            ..syn
-        }
-    ));
-    assert!(passes(&mut firewall, at(0), &tcp(Out, 5, 80, ACK)));
+    assert!(firewall.passes(at(0), &syn));
+    assert!(!firewall.passes(at(0), &udp(In, 5, 80)));
+    let mut foreign = syn;
+    foreign.tenant = Tenant::new(1).unwrap();
+    assert!(!firewall.passes(at(0), &foreign));
+    assert!(firewall.passes(at(0), &tcp(Out, 5, 80, ACK)));
     firewall.close_port(tenant, protocol::TCP, 80);
     firewall.close_port(tenant, protocol::TCP, 80);
     // The existing connection continues, but new ones are denied.
-    assert!(passes(&mut firewall, at(0), &tcp(In, 5, 80, ACK)));
-    assert!(!passes(&mut firewall, at(0), &tcp(In, 6, 80, SYN)));
+    assert!(firewall.passes(at(0), &tcp(In, 5, 80, ACK)));
+    assert!(!firewall.passes(at(0), &tcp(In, 6, 80, SYN)));
 }
 
 #[test]
@@ -95,18 +65,18 @@ fn two_fins_or_a_reset_close_a_flow_and_a_syn_reopens_it() {
     let mut firewall = firewall(1);
     connect_out(&mut firewall, at(0), 1, 50_000);
     let packet = |direction, flags| with_remote(tcp(direction, 80, 50_000, flags), 1);
-    assert!(passes(&mut firewall, at(1), &packet(Out, FIN | ACK)));
+    assert!(firewall.passes(at(1), &packet(Out, FIN | ACK)));
     assert_eq!(firewall.flows().count_in_state(FlowState::HalfClosed), 1);
-    assert!(passes(&mut firewall, at(2), &packet(In, ACK)));
-    assert!(passes(&mut firewall, at(2), &packet(In, FIN | ACK)));
+    assert!(firewall.passes(at(2), &packet(In, ACK)));
+    assert!(firewall.passes(at(2), &packet(In, FIN | ACK)));
     assert_eq!(firewall.flows().count_in_state(FlowState::Closing), 1);
     // The FIN may be retransmitted if the last ACK was lost.
-    assert!(passes(&mut firewall, at(30), &packet(In, FIN | ACK)));
-    assert!(passes(&mut firewall, at(40), &packet(Out, SYN)));
+    assert!(firewall.passes(at(30), &packet(In, FIN | ACK)));
+    assert!(firewall.passes(at(40), &packet(Out, SYN)));
     assert_eq!(firewall.flows().count_in_state(FlowState::Opening), 1);
-    assert!(passes(&mut firewall, at(41), &packet(In, RST | ACK)));
+    assert!(firewall.passes(at(41), &packet(In, RST | ACK)));
     assert_eq!(firewall.flows().count_in_state(FlowState::Closing), 1);
-    assert!(!passes(&mut firewall, at(41), &packet(In, SYN)));
+    assert!(!firewall.passes(at(41), &packet(In, SYN)));
 }
 
 #[test]
@@ -114,28 +84,28 @@ fn a_reset_that_tcp_rejects_does_not_close_the_flow() {
     let mut firewall = firewall(1);
     connect_out(&mut firewall, at(0), 1, 50_000);
     let packet = |direction, flags| with_remote(tcp(direction, 80, 50_000, flags), 1);
-    assert!(passes(&mut firewall, at(1), &packet(In, RST)));
+    assert!(firewall.passes(at(1), &packet(In, RST)));
     assert_eq!(firewall.flows().count_in_state(FlowState::Closing), 1);
-    assert!(passes(&mut firewall, at(1), &packet(Out, ACK)));
+    assert!(firewall.passes(at(1), &packet(Out, ACK)));
     assert_eq!(firewall.flows().count_in_state(FlowState::Established), 1);
 }
 
 #[test]
 fn a_udp_stream_outlives_a_query() {
     let mut firewall = firewall(1);
-    assert!(passes(&mut firewall, at(0), &udp(Out, 53, 40_000)));
-    assert!(passes(&mut firewall, at(1), &udp(In, 53, 40_000)));
+    assert!(firewall.passes(at(0), &udp(Out, 53, 40_000)));
+    assert!(firewall.passes(at(1), &udp(In, 53, 40_000)));
     assert_eq!(firewall.flows().count_in_state(FlowState::Query), 1);
-    assert!(passes(&mut firewall, at(3), &udp(Out, 53, 40_000)));
+    assert!(firewall.passes(at(3), &udp(Out, 53, 40_000)));
     assert_eq!(firewall.flows().count_in_state(FlowState::Stream), 1);
-    assert!(passes(&mut firewall, at(182), &udp(In, 53, 40_000)));
-    assert!(!passes(&mut firewall, at(182 + 180), &udp(In, 53, 40_000)));
+    assert!(firewall.passes(at(182), &udp(In, 53, 40_000)));
+    assert!(!firewall.passes(at(182 + 180), &udp(In, 53, 40_000)));
 }
 
 #[test]
 fn related_icmp_errors_pass_and_forged_ones_do_not() {
     let mut firewall = firewall(1);
-    assert!(passes(&mut firewall, at(0), &udp(Out, 53, 40_000)));
+    assert!(firewall.passes(at(0), &udp(Out, 53, 40_000)));
     let quoted = |local| QuotedPacket {
         source: LOCAL,
         destination: REMOTE,
@@ -149,11 +119,11 @@ fn related_icmp_errors_pass_and_forged_ones_do_not() {
         quoted: Some(quoted(local)),
         ..icmp(In, icmp_type, 0)
     };
-    assert!(passes(&mut firewall, at(1), &error(3, 40_000)));
-    assert!(passes(&mut firewall, at(1), &error(11, 40_000)));
-    assert!(!passes(&mut firewall, at(1), &error(5, 40_000)));
-    assert!(!passes(&mut firewall, at(1), &error(3, 40_001)));
-    assert!(!passes(&mut firewall, at(31), &error(3, 40_000)));
+    assert!(firewall.passes(at(1), &error(3, 40_000)));
+    assert!(firewall.passes(at(1), &error(11, 40_000)));
+    assert!(!firewall.passes(at(1), &error(5, 40_000)));
+    assert!(!firewall.passes(at(1), &error(3, 40_001)));
+    assert!(!firewall.passes(at(31), &error(3, 40_000)));
 }
 
 #[test]
@@ -164,7 +134,7 @@ fn a_thousand_pings_a_second_are_answered_and_no_more() {
         let now = Instant::ZERO + Duration::from_micros(step * 20);
         // Each ping has a different source, so none belongs to a flow.
         let ping = with_remote(icmp(In, 8, step as u16), step as u32);
-        answered += u64::from(passes(&mut firewall, now, &ping));
+        answered += u64::from(firewall.passes(now, &ping));
     }
     assert!((2_000..=2_100).contains(&answered), "{answered}");
 }
@@ -173,16 +143,16 @@ fn a_thousand_pings_a_second_are_answered_and_no_more() {
 fn a_flow_counts_towards_its_rule_and_ends_with_it() {
     let mut firewall = firewall(1);
     add(&mut firewall, "allow in tcp from any to any port 22");
-    assert!(passes(&mut firewall, at(0), &tcp(In, 5, 22, SYN)));
-    assert!(passes(&mut firewall, at(0), &tcp(Out, 5, 22, SYN | ACK)));
-    assert!(passes(&mut firewall, at(0), &tcp(Out, 5, 22, ACK)));
+    assert!(firewall.passes(at(0), &tcp(In, 5, 22, SYN)));
+    assert!(firewall.passes(at(0), &tcp(Out, 5, 22, SYN | ACK)));
+    assert!(firewall.passes(at(0), &tcp(Out, 5, 22, ACK)));
     let hits = firewall.rules()[0].hits;
     assert_eq!((hits.packets, hits.bytes, hits.last), (3, 300, Some(at(0))));
     add(&mut firewall, "deny udp at 1");
-    assert!(passes(&mut firewall, at(1), &tcp(In, 5, 22, ACK)));
+    assert!(firewall.passes(at(1), &tcp(In, 5, 22, ACK)));
     assert_eq!(firewall.rules()[1].hits.packets, 4);
     assert!(firewall.remove(2).is_some());
-    assert!(!passes(&mut firewall, at(2), &tcp(In, 5, 22, ACK)));
+    assert!(!firewall.passes(at(2), &tcp(In, 5, 22, ACK)));
 }
 
 #[test]
@@ -261,7 +231,7 @@ fn passes_connected(firewall: &mut Firewall, facts: &PacketFacts) -> bool {
 
 #[test]
 fn a_flow_expires_after_ten_idle_minutes_and_is_recreated() {
-    let mut firewall = with_open_port(80);
+    let mut firewall = with_open_port(protocol::TCP, 80);
     connect_in(&mut firewall, at(0), 1, 5);
     assert_eq!(firewall.flows().count_in_state(FlowState::Established), 1);
     assert_eq!(firewall.next_deadline(), Some(at(600)));
@@ -272,9 +242,9 @@ fn a_flow_expires_after_ten_idle_minutes_and_is_recreated() {
     );
     // Any segment may reach an open port, and our reply recreates the flow.
     let data = with_remote(tcp(In, 5, 80, ACK), 1);
-    assert!(passes(&mut firewall, at(700), &data));
+    assert!(firewall.passes(at(700), &data));
     let answer = with_remote(tcp(Out, 5, 80, ACK), 1);
-    assert!(passes(&mut firewall, at(700), &answer));
+    assert!(firewall.passes(at(700), &answer));
     assert_eq!(firewall.flows().count_in_state(FlowState::Established), 1);
 }
 
@@ -285,31 +255,31 @@ fn an_outbound_connection_resumes_from_either_side() {
         rules.iter().for_each(|rule| add(&mut firewall, rule));
         let (data, own) = (tcp(In, 443, 40_000, ACK), tcp(Out, 443, 40_000, ACK));
         // Without a TCP connection the segment counts as forged.
-        assert!(!passes(&mut firewall, at(1_000), &data));
+        assert!(!firewall.passes(at(1_000), &data));
         assert!(!passes_connected(&mut firewall, &tcp(In, 443, 40_000, SYN)));
         assert_eq!(firewall.flows().used(), 0);
         assert!(passes_connected(&mut firewall, &data));
         assert_eq!(firewall.flows().count_in_state(FlowState::Established), 1);
         firewall.step(at(5_000));
         assert!(passes_connected(&mut firewall, &own));
-        assert!(passes(&mut firewall, at(1_000), &data));
+        assert!(firewall.passes(at(1_000), &data));
     }
 }
 
 #[test]
 fn a_listener_that_closed_its_port_leaves_its_connections_alone() {
-    let mut firewall = with_open_port(80);
+    let mut firewall = with_open_port(protocol::TCP, 80);
     connect_in(&mut firewall, at(0), 1, 5);
     firewall.close_port(Tenant::KERNEL, protocol::TCP, 80);
     firewall.step(at(1_000));
     let data = with_remote(tcp(In, 5, 80, ACK), 1);
-    assert!(!passes(&mut firewall, at(1_000), &data));
+    assert!(!firewall.passes(at(1_000), &data));
     assert!(passes_connected(&mut firewall, &data));
 }
 
 #[test]
 fn a_deny_rule_ends_matching_flows_immediately() {
-    let mut firewall = with_open_port(80);
+    let mut firewall = with_open_port(protocol::TCP, 80);
     for remote in 1..=3 {
         connect_in(&mut firewall, at(0), remote, 5);
         connect_out(&mut firewall, at(0), 10 + remote, 50_000);
@@ -329,26 +299,22 @@ fn a_deny_rule_ends_matching_flows_immediately() {
     assert!(!passes_connected(&mut firewall, &out));
     assert_eq!(firewall.flows().used(), 4);
     // Other flows are unaffected.
-    assert!(passes(
-        &mut firewall,
-        at(1),
-        &with_remote(tcp(In, 5, 80, ACK), 3)
-    ));
+    assert!(firewall.passes(at(1), &with_remote(tcp(In, 5, 80, ACK), 3)));
     assert!(firewall.remove(1).is_some());
     assert!(passes_connected(&mut firewall, &data));
 }
 
 #[test]
 fn replies_pass_when_outbound_traffic_is_denied() {
-    let mut firewall = with_open_port(80);
+    let mut firewall = with_open_port(protocol::TCP, 80);
     add(&mut firewall, "deny out any");
     connect_in(&mut firewall, at(0), 1, 5);
-    assert!(!passes(&mut firewall, at(0), &tcp(Out, 80, 50_000, SYN)));
-    assert!(!passes(&mut firewall, at(0), &tcp(Out, 80, 50_000, RST)));
+    assert!(!firewall.passes(at(0), &tcp(Out, 80, 50_000, SYN)));
+    assert!(!firewall.passes(at(0), &tcp(Out, 80, 50_000, RST)));
     let pong = icmp(Out, 0, 7);
-    assert!(!passes(&mut firewall, at(0), &pong));
-    assert!(passes(&mut firewall, at(0), &icmp(In, 8, 7)));
-    assert!(passes(&mut firewall, at(0), &pong));
+    assert!(!firewall.passes(at(0), &pong));
+    assert!(firewall.passes(at(0), &icmp(In, 8, 7)));
+    assert!(firewall.passes(at(0), &pong));
     assert_eq!(
         firewall.explain(at(0), &udp(Out, 53, 40_000)).reason,
         VerdictReason::Rule(0)

@@ -13,6 +13,7 @@ use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use rayos_base::prng::Prng;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
+use rayos_socket::packet::Direction::{In, Out};
 use rayos_socket::packet::{Direction, PacketFacts, protocol};
 
 pub(crate) const LOCAL: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 2, 15));
@@ -55,8 +56,8 @@ pub(crate) fn icmp(direction: Direction, icmp_type: u8, identifier: u16) -> Pack
 
 pub(crate) fn packet(direction: Direction, protocol: u8, remote: u16, local: u16) -> PacketFacts {
     let (source, destination) = match direction {
-        Direction::In => ((REMOTE, remote), (LOCAL, local)),
-        Direction::Out => ((LOCAL, local), (REMOTE, remote)),
+        In => ((REMOTE, remote), (LOCAL, local)),
+        Out => ((LOCAL, local), (REMOTE, remote)),
     };
     PacketFacts {
         direction,
@@ -75,18 +76,13 @@ pub(crate) fn packet(direction: Direction, protocol: u8, remote: u16, local: u16
 }
 
 /// The same packet with the numbered test host as its remote address.
-pub(crate) fn with_remote(facts: PacketFacts, number: u32) -> PacketFacts {
+pub(crate) fn with_remote(mut facts: PacketFacts, number: u32) -> PacketFacts {
     let remote = IpAddr::V4(Ipv4Addr::from_bits(0xc633_0000 + number));
     match facts.direction {
-        Direction::In => PacketFacts {
-            source: remote,
-            ..facts
-        },
-        Direction::Out => PacketFacts {
-            destination: remote,
-            ..facts
-        },
+        In => facts.source = remote,
+        Out => facts.destination = remote,
     }
+    facts
 }
 
 pub(crate) fn add(firewall: &mut Firewall, line: &str) {
@@ -104,16 +100,13 @@ pub(crate) fn any_rule(prng: &mut Prng) -> Rule {
     if is_host_rule {
         return Rule {
             source,
-            direction: any_of(prng, &[None, Some(Direction::In), Some(Direction::Out)]),
-            ..Rule::any(any_of(
-                prng,
-                &[Verdict::Allow, Verdict::Deny, Verdict::Reject],
-            ))
+            direction: any_of(prng, &[None, Some(In), Some(Out)]),
+            ..Rule::any(any_of(prng, &Verdict::ALL))
         };
     }
     Rule {
-        verdict: any_of(prng, &[Verdict::Allow, Verdict::Deny, Verdict::Reject]),
-        direction: any_of(prng, &[None, Some(Direction::In), Some(Direction::Out)]),
+        verdict: any_of(prng, &Verdict::ALL),
+        direction: any_of(prng, &[None, Some(In), Some(Out)]),
         protocol: any_of(
             prng,
             &[None, Some(6), Some(17), Some(1), Some(58), Some(200)],
@@ -176,7 +169,7 @@ fn any_port(prng: &mut Prng) -> u16 {
 pub(crate) fn any_packet(prng: &mut Prng) -> PacketFacts {
     let is_ipv6 = prng.one_in(3);
     PacketFacts {
-        direction: any_of(prng, &[Direction::In, Direction::Out]),
+        direction: any_of(prng, &[In, Out]),
         interface: any_of(prng, &[0, 1, 2, 18]),
         tenant: any_of(prng, &[Tenant::KERNEL, Tenant::new(3).unwrap()]),
         source: any_address(prng, is_ipv6),
@@ -195,40 +188,32 @@ pub(crate) fn any_of<T: Copy>(prng: &mut Prng, values: &[T]) -> T {
     values[prng.below(values.len() as u64) as usize]
 }
 
-pub(crate) fn passes(firewall: &mut Firewall, now: Instant, facts: &PacketFacts) -> bool {
-    check(firewall, now, facts) == Verdict::Allow
+impl Firewall {
+    /// Whether a packet that belongs to no TCP connection is allowed.
+    fn passes(&mut self, now: Instant, facts: &PacketFacts) -> bool {
+        check(self, now, facts) == Verdict::Allow
+    }
 }
 
-/// A firewall with one open TCP port.
-pub(crate) fn with_open_port(port: u16) -> Firewall {
+/// A firewall with one open port.
+pub(crate) fn with_open_port(protocol: u8, port: u16) -> Firewall {
     let mut firewall = firewall(9);
-    firewall
-        .open_port(Tenant::KERNEL, protocol::TCP, port)
-        .unwrap();
+    firewall.open_port(Tenant::KERNEL, protocol, port).unwrap();
     firewall
 }
 
 /// Completes an outbound handshake to port 80 of a host.
 pub(crate) fn connect_out(firewall: &mut Firewall, now: Instant, remote: u32, local: u16) {
-    for (direction, flags) in [
-        (Direction::Out, SYN),
-        (Direction::In, SYN | ACK),
-        (Direction::Out, ACK),
-    ] {
+    for (direction, flags) in [(Out, SYN), (In, SYN | ACK), (Out, ACK)] {
         let packet = with_remote(tcp(direction, 80, local, flags), remote);
-        assert!(passes(firewall, now, &packet));
+        assert!(firewall.passes(now, &packet));
     }
 }
 
 /// Completes an inbound handshake to port 80, and acknowledges the first data.
 pub(crate) fn connect_in(firewall: &mut Firewall, now: Instant, remote: u32, port: u16) {
-    for (direction, flags) in [
-        (Direction::In, SYN),
-        (Direction::Out, SYN | ACK),
-        (Direction::In, ACK),
-        (Direction::Out, ACK),
-    ] {
+    for (direction, flags) in [(In, SYN), (Out, SYN | ACK), (In, ACK), (Out, ACK)] {
         let packet = with_remote(tcp(direction, port, 80, flags), remote);
-        assert!(passes(firewall, now, &packet));
+        assert!(firewall.passes(now, &packet));
     }
 }

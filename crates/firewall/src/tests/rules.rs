@@ -4,6 +4,7 @@ use super::*;
 use crate::conntrack::{ACK, SYN};
 use crate::limits::FIREWALL_RULES_MAX;
 use crate::rules::Rules;
+use crate::tuple::bits;
 use crate::{EndpointMatch, Firewall, Prefix, Rule, Tuple, Verdict, VerdictReason};
 use rayos_base::prng::Prng;
 use rayos_socket::packet::Direction::{self, In, Out};
@@ -13,19 +14,13 @@ use std::vec::Vec;
 /// A simple reference implementation of rule matching.
 fn naive(rules: &[Rule], facts: &PacketFacts) -> Option<usize> {
     rules.iter().position(|rule| {
-        let prefix_fits = |side: &EndpointMatch, address: core::net::IpAddr| match side.prefix {
-            None => true,
-            Some(prefix) => match (prefix.address, address) {
-                (core::net::IpAddr::V4(own), core::net::IpAddr::V4(other)) => (0..prefix.length)
-                    .all(|bit| {
-                        own.to_bits() >> (31 - bit) & 1 == other.to_bits() >> (31 - bit) & 1
-                    }),
-                (core::net::IpAddr::V6(own), core::net::IpAddr::V6(other)) => (0..prefix.length)
-                    .all(|bit| {
-                        own.to_bits() >> (127 - bit) & 1 == other.to_bits() >> (127 - bit) & 1
-                    }),
-                _ => false,
-            },
+        let prefix_fits = |side: &EndpointMatch, address: IpAddr| {
+            let top = if address.is_ipv4() { 31 } else { 127 };
+            side.prefix.is_none_or(|own| {
+                let differing = bits(own.address) ^ bits(address);
+                own.address.is_ipv4() == address.is_ipv4()
+                    && (0..own.length).all(|bit| differing >> (top - bit) & 1 == 0)
+            })
         };
         let port_fits = |side: &EndpointMatch, port: u16| match side.ports {
             None => true,
@@ -123,13 +118,8 @@ fn a_full_list_refuses_new_rules_and_stays_intact() {
     let mut firewall = firewall(1);
     for number in 0..FIREWALL_RULES_MAX {
         let source = core::net::Ipv4Addr::from_bits(number as u32).into();
-        let rule = Rule {
-            source: EndpointMatch {
-                prefix: Some(Prefix::host(source)),
-                ports: None,
-            },
-            ..Rule::any(Verdict::Deny)
-        };
+        let mut rule = Rule::any(Verdict::Deny);
+        rule.source.prefix = Some(Prefix::host(source));
         assert_eq!(firewall.add(rule, None), Ok(number + 1));
     }
     assert!(firewall.add(Rule::any(Verdict::Deny), Some(1)).is_err());
@@ -137,9 +127,7 @@ fn a_full_list_refuses_new_rules_and_stays_intact() {
     let mut facts = crate::workload::last_rule_packet(0);
     for index in [0, 255, 256, 1000, FIREWALL_RULES_MAX - 1] {
         facts.source = core::net::Ipv4Addr::from_bits(index as u32).into();
-        let reason = firewall
-            .explain(rayos_base::time::Instant::ZERO, &facts)
-            .reason;
+        let reason = firewall.explain(at(0), &facts).reason;
         assert_eq!(reason, crate::VerdictReason::Rule(index));
     }
     assert!(firewall.remove(0).is_none());
@@ -160,8 +148,8 @@ fn neighbour(direction: Direction, icmp_type: u8) -> PacketFacts {
 fn discovery_passes(firewall: &mut Firewall) -> bool {
     let mut types = 133..=136;
     types.all(|icmp_type| {
-        passes(firewall, at(0), &neighbour(In, icmp_type))
-            && passes(firewall, at(0), &neighbour(Out, icmp_type))
+        firewall.passes(at(0), &neighbour(In, icmp_type))
+            && firewall.passes(at(0), &neighbour(Out, icmp_type))
     })
 }
 
@@ -169,37 +157,37 @@ fn discovery_passes(firewall: &mut Firewall) -> bool {
 fn neighbours_are_found_unless_a_rule_names_icmpv6() {
     let mut firewall = firewall(1);
     assert!(discovery_passes(&mut firewall));
-    assert!(!passes(&mut firewall, at(0), &neighbour(In, 129)));
+    assert!(!firewall.passes(at(0), &neighbour(In, 129)));
     add(&mut firewall, "deny any");
     add(&mut firewall, "deny from fe80::/10");
     assert!(discovery_passes(&mut firewall));
     // Pings are not essential.
-    assert!(!passes(&mut firewall, at(0), &neighbour(In, 128)));
+    assert!(!firewall.passes(at(0), &neighbour(In, 128)));
     add(&mut firewall, "deny in icmpv6");
-    assert!(!passes(&mut firewall, at(0), &neighbour(In, 134)));
-    assert!(passes(&mut firewall, at(0), &neighbour(Out, 133)));
+    assert!(!firewall.passes(at(0), &neighbour(In, 134)));
+    assert!(firewall.passes(at(0), &neighbour(Out, 133)));
 }
 
 #[test]
 fn dhcp_passes_unless_a_rule_names_its_ports() {
     let mut firewall = firewall(1);
     let (request, answer) = (udp(Out, 67, 68), udp(In, 67, 68));
-    assert!(!passes(&mut firewall, at(0), &answer));
+    assert!(!firewall.passes(at(0), &answer));
     firewall.set_dhcp_client(0, true);
-    assert!(passes(&mut firewall, at(0), &answer));
+    assert!(firewall.passes(at(0), &answer));
     let interface = 1;
     let elsewhere = PacketFacts {
         interface,
         ..answer
     };
-    assert!(!passes(&mut firewall, at(0), &elsewhere));
+    assert!(!firewall.passes(at(0), &elsewhere));
     add(&mut firewall, "deny udp");
     add(&mut firewall, "deny any");
-    assert!(passes(&mut firewall, at(100), &answer));
-    assert!(passes(&mut firewall, at(100), &request));
-    assert!(!passes(&mut firewall, at(100), &udp(In, 67, 69)));
+    assert!(firewall.passes(at(100), &answer));
+    assert!(firewall.passes(at(100), &request));
+    assert!(!firewall.passes(at(100), &udp(In, 67, 69)));
     add(&mut firewall, "deny in udp port 68");
-    assert!(!passes(&mut firewall, at(200), &answer));
+    assert!(!firewall.passes(at(200), &answer));
     firewall.set_dhcp_client(0, false);
     firewall.set_dhcp_client(1_000, true);
     let reason = firewall.explain(at(200), &answer).reason;
@@ -223,8 +211,8 @@ fn path_mtu_errors_pass_despite_deny_rules() {
         }),
         ..icmp(In, 3, 0)
     };
-    assert!(passes(&mut firewall, at(1), &too_big(50_000)));
-    assert!(!passes(&mut firewall, at(1), &too_big(50_001)));
+    assert!(firewall.passes(at(1), &too_big(50_000)));
+    assert!(!firewall.passes(at(1), &too_big(50_001)));
 }
 
 #[test]
@@ -233,21 +221,17 @@ fn the_machine_reaches_itself_unless_a_rule_names_the_loopback() {
     firewall.set_loopback(0, true);
     add(&mut firewall, "deny any");
     for direction in [In, Out] {
-        assert!(passes(&mut firewall, at(0), &tcp(direction, 5, 80, SYN)));
-        assert!(passes(
-            &mut firewall,
-            at(0),
-            &tcp(direction, 5, 80, SYN | ACK)
-        ));
+        assert!(firewall.passes(at(0), &tcp(direction, 5, 80, SYN)));
+        assert!(firewall.passes(at(0), &tcp(direction, 5, 80, SYN | ACK)));
     }
     let outside = PacketFacts {
         interface: 1,
         ..tcp(In, 5, 80, SYN)
     };
-    assert!(!passes(&mut firewall, at(0), &outside));
+    assert!(!firewall.passes(at(0), &outside));
     assert_eq!(firewall.flows().used(), 0);
     add(&mut firewall, "deny tcp port 23 interface 0");
-    assert!(!passes(&mut firewall, at(0), &tcp(In, 5, 23, SYN)));
+    assert!(!firewall.passes(at(0), &tcp(In, 5, 23, SYN)));
 }
 
 #[test]
