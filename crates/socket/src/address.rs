@@ -79,10 +79,7 @@ impl core::fmt::Display for Prefix {
 /// Whether a packet may come from `address`. Multicast, unspecified, loopback and reserved addresses are invalid.
 pub fn is_valid_source(address: IpAddr) -> bool {
     match address {
-        IpAddr::V4(address) => {
-            let first = address.octets()[0];
-            !(address.is_multicast() || address.is_loopback() || first == 0 || first >= 240)
-        }
+        IpAddr::V4(address) => is_host_address(address),
         IpAddr::V6(address) => {
             !(address.is_multicast() || address.is_unspecified() || address.is_loopback())
         }

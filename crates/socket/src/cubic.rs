@@ -22,7 +22,7 @@ struct Epoch {
     reno_millibytes: u64,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Cubic {
     window: usize,
     threshold: Option<usize>,
@@ -39,12 +39,7 @@ impl Cubic {
     pub fn new(mss: usize) -> Self {
         Self {
             window: INITIAL_SEGMENTS * mss,
-            threshold: None,
-            window_max: 0,
-            window_prior: 0,
-            epoch: None,
-            remainder: 0,
-            slow_start: SlowStart::default(),
+            ..Self::default()
         }
     }
 

@@ -4,21 +4,14 @@
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
-use core::ops::Range;
 use rayos_base::metric::Usage;
 use rayos_base::network_port::{ChecksumStatus, Frame};
 
 /// The owner of a buffer's memory.
 #[derive(Debug)]
 enum Memory {
-    Nic {
-        index: usize,
-        frame: Frame,
-    },
-    Heap {
-        bytes: Box<[u8]>,
-        window: Range<usize>,
-    },
+    Nic { index: usize, frame: Frame },
+    Heap { bytes: Box<[u8]>, length: usize },
 }
 
 /// One frame, tagged with the owner of its memory.
@@ -33,14 +26,14 @@ impl PacketBuffer {
     pub fn bytes(&self) -> &[u8] {
         match &self.0 {
             Memory::Nic { frame, .. } => frame.bytes(),
-            Memory::Heap { bytes, window } => &bytes[window.clone()],
+            Memory::Heap { bytes, length } => &bytes[..*length],
         }
     }
 
     pub fn bytes_mut(&mut self) -> &mut [u8] {
         match &mut self.0 {
             Memory::Nic { frame, .. } => frame.bytes_mut(),
-            Memory::Heap { bytes, window } => &mut bytes[window.clone()],
+            Memory::Heap { bytes, length } => &mut bytes[..*length],
         }
     }
 
@@ -48,7 +41,7 @@ impl PacketBuffer {
     pub fn truncate(&mut self, length: usize) {
         match &mut self.0 {
             Memory::Nic { frame, .. } => frame.truncate(length),
-            Memory::Heap { window, .. } => window.end = window.end.min(window.start + length),
+            Memory::Heap { length: own, .. } => *own = length.min(*own),
         }
     }
 
@@ -98,8 +91,7 @@ impl PacketPool {
         }
         let bytes = self.free.pop()?;
         self.high_water = self.high_water.max(self.used());
-        let window = 0..length;
-        Some(PacketBuffer(Memory::Heap { bytes, window }))
+        Some(PacketBuffer(Memory::Heap { bytes, length }))
     }
 
     pub const fn frame_bytes(&self) -> usize {

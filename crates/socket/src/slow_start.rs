@@ -48,14 +48,11 @@ impl SlowStart {
         self.previous_min_rtt = self.min_rtt;
         self.min_rtt = u64::MAX;
         self.samples = 0;
-        if let Phase::Conservative { rounds, baseline } = self.phase {
-            self.phase = match rounds + 1 < SLOW_ROUNDS {
-                true => Phase::Conservative {
-                    baseline,
-                    rounds: rounds + 1,
-                },
-                false => Phase::Done,
-            };
+        if let Phase::Conservative { rounds, .. } = &mut self.phase {
+            *rounds += 1;
+            if *rounds == SLOW_ROUNDS {
+                self.phase = Phase::Done;
+            }
         }
     }
 

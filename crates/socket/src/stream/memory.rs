@@ -92,10 +92,7 @@ impl MemoryStreams {
 
     /// Releases unaccepted connections that have closed without data.
     fn hang_up(&mut self) {
-        for _ in 0..self.waiting.len() {
-            let Some(id) = self.waiting.pop_front() else {
-                return;
-            };
+        for id in core::mem::take(&mut self.waiting) {
             let end = self.ends.get(id);
             match end.is_some_and(|end| end.received.is_empty() && (end.has_ended || end.is_closed))
             {
