@@ -252,6 +252,7 @@ impl Interfaces {
         if let Some(iface) = self.entries.get_mut(index) {
             (iface.is_removed, iface.is_up) = (true, false);
             iface.ipv4.clear();
+            iface.floating.clear();
         }
     }
 

@@ -63,6 +63,15 @@ fn a_tenant_interface_without_a_dhcp_client_is_not_added() {
     }
 }
 
+#[test]
+fn a_removed_interface_keeps_no_container_address() {
+    let (mut network, address) = (Rig::new().network, IpAddr::from([10, 88, 0, 2]));
+    network.stack.interfaces[1].floating.push(address);
+    assert!(network.stack.is_local_address(address));
+    network.stack.interfaces.remove(1);
+    assert!(!network.stack.is_local_address(address));
+}
+
 pub struct TestPort {
     facts: NicInfo,
     free: Vec<&'static mut [u8]>,
