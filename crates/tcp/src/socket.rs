@@ -241,9 +241,7 @@ impl Tcp {
     }
 
     pub(crate) fn shutdown_at(&mut self, index: u16) {
-        let Some(connection) = self.table.get_mut(index) else {
-            return;
-        };
+        let connection = invariant!(some self.table.get_mut(index), "the caller found it");
         if connection.state.is_closed() || connection.sender.is_finished {
             return;
         }
@@ -433,6 +431,14 @@ pub struct TcpOptions {
     pub keep_alive: Option<Duration>,
 }
 
+impl TcpOptions {
+    /// The default options with Nagle's algorithm off.
+    pub const NO_DELAY: Self = Self {
+        nagle: false,
+        keep_alive: None,
+    };
+}
+
 impl Default for TcpOptions {
     fn default() -> Self {
         Self {
@@ -567,11 +573,7 @@ impl Streams for TcpStreams<'_> {
     }
 
     fn set_no_delay(&mut self, id: StreamId) {
-        let options = TcpOptions {
-            nagle: false,
-            ..TcpOptions::default()
-        };
-        self.tcp.set_options(id, options);
+        self.tcp.set_options(id, TcpOptions::NO_DELAY);
     }
 
     fn state(&self, id: StreamId) -> StreamState {

@@ -3,7 +3,7 @@
 use super::counters::{DropReason, InterfaceCounters};
 use super::network::{Network, NetworkConfig, Nics};
 use super::routers::Router;
-use super::routes::{RouteEntry, RouteSource};
+use super::routes::RouteSource;
 use super::rx::Rx;
 use super::slaac::Slaac;
 use super::stack::Stack;
@@ -11,6 +11,7 @@ use crate::config::{AddressSource, HostName};
 use crate::handlers::DeviceHandlers;
 use crate::net::limits::{INTERFACES_MAX, IPV4_ADDRESSES_MAX};
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use core::ops::{Deref, DerefMut};
 use rayos_base::fixed::{Full, Text, Vec};
 use rayos_base::network_port::NicInfo;
 use rayos_base::tenant::Tenant;
@@ -209,7 +210,7 @@ impl Interface {
     }
 }
 
-/// All interfaces, by index.
+/// All interfaces, by index. An index stays valid, because a removed interface keeps its slot.
 #[derive(Debug)]
 pub struct Interfaces {
     entries: alloc::vec::Vec<Interface>,
@@ -251,15 +252,8 @@ impl Interfaces {
         if let Some(iface) = self.entries.get_mut(index) {
             (iface.is_removed, iface.is_up) = (true, false);
             iface.ipv4.clear();
+            iface.floating.clear();
         }
-    }
-
-    pub fn get(&self, index: usize) -> Option<&Interface> {
-        self.entries.get(index)
-    }
-
-    pub fn get_mut(&mut self, index: usize) -> Option<&mut Interface> {
-        self.entries.get_mut(index)
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (usize, &Interface)> {
@@ -267,14 +261,6 @@ impl Interfaces {
             .iter()
             .enumerate()
             .filter(|(_, it)| !it.is_removed)
-    }
-
-    pub fn len(&self) -> usize {
-        self.entries.len()
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.entries.is_empty()
     }
 
     /// Returns the index of the interface with the given name.
@@ -300,6 +286,20 @@ impl Interfaces {
 
     pub const fn refused(&self) -> u64 {
         self.refused
+    }
+}
+
+impl Deref for Interfaces {
+    type Target = [Interface];
+
+    fn deref(&self) -> &[Interface] {
+        &self.entries
+    }
+}
+
+impl DerefMut for Interfaces {
+    fn deref_mut(&mut self) -> &mut [Interface] {
+        &mut self.entries
     }
 }
 
@@ -350,10 +350,8 @@ impl Links {
             let iface = stack.interfaces.on_port(*index, port);
             iface.is_some_and(|iface| iface.is_primary)
         });
-        if let Some(iface) = primary.and_then(|index| stack.interfaces.get_mut(index)) {
-            let has_new_mac = iface.mac != mac;
-            iface.mac = mac;
-            if let (true, Some(index)) = (has_new_mac, primary) {
+        if let Some(index) = primary {
+            if core::mem::replace(&mut stack.interfaces[index].mac, mac) != mac {
                 self.configure(stack, port, index, facts);
             }
             return;
@@ -382,8 +380,12 @@ impl Links {
 
     fn configure(&self, stack: &mut Stack, port: usize, index: usize, facts: &NicInfo) {
         if let Some(own) = self.fixed_address(port) {
-            let gateway = self.config.gateway.filter(|_| port == EXTERNAL_NIC);
-            Self::add_routes(stack, index, own, gateway);
+            // These are the first routes in the table, which counts any rejection itself.
+            let _ = stack.routes.add(index, own, None, RouteSource::Address);
+            if let Some(gateway) = self.config.gateway.filter(|_| port == EXTERNAL_NIC) {
+                let (all, via) = (Prefix::new(Ipv4Addr::UNSPECIFIED.into(), 0), gateway.into());
+                let _ = stack.routes.add(index, all, Some(via), RouteSource::Static);
+            }
         } else if port == EXTERNAL_NIC && self.config.address == AddressSource::Dhcp {
             // This cannot fail, because there are more DHCP client slots than NICs.
             let _ = self.add_dhcp(stack, index, facts.hardware_address);
@@ -392,7 +394,7 @@ impl Links {
 
     /// Gives an interface a DHCP client.
     fn add_dhcp(&self, stack: &mut Stack, index: usize, machine: [u8; 6]) -> Result<(), Full> {
-        let iface = stack.interfaces.get(index).ok_or(Full)?;
+        let iface = &stack.interfaces[index];
         let identity = DhcpIdentity::new(iface.mac.0, machine, index as u32, &self.host_name);
         let (name, tenant) = (iface.name.clone(), iface.tenant);
         let seed = stack.prng.next_u64();
@@ -406,25 +408,6 @@ impl Links {
             .dhcp
             .step(index, Instant::ZERO, start, &mut stack.dhcp_outputs);
         Ok(())
-    }
-
-    fn add_routes(stack: &mut Stack, interface: usize, own: Prefix, gateway: Option<Ipv4Addr>) {
-        let own = RouteEntry {
-            prefix: own,
-            gateway: None,
-            interface,
-            source: RouteSource::Address,
-        };
-        let gateway = gateway.map(|gateway| RouteEntry {
-            prefix: Prefix::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0),
-            gateway: Some(IpAddr::V4(gateway)),
-            interface,
-            source: RouteSource::Static,
-        });
-        for route in [own].into_iter().chain(gateway) {
-            // Ignore the result: these are the first routes in the table, which counts any rejection itself.
-            let _ = stack.routes.add(route);
-        }
     }
 }
 
@@ -448,7 +431,8 @@ impl Network {
         let interface = Interface::new(&name, Medium::Port(port), tenant, EthernetAddress(mac));
         let index = self.stack.interfaces.add(interface)?;
         self.links
-            .add_dhcp(&mut self.stack, index, facts.hardware_address)?;
+            .add_dhcp(&mut self.stack, index, facts.hardware_address)
+            .inspect_err(|Full| self.stack.interfaces.remove(index))?;
         let mut rx = self.stack.rx(&mut self.tcp, now, nics, handlers);
         rx.bring_up(port, &facts);
         Ok(index)

@@ -26,7 +26,6 @@ use crate::net::limits::{
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use core::net::{IpAddr, Ipv6Addr};
-use rayos_base::fixed::Full;
 use rayos_base::prng::Prng;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
@@ -38,7 +37,6 @@ use rayos_socket::packet::Direction;
 use rayos_socket::packet_buffer::{PacketBuffer, PacketPool, PacketPools};
 use rayos_tcp::Tcp;
 use rayos_tcp::segment::SendError;
-use smoltcp::wire::EthernetAddress;
 
 pub const ETHERNET_HEADER_BYTES: usize = 14;
 /// Number of large buffers reserved for fragmenting outgoing datagrams. Reassembly cannot use them.
@@ -162,10 +160,10 @@ impl Rx<'_> {
                     address,
                     pending,
                 } => {
-                    if let IpAddr::V6(address) = address
-                        && let Some(iface) = self.tx.stack.interfaces.get_mut(interface)
-                    {
-                        iface.slaac.on_unreachable(address);
+                    if let IpAddr::V6(address) = address {
+                        self.tx.stack.interfaces[interface]
+                            .slaac
+                            .on_unreachable(address);
                     }
                     if let Some(pending) = pending {
                         let reason = DropReason::Neighbour;
@@ -184,10 +182,7 @@ impl Rx<'_> {
         let Some(quoted) = transport::parse_quoted(packet) else {
             return;
         };
-        let tenant = self.tx.stack.interfaces.get(interface);
-        let Some(tenant) = tenant.map(|iface| iface.tenant) else {
-            return;
-        };
+        let tenant = self.tx.stack.interfaces[interface].tenant;
         self.notify_unreachable(tenant, &quoted, quoted_sequence(packet), Unreachable::Host);
     }
 
@@ -212,10 +207,8 @@ impl Rx<'_> {
                 };
                 // The packet was not sent (over quota or not yet permitted), so retry instead of treating it as
                 // unanswered.
-                if sent == Err(SendError::Busy)
-                    && let Some(iface) = self.tx.stack.interfaces.get_mut(index)
-                {
-                    iface.slaac.reschedule(now, due);
+                if sent == Err(SendError::Busy) {
+                    self.tx.stack.interfaces[index].slaac.reschedule(now, due);
                 }
             }
         }
@@ -227,23 +220,17 @@ impl Rx<'_> {
         let is_of_routers =
             |route: &RouteEntry| route.interface == index && route.source == RouteSource::Router;
         stack.routes.remove_if(is_of_routers);
-        let Some(iface) = stack.interfaces.get_mut(index) else {
-            return;
-        };
+        let iface = &mut stack.interfaces[index];
         let default_prefix = Prefix::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), 0);
         let routers = iface.slaac.routers();
         let prefixes = routers.on_link_prefixes().map(|prefix| (prefix, None));
         let defaults = routers.default_routers();
         let defaults = defaults.map(|router| (default_prefix, Some(IpAddr::V6(router))));
         for (prefix, gateway) in prefixes.chain(defaults) {
-            let added = stack.routes.add(RouteEntry {
-                prefix,
-                gateway,
-                interface: index,
-                source: RouteSource::Router,
-            });
             // If the table is full, it counts the rejection, which `limits` reports.
-            let _: Result<(), Full> = added;
+            let _ = stack
+                .routes
+                .add(index, prefix, gateway, RouteSource::Router);
         }
     }
 
@@ -256,15 +243,8 @@ impl Rx<'_> {
             let Some(buffer) = abandoned.buffer else {
                 continue;
             };
-            let iface = self.tx.stack.interfaces.get(index);
-            let ingress = iface.map(|iface| Ingress {
-                interface: index,
-                tenant: iface.tenant,
-                from: EthernetAddress([0; 6]),
-                is_multicast: false,
-                is_checksum_valid: true,
-            });
-            if let Some(ingress) = ingress.filter(|_| quoted_bytes > 0) {
+            if quoted_bytes > 0 {
+                let ingress = Ingress::internal(index, self.tx.stack.interfaces[index].tenant);
                 let packet = buffer.bytes().get(..quoted_bytes).unwrap_or_default();
                 self.tx
                     .send_icmp_error(&ingress, packet, IcmpError::ReassemblyTimeout);
@@ -278,7 +258,7 @@ impl Rx<'_> {
         while let Some(due) = self.tx.stack.pings.next_due(now) {
             if let Err(error) = self.tx.send_echo(&due) {
                 let reason = Unreachable::from_send_error(error);
-                self.tx.stack.pings.on_unsent(due.id, reason);
+                self.tx.stack.pings.on_unsent(&due, reason);
             }
         }
     }

@@ -51,6 +51,15 @@ pub struct TxPath {
     pub mtu: usize,
 }
 
+impl TxPath {
+    pub(super) const fn ether_type(&self) -> EthernetProtocol {
+        match self.destination {
+            IpAddr::V4(_) => EthernetProtocol::Ipv4,
+            IpAddr::V6(_) => EthernetProtocol::Ipv6,
+        }
+    }
+}
+
 /// The IP header fields that the `TxPath` does not determine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct IpParameters {
@@ -96,12 +105,10 @@ impl Tx<'_> {
             });
         }
         let is_usable = |index: usize| {
-            let interface = interfaces.get(index);
-            interface.is_some_and(|interface| {
-                let is_chosen = on.is_none_or(|on| on == index);
-                let has_source = source.is_none_or(|source| interface.has_address(source));
-                interface.is_up && interface.tenant == tenant && is_chosen && has_source
-            })
+            let interface = &interfaces[index];
+            let is_chosen = on.is_none_or(|on| on == index);
+            let has_source = source.is_none_or(|source| interface.has_address(source));
+            interface.is_up && interface.tenant == tenant && is_chosen && has_source
         };
         let (index, hop) = self.next_hop(node.unwrap_or(destination), is_usable)?;
         let interface = interfaces.get(index)?;
@@ -114,10 +121,7 @@ impl Tx<'_> {
         Some(TxPath {
             interface: index,
             tenant,
-            source: match source {
-                Some(source) => source,
-                None => interface.source_via(destination, gateway)?,
-            },
+            source: source.or_else(|| interface.source_via(destination, gateway))?,
             destination,
             hop,
             mtu: path_mtu.map_or(mtu, |path_mtu| path_mtu.min(mtu)),
@@ -223,8 +227,8 @@ impl Tx<'_> {
         let Some(mut whole) = self.stack.pools.long.take(content.bytes) else {
             let is_too_large = content.bytes > self.stack.pools.long.frame_bytes();
             return Err(match is_too_large {
-                true => self.count_drop(path.interface, DropReason::TooLarge, SendError::TooLarge),
-                false => self.count_drop(path.interface, DropReason::NoFrame, SendError::Busy),
+                true => self.count_drop(path.interface, DropReason::TooLarge),
+                false => self.count_drop(path.interface, DropReason::NoFrame),
             });
         };
         fill(whole.bytes_mut());
@@ -247,14 +251,10 @@ impl Tx<'_> {
     ) -> Result<(), SendError> {
         let identification = self.stack.identification();
         let mut header = self.header(path, content);
-        header.fragment = Some(Fragment {
-            identification,
-            offset: 0,
-            has_more: true,
-        });
+        header.fragment = Some(Fragment::default());
         let fragment_bytes = path.mtu.saturating_sub(header.header_len()) & !7;
         if fragment_bytes == 0 {
-            return Err(self.count_drop(path.interface, DropReason::TooLarge, SendError::TooLarge));
+            return Err(self.count_drop(path.interface, DropReason::TooLarge));
         }
         for (index, fragment_data) in whole.chunks(fragment_bytes).enumerate() {
             let offset = index * fragment_bytes;
@@ -282,11 +282,7 @@ impl Tx<'_> {
     ) -> Result<(), SendError> {
         let number = content.protocol;
         let Some(parsed) = TransportHeader::parse(number, payload) else {
-            return Err(self.count_drop(
-                path.interface,
-                DropReason::Malformed,
-                SendError::TooLarge,
-            ));
+            return Err(self.count_drop(path.interface, DropReason::Malformed));
         };
         let addresses = (path.source, path.destination);
         let facts = parsed.facts(
@@ -301,20 +297,19 @@ impl Tx<'_> {
         match self.stack.firewall.check(self.now, &facts, || true) {
             Verdict::Allow => Ok(()),
             Verdict::Deny | Verdict::Reject => {
-                Err(self.count_drop(path.interface, DropReason::Firewall, SendError::Forbidden))
+                Err(self.count_drop(path.interface, DropReason::Firewall))
             }
         }
     }
 
-    /// Counts an outgoing drop and returns `error`.
-    pub(super) fn count_drop(
-        &mut self,
-        interface: usize,
-        reason: DropReason,
-        error: SendError,
-    ) -> SendError {
+    /// Counts an outgoing drop, and returns the error to report to the sender.
+    pub(super) fn count_drop(&mut self, interface: usize, reason: DropReason) -> SendError {
         self.stack.count_drop(interface, Direction::Out, reason);
-        error
+        match reason {
+            DropReason::TooLarge | DropReason::Malformed => SendError::TooLarge,
+            DropReason::Firewall => SendError::Forbidden,
+            _ => SendError::Busy,
+        }
     }
 
     pub(super) fn count_sent(&mut self, path: &TxPath, number: u8) {
@@ -338,18 +333,13 @@ impl Tx<'_> {
         interface: usize,
         bytes: usize,
     ) -> Result<PacketBuffer, SendError> {
-        let medium = self
-            .stack
-            .interfaces
-            .get(interface)
-            .map(|iface| iface.medium);
-        let buffer = match medium {
-            Some(Medium::Loopback) => self.stack.pools.take(bytes),
-            Some(Medium::Port(NIC_COUNT..)) => {
+        let buffer = match self.stack.interfaces[interface].medium {
+            Medium::Loopback => self.stack.pools.take(bytes),
+            Medium::Port(NIC_COUNT..) => {
                 let frame = self.stack.handoff.pool.take(bytes);
                 frame.map(|frame| PacketBuffer::from_nic(POOL_OWNER, frame))
             }
-            Some(Medium::Port(index)) => self.nics.port(index).and_then(|port| {
+            Medium::Port(index) => self.nics.port(index).and_then(|port| {
                 let mut frame = port.take_frame(bytes)?;
                 frame.truncate(bytes);
                 if frame.len() < bytes {
@@ -358,9 +348,8 @@ impl Tx<'_> {
                 }
                 Some(PacketBuffer::from_nic(index, frame))
             }),
-            None => None,
         };
-        buffer.ok_or_else(|| self.count_drop(interface, DropReason::NoFrame, SendError::Busy))
+        buffer.ok_or_else(|| self.count_drop(interface, DropReason::NoFrame))
     }
 
     pub fn recycle(&mut self, buffer: PacketBuffer) {
@@ -385,12 +374,8 @@ impl Tx<'_> {
         mut buffer: PacketBuffer,
         offload: Offload,
     ) -> Result<(), SendError> {
-        let kind = match path.destination {
-            IpAddr::V4(_) => EthernetProtocol::Ipv4,
-            IpAddr::V6(_) => EthernetProtocol::Ipv6,
-        };
-        let own = self.stack.interfaces.get(path.interface);
-        let own = own.map_or(EthernetAddress([0; 6]), |own| own.mac);
+        let kind = path.ether_type();
+        let own = self.stack.interfaces[path.interface].mac;
         write_ethernet(buffer.bytes_mut(), own, EthernetAddress([0; 6]), kind);
         let neighbour = match path.hop {
             Hop::Loopback => return self.submit(path.interface, path.tenant, buffer, offload),
@@ -416,7 +401,7 @@ impl Tx<'_> {
                     .neighbours
                     .enqueue(path.interface, neighbour, pending);
                 if let Some(displaced) = displaced {
-                    self.count_drop(path.interface, DropReason::Neighbour, SendError::Busy);
+                    self.count_drop(path.interface, DropReason::Neighbour);
                     self.recycle(displaced.buffer);
                 }
                 if must_solicit {
@@ -427,8 +412,7 @@ impl Tx<'_> {
             NeighbourLookup::Full => {
                 self.recycle(buffer);
                 // Treat it as packet loss: an immediate retry would fail too.
-                let stack = &mut self.stack;
-                stack.count_drop(path.interface, Direction::Out, DropReason::NeighbourFull);
+                self.count_drop(path.interface, DropReason::NeighbourFull);
                 Ok(())
             }
         }
@@ -441,10 +425,7 @@ impl Tx<'_> {
         mac: EthernetAddress,
         mut pending: PendingPacket,
     ) {
-        let Some(iface) = self.stack.interfaces.get(interface) else {
-            return self.recycle(pending.buffer);
-        };
-        let tenant = iface.tenant;
+        let tenant = self.stack.interfaces[interface].tenant;
         set_destination(pending.buffer.bytes_mut(), mac);
         // A drop is counted; the original send call has already returned success.
         let _ = self.submit(interface, tenant, pending.buffer, pending.offload);
@@ -459,10 +440,7 @@ impl Tx<'_> {
         offload: Offload,
     ) -> Result<(), SendError> {
         let bytes = buffer.bytes().len();
-        let Some(iface) = self.stack.interfaces.get_mut(interface) else {
-            self.recycle(buffer);
-            return Err(SendError::Unreachable);
-        };
+        let iface = &mut self.stack.interfaces[interface];
         if let Medium::Port(_) = iface.medium {
             let operation = Operation::NetworkSend { bytes };
             let admitted = self.handlers.admit_frame(self.now, tenant, operation, || {
@@ -470,7 +448,7 @@ impl Tx<'_> {
             });
             if admitted.is_err() {
                 self.recycle(buffer);
-                return Err(self.count_drop(interface, DropReason::Quota, SendError::Busy));
+                return Err(self.count_drop(interface, DropReason::Quota));
             }
         }
         iface.counters.sent_frames += 1;
@@ -495,12 +473,12 @@ impl Tx<'_> {
                     port.transmit(frame, offload);
                     Ok(())
                 }
-                None => Err(self.count_drop(interface, DropReason::LinkDown, SendError::Busy)),
+                None => Err(self.count_drop(interface, DropReason::LinkDown)),
             },
             (Err(own), _) => {
                 if self.stack.loopback.len() == LOOPBACK_FRAMES_MAX {
                     self.recycle(own);
-                    return Err(self.count_drop(interface, DropReason::NoFrame, SendError::Busy));
+                    return Err(self.count_drop(interface, DropReason::NoFrame));
                 }
                 self.stack.loopback.push_back((tenant, own));
                 Ok(())

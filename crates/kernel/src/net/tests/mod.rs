@@ -13,13 +13,16 @@ use crate::config::AddressSource;
 use crate::config::values::TestServiceSet;
 use crate::handlers::DeviceHandlers;
 use crate::net::network::{NetworkConfig, Nics};
+use crate::net::ping::{PingRequest, PingView};
 use crate::net::tx::Tx;
-use core::net::Ipv4Addr;
+use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::buffer::Buffer;
 use rayos_base::metric::Usage;
 use rayos_base::network_port::{ChecksumStatus, Frame, NetworkPort, NicCounters, NicInfo, Offload};
+use rayos_base::oneshot::{self, Receiver};
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
+use rayos_dhcp::limits::DHCP_CLIENTS_MAX;
 use rayos_firewall::{Rule, Verdict};
 use std::boxed::Box;
 use std::collections::VecDeque;
@@ -42,6 +45,31 @@ fn a_network_fits_on_the_stack_that_builds_it() {
         "{}",
         size_of::<Network>()
     );
+}
+
+#[test]
+fn a_tenant_interface_without_a_dhcp_client_is_not_added() {
+    let mut rig = Rig::new();
+    for number in 1..=DHCP_CLIENTS_MAX + 1 {
+        let tenant = Tenant::all().nth(number).unwrap();
+        let (network, port) = (&mut rig.network, &mut rig.port);
+        let added = network.add_tenant_interface(rig.now, 0, tenant, port, &mut rig.handlers);
+        let exists = network
+            .stack
+            .interfaces
+            .find(&std::format!("eth0t{tenant}"))
+            .is_some();
+        assert_eq!([added.is_ok(), exists], [number <= DHCP_CLIENTS_MAX; 2]);
+    }
+}
+
+#[test]
+fn a_removed_interface_keeps_no_container_address() {
+    let (mut network, address) = (Rig::new().network, IpAddr::from([10, 88, 0, 2]));
+    network.stack.interfaces[1].floating.push(address);
+    assert!(network.stack.is_local_address(address));
+    network.stack.interfaces.remove(1);
+    assert!(!network.stack.is_local_address(address));
 }
 
 pub struct TestPort {
@@ -69,11 +97,6 @@ impl TestPort {
             sent: Vec::new(),
             are_checksums_trusted: false,
         }
-    }
-
-    /// Simulates buffer exhaustion.
-    pub fn drain_frames(&mut self) {
-        self.free.clear();
     }
 
     fn frame(&mut self, bytes: usize) -> Option<Frame> {
@@ -146,13 +169,12 @@ impl Rig {
     }
 
     pub fn with_nic_info(change: impl FnOnce(&mut NicInfo)) -> Self {
-        let [a, b, c, d] = OWN_IP;
         let setup = NetworkConfig {
             secret: [7; 32],
             memory_bytes: 64 << 20,
             tcp_buffer_bytes: 1 << 20,
             address: AddressSource::Fixed {
-                address: Ipv4Addr::new(a, b, c, d),
+                address: OWN_IP.into(),
                 prefix: 24,
             },
             gateway: Some(Ipv4Addr::from(PEER_IP)),
@@ -166,17 +188,12 @@ impl Rig {
             now: Instant::from_nanos(1_000_000_000),
         };
         change(&mut rig.port.facts);
-        rig.open_firewall();
+        // Allow everything, so that tests exercise the stack rather than the firewall.
+        let firewall = rig.network.firewall_mut();
+        firewall.add(Rule::any(Verdict::Allow), None).unwrap();
         rig.run_for(Duration::from_secs(20));
         rig.port.sent.clear();
         rig
-    }
-
-    /// Allows all inbound traffic, so that tests exercise the stack rather than the firewall.
-    fn open_firewall(&mut self) {
-        let rule = Rule::any(Verdict::Allow);
-        let firewall = self.network.firewall_mut();
-        firewall.add(rule, None).unwrap();
     }
 
     pub fn tick(&mut self) {
@@ -206,6 +223,19 @@ impl Rig {
         self.port.incoming.push_back(frame.to_vec());
         self.tick();
         self.take_sent()
+    }
+
+    /// Starts a ping, which runs until it ends or the receiver is dropped.
+    pub fn ping(&mut self, target: impl Into<IpAddr>) -> Receiver<PingView> {
+        let (reply, result) = oneshot::channel();
+        let request = PingRequest::new(target.into());
+        self.network.ping_for(self.now, request, reply).unwrap();
+        result
+    }
+
+    /// Whether the stack sends nothing in response to the frame.
+    pub fn ignores(&mut self, frame: &[u8]) -> bool {
+        self.inject(frame).is_empty()
     }
 
     pub fn take_sent(&mut self) -> Vec<Vec<u8>> {
@@ -264,17 +294,23 @@ pub fn ipv4(source: [u8; 4], protocol: u8, fragment: (u16, u16, bool), payload: 
     let (identification, offset, has_more) = fragment;
     let total = (20 + payload.len()) as u16;
     let flags = (offset / 8) | (u16::from(has_more) << 13);
-    let mut packet = std::vec![0x45, 0];
-    packet.extend_from_slice(&total.to_be_bytes());
-    packet.extend_from_slice(&identification.to_be_bytes());
-    packet.extend_from_slice(&flags.to_be_bytes());
-    packet.extend_from_slice(&[64, protocol, 0, 0]);
-    packet.extend_from_slice(&source);
-    packet.extend_from_slice(&OWN_IP);
+    let words = [0x4500, total, identification, flags].map(u16::to_be_bytes);
+    let mut packet = [
+        words.as_flattened(),
+        &[64, protocol, 0, 0],
+        &source,
+        &OWN_IP,
+    ]
+    .concat();
     let sum = rayos_socket::checksum::checksum(&packet);
     packet[10..12].copy_from_slice(&sum.to_be_bytes());
     packet.extend_from_slice(payload);
     ethernet(OWN_MAC, PEER_MAC, 0x0800, &packet)
+}
+
+/// An unfragmented IPv4 packet from the peer.
+pub fn from_peer(protocol: u8, payload: &[u8]) -> Vec<u8> {
+    ipv4(PEER_IP, protocol, (0, 0, false), payload)
 }
 
 pub fn echo(size: usize) -> Vec<u8> {
