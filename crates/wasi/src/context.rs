@@ -335,7 +335,7 @@ impl CgiExchange {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{LinearMemory, WasiArguments, WasiConfig, WasiStop, poll};
+    use crate::{HostCall, WasiArguments, WasiConfig, WasiStop, poll};
 
     fn context_at(nanos: u64) -> WasiContext {
         WasiContext::new(WasiConfig {
@@ -355,8 +355,9 @@ mod tests {
         let mut memory = [0; 128];
         memory[24] = 100;
         let call = WasiArguments::new([0, 64, 1, 96].into_iter());
-        let mut wait =
-            |wasi: &mut WasiContext| poll::poll_oneoff(wasi, &mut LinearMemory(&mut memory), &call);
+        let mut wait = |wasi: &mut WasiContext| {
+            poll::poll_oneoff(wasi, &mut HostCall::new(&mut memory, &call))
+        };
         let until = |nanos| Err(WasiStop::Blocked(Some(Instant::from_nanos(nanos))));
         let (mut source, mut destination) = (context_at(9_000), context_at(5));
         assert_eq!(wait(&mut source), until(9_100));

@@ -18,6 +18,15 @@ pub struct FileDescriptor {
     pub can_write: bool,
 }
 
+impl FileDescriptor {
+    pub(crate) const fn directory(self) -> Result<InodeId, Errno> {
+        match self.target {
+            DescriptorTarget::Directory { node, .. } => Ok(node),
+            _ => Err(Errno::NotDirectory),
+        }
+    }
+}
+
 /// WASI's `fdflags`.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub struct Flags(u16);

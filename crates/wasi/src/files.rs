@@ -1,10 +1,9 @@
 //! `fd_...`: operations on open files and directories.
 
-use crate::WasiArguments;
 use crate::context::{WasiContext, WasiResult, WasiStop};
 use crate::descriptor::{DescriptorTarget, Flags};
 use crate::errno::Errno;
-use crate::guest::LinearMemory;
+use crate::guest::HostCall;
 use crate::mounts::MountTable;
 use crate::tree::{Inode, InodeContent, InodeId, InodeTimes};
 
@@ -29,11 +28,7 @@ const SET_MODIFIED: u32 = 4;
 const SET_MODIFIED_NOW: u32 = 8;
 
 /// Closes a descriptor; a writable file of a volume is synced first.
-pub(crate) fn fd_close(
-    wasi: &mut WasiContext,
-    _: &mut LinearMemory<'_>,
-    call: &WasiArguments,
-) -> WasiResult {
+pub(crate) fn fd_close(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     let descriptor = wasi.descriptors.get(call.int(0))?;
     let synced = match descriptor.target {
         DescriptorTarget::File { node, .. } if descriptor.can_write => wasi.sync(node),
@@ -47,11 +42,7 @@ pub(crate) fn fd_close(
     synced
 }
 
-pub(crate) fn fd_renumber(
-    wasi: &mut WasiContext,
-    _: &mut LinearMemory<'_>,
-    call: &WasiArguments,
-) -> WasiResult {
+pub(crate) fn fd_renumber(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     let (from, to) = (call.int(0), call.int(1));
     wasi.descriptors.get(from)?;
     if from != to {
@@ -61,11 +52,7 @@ pub(crate) fn fd_renumber(
     Ok(())
 }
 
-pub(crate) fn fd_fdstat_get(
-    wasi: &mut WasiContext,
-    guest: &mut LinearMemory<'_>,
-    call: &WasiArguments,
-) -> WasiResult {
+pub(crate) fn fd_fdstat_get(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     let descriptor = wasi.descriptors.get(call.int(0))?;
     let (kind, mut rights) = match descriptor.target {
         DescriptorTarget::Input | DescriptorTarget::Output | DescriptorTarget::Response => {
@@ -88,14 +75,10 @@ pub(crate) fn fd_fdstat_get(
     bytes[2..4].copy_from_slice(&descriptor.flags.bits().to_le_bytes());
     bytes[8..16].copy_from_slice(&rights.to_le_bytes());
     bytes[16..].copy_from_slice(&inherited.to_le_bytes());
-    Ok(guest.set(call.int(1), &bytes)?)
+    Ok(call.set(call.int(1), &bytes)?)
 }
 
-pub(crate) fn fd_fdstat_set_flags(
-    wasi: &mut WasiContext,
-    _: &mut LinearMemory<'_>,
-    call: &WasiArguments,
-) -> WasiResult {
+pub(crate) fn fd_fdstat_set_flags(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     let flags = u16::try_from(call.int(1)).map_err(|_| Errno::Invalid)?;
     let flags = Flags::from_bits(flags).ok_or(Errno::Invalid)?;
     wasi.descriptors.get_mut(call.int(0))?.flags = flags;
@@ -119,11 +102,7 @@ fn writable_file(wasi: &WasiContext, number: u32) -> Result<InodeId, Errno> {
     }
 }
 
-pub(crate) fn fd_advise(
-    wasi: &mut WasiContext,
-    _: &mut LinearMemory<'_>,
-    call: &WasiArguments,
-) -> WasiResult {
+pub(crate) fn fd_advise(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     file(wasi, call.int(0))?;
     match call.int(3) {
         0..=5 => Ok(()),
@@ -131,20 +110,12 @@ pub(crate) fn fd_advise(
     }
 }
 
-pub(crate) fn fd_sync(
-    wasi: &mut WasiContext,
-    _: &mut LinearMemory<'_>,
-    call: &WasiArguments,
-) -> WasiResult {
+pub(crate) fn fd_sync(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     let descriptor = wasi.descriptors.get(call.int(0))?;
     wasi.sync(descriptor.target.node().ok_or(Errno::Invalid)?)
 }
 
-pub(crate) fn fd_allocate(
-    wasi: &mut WasiContext,
-    _: &mut LinearMemory<'_>,
-    call: &WasiArguments,
-) -> WasiResult {
+pub(crate) fn fd_allocate(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     let node = writable_file(wasi, call.int(0))?;
     let end = call.long(1).checked_add(call.long(2));
     let end = end.ok_or(Errno::FileTooBig)?;
@@ -158,24 +129,16 @@ pub(crate) fn fd_allocate(
     Ok(())
 }
 
-pub(crate) fn fd_filestat_set_size(
-    wasi: &mut WasiContext,
-    _: &mut LinearMemory<'_>,
-    call: &WasiArguments,
-) -> WasiResult {
+pub(crate) fn fd_filestat_set_size(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     let node = writable_file(wasi, call.int(0))?;
     let now = wasi.time();
     Ok(wasi.files.set_size(node, call.long(1), now)?)
 }
 
-pub(crate) fn fd_filestat_get(
-    wasi: &mut WasiContext,
-    guest: &mut LinearMemory<'_>,
-    call: &WasiArguments,
-) -> WasiResult {
+pub(crate) fn fd_filestat_get(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     let target = wasi.descriptors.get(call.int(0))?.target;
     match target.node() {
-        Some(node) => Ok(write_stat(&wasi.files, node, guest, call.int(1))?),
+        Some(node) => Ok(write_stat(&wasi.files, node, call, call.int(1))?),
         None => {
             let mut bytes = [0; STAT_BYTES];
             bytes[16] = match target {
@@ -184,7 +147,7 @@ pub(crate) fn fd_filestat_get(
                 }
                 _ => SOCKET,
             };
-            Ok(guest.set(call.int(1), &bytes)?)
+            Ok(call.set(call.int(1), &bytes)?)
         }
     }
 }
@@ -192,7 +155,7 @@ pub(crate) fn fd_filestat_get(
 pub(crate) fn write_stat(
     files: &MountTable,
     id: InodeId,
-    guest: &mut LinearMemory<'_>,
+    call: &mut HostCall,
     at: u32,
 ) -> Result<(), Errno> {
     let node = files.node(id)?;
@@ -211,7 +174,7 @@ pub(crate) fn write_stat(
     for (field, number) in bytes.chunks_exact_mut(8).zip(numbers) {
         field.copy_from_slice(&number.to_le_bytes());
     }
-    guest.set(at, &bytes)
+    call.set(at, &bytes)
 }
 
 const fn kind(node: &Inode) -> u8 {
@@ -222,89 +185,65 @@ const fn kind(node: &Inode) -> u8 {
     }
 }
 
-pub(crate) fn fd_filestat_set_times(
-    wasi: &mut WasiContext,
-    _: &mut LinearMemory<'_>,
-    call: &WasiArguments,
-) -> WasiResult {
+pub(crate) fn fd_filestat_set_times(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     let target = wasi.descriptors.get(call.int(0))?.target;
     let node = target.node().ok_or(Errno::BadDescriptor)?;
-    Ok(set_times(
-        wasi,
-        node,
-        (call.long(1), call.long(2)),
-        call.int(3),
-    )?)
+    set_times(wasi, node, call.long(1), call.long(2), call.int(3))
 }
 
 pub(crate) fn set_times(
     wasi: &mut WasiContext,
     node: InodeId,
-    (accessed, modified): (u64, u64),
+    accessed: u64,
+    modified: u64,
     which: u32,
-) -> Result<(), Errno> {
+) -> WasiResult {
     let both = |one, other| which & one != 0 && which & other != 0;
     if both(SET_ACCESSED, SET_ACCESSED_NOW) || both(SET_MODIFIED, SET_MODIFIED_NOW) {
-        return Err(Errno::Invalid);
+        return Err(Errno::Invalid.into());
     }
     let now = wasi.time();
-    let InodeTimes {
-        accessed: old_accessed,
-        modified: old_modified,
-        ..
-    } = wasi.files.node(node)?.times;
+    let old = wasi.files.node(node)?.times;
     let choose = |set, set_now, new, old| match which {
         _ if which & set != 0 => new,
         _ if which & set_now != 0 => now,
         _ => old,
     };
     wasi.files.node_mut(node)?.times = InodeTimes {
-        accessed: choose(SET_ACCESSED, SET_ACCESSED_NOW, accessed, old_accessed),
-        modified: choose(SET_MODIFIED, SET_MODIFIED_NOW, modified, old_modified),
+        accessed: choose(SET_ACCESSED, SET_ACCESSED_NOW, accessed, old.accessed),
+        modified: choose(SET_MODIFIED, SET_MODIFIED_NOW, modified, old.modified),
         changed: now,
     };
     Ok(())
 }
 
-pub(crate) fn fd_pread(
-    wasi: &mut WasiContext,
-    guest: &mut LinearMemory<'_>,
-    call: &WasiArguments,
-) -> WasiResult {
+pub(crate) fn fd_pread(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     let (node, _) = file(wasi, call.int(0))?;
     if !wasi.descriptors.get(call.int(0))?.can_read {
         return Err(Errno::BadDescriptor.into());
     }
     let mut offset = call.long(3);
-    let count = guest.scatter((call.int(1), call.int(2)), |into| {
+    let count = call.for_each_iovec(|into| {
         let count = wasi.files.read(node, offset, into)?;
         offset += count as u64;
         Ok(count)
     })?;
-    Ok(guest.set_u32(call.int(4), count)?)
+    Ok(call.set_u32(call.int(4), count)?)
 }
 
-pub(crate) fn fd_pwrite(
-    wasi: &mut WasiContext,
-    guest: &mut LinearMemory<'_>,
-    call: &WasiArguments,
-) -> WasiResult {
+pub(crate) fn fd_pwrite(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     let node = writable_file(wasi, call.int(0))?;
     let mut offset = call.long(3);
     let now = wasi.time();
-    let count = guest.gather((call.int(1), call.int(2)), |bytes| {
+    let count = call.for_each_iovec(|bytes| {
         wasi.files.write(node, offset, bytes, now)?;
         offset = offset.saturating_add(bytes.len() as u64);
         Ok(bytes.len())
     })?;
-    Ok(guest.set_u32(call.int(4), count)?)
+    Ok(call.set_u32(call.int(4), count)?)
 }
 
-pub(crate) fn fd_seek(
-    wasi: &mut WasiContext,
-    guest: &mut LinearMemory<'_>,
-    call: &WasiArguments,
-) -> WasiResult {
+pub(crate) fn fd_seek(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     let (node, offset) = file(wasi, call.int(0))?;
     let start = match call.int(2) {
         0 => 0,
@@ -316,34 +255,24 @@ pub(crate) fn fd_seek(
     let offset = offset.filter(|offset| i64::try_from(*offset).is_ok());
     let offset = offset.ok_or(Errno::Invalid)?;
     wasi.descriptors.get_mut(call.int(0))?.target = DescriptorTarget::File { node, offset };
-    Ok(guest.set_u64(call.int(3), offset)?)
+    Ok(call.set_u64(call.int(3), offset)?)
 }
 
-pub(crate) fn fd_tell(
-    wasi: &mut WasiContext,
-    guest: &mut LinearMemory<'_>,
-    call: &WasiArguments,
-) -> WasiResult {
+pub(crate) fn fd_tell(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     let (_, offset) = file(wasi, call.int(0))?;
-    Ok(guest.set_u64(call.int(1), offset)?)
+    Ok(call.set_u64(call.int(1), offset)?)
 }
 
 /// Writes the entries from the cookie on; the last one is truncated at the end of the buffer.
-pub(crate) fn fd_readdir(
-    wasi: &mut WasiContext,
-    guest: &mut LinearMemory<'_>,
-    call: &WasiArguments,
-) -> WasiResult {
-    let DescriptorTarget::Directory { node, .. } = wasi.descriptors.get(call.int(0))?.target else {
-        return Err(Errno::NotDirectory.into());
-    };
-    let buffer = guest.bytes_mut(call.int(1), call.int(2))?;
+pub(crate) fn fd_readdir(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
+    let node = wasi.descriptors.get(call.int(0))?.directory()?;
+    let first = usize::try_from(call.long(3)).map_err(|_| Errno::Invalid)?;
+    let buffer = call.bytes_mut(call.int(1), call.int(2))?;
     let own = [(".", node), ("..", node)];
     let entries = wasi.files.entries(node)?.iter();
     let entries = own
         .into_iter()
         .chain(entries.map(|(name, id)| (&**name, *id)));
-    let first = usize::try_from(call.long(3)).map_err(|_| Errno::Invalid)?;
     let mut used = 0;
     for (index, (name, id)) in entries.enumerate().skip(first) {
         let mut entry = [0; ENTRY_BYTES];
@@ -360,18 +289,14 @@ pub(crate) fn fd_readdir(
             break;
         }
     }
-    Ok(guest.set_u32(call.int(4), used as u32)?)
+    Ok(call.set_u32(call.int(4), used as u32)?)
 }
 
 const PREOPEN_DIRECTORY: u8 = 0;
 /// The preopen type reported for a port. WASI does not define it, so libraries skip to the following directories.
 const PREOPEN_PORT: u8 = 1;
 
-pub(crate) fn fd_prestat_get(
-    wasi: &mut WasiContext,
-    guest: &mut LinearMemory<'_>,
-    call: &WasiArguments,
-) -> WasiResult {
+pub(crate) fn fd_prestat_get(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     let (kind, length) = match wasi.descriptors.get(call.int(0))?.target {
         DescriptorTarget::Directory {
             node,
@@ -383,14 +308,10 @@ pub(crate) fn fd_prestat_get(
     let mut bytes = [0; 8];
     bytes[0] = kind;
     bytes[4..].copy_from_slice(&(length as u32).to_le_bytes());
-    Ok(guest.set(call.int(1), &bytes)?)
+    Ok(call.set(call.int(1), &bytes)?)
 }
 
-pub(crate) fn fd_prestat_dir_name(
-    wasi: &mut WasiContext,
-    guest: &mut LinearMemory<'_>,
-    call: &WasiArguments,
-) -> WasiResult {
+pub(crate) fn fd_prestat_dir_name(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     match wasi.descriptors.get(call.int(0))?.target {
         DescriptorTarget::Directory {
             node,
@@ -398,7 +319,7 @@ pub(crate) fn fd_prestat_dir_name(
         } => {
             let name = wasi.files.name_of(node).as_bytes();
             match name.len() <= call.int(2) as usize {
-                true => Ok(guest.set(call.int(1), name)?),
+                true => Ok(call.set(call.int(1), name)?),
                 false => Err(Errno::NameTooLong.into()),
             }
         }

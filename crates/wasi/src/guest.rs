@@ -1,14 +1,12 @@
-//! Bounds-checked access to a program's linear memory.
+//! Bounds-checked access to a host call's arguments and the caller's memory.
 
+use crate::WasiArguments;
 use crate::errno::Errno;
 
-pub struct LinearMemory<'a>(pub &'a mut [u8]);
-
-/// A buffer in the guest's memory.
-#[derive(Clone, Copy)]
-pub(crate) struct IoVec {
-    at: u32,
-    length: u32,
+/// The arguments of a host call, and the linear memory that they point into.
+pub struct HostCall<'a> {
+    memory: &'a mut [u8],
+    arguments: &'a WasiArguments,
 }
 
 /// Size of an `iovec` in the guest's memory.
@@ -17,22 +15,36 @@ const IOVEC_BYTES: u32 = 8;
 /// a short read or write.
 const IOVECS_MAX: u32 = 1024;
 
-impl LinearMemory<'_> {
+impl<'a> HostCall<'a> {
+    pub const fn new(memory: &'a mut [u8], arguments: &'a WasiArguments) -> Self {
+        Self { memory, arguments }
+    }
+
+    pub(crate) const fn int(&self, index: usize) -> u32 {
+        self.long(index) as u32
+    }
+
+    pub(crate) const fn long(&self, index: usize) -> u64 {
+        self.arguments.0[index]
+    }
+
     pub fn bytes(&self, at: u32, length: u32) -> Result<&[u8], Errno> {
         let (start, length) = (at as usize, length as usize);
-        let bytes = self.0.get(start..).and_then(|rest| rest.get(..length));
+        let bytes = self.memory.get(start..).and_then(|rest| rest.get(..length));
         bytes.ok_or(Errno::Fault)
     }
 
     pub(crate) fn bytes_mut(&mut self, at: u32, length: u32) -> Result<&mut [u8], Errno> {
         let (start, length) = (at as usize, length as usize);
-        let rest = self.0.get_mut(start..);
+        let rest = self.memory.get_mut(start..);
         let bytes = rest.and_then(|rest| rest.get_mut(..length));
         bytes.ok_or(Errno::Fault)
     }
 
-    pub fn text(&self, at: u32, length: u32) -> Result<&str, Errno> {
-        core::str::from_utf8(self.bytes(at, length)?).map_err(|_| Errno::IllegalBytes)
+    /// Returns the string whose address and length are the arguments `index` and `index + 1`.
+    pub fn text(&self, index: usize) -> Result<&str, Errno> {
+        let bytes = self.bytes(self.int(index), self.int(index + 1))?;
+        core::str::from_utf8(bytes).map_err(|_| Errno::IllegalBytes)
     }
 
     pub(crate) fn u32(&self, at: u32) -> Result<u32, Errno> {
@@ -59,50 +71,19 @@ impl LinearMemory<'_> {
         self.set(at, &value.to_le_bytes())
     }
 
-    /// Reads one entry of an `iovec` array.
-    fn iovec(&self, list: u32, index: u32) -> Result<IoVec, Errno> {
-        let at = index
-            .checked_mul(IOVEC_BYTES)
-            .and_then(|offset| list.checked_add(offset))
-            .ok_or(Errno::Fault)?;
-        Ok(IoVec {
-            at: self.u32(at)?,
-            length: self.u32(at.checked_add(4).ok_or(Errno::Fault)?)?,
-        })
-    }
-
-    /// Passes each buffer to `take`, stopping at a short count. Returns the total bytes taken.
-    pub(crate) fn gather(
-        &self,
-        (list, count): (u32, u32),
-        mut take: impl FnMut(&[u8]) -> Result<usize, Errno>,
-    ) -> Result<u32, Errno> {
-        let mut total = 0_u32;
-        for index in 0..count.min(IOVECS_MAX) {
-            let iovec = self.iovec(list, index)?;
-            let bytes = self.bytes(iovec.at, iovec.length)?;
-            let taken = take(bytes)?;
-            total = total.saturating_add(taken as u32);
-            if taken < bytes.len() {
-                break;
-            }
-        }
-        Ok(total)
-    }
-
-    /// Passes each buffer to `fill`, stopping at a short count. Returns the total bytes filled.
-    pub(crate) fn scatter(
+    /// Passes each buffer of the `iovec` array in arguments 1 and 2 to `transfer`, which reads or fills it. Stops at a
+    /// short count, and returns the total number of bytes.
+    pub(crate) fn for_each_iovec(
         &mut self,
-        (list, count): (u32, u32),
-        mut fill: impl FnMut(&mut [u8]) -> Result<usize, Errno>,
+        mut transfer: impl FnMut(&mut [u8]) -> Result<usize, Errno>,
     ) -> Result<u32, Errno> {
         let mut total = 0_u32;
-        for index in 0..count.min(IOVECS_MAX) {
-            let iovec = self.iovec(list, index)?;
-            let bytes = self.bytes_mut(iovec.at, iovec.length)?;
-            let filled = fill(bytes)?;
-            total = total.saturating_add(filled as u32);
-            if filled < iovec.length as usize {
+        for index in 0..self.int(2).min(IOVECS_MAX) {
+            let iovec = self.u64(self.int(1).saturating_add(index * IOVEC_BYTES))?;
+            let bytes = self.bytes_mut(iovec as u32, (iovec >> 32) as u32)?;
+            let count = transfer(bytes)?;
+            total = total.saturating_add(count as u32);
+            if count < bytes.len() {
                 break;
             }
         }

@@ -1,6 +1,6 @@
 //! WASI preview 1: the host functions for WebAssembly programs.
 //!
-//! Independent of the engine: each function in [`IMPORTS`] takes the program's [`WasiContext`] and [`LinearMemory`],
+//! Independent of the engine: each function in [`IMPORTS`] takes the program's [`WasiContext`] and a [`HostCall`],
 //! and returns a [`WasiResult`]. A function that blocks returns [`WasiStop::Blocked`] and is called again.
 //!
 //! # Example
@@ -9,7 +9,7 @@
 //!
 //! ```
 //! use rayos_base::time::Instant;
-//! use rayos_wasi::{IMPORTS, LinearMemory, WasiArguments, WasiConfig, WasiContext};
+//! use rayos_wasi::{HostCall, IMPORTS, WasiArguments, WasiConfig, WasiContext};
 //!
 //! let mut context = WasiContext::new(WasiConfig {
 //!     arguments: vec![],
@@ -24,7 +24,7 @@
 //! let mut memory = *b"\x08\0\0\0\x03\0\0\0hi\n"; // One iovec: 3 bytes at address 8.
 //! let arguments = WasiArguments::new([1, 0, 1, 0].into_iter()); // fd, iovs, iovs_len, nwritten
 //! let fd_write = IMPORTS.iter().find(|import| import.name == "fd_write").unwrap().function;
-//! fd_write(&mut context, &mut LinearMemory(&mut memory), &arguments).unwrap();
+//! fd_write(&mut context, &mut HostCall::new(&mut memory, &arguments)).unwrap();
 //! assert_eq!(context.output.front_slice(), b"hi\n");
 //! ```
 #![cfg_attr(target_os = "none", no_std)]
@@ -54,7 +54,7 @@ pub use context::SavedWasiContext;
 pub use context::{WasiConfig, WasiContext, WasiResult, WasiStop};
 pub use descriptor::DescriptorTable;
 pub use errno::Errno;
-pub use guest::LinearMemory;
+pub use guest::HostCall;
 pub use mounts::{Mount, MountTable};
 pub use tree::{FileTree, InodeContent, InodeId, WritebackState};
 
@@ -73,17 +73,9 @@ impl WasiArguments {
         slots.for_each(|(slot, value)| *slot = value);
         arguments
     }
-
-    pub(crate) const fn int(&self, index: usize) -> u32 {
-        self.0[index] as u32
-    }
-
-    pub(crate) const fn long(&self, index: usize) -> u64 {
-        self.0[index]
-    }
 }
 
-pub type HostFunction = fn(&mut WasiContext, &mut LinearMemory<'_>, &WasiArguments) -> WasiResult;
+pub type HostFunction = fn(&mut WasiContext, &mut HostCall) -> WasiResult;
 
 /// A host function. `arguments` has a letter per parameter: `i` for 32 bits, `I` for 64. All functions except
 /// `proc_exit` return an errno.

@@ -1,11 +1,10 @@
 //! `path_...`: operations on files and directories by path.
 
-use crate::WasiArguments;
 use crate::context::{WasiContext, WasiResult};
 use crate::descriptor::{DescriptorTarget, FileDescriptor, Flags};
 use crate::errno::Errno;
 use crate::files::{MAY_READ, MAY_WRITE, set_times, write_stat};
-use crate::guest::LinearMemory;
+use crate::guest::HostCall;
 use crate::path::{ResolvedPath, find};
 use crate::tree::{InodeContent, InodeId};
 use alloc::collections::BTreeMap;
@@ -18,70 +17,45 @@ const DIRECTORY: u32 = 2;
 const EXCLUSIVE: u32 = 4;
 const TRUNCATE: u32 = 8;
 
-/// Resolves a path in guest memory, relative to an open directory.
+/// Resolves the path in argument `path`, relative to the directory whose descriptor is in argument `directory`.
 fn lookup(
     wasi: &WasiContext,
-    guest: &LinearMemory<'_>,
-    number: u32,
-    (at, length): (u32, u32),
+    call: &HostCall,
+    directory: usize,
+    path: usize,
     follow_links: bool,
 ) -> Result<ResolvedPath, Errno> {
-    let DescriptorTarget::Directory { node, .. } = wasi.descriptors.get(number)?.target else {
-        return Err(Errno::NotDirectory);
-    };
-    find(&wasi.files, node, guest.text(at, length)?, follow_links)
+    let node = wasi.descriptors.get(call.int(directory))?.directory()?;
+    find(&wasi.files, node, call.text(path)?, follow_links)
 }
 
-pub(crate) fn path_create_directory(
-    wasi: &mut WasiContext,
-    guest: &mut LinearMemory<'_>,
-    call: &WasiArguments,
-) -> WasiResult {
-    let lookup = lookup(wasi, guest, call.int(0), (call.int(1), call.int(2)), false)?;
+pub(crate) fn path_create_directory(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
+    let lookup = lookup(wasi, call, 0, 1, false)?;
     let (now, content) = (wasi.time(), InodeContent::Directory(BTreeMap::new()));
     let files = &mut wasi.files;
     files.create(lookup.directory, lookup.new_name()?, content, now)?;
     Ok(())
 }
 
-pub(crate) fn path_filestat_get(
-    wasi: &mut WasiContext,
-    guest: &mut LinearMemory<'_>,
-    call: &WasiArguments,
-) -> WasiResult {
+pub(crate) fn path_filestat_get(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     let follow_links = call.int(1) & FOLLOW != 0;
-    let path = (call.int(2), call.int(3));
-    let node = lookup(wasi, guest, call.int(0), path, follow_links)?.existing()?;
-    Ok(write_stat(&wasi.files, node, guest, call.int(4))?)
+    let node = lookup(wasi, call, 0, 2, follow_links)?.existing()?;
+    Ok(write_stat(&wasi.files, node, call, call.int(4))?)
 }
 
-pub(crate) fn path_filestat_set_times(
-    wasi: &mut WasiContext,
-    guest: &mut LinearMemory<'_>,
-    call: &WasiArguments,
-) -> WasiResult {
+pub(crate) fn path_filestat_set_times(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     let follow_links = call.int(1) & FOLLOW != 0;
-    let path = (call.int(2), call.int(3));
-    let node = lookup(wasi, guest, call.int(0), path, follow_links)?.existing()?;
-    Ok(set_times(
-        wasi,
-        node,
-        (call.long(4), call.long(5)),
-        call.int(6),
-    )?)
+    let node = lookup(wasi, call, 0, 2, follow_links)?.existing()?;
+    set_times(wasi, node, call.long(4), call.long(5), call.int(6))
 }
 
-pub(crate) fn path_link(
-    wasi: &mut WasiContext,
-    guest: &mut LinearMemory<'_>,
-    call: &WasiArguments,
-) -> WasiResult {
+pub(crate) fn path_link(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     // Reject a request to follow symbolic links. As on Linux, this call does not follow them.
     if call.int(1) & FOLLOW != 0 {
         return Err(Errno::Invalid.into());
     }
-    let old = lookup(wasi, guest, call.int(0), (call.int(2), call.int(3)), false)?;
-    let new = lookup(wasi, guest, call.int(4), (call.int(5), call.int(6)), false)?;
+    let old = lookup(wasi, call, 0, 2, false)?;
+    let new = lookup(wasi, call, 4, 5, false)?;
     let node = old.existing()?;
     if wasi.files.node(node)?.is_directory() {
         return Err(Errno::NotPermitted.into());
@@ -101,11 +75,7 @@ pub(crate) fn path_link(
     Ok(wasi.files.link(new.directory, name, node, now)?)
 }
 
-pub(crate) fn path_open(
-    wasi: &mut WasiContext,
-    guest: &mut LinearMemory<'_>,
-    call: &WasiArguments,
-) -> WasiResult {
+pub(crate) fn path_open(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     let follow_links = call.int(1) & FOLLOW != 0;
     let (open_flags, rights) = (call.int(4), call.long(5));
     let has = |flag| open_flags & flag != 0;
@@ -115,8 +85,7 @@ pub(crate) fn path_open(
     }
     // An exclusive create must not follow a dangling link, because the link's name already exists.
     let follow_links = follow_links && !(has(CREATE) && has(EXCLUSIVE));
-    let path = (call.int(2), call.int(3));
-    let lookup = lookup(wasi, guest, call.int(0), path, follow_links)?;
+    let lookup = lookup(wasi, call, 0, 2, follow_links)?;
     let node = match lookup.node {
         Some(_) if has(CREATE) && has(EXCLUSIVE) => return Err(Errno::Exists.into()),
         Some(node) => node,
@@ -153,30 +122,22 @@ pub(crate) fn path_open(
         can_write,
     })?;
     wasi.files.hold(node)?;
-    Ok(guest.set_u32(call.int(8), number)?)
+    Ok(call.set_u32(call.int(8), number)?)
 }
 
-pub(crate) fn path_readlink(
-    wasi: &mut WasiContext,
-    guest: &mut LinearMemory<'_>,
-    call: &WasiArguments,
-) -> WasiResult {
-    let lookup = lookup(wasi, guest, call.int(0), (call.int(1), call.int(2)), false)?;
+pub(crate) fn path_readlink(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
+    let lookup = lookup(wasi, call, 0, 1, false)?;
     let node = wasi.files.node(lookup.existing()?)?;
     let InodeContent::Link(target) = &node.content else {
         return Err(Errno::Invalid.into());
     };
     let count = target.len().min(call.int(4) as usize);
-    guest.set(call.int(3), &target.as_bytes()[..count])?;
-    Ok(guest.set_u32(call.int(5), count as u32)?)
+    call.set(call.int(3), &target.as_bytes()[..count])?;
+    Ok(call.set_u32(call.int(5), count as u32)?)
 }
 
-pub(crate) fn path_remove_directory(
-    wasi: &mut WasiContext,
-    guest: &mut LinearMemory<'_>,
-    call: &WasiArguments,
-) -> WasiResult {
-    let lookup = lookup(wasi, guest, call.int(0), (call.int(1), call.int(2)), false)?;
+pub(crate) fn path_remove_directory(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
+    let lookup = lookup(wasi, call, 0, 1, false)?;
     if !wasi.files.entries(lookup.existing()?)?.is_empty() {
         return Err(Errno::NotEmpty.into());
     }
@@ -187,12 +148,8 @@ pub(crate) fn path_remove_directory(
     Ok(wasi.files.unlink(lookup.directory, &lookup.name, now)?)
 }
 
-pub(crate) fn path_unlink_file(
-    wasi: &mut WasiContext,
-    guest: &mut LinearMemory<'_>,
-    call: &WasiArguments,
-) -> WasiResult {
-    let lookup = lookup(wasi, guest, call.int(0), (call.int(1), call.int(2)), false)?;
+pub(crate) fn path_unlink_file(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
+    let lookup = lookup(wasi, call, 0, 1, false)?;
     if wasi.files.node(lookup.existing()?)?.is_directory() {
         return Err(Errno::IsDirectory.into());
     }
@@ -203,13 +160,9 @@ pub(crate) fn path_unlink_file(
     Ok(wasi.files.unlink(lookup.directory, &lookup.name, now)?)
 }
 
-pub(crate) fn path_symlink(
-    wasi: &mut WasiContext,
-    guest: &mut LinearMemory<'_>,
-    call: &WasiArguments,
-) -> WasiResult {
-    let lookup = lookup(wasi, guest, call.int(2), (call.int(3), call.int(4)), false)?;
-    let target = guest.text(call.int(0), call.int(1))?;
+pub(crate) fn path_symlink(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
+    let lookup = lookup(wasi, call, 2, 3, false)?;
+    let target = call.text(0)?;
     if target.starts_with('/') {
         return Err(Errno::NotPermitted.into());
     }
@@ -222,13 +175,9 @@ pub(crate) fn path_symlink(
     Ok(())
 }
 
-pub(crate) fn path_rename(
-    wasi: &mut WasiContext,
-    guest: &mut LinearMemory<'_>,
-    call: &WasiArguments,
-) -> WasiResult {
-    let old = lookup(wasi, guest, call.int(0), (call.int(1), call.int(2)), false)?;
-    let new = lookup(wasi, guest, call.int(3), (call.int(4), call.int(5)), false)?;
+pub(crate) fn path_rename(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
+    let old = lookup(wasi, call, 0, 1, false)?;
+    let new = lookup(wasi, call, 3, 4, false)?;
     let node = old.existing()?;
     if &*old.name == "." || &*new.name == "." {
         return Err(Errno::Invalid.into());

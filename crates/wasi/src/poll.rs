@@ -1,10 +1,9 @@
 //! `poll_oneoff`: waits for timers and descriptor readiness.
 
-use crate::WasiArguments;
 use crate::context::{WasiContext, WasiResult, WasiStop};
 use crate::descriptor::DescriptorTarget;
 use crate::errno::Errno;
-use crate::guest::LinearMemory;
+use crate::guest::HostCall;
 use rayos_base::time::{Duration, Instant};
 
 const SUBSCRIPTION_BYTES: u32 = 48;
@@ -46,11 +45,7 @@ impl Event {
     }
 }
 
-pub(crate) fn poll_oneoff(
-    wasi: &mut WasiContext,
-    guest: &mut LinearMemory<'_>,
-    call: &WasiArguments,
-) -> WasiResult {
+pub(crate) fn poll_oneoff(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     let (subscriptions, events, count) = (call.int(0), call.int(1), call.int(2));
     if count == 0 || count > SUBSCRIPTIONS_MAX {
         return Err(Errno::Invalid.into());
@@ -61,11 +56,11 @@ pub(crate) fn poll_oneoff(
     let mut ready = 0;
     for index in 0..count {
         let subscription = subscriptions.saturating_add(index * SUBSCRIPTION_BYTES);
-        let tag = guest.bytes(subscription.saturating_add(8), 1)?[0];
+        let tag = call.bytes(subscription.saturating_add(8), 1)?[0];
         let state = match tag {
-            CLOCK => clock(wasi, guest, subscription, since, now)?,
+            CLOCK => clock(wasi, call, subscription, since, now)?,
             READ | WRITE => {
-                let number = guest.u32(subscription.saturating_add(16))?;
+                let number = call.u32(subscription.saturating_add(16))?;
                 descriptor(wasi, number, tag == READ)
             }
             _ => return Err(Errno::Invalid.into()),
@@ -73,7 +68,7 @@ pub(crate) fn poll_oneoff(
         match state {
             State::Ready(event) => {
                 let at = events.saturating_add(ready * EVENT_BYTES);
-                write(guest, at, guest.u64(subscription)?, tag, &event)?;
+                write(call, at, call.u64(subscription)?, tag, &event)?;
                 ready += 1;
             }
             State::Pending(at) => until = until.into_iter().chain(at).min(),
@@ -83,20 +78,20 @@ pub(crate) fn poll_oneoff(
         0 => Err(WasiStop::Blocked(
             until.map(|at| wasi.now() + at.since(now)),
         )),
-        _ => Ok(guest.set_u32(call.int(3), ready)?),
+        _ => Ok(call.set_u32(call.int(3), ready)?),
     }
 }
 
 fn clock(
     wasi: &WasiContext,
-    guest: &LinearMemory<'_>,
+    call: &HostCall,
     subscription: u32,
     since: Instant,
     now: Instant,
 ) -> Result<State, Errno> {
-    let time = guest.u64(subscription.saturating_add(24))?;
-    let is_absolute = guest.u32(subscription.saturating_add(40))? & IS_ABSOLUTE != 0;
-    let until = match (is_absolute, guest.u32(subscription.saturating_add(16))?) {
+    let time = call.u64(subscription.saturating_add(24))?;
+    let is_absolute = call.u32(subscription.saturating_add(40))? & IS_ABSOLUTE != 0;
+    let until = match (is_absolute, call.u32(subscription.saturating_add(16))?) {
         (false, _) => since + Duration::from_nanos(time),
         (true, REALTIME) => now + Duration::from_nanos(time.saturating_sub(wasi.time())),
         (true, _) => Instant::from_nanos(time),
@@ -145,18 +140,12 @@ fn descriptor(wasi: &mut WasiContext, number: u32, is_read: bool) -> State {
     })
 }
 
-fn write(
-    guest: &mut LinearMemory<'_>,
-    at: u32,
-    user: u64,
-    tag: u8,
-    event: &Event,
-) -> Result<(), Errno> {
+fn write(call: &mut HostCall, at: u32, user: u64, tag: u8, event: &Event) -> Result<(), Errno> {
     let mut bytes = [0; EVENT_BYTES as usize];
     bytes[..8].copy_from_slice(&user.to_le_bytes());
     bytes[8..10].copy_from_slice(&event.errno.to_le_bytes());
     bytes[10] = tag;
     bytes[16..24].copy_from_slice(&event.bytes.to_le_bytes());
     bytes[24] = u8::from(event.has_hung_up);
-    guest.set(at, &bytes)
+    call.set(at, &bytes)
 }

@@ -2,12 +2,11 @@
 //!
 //! These functions only record requests; the kernel handles them between slices.
 
-use crate::WasiArguments;
 use crate::connections::{DialState, HostLookup, WasiConnection};
 use crate::context::{WasiContext, WasiResult, WasiStop};
 use crate::descriptor::{DescriptorTarget, FileDescriptor, Flags};
 use crate::errno::Errno;
-use crate::guest::LinearMemory;
+use crate::guest::HostCall;
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_socket::packet::Endpoint;
@@ -20,11 +19,7 @@ const OPTION_TYPE: (u32, u32) = (0, 1);
 const OPTION_ERROR: (u32, u32) = (0, 2);
 const HOST_BYTES_MAX: u32 = 256;
 
-pub(crate) fn sock_open(
-    wasi: &mut WasiContext,
-    guest: &mut LinearMemory<'_>,
-    call: &WasiArguments,
-) -> WasiResult {
+pub(crate) fn sock_open(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     if !matches!((call.int(0), call.int(1)), (INET4 | INET6, STREAM)) {
         return Err(Errno::NotSupported.into());
     }
@@ -39,7 +34,7 @@ pub(crate) fn sock_open(
         can_write: true,
     });
     let number = added.inspect_err(|_| wasi.connections.remove(slot))?;
-    Ok(guest.set_u32(call.int(2), number)?)
+    Ok(call.set_u32(call.int(2), number)?)
 }
 
 fn socket(wasi: &mut WasiContext, number: u32) -> Result<(usize, &mut WasiConnection), Errno> {
@@ -49,11 +44,7 @@ fn socket(wasi: &mut WasiContext, number: u32) -> Result<(usize, &mut WasiConnec
     }
 }
 
-pub(crate) fn sock_connect(
-    wasi: &mut WasiContext,
-    guest: &mut LinearMemory<'_>,
-    call: &WasiArguments,
-) -> WasiResult {
+pub(crate) fn sock_connect(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     let flags = wasi.descriptors.get(call.int(0))?.flags;
     let (slot, connection) = socket(wasi, call.int(0))?;
     match connection.dial {
@@ -61,7 +52,7 @@ pub(crate) fn sock_connect(
         DialState::Requested | DialState::Connecting => {}
         DialState::Unconnected => {
             let at = call.int(1);
-            let bytes = guest.bytes(guest.u32(at)?, guest.u32(at.saturating_add(4))?)?;
+            let bytes = call.bytes(call.u32(at)?, call.u32(at.saturating_add(4))?)?;
             let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
             let address = v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from));
             let to = Endpoint {
@@ -78,32 +69,24 @@ pub(crate) fn sock_connect(
     })
 }
 
-pub(crate) fn sock_getsockopt(
-    wasi: &mut WasiContext,
-    guest: &mut LinearMemory<'_>,
-    call: &WasiArguments,
-) -> WasiResult {
+pub(crate) fn sock_getsockopt(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     let (_, connection) = socket(wasi, call.int(0))?;
     let value = match (call.int(1), call.int(2)) {
         OPTION_TYPE => STREAM,
         OPTION_ERROR => connection.error.map_or(0, |errno| errno as u32),
         _ => return Err(Errno::NotSupported.into()),
     };
-    guest.set_u32(call.int(3), value)?;
-    Ok(guest.set_u32(call.int(4), 4)?)
+    call.set_u32(call.int(3), value)?;
+    Ok(call.set_u32(call.int(4), 4)?)
 }
 
 /// Writes one address into the first entry of a list that the program has allocated.
-pub(crate) fn sock_getaddrinfo(
-    wasi: &mut WasiContext,
-    guest: &mut LinearMemory<'_>,
-    call: &WasiArguments,
-) -> WasiResult {
+pub(crate) fn sock_getaddrinfo(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     if call.int(1).max(call.int(3)) > HOST_BYTES_MAX || call.int(6) == 0 {
         return Err(Errno::Invalid.into());
     }
-    let host = guest.text(call.int(0), call.int(1))?.trim_end_matches('\0');
-    let port: u16 = match guest.text(call.int(2), call.int(3))?.trim_end_matches('\0') {
+    let host = call.text(0)?.trim_end_matches('\0');
+    let port: u16 = match call.text(2)?.trim_end_matches('\0') {
         "http" => 80,
         "https" => 443,
         number => number.parse().unwrap_or(0),
@@ -114,15 +97,15 @@ pub(crate) fn sock_getaddrinfo(
     };
     let data = [&port.to_be_bytes()[..], &octets].concat();
     // An entry has flags, family at 2, type at 3, the address's length at 8, and a pointer to the address at 12.
-    let entry = guest.u32(call.int(5))?;
-    guest.set(entry.saturating_add(2), &[family, STREAM as u8])?;
-    guest.set_u32(entry.saturating_add(8), data.len() as u32)?;
+    let entry = call.u32(call.int(5))?;
+    call.set(entry.saturating_add(2), &[family, STREAM as u8])?;
+    call.set_u32(entry.saturating_add(8), data.len() as u32)?;
     // An address has its family, the data's length at 4, and a pointer to the data at 8.
-    let address = guest.u32(entry.saturating_add(12))?;
-    guest.set(address, &[family])?;
-    guest.set_u32(address.saturating_add(4), data.len() as u32)?;
-    guest.set(guest.u32(address.saturating_add(8))?, &data)?;
-    Ok(guest.set_u32(call.int(7), 1)?)
+    let address = call.u32(entry.saturating_add(12))?;
+    call.set(address, &[family])?;
+    call.set_u32(address.saturating_add(4), data.len() as u32)?;
+    call.set(call.u32(address.saturating_add(8))?, &data)?;
+    Ok(call.set_u32(call.int(7), 1)?)
 }
 
 fn resolve(wasi: &mut WasiContext, host: &str) -> Result<IpAddr, WasiStop> {

@@ -1,34 +1,24 @@
 //! `fd_read`, `fd_write`, and sockets.
 
-use crate::WasiArguments;
 use crate::context::{WasiContext, WasiResult, WasiStop};
 use crate::descriptor::{DescriptorTarget, FileDescriptor, Flags};
 use crate::errno::Errno;
-use crate::guest::LinearMemory;
+use crate::guest::HostCall;
 
 const RECV_PEEK: u32 = 1;
 const SHUTDOWN_WRITE: u32 = 2;
 
-pub(crate) fn fd_read(
-    wasi: &mut WasiContext,
-    guest: &mut LinearMemory<'_>,
-    call: &WasiArguments,
-) -> WasiResult {
-    let count = read(wasi, guest, call)?;
-    Ok(guest.set_u32(call.int(3), count)?)
+pub(crate) fn fd_read(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
+    let count = read(wasi, call)?;
+    Ok(call.set_u32(call.int(3), count)?)
 }
 
-fn read(
-    wasi: &mut WasiContext,
-    guest: &mut LinearMemory<'_>,
-    call: &WasiArguments,
-) -> Result<u32, WasiStop> {
-    let iovecs = (call.int(1), call.int(2));
+fn read(wasi: &mut WasiContext, call: &mut HostCall) -> Result<u32, WasiStop> {
     let descriptor = wasi.descriptors.get(call.int(0))?;
     match descriptor.target {
         DescriptorTarget::Directory { .. } => Err(Errno::IsDirectory.into()),
         _ if !descriptor.can_read => Err(Errno::BadDescriptor.into()),
-        DescriptorTarget::Input => Ok(guest.scatter(iovecs, |into| Ok(wasi.exchange.read(into)))?),
+        DescriptorTarget::Input => Ok(call.for_each_iovec(|into| Ok(wasi.exchange.read(into)))?),
         DescriptorTarget::Output | DescriptorTarget::Response | DescriptorTarget::Listener(_) => {
             Err(Errno::BadDescriptor.into())
         }
@@ -37,10 +27,10 @@ fn read(
             if !connection.is_readable() {
                 return Err(wait(descriptor));
             }
-            Ok(guest.scatter(iovecs, |into| Ok(connection.read(into)))?)
+            Ok(call.for_each_iovec(|into| Ok(connection.read(into)))?)
         }
         DescriptorTarget::File { node, mut offset } => {
-            let count = guest.scatter(iovecs, |into| {
+            let count = call.for_each_iovec(|into| {
                 let count = wasi.files.read(node, offset, into)?;
                 offset += count as u64;
                 Ok(count)
@@ -51,29 +41,20 @@ fn read(
     }
 }
 
-pub(crate) fn fd_write(
-    wasi: &mut WasiContext,
-    guest: &mut LinearMemory<'_>,
-    call: &WasiArguments,
-) -> WasiResult {
-    let count = write(wasi, guest, call)?;
-    Ok(guest.set_u32(call.int(3), count)?)
+pub(crate) fn fd_write(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
+    let count = write(wasi, call)?;
+    Ok(call.set_u32(call.int(3), count)?)
 }
 
-fn write(
-    wasi: &mut WasiContext,
-    guest: &mut LinearMemory<'_>,
-    call: &WasiArguments,
-) -> Result<u32, WasiStop> {
-    let iovecs = (call.int(1), call.int(2));
+fn write(wasi: &mut WasiContext, call: &mut HostCall) -> Result<u32, WasiStop> {
     let descriptor = wasi.descriptors.get(call.int(0))?;
     match descriptor.target {
         DescriptorTarget::Directory { .. } => Err(Errno::IsDirectory.into()),
         _ if !descriptor.can_write => Err(Errno::BadDescriptor.into()),
         DescriptorTarget::Input | DescriptorTarget::Listener(_) => Err(Errno::BadDescriptor.into()),
-        DescriptorTarget::Response => Ok(guest.gather(iovecs, |bytes| wasi.exchange.write(bytes))?),
+        DescriptorTarget::Response => Ok(call.for_each_iovec(|bytes| wasi.exchange.write(bytes))?),
         DescriptorTarget::Output => {
-            let count = guest.gather(iovecs, |bytes| Ok(wasi.output.push_partial(bytes)))?;
+            let count = call.for_each_iovec(|bytes| Ok(wasi.output.push_partial(bytes)))?;
             match count {
                 0 if wasi.output.space() == 0 => Err(wait(descriptor)),
                 _ => Ok(count),
@@ -87,14 +68,14 @@ fn write(
             if connection.sent.space() == 0 {
                 return Err(wait(descriptor));
             }
-            Ok(guest.gather(iovecs, |bytes| Ok(connection.sent.push_partial(bytes)))?)
+            Ok(call.for_each_iovec(|bytes| Ok(connection.sent.push_partial(bytes)))?)
         }
         DescriptorTarget::File { node, mut offset } => {
             if descriptor.flags.contains(Flags::APPEND) {
                 offset = wasi.files.node(node)?.size();
             }
             let now = wasi.time();
-            let count = guest.gather(iovecs, |bytes| {
+            let count = call.for_each_iovec(|bytes| {
                 wasi.files.write(node, offset, bytes, now)?;
                 offset += bytes.len() as u64;
                 Ok(bytes.len())
@@ -112,11 +93,7 @@ const fn wait(descriptor: FileDescriptor) -> WasiStop {
     }
 }
 
-pub(crate) fn sock_accept(
-    wasi: &mut WasiContext,
-    guest: &mut LinearMemory<'_>,
-    call: &WasiArguments,
-) -> WasiResult {
+pub(crate) fn sock_accept(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     let descriptor = wasi.descriptors.get(call.int(0))?;
     let DescriptorTarget::Listener(port) = descriptor.target else {
         return Err(Errno::NotSocket.into());
@@ -131,27 +108,23 @@ pub(crate) fn sock_accept(
         can_write: true,
     })?;
     wasi.connections.waiting[port].pop_front();
-    Ok(guest.set_u32(call.int(2), number)?)
+    Ok(call.set_u32(call.int(2), number)?)
 }
 
-pub(crate) fn sock_recv(
-    wasi: &mut WasiContext,
-    guest: &mut LinearMemory<'_>,
-    call: &WasiArguments,
-) -> WasiResult {
+pub(crate) fn sock_recv(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     let descriptor = wasi.descriptors.get(call.int(0))?;
     let DescriptorTarget::Connection(index) = descriptor.target else {
         return Err(Errno::NotSocket.into());
     };
     let count = match call.int(3) & RECV_PEEK != 0 {
-        false => read(wasi, guest, call)?,
+        false => read(wasi, call)?,
         true => {
             let connection = wasi.connections.get(index)?;
             if !connection.is_readable() {
                 return Err(wait(descriptor));
             }
             let mut rest = connection.received.front_slice();
-            guest.scatter((call.int(1), call.int(2)), |into| {
+            call.for_each_iovec(|into| {
                 let count = rest.len().min(into.len());
                 let (taken, left) = rest.split_at(count);
                 into[..count].copy_from_slice(taken);
@@ -160,28 +133,20 @@ pub(crate) fn sock_recv(
             })?
         }
     };
-    guest.set_u32(call.int(4), count)?;
-    Ok(guest.set(call.int(5), &[0, 0])?)
+    call.set_u32(call.int(4), count)?;
+    Ok(call.set(call.int(5), &[0, 0])?)
 }
 
-pub(crate) fn sock_send(
-    wasi: &mut WasiContext,
-    guest: &mut LinearMemory<'_>,
-    call: &WasiArguments,
-) -> WasiResult {
+pub(crate) fn sock_send(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     let descriptor = wasi.descriptors.get(call.int(0))?;
     if !matches!(descriptor.target, DescriptorTarget::Connection(_)) {
         return Err(Errno::NotSocket.into());
     }
-    let count = write(wasi, guest, call)?;
-    Ok(guest.set_u32(call.int(4), count)?)
+    let count = write(wasi, call)?;
+    Ok(call.set_u32(call.int(4), count)?)
 }
 
-pub(crate) fn sock_shutdown(
-    wasi: &mut WasiContext,
-    _: &mut LinearMemory<'_>,
-    call: &WasiArguments,
-) -> WasiResult {
+pub(crate) fn sock_shutdown(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     let descriptor = wasi.descriptors.get(call.int(0))?;
     let DescriptorTarget::Connection(index) = descriptor.target else {
         return Err(Errno::NotSocket.into());

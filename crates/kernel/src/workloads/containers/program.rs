@@ -18,9 +18,7 @@ use alloc::vec::Vec;
 use rayos_base::digest::Hex;
 use rayos_base::digest::{Digest, Hashed};
 use rayos_base::time::{Duration, Instant};
-use rayos_wasi::{
-    HostFunction, IMPORTS, LinearMemory, MODULE, WasiArguments, WasiContext, WasiStop,
-};
+use rayos_wasi::{HostCall, HostFunction, IMPORTS, MODULE, WasiArguments, WasiContext, WasiStop};
 
 /// Approximate length of a slice.
 pub(super) const SLICE: Duration = Duration::from_millis(2);
@@ -255,7 +253,7 @@ pub(super) fn call_host(
     function: HostFunction,
     arguments: &WasiArguments,
 ) -> Result<i32, WasiStop> {
-    let result = function(wasi, &mut LinearMemory(memory), arguments);
+    let result = function(wasi, &mut HostCall::new(memory, arguments));
     if !matches!(result, Err(WasiStop::Blocked(_))) {
         wasi.waits_since = None;
     }
