@@ -3,6 +3,7 @@
 //! Limits: `CONNECTIONS_MAX` clients and `SLOTS` connections at a time, with `WINDOW_BYTES` each way.
 
 use crate::errno::Errno;
+use crate::guest::copy_prefix;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::string::String;
@@ -132,10 +133,7 @@ impl WasiConnections {
 impl WasiConnection {
     pub fn read(&mut self, into: &mut [u8]) -> usize {
         let mut total = 0;
-        while total < into.len() && !self.received.is_empty() {
-            let oldest = self.received.front_slice();
-            let count = oldest.len().min(into.len() - total);
-            into[total..][..count].copy_from_slice(&oldest[..count]);
+        while let count @ 1.. = copy_prefix(self.received.front_slice(), &mut into[total..]) {
             self.received.skip(count);
             total += count;
         }

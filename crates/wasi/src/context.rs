@@ -9,8 +9,10 @@
 //! Limits: an HTTP handler writes at most `OUTPUT_BYTES_MAX`.
 
 use crate::connections::{DialState, WasiConnection, WasiConnections};
+use crate::descriptor::DescriptorTarget::{Input, Output};
 use crate::descriptor::{DescriptorTable, DescriptorTarget, FileDescriptor, Flags};
 use crate::errno::Errno;
+use crate::guest::copy_prefix;
 use crate::mounts::{Mount, MountTable};
 use crate::transit::Transit;
 use crate::tree::{FileTree, InodeId};
@@ -139,32 +141,21 @@ impl WasiContext {
             failures_before: None,
         };
         // The root exists, so this cannot fail.
-        let _ = wasi.files.hold(InodeId::ROOT);
+        let _ = wasi.files.own.hold(InodeId::ROOT);
         let ports = (0..config.ports).map(DescriptorTarget::Listener);
         let volumes = wasi.files.mounts.iter().map(|it| InodeId::root(it.number));
         let is_covered = wasi.files.mounts.iter().any(|it| it.path == "/");
         let root = (config.file_bytes > 0 && !is_covered).then_some(InodeId::ROOT);
-        let roots: Vec<InodeId> = root.into_iter().chain(volumes).collect();
-        let directories = roots.into_iter().map(|node| DescriptorTarget::Directory {
+        let roots = root.into_iter().chain(volumes);
+        let directories = roots.map(|node| DescriptorTarget::Directory {
             node,
             is_preopened: true,
         });
         // The table is empty, so these get descriptors 0, 1 and 2, and the ports start at 3.
-        for target in [
-            DescriptorTarget::Input,
-            DescriptorTarget::Output,
-            DescriptorTarget::Output,
-        ]
-        .into_iter()
-        .chain(ports)
-        .chain(directories)
-        {
-            let _ = wasi.descriptors.add(FileDescriptor {
-                target,
-                flags: Flags::default(),
-                can_read: target != DescriptorTarget::Output,
-                can_write: target != DescriptorTarget::Input,
-            });
+        let standard = [Input, Output, Output].into_iter();
+        for target in standard.chain(ports).chain(directories) {
+            let descriptor = FileDescriptor::new(target, Flags::empty());
+            let _ = wasi.descriptors.add(descriptor);
         }
         wasi
     }
@@ -315,9 +306,7 @@ impl CgiExchange {
     };
 
     pub(crate) fn read(&mut self, into: &mut [u8]) -> usize {
-        let rest = self.input.make_contiguous();
-        let count = rest.len().min(into.len());
-        into[..count].copy_from_slice(&rest[..count]);
+        let count = copy_prefix(self.input.make_contiguous(), into);
         self.input.drain(..count);
         count
     }

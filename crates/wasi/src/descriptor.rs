@@ -19,6 +19,16 @@ pub struct FileDescriptor {
 }
 
 impl FileDescriptor {
+    /// Creates the descriptor of a standard stream, a socket or a preopened directory.
+    pub(crate) fn new(target: DescriptorTarget, flags: Flags) -> Self {
+        Self {
+            target,
+            flags,
+            can_read: target != DescriptorTarget::Output,
+            can_write: target != DescriptorTarget::Input,
+        }
+    }
+
     pub(crate) const fn directory(self) -> Result<InodeId, Errno> {
         match self.target {
             DescriptorTarget::Directory { node, .. } => Ok(node),

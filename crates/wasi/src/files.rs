@@ -3,7 +3,7 @@
 use crate::context::{WasiContext, WasiResult, WasiStop};
 use crate::descriptor::{DescriptorTarget, Flags};
 use crate::errno::Errno;
-use crate::guest::HostCall;
+use crate::guest::{HostCall, copy_prefix};
 use crate::mounts::MountTable;
 use crate::tree::{Inode, InodeContent, InodeId, InodeTimes};
 
@@ -165,7 +165,7 @@ pub(crate) fn write_stat(
         u64::from(id.tree()) + 1,
         id.number(),
         u64::from(kind(node)),
-        u64::from(node.link_count()),
+        u64::from(node.link_count),
         node.size(),
         times.accessed,
         times.modified,
@@ -223,11 +223,7 @@ pub(crate) fn fd_pread(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResul
         return Err(Errno::BadDescriptor.into());
     }
     let mut offset = call.long(3);
-    let count = call.for_each_iovec(|into| {
-        let count = wasi.files.read(node, offset, into)?;
-        offset += count as u64;
-        Ok(count)
-    })?;
+    let count = call.for_each_iovec(|into| wasi.files.read(node, &mut offset, into))?;
     Ok(call.set_u32(call.int(4), count)?)
 }
 
@@ -235,11 +231,7 @@ pub(crate) fn fd_pwrite(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResu
     let node = writable_file(wasi, call.int(0))?;
     let mut offset = call.long(3);
     let now = wasi.time();
-    let count = call.for_each_iovec(|bytes| {
-        wasi.files.write(node, offset, bytes, now)?;
-        offset = offset.saturating_add(bytes.len() as u64);
-        Ok(bytes.len())
-    })?;
+    let count = call.for_each_iovec(|it| wasi.files.write(node, &mut offset, it, now))?;
     Ok(call.set_u32(call.int(4), count)?)
 }
 
@@ -280,11 +272,8 @@ pub(crate) fn fd_readdir(wasi: &mut WasiContext, call: &mut HostCall) -> WasiRes
         entry[8..16].copy_from_slice(&id.number().to_le_bytes());
         entry[16..20].copy_from_slice(&(name.len() as u32).to_le_bytes());
         entry[20] = kind(wasi.files.node(id)?);
-        for bytes in [&entry[..], name.as_bytes()] {
-            let count = bytes.len().min(buffer.len() - used);
-            buffer[used..][..count].copy_from_slice(&bytes[..count]);
-            used += count;
-        }
+        used += copy_prefix(&entry, &mut buffer[used..]);
+        used += copy_prefix(name.as_bytes(), &mut buffer[used..]);
         if used == buffer.len() {
             break;
         }

@@ -90,3 +90,10 @@ impl<'a> HostCall<'a> {
         Ok(total)
     }
 }
+
+/// Copies as many bytes as fit, and returns their number.
+pub(crate) fn copy_prefix(from: &[u8], into: &mut [u8]) -> usize {
+    let count = from.len().min(into.len());
+    into[..count].copy_from_slice(&from[..count]);
+    count
+}

@@ -96,22 +96,8 @@ impl MountTable {
             .create(directory, name, content, now)
     }
 
-    pub(crate) fn link(
-        &mut self,
-        directory: InodeId,
-        name: &str,
-        id: InodeId,
-        now: u64,
-    ) -> Result<(), Errno> {
-        self.tree_mut(directory)?.link(directory, name, id, now)
-    }
-
     pub(crate) fn unlink(&mut self, directory: InodeId, name: &str, now: u64) -> Result<(), Errno> {
         self.tree_mut(directory)?.unlink(directory, name, now)
-    }
-
-    pub(crate) fn hold(&mut self, id: InodeId) -> Result<(), Errno> {
-        self.tree_mut(id)?.hold(id)
     }
 
     pub(crate) fn release(&mut self, id: InodeId) {
@@ -120,12 +106,24 @@ impl MountTable {
         }
     }
 
-    pub fn read(&self, id: InodeId, offset: u64, into: &mut [u8]) -> Result<usize, Errno> {
-        self.tree(id)?.read(id, offset, into)
+    /// Reads from the offset `at`, and advances it.
+    pub fn read(&self, id: InodeId, at: &mut u64, into: &mut [u8]) -> Result<usize, Errno> {
+        let count = self.tree(id)?.read(id, *at, into)?;
+        *at += count as u64;
+        Ok(count)
     }
 
-    pub fn write(&mut self, id: InodeId, offset: u64, bytes: &[u8], now: u64) -> Result<(), Errno> {
-        self.tree_mut(id)?.write(id, offset, bytes, now)
+    /// Writes at the offset `at`, and advances it.
+    pub fn write(
+        &mut self,
+        id: InodeId,
+        at: &mut u64,
+        data: &[u8],
+        now: u64,
+    ) -> Result<usize, Errno> {
+        self.tree_mut(id)?.write(id, *at, data, now)?;
+        *at += data.len() as u64;
+        Ok(data.len())
     }
 
     pub(crate) fn set_size(&mut self, id: InodeId, size: u64, now: u64) -> Result<(), Errno> {

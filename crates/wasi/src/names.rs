@@ -72,7 +72,8 @@ pub(crate) fn path_link(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResu
         return Err(Errno::NoEntry.into());
     }
     let now = wasi.time();
-    Ok(wasi.files.link(new.directory, name, node, now)?)
+    let tree = wasi.files.tree_mut(node)?;
+    Ok(tree.link(new.directory, name, node, now)?)
 }
 
 pub(crate) fn path_open(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
@@ -121,7 +122,7 @@ pub(crate) fn path_open(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResu
         can_read,
         can_write,
     })?;
-    wasi.files.hold(node)?;
+    wasi.files.tree_mut(node)?.hold(node)?;
     Ok(call.set_u32(call.int(8), number)?)
 }
 
@@ -207,8 +208,9 @@ pub(crate) fn path_rename(wasi: &mut WasiContext, call: &mut HostCall) -> WasiRe
             _ => wasi.files.unlink(new.directory, &new.name, now)?,
         }
     }
-    wasi.files.link(new.directory, &new.name, node, now)?;
-    Ok(wasi.files.unlink(old.directory, &old.name, now)?)
+    let tree = wasi.files.tree_mut(node)?;
+    tree.link(new.directory, &new.name, node, now)?;
+    Ok(tree.unlink(old.directory, &old.name, now)?)
 }
 
 /// Whether `other` is `directory` or a descendant of it.

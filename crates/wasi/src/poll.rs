@@ -17,6 +17,7 @@ const WRITE: u8 = 2;
 const REALTIME: u32 = 0;
 const IS_ABSOLUTE: u32 = 1;
 
+#[derive(Default)]
 struct Event {
     errno: u16,
     bytes: u64,
@@ -28,21 +29,6 @@ enum State {
     Ready(Event),
     /// Not ready; holds the deadline, if any.
     Pending(Option<Instant>),
-}
-
-impl Event {
-    const EMPTY: Self = Self {
-        errno: 0,
-        bytes: 0,
-        has_hung_up: false,
-    };
-
-    const fn failed(errno: Errno) -> Self {
-        Self {
-            errno: errno as u16,
-            ..Self::EMPTY
-        }
-    }
 }
 
 pub(crate) fn poll_oneoff(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
@@ -61,7 +47,12 @@ pub(crate) fn poll_oneoff(wasi: &mut WasiContext, call: &mut HostCall) -> WasiRe
             CLOCK => clock(wasi, call, subscription, since, now)?,
             READ | WRITE => {
                 let number = call.u32(subscription.saturating_add(16))?;
-                descriptor(wasi, number, tag == READ)
+                descriptor(wasi, number, tag == READ).unwrap_or_else(|errno| {
+                    State::Ready(Event {
+                        errno: errno as u16,
+                        ..Event::default()
+                    })
+                })
             }
             _ => return Err(Errno::Invalid.into()),
         };
@@ -97,35 +88,28 @@ fn clock(
         (true, _) => Instant::from_nanos(time),
     };
     Ok(match until <= now {
-        true => State::Ready(Event::EMPTY),
+        true => State::Ready(Event::default()),
         false => State::Pending(Some(until)),
     })
 }
 
-fn descriptor(wasi: &mut WasiContext, number: u32, is_read: bool) -> State {
-    let target = match wasi.descriptors.get(number) {
-        Ok(descriptor) => descriptor.target,
-        Err(errno) => return State::Ready(Event::failed(errno)),
-    };
-    let bytes = match target {
-        DescriptorTarget::Connection(index) => match wasi.connections.get(index) {
-            Ok(it) if is_read && it.is_readable() => {
-                return State::Ready(Event {
-                    bytes: it.received.len() as u64,
-                    has_hung_up: it.is_ended || it.is_broken,
-                    errno: 0,
-                });
+fn descriptor(wasi: &mut WasiContext, number: u32, is_read: bool) -> Result<State, Errno> {
+    let mut event = Event::default();
+    event.bytes = match wasi.descriptors.get(number)?.target {
+        DescriptorTarget::Connection(index) => match wasi.connections.get(index)? {
+            it if is_read && it.is_readable() => {
+                event.has_hung_up = it.is_ended || it.is_broken;
+                it.received.len() as u64
             }
-            Ok(it) if !is_read && it.is_writable() => it.sent.space() as u64,
-            Ok(_) => return State::Pending(None),
-            Err(errno) => return State::Ready(Event::failed(errno)),
+            it if !is_read && it.is_writable() => it.sent.space() as u64,
+            _ => return Ok(State::Pending(None)),
         },
         DescriptorTarget::Listener(port) => match &wasi.connections.waiting[port] {
-            waiting if waiting.is_empty() => return State::Pending(None),
+            waiting if waiting.is_empty() => return Ok(State::Pending(None)),
             waiting => waiting.len() as u64,
         },
         DescriptorTarget::Output if !is_read && wasi.output.space() == 0 => {
-            return State::Pending(None);
+            return Ok(State::Pending(None));
         }
         DescriptorTarget::Output => wasi.output.space() as u64,
         DescriptorTarget::Input => wasi.exchange.input.len() as u64,
@@ -134,10 +118,7 @@ fn descriptor(wasi: &mut WasiContext, number: u32, is_read: bool) -> State {
         | DescriptorTarget::File { .. }
         | DescriptorTarget::Directory { .. } => 0,
     };
-    State::Ready(Event {
-        bytes,
-        ..Event::EMPTY
-    })
+    Ok(State::Ready(event))
 }
 
 fn write(call: &mut HostCall, at: u32, user: u64, tag: u8, event: &Event) -> Result<(), Errno> {

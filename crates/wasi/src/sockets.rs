@@ -27,18 +27,17 @@ pub(crate) fn sock_open(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResu
         .connections
         .open_unconnected()
         .ok_or(Errno::TooManyOpen)?;
-    let added = wasi.descriptors.add(FileDescriptor {
-        target: DescriptorTarget::Connection(slot),
-        flags: Flags::default(),
-        can_read: true,
-        can_write: true,
-    });
+    let descriptor = FileDescriptor::new(DescriptorTarget::Connection(slot), Flags::empty());
+    let added = wasi.descriptors.add(descriptor);
     let number = added.inspect_err(|_| wasi.connections.remove(slot))?;
     Ok(call.set_u32(call.int(2), number)?)
 }
 
-fn socket(wasi: &mut WasiContext, number: u32) -> Result<(usize, &mut WasiConnection), Errno> {
-    match wasi.descriptors.get(number)?.target {
+pub(crate) fn socket(
+    wasi: &mut WasiContext,
+    fd: u32,
+) -> Result<(usize, &mut WasiConnection), Errno> {
+    match wasi.descriptors.get(fd)?.target {
         DescriptorTarget::Connection(slot) => Ok((slot, wasi.connections.get(slot)?)),
         _ => Err(Errno::NotSocket),
     }

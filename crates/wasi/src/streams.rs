@@ -3,7 +3,8 @@
 use crate::context::{WasiContext, WasiResult, WasiStop};
 use crate::descriptor::{DescriptorTarget, FileDescriptor, Flags};
 use crate::errno::Errno;
-use crate::guest::HostCall;
+use crate::guest::{HostCall, copy_prefix};
+use crate::sockets::socket;
 
 const RECV_PEEK: u32 = 1;
 const SHUTDOWN_WRITE: u32 = 2;
@@ -30,11 +31,7 @@ fn read(wasi: &mut WasiContext, call: &mut HostCall) -> Result<u32, WasiStop> {
             Ok(call.for_each_iovec(|into| Ok(connection.read(into)))?)
         }
         DescriptorTarget::File { node, mut offset } => {
-            let count = call.for_each_iovec(|into| {
-                let count = wasi.files.read(node, offset, into)?;
-                offset += count as u64;
-                Ok(count)
-            })?;
+            let count = call.for_each_iovec(|into| wasi.files.read(node, &mut offset, into))?;
             wasi.descriptors.get_mut(call.int(0))?.target = DescriptorTarget::File { node, offset };
             Ok(count)
         }
@@ -75,11 +72,7 @@ fn write(wasi: &mut WasiContext, call: &mut HostCall) -> Result<u32, WasiStop> {
                 offset = wasi.files.node(node)?.size();
             }
             let now = wasi.time();
-            let count = call.for_each_iovec(|bytes| {
-                wasi.files.write(node, offset, bytes, now)?;
-                offset += bytes.len() as u64;
-                Ok(bytes.len())
-            })?;
+            let count = call.for_each_iovec(|it| wasi.files.write(node, &mut offset, it, now))?;
             wasi.descriptors.get_mut(call.int(0))?.target = DescriptorTarget::File { node, offset };
             Ok(count)
         }
@@ -101,34 +94,24 @@ pub(crate) fn sock_accept(wasi: &mut WasiContext, call: &mut HostCall) -> WasiRe
     let Some(index) = wasi.connections.waiting[port].front().copied() else {
         return Err(wait(descriptor));
     };
-    let number = wasi.descriptors.add(FileDescriptor {
-        target: DescriptorTarget::Connection(index),
-        flags: Flags::from_bits_truncate(call.int(1) as u16),
-        can_read: true,
-        can_write: true,
-    })?;
+    let flags = Flags::from_bits_truncate(call.int(1) as u16);
+    let accepted = FileDescriptor::new(DescriptorTarget::Connection(index), flags);
+    let number = wasi.descriptors.add(accepted)?;
     wasi.connections.waiting[port].pop_front();
     Ok(call.set_u32(call.int(2), number)?)
 }
 
 pub(crate) fn sock_recv(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     let descriptor = wasi.descriptors.get(call.int(0))?;
-    let DescriptorTarget::Connection(index) = descriptor.target else {
-        return Err(Errno::NotSocket.into());
-    };
+    let (_, connection) = socket(wasi, call.int(0))?;
     let count = match call.int(3) & RECV_PEEK != 0 {
         false => read(wasi, call)?,
+        true if !connection.is_readable() => return Err(wait(descriptor)),
         true => {
-            let connection = wasi.connections.get(index)?;
-            if !connection.is_readable() {
-                return Err(wait(descriptor));
-            }
             let mut rest = connection.received.front_slice();
             call.for_each_iovec(|into| {
-                let count = rest.len().min(into.len());
-                let (taken, left) = rest.split_at(count);
-                into[..count].copy_from_slice(taken);
-                rest = left;
+                let count = copy_prefix(rest, into);
+                rest = &rest[count..];
                 Ok(count)
             })?
         }
@@ -138,19 +121,13 @@ pub(crate) fn sock_recv(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResu
 }
 
 pub(crate) fn sock_send(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
-    let descriptor = wasi.descriptors.get(call.int(0))?;
-    if !matches!(descriptor.target, DescriptorTarget::Connection(_)) {
-        return Err(Errno::NotSocket.into());
-    }
+    socket(wasi, call.int(0))?;
     let count = write(wasi, call)?;
     Ok(call.set_u32(call.int(4), count)?)
 }
 
 pub(crate) fn sock_shutdown(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
-    let descriptor = wasi.descriptors.get(call.int(0))?;
-    let DescriptorTarget::Connection(index) = descriptor.target else {
-        return Err(Errno::NotSocket.into());
-    };
-    wasi.connections.get(index)?.is_finished |= call.int(1) & SHUTDOWN_WRITE != 0;
+    let (_, connection) = socket(wasi, call.int(0))?;
+    connection.is_finished |= call.int(1) & SHUTDOWN_WRITE != 0;
     Ok(())
 }

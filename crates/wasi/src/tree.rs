@@ -4,6 +4,7 @@
 //! Invariant: a node exists as long as it has a name or is open.
 
 use crate::errno::Errno;
+use crate::guest::copy_prefix;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -57,7 +58,7 @@ pub struct Inode {
     /// The tree's version at this node's last change.
     pub version: u64,
     /// Number of directory entries that refer to the node.
-    link_count: u32,
+    pub(crate) link_count: u32,
     /// Number of open descriptors.
     open_count: u32,
     pub times: InodeTimes,
@@ -78,16 +79,6 @@ pub struct InodeTimes {
     pub changed: u64,
 }
 
-impl InodeTimes {
-    const fn all(now: u64) -> Self {
-        Self {
-            accessed: now,
-            modified: now,
-            changed: now,
-        }
-    }
-}
-
 impl InodeContent {
     fn bytes(&self) -> usize {
         match self {
@@ -101,10 +92,6 @@ impl InodeContent {
 impl Inode {
     pub fn size(&self) -> u64 {
         self.content.bytes() as u64
-    }
-
-    pub(crate) const fn link_count(&self) -> u32 {
-        self.link_count
     }
 
     pub const fn is_directory(&self) -> bool {
@@ -193,11 +180,9 @@ impl FileTree {
         if self.writeback.is_some() && matches!(content, InodeContent::Link(_)) {
             return Err(Errno::NotSupported);
         }
-        self.charge(NODE_BYTES + content.bytes())?;
-        let (cost, free) = (
-            NODE_BYTES + content.bytes(),
-            self.nodes.iter().position(Option::is_none),
-        );
+        let cost = NODE_BYTES + content.bytes();
+        self.charge(cost)?;
+        let free = self.nodes.iter().position(Option::is_none);
         let index = free.unwrap_or(self.nodes.len());
         if free.is_none() {
             self.nodes.push(None);
@@ -207,7 +192,11 @@ impl FileTree {
             version: 0,
             link_count: 0,
             open_count: 0,
-            times: InodeTimes::all(now),
+            times: InodeTimes {
+                accessed: now,
+                modified: now,
+                changed: now,
+            },
         });
         let id = InodeId {
             tree: self.number,
@@ -339,10 +328,7 @@ impl FileTree {
     pub fn read(&self, id: InodeId, offset: u64, into: &mut [u8]) -> Result<usize, Errno> {
         let rest = usize::try_from(offset).ok();
         let rest = rest.and_then(|offset| self.file(id).ok()?.get(offset..));
-        let rest = rest.unwrap_or_default();
-        let count = rest.len().min(into.len());
-        into[..count].copy_from_slice(&rest[..count]);
-        Ok(count)
+        Ok(copy_prefix(rest.unwrap_or_default(), into))
     }
 
     /// Writes all of `bytes` at `offset`, filling any hole with zeros.
