@@ -6,7 +6,7 @@ use super::Containers;
 use super::commands::{create, halt, resolve, start_container, wait_until_ended};
 use super::compose::{self, Dependencies, DependencyCondition};
 use super::container::{Container, State};
-use super::images::{COMMAND_TIMEOUT, remove_if_unused, wait_until_persisted};
+use super::images::{command_task, remove_if_unused, wait_until_persisted};
 use super::settings::{ContainerSettings, RestartPolicy};
 use crate::storage::commands::files;
 use crate::subsystem::*;
@@ -44,40 +44,36 @@ struct Update {
 pub fn apply(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let path: Box<str> = call.text(0).unwrap_or_default().into();
     let subject = call.subject;
-    Ok(CommandOutcome::wait(
-        COMMAND_TIMEOUT,
-        async move |mut cx| {
-            let bytes = files::read_whole(&mut cx, &path, compose::FILE_BYTES_MAX).await?;
-            let with_path = |why: &str| Failure::new(format_args!("{path}: {why}"));
-            let text = String::from_utf8(bytes).map_err(|_| with_path("not a text file"))?;
-            if compose::is_for_cluster(&text) {
-                return crate::workloads::schedule::apply_text(&mut cx, subject, &path, &text)
-                    .await;
-            }
-            let mut services = compose::parse(&text).map_err(|why| with_path(&why))?;
-            let project = path.trim_start_matches('/').to_ascii_lowercase();
-            // Check that all images and secrets exist before stopping anything.
-            for (service, _) in &mut services {
-                service.project = Some(project.clone());
-                cx.with(|kernel, _| check_service(kernel.get(), service))?;
-                resolve(&mut cx, subject, service).await?;
-            }
-            let mut update = cx.with(|kernel, _| Update::new(kernel.get(), &project, services));
-            let mut failures = update.perform(&mut cx).await;
-            if !failures.is_empty() && !update.outdated.is_empty() {
-                failures.push(update.roll_back(&mut cx).await);
-            }
-            // Keep the old programs until the new settings are persisted.
-            wait_until_persisted(&mut cx).await;
-            for (old, _) in &update.outdated {
-                remove_if_unused(&mut cx, old.digest).await;
-            }
-            match failures.is_empty() {
-                true => Ok(()),
-                false => Err(with_path(&failures.join("; "))),
-            }
-        },
-    ))
+    command_task(async move |mut cx| {
+        let bytes = files::read_whole(&mut cx, &path, compose::FILE_BYTES_MAX).await?;
+        let with_path = |why: &str| Failure::new(format_args!("{path}: {why}"));
+        let text = String::from_utf8(bytes).map_err(|_| with_path("not a text file"))?;
+        if compose::is_for_cluster(&text) {
+            return crate::workloads::schedule::apply_text(&mut cx, subject, &path, &text).await;
+        }
+        let mut services = compose::parse(&text).map_err(|why| with_path(&why))?;
+        let project = path.trim_start_matches('/').to_ascii_lowercase();
+        // Check that all images and secrets exist before stopping anything.
+        for (service, _) in &mut services {
+            service.project = Some(project.clone());
+            cx.with(|kernel, _| check_service(kernel.get(), service))?;
+            resolve(&mut cx, subject, service).await?;
+        }
+        let mut update = cx.with(|kernel, _| Update::new(kernel.get(), &project, services));
+        let mut failures = update.perform(&mut cx).await;
+        if !failures.is_empty() && !update.outdated.is_empty() {
+            failures.push(update.roll_back(&mut cx).await);
+        }
+        // Keep the old programs until the new settings are persisted.
+        wait_until_persisted(&mut cx).await;
+        for (old, _) in &update.outdated {
+            remove_if_unused(&mut cx, old.digest).await;
+        }
+        match failures.is_empty() {
+            true => Ok(()),
+            false => Err(with_path(&failures.join("; "))),
+        }
+    })
 }
 
 /// Checks that the service's secrets exist and that no other file owns its name.
@@ -289,30 +285,27 @@ fn exec(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
     let arguments = arguments.strip_prefix(&["--"]).unwrap_or(arguments);
     let name = free_name(containers, &settings.name).ok_or("too many programs run there")?;
     let settings = settings.for_exec(name, arguments.iter().copied().map(String::from).collect());
-    Ok(CommandOutcome::wait(
-        COMMAND_TIMEOUT,
-        async move |mut cx| {
-            let name = settings.name.clone();
-            create(&mut cx, settings).await?;
-            wait_until_ended(&mut cx, &name).await;
-            let (state, exit_reason) = cx.with(|kernel, report| {
-                let containers = kernel.get_mut::<Containers>();
-                let container = containers.table.find(&name)?;
-                let mut text = report.text("");
-                container.stdout.visit_lines(usize::MAX, |line| {
-                    text.line(line);
-                });
-                let exit = (container.state, container.exit_reason.clone());
-                containers.table.remove(&name)?;
-                Ok::<_, Failure>(exit)
-            })?;
-            wait_until_persisted(&mut cx).await;
-            match state {
-                State::Exited => Ok(()),
-                _ => Err(exit_reason.into()),
-            }
-        },
-    ))
+    command_task(async move |mut cx| {
+        let name = settings.name.clone();
+        create(&mut cx, settings).await?;
+        wait_until_ended(&mut cx, &name).await;
+        let (state, exit_reason) = cx.with(|kernel, report| {
+            let containers = kernel.get_mut::<Containers>();
+            let container = containers.table.find(&name)?;
+            let mut text = report.text("");
+            container.stdout.visit_lines(usize::MAX, |line| {
+                text.line(line);
+            });
+            let exit = (container.state, container.exit_reason.clone());
+            containers.table.remove(&name)?;
+            Ok::<_, Failure>(exit)
+        })?;
+        wait_until_persisted(&mut cx).await;
+        match state {
+            State::Exited => Ok(()),
+            _ => Err(exit_reason.into()),
+        }
+    })
 }
 
 /// An unused name for an `exec` container, such as `web-2` for `web`.

@@ -2,7 +2,7 @@
 
 use super::Containers;
 use super::images::{
-    self, COMMAND_TIMEOUT, Image, parse_name, remove_if_unused, stem, wait_until_persisted,
+    self, Image, command_task, parse_name, remove_if_unused, stem, wait_until_persisted,
 };
 use super::program::Program;
 use super::pull::{ImageDownload, ImageReference};
@@ -11,7 +11,6 @@ use super::settings::ContainerSettings;
 use crate::storage::commands::files;
 use crate::subsystem::*;
 use crate::workloads::name::Name;
-use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::digest::Hex;
@@ -32,14 +31,14 @@ pub const COMMANDS: CommandTable = &[command(
         "create" [required("IMAGE", ArgumentKind::File), any_number_of("OPTION", ArgumentKind::Phrase(offer))]
             "create a container without starting it", ADMINISTER_FROM_FILE, change(|call, _, _| new_container(call, false));
         "inspect" [NAME] "show the settings of a container", AUDIT, read_only(inspect);
-        "start" [NAME] "run the program of a container that does not run", ADMINISTER, change(start);
+        "start" [NAME] "run the program of a container that does not run", ADMINISTER, change(|call, _, _| Operation::Start.run(call));
         "stop" [NAME] "end a container's program", ADMINISTER, change(stop);
-        "restart" [NAME] "end a container's program and run it again", ADMINISTER, change(restart);
+        "restart" [NAME] "end a container's program and run it again", ADMINISTER, change(|call, _, _| Operation::Restart.run(call));
         "pause" [NAME] "pause a container's program", ADMINISTER, change(pause);
         "resume" [NAME] "resume a paused program", ADMINISTER, change(resume);
         "limit" [NAME, any_number_of("OPTION", ArgumentKind::Phrase(offer_changeable))]
             "change --memory, --cpu, --disk, --bandwidth or --restart of a container", ADMINISTER, change(limit);
-        "remove" [NAME] "remove a container that does not run", ADMINISTER_TO_FILE, change(remove);
+        "remove" [NAME] "remove a container that does not run", ADMINISTER_TO_FILE, change(|call, _, _| Operation::Remove.run(call));
     },
 )];
 
@@ -99,27 +98,24 @@ fn new_container(call: &Call, is_started: bool) -> CommandResult {
     let (image, arguments) = super::docker::split_image(call.arguments)
         .ok_or("missing IMAGE; every option but -d takes a value")?;
     let mut settings = ContainerSettings::parse(image, &arguments)?;
-    Ok(CommandOutcome::wait(
-        COMMAND_TIMEOUT,
-        async move |mut cx| {
-            cx.wait_until(files::is_ready).await;
-            cx.with(|kernel, _| kernel.get::<Containers>().table.check_name(&settings))?;
-            resolve(&mut cx, subject, &mut settings).await?;
-            let name = settings.name.clone();
-            if is_started {
-                create(&mut cx, settings).await?;
-                cx.print_line(format_args!("started {name}"));
-                return Ok(());
-            }
-            cx.with(|kernel, _| {
-                let now = kernel.now();
-                kernel.get_mut::<Containers>().add(now, settings, None)
-            })?;
-            wait_until_persisted(&mut cx).await;
-            cx.print_line(format_args!("created {name}"));
-            Ok(())
-        },
-    ))
+    command_task(async move |mut cx| {
+        cx.wait_until(files::is_ready).await;
+        cx.with(|kernel, _| kernel.get::<Containers>().table.check_name(&settings))?;
+        resolve(&mut cx, subject, &mut settings).await?;
+        let name = settings.name.clone();
+        if is_started {
+            create(&mut cx, settings).await?;
+            cx.print_line(format_args!("started {name}"));
+            return Ok(());
+        }
+        cx.with(|kernel, _| {
+            let now = kernel.now();
+            kernel.get_mut::<Containers>().add(now, settings, None)
+        })?;
+        wait_until_persisted(&mut cx).await;
+        cx.print_line(format_args!("created {name}"));
+        Ok(())
+    })
 }
 
 /// Pins the settings to the current digest of their image.
@@ -208,16 +204,40 @@ fn inspect(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-fn start(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let name: Box<str> = call.text(0).unwrap_or_default().into();
-    Ok(CommandOutcome::wait(
-        COMMAND_TIMEOUT,
-        async move |mut cx| {
-            start_container(&mut cx, &name).await?;
-            cx.print_line(format_args!("started {name}"));
+/// A change to a container's life cycle.
+#[derive(Clone, Copy)]
+pub enum Operation {
+    Start,
+    Stop,
+    Restart,
+    Remove,
+    StopAndRemove,
+}
+
+impl Operation {
+    fn run(self, call: &Call) -> CommandResult {
+        self.run_on(Vec::from([call.text(0).unwrap_or_default().into()]))
+    }
+
+    /// Applies the operation to each container in turn, until it fails for one.
+    pub fn run_on(self, names: Vec<String>) -> CommandResult {
+        command_task(async move |mut cx| {
+            for name in &names {
+                if matches!(self, Self::Stop | Self::Restart | Self::StopAndRemove) {
+                    halt(&mut cx, name).await;
+                }
+                let (result, verb) = match self {
+                    Self::Start => (start_container(&mut cx, name).await, "started"),
+                    Self::Restart => (start_container(&mut cx, name).await, "restarted"),
+                    Self::Stop => (Ok(()), "stopped"),
+                    Self::Remove | Self::StopAndRemove => (discard(&mut cx, name).await, "removed"),
+                };
+                result?;
+                cx.print_line(format_args!("{verb} {name}"));
+            }
             Ok(())
-        },
-    ))
+        })
+    }
 }
 
 /// Starts an existing container.
@@ -238,15 +258,7 @@ fn stop(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
     let now = kernel.now();
     let container = container(call, kernel)?;
     container.stop(now)?;
-    let name = container.settings.name.clone();
-    Ok(CommandOutcome::wait(
-        COMMAND_TIMEOUT,
-        async move |mut cx| {
-            wait_until_ended(&mut cx, &name).await;
-            cx.print_line(format_args!("stopped {name}"));
-            Ok(())
-        },
-    ))
+    Operation::Stop.run(call)
 }
 
 /// Stops a container if it runs.
@@ -270,18 +282,6 @@ pub async fn wait_until_ended(cx: &mut TaskContext, name: &str) {
             .await;
     }
     wait_until_persisted(cx).await;
-}
-
-fn restart(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let name = container(call, kernel)?.settings.name.clone();
-    Ok(CommandOutcome::wait(
-        COMMAND_TIMEOUT,
-        async move |mut cx| {
-            Containers::restart(&mut cx, &name).await?;
-            cx.print_line(format_args!("restarted {name}"));
-            Ok(())
-        },
-    ))
 }
 
 fn limit(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
@@ -317,18 +317,6 @@ fn resume(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRe
     let now = cx.now();
     container(call, cx)?.resume(now)?;
     done("resumed", call, report)
-}
-
-fn remove(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let name = container(call, kernel)?.settings.name.clone();
-    Ok(CommandOutcome::wait(
-        COMMAND_TIMEOUT,
-        async move |mut cx| {
-            discard(&mut cx, &name).await?;
-            cx.print_line(format_args!("removed {name}"));
-            Ok(())
-        },
-    ))
 }
 
 /// Removes a container that is not running, and its program if nothing else refers to it.

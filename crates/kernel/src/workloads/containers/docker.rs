@@ -1,7 +1,7 @@
 //! Docker's spellings of commands, options and durations.
 
-use super::commands::{discard, halt, list};
-use super::images::{self, COMMAND_TIMEOUT};
+use super::commands::{Operation, list};
+use super::images;
 use crate::subsystem::*;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -23,35 +23,20 @@ pub const COMMANDS: CommandTable = &[extend_command(
     },
 )];
 
-fn remove(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
+fn remove(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let names = call.arguments.iter().filter(|it| !FORCE.contains(it));
     let names: Vec<String> = names.map(|it| it.to_string()).collect();
     let is_forced = names.len() < call.arguments.len();
     if names.is_empty() {
         return Err(call.missing_argument(0));
     }
-    Ok(CommandOutcome::wait(
-        COMMAND_TIMEOUT,
-        async move |mut cx| {
-            for name in &names {
-                cx.with(|kernel, _| {
-                    kernel
-                        .get_mut::<super::Containers>()
-                        .table
-                        .find(name)
-                        .map(drop)
-                })?;
-            }
-            for name in names {
-                if is_forced {
-                    halt(&mut cx, &name).await;
-                }
-                discard(&mut cx, &name).await?;
-                cx.print_line(format_args!("removed {name}"));
-            }
-            Ok(())
-        },
-    ))
+    for name in &names {
+        cx.get_mut::<super::Containers>().table.find(name)?;
+    }
+    match is_forced {
+        true => Operation::StopAndRemove.run_on(names),
+        false => Operation::Remove.run_on(names),
+    }
 }
 
 /// Separates the image from its options. If options precede the image, the arguments after it go to the program.

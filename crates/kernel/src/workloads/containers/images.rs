@@ -22,7 +22,7 @@ use rayos_fat::files::FileAction;
 use rayos_policy::{Object, Verb};
 
 /// The timeout of an image command. It is long enough for a large program on a slow disk.
-pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 /// Number of digest bytes shown, which is enough to tell programs apart.
 pub const SHOWN_BYTES: usize = 6;
 const SMALL_BYTES: usize = 64 << 10;
@@ -141,6 +141,13 @@ pub fn code_path_of(digest: &Digest) -> String {
     format!("{FOLDER}/{}.code", Hex(digest))
 }
 
+/// Continues a command as a task that has time to read or write images.
+pub fn command_task(
+    work: impl AsyncFnOnce(TaskContext) -> Result<(), Failure> + 'static,
+) -> CommandResult {
+    Ok(CommandOutcome::wait(COMMAND_TIMEOUT, work))
+}
+
 fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let containers = cx.get::<Containers>();
     let mut table = report.table("images", columns![image digest size_bytes used_by]);
@@ -178,18 +185,18 @@ pub fn remove(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandRes
             "{name} is used by the container {user}; remove that first"
         )));
     }
-    Ok(removing(Vec::from([name])))
+    removing(Vec::from([name]))
 }
 
 fn prune(_: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let containers = cx.get::<Containers>();
     let is_unused = |image: &&Image| containers.table.users(image.digest).next().is_none();
     let unused = containers.images.iter().filter(is_unused);
-    Ok(removing(unused.map(|image| image.name.clone()).collect()))
+    removing(unused.map(|image| image.name.clone()).collect())
 }
 
-fn removing(names: Vec<ImageName>) -> CommandOutcome {
-    CommandOutcome::wait(COMMAND_TIMEOUT, async move |mut cx| {
+fn removing(names: Vec<ImageName>) -> CommandResult {
+    command_task(async move |mut cx| {
         remove_all(&mut cx, names).await;
         Ok(())
     })
@@ -252,14 +259,11 @@ fn receive(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandRe
     let name = name_of(call.text(0).unwrap_or_default())?;
     let bytes = take_upload(call, kernel)
         .ok_or("no program came with the request; use curl -T FILE http://NODE/images/NAME")?;
-    Ok(CommandOutcome::wait(
-        COMMAND_TIMEOUT,
-        async move |mut cx| {
-            let image = store_image(&mut cx, name, bytes, None).await?;
-            report_stored(&mut cx, &image).await;
-            Ok(())
-        },
-    ))
+    command_task(async move |mut cx| {
+        let image = store_image(&mut cx, name, bytes, None).await?;
+        report_stored(&mut cx, &image).await;
+        Ok(())
+    })
 }
 
 /// Takes the upload whose request number is the command's second argument.

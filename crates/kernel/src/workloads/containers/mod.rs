@@ -44,7 +44,7 @@ mod volumes;
 
 pub(super) use self::commands::resolve;
 pub(super) use self::container::{Container, State as ContainerState};
-pub(super) use self::images::{FOLDER as IMAGE_FOLDER, path_of as image_path};
+pub(super) use self::images::{FOLDER as IMAGE_FOLDER, command_task, path_of as image_path};
 pub(super) use self::loader::{LOAD_TIMEOUT, finish_file};
 pub use self::secrets::SECRET_BYTES_MAX;
 pub(super) use self::settings::{ContainerSettings, RestartPolicy};

@@ -4,9 +4,8 @@
 //!
 //! Limits: `PODS_MAX`, each with `POD_CONTAINERS_MAX`.
 
-use super::commands::{discard, halt, start_container};
+use super::commands::Operation;
 use super::container::{Container, State};
-use super::images::COMMAND_TIMEOUT;
 use super::settings::ContainerSettings;
 use super::{ContainerTable, Containers};
 use crate::subsystem::*;
@@ -32,9 +31,9 @@ pub const COMMANDS: CommandTable = &[extend_command(
     "containers",
     actions! {
         "pods" [] "list pods", READ_ONLY, read_only(list);
-        "pods start" [POD] "start all containers of a pod", ADMINISTER, change(start);
-        "pods stop" [POD] "stop all containers of a pod", ADMINISTER, change(stop);
-        "pods remove" [POD] "stop and remove all containers of a pod", ADMINISTER_TO_FILE, change(remove);
+        "pods start" [POD] "start all containers of a pod", ADMINISTER, change(|call, cx, _| operate(call, cx, Operation::Start));
+        "pods stop" [POD] "stop all containers of a pod", ADMINISTER, change(|call, cx, _| operate(call, cx, Operation::Stop));
+        "pods remove" [POD] "stop and remove all containers of a pod", ADMINISTER_TO_FILE, change(|call, cx, _| operate(call, cx, Operation::StopAndRemove));
     },
 )];
 
@@ -142,12 +141,8 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
     Ok(())
 }
 
-/// Names of the containers in the command's pod whose state matches `is_wanted`.
-fn select_members(
-    call: &Call,
-    cx: &KernelContext,
-    is_wanted: fn(State) -> bool,
-) -> Result<Vec<Name>, Failure> {
+/// Applies `operation` to each container of the command's pod that it would change.
+fn operate(call: &Call, cx: &KernelContext, operation: Operation) -> CommandResult {
     let members = cx
         .get::<Containers>()
         .table
@@ -156,49 +151,10 @@ fn select_members(
         .clone()
         .next()
         .ok_or("no pod has that name; see containers pods")?;
-    let wanted = members.filter(|it| is_wanted(it.state));
-    Ok(wanted.map(|it| it.settings.name.clone()).collect())
-}
-
-fn start(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let names = select_members(call, kernel, |state| !state.is_alive())?;
-    Ok(CommandOutcome::wait(
-        COMMAND_TIMEOUT,
-        async move |mut cx| {
-            for name in names {
-                start_container(&mut cx, &name).await?;
-                cx.print_line(format_args!("started {name}"));
-            }
-            Ok(())
-        },
-    ))
-}
-
-fn stop(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let names = select_members(call, kernel, State::is_alive)?;
-    Ok(CommandOutcome::wait(
-        COMMAND_TIMEOUT,
-        async move |mut cx| {
-            for name in names {
-                halt(&mut cx, &name).await;
-                cx.print_line(format_args!("stopped {name}"));
-            }
-            Ok(())
-        },
-    ))
-}
-
-fn remove(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let names = select_members(call, kernel, |_| true)?;
-    Ok(CommandOutcome::wait(
-        COMMAND_TIMEOUT,
-        async move |mut cx| {
-            for name in names {
-                halt(&mut cx, &name).await;
-                discard(&mut cx, &name).await?;
-                cx.print_line(format_args!("removed {name}"));
-            }
-            Ok(())
-        },
-    ))
+    let wanted = members.filter(|it| match operation {
+        Operation::Start => !it.state.is_alive(),
+        Operation::Stop => it.state.is_alive(),
+        _ => true,
+    });
+    operation.run_on(wanted.map(|it| it.settings.name.as_str().into()).collect())
 }

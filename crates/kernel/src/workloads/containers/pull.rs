@@ -3,7 +3,7 @@
 use super::Containers;
 use super::commands::is_file;
 use super::images::{
-    COMMAND_TIMEOUT, FOLDER, Image, ImageName, name_of, parse_name, path_of, read, report_stored,
+    FOLDER, Image, ImageName, command_task, name_of, parse_name, path_of, read, report_stored,
     stem, store_image,
 };
 use crate::clients::commands::{get, may_use};
@@ -206,15 +206,12 @@ impl ImageDownload {
 /// Serves the content at `PATH`, the part of an OCI distribution URL that follows `/v2/`.
 fn serve(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let path = String::from(call.text(0).unwrap_or_default());
-    Ok(CommandOutcome::wait(
-        COMMAND_TIMEOUT,
-        async move |mut cx| {
-            let bytes = content(&mut cx, &path).await?;
-            cx.print_line(format_args!("/v2/{path} has {} bytes", bytes.len()));
-            cx.with(|kernel, _| kernel.get_mut::<Containers>().served.push((path, bytes)));
-            Ok(())
-        },
-    ))
+    command_task(async move |mut cx| {
+        let bytes = content(&mut cx, &path).await?;
+        cx.print_line(format_args!("/v2/{path} has {} bytes", bytes.len()));
+        cx.with(|kernel, _| kernel.get_mut::<Containers>().served.push((path, bytes)));
+        Ok(())
+    })
 }
 
 async fn content(cx: &mut TaskContext, path: &str) -> Result<Vec<u8>, Failure> {

@@ -5,7 +5,7 @@
 //! Limits: `CONTAINER_SECRETS_MAX`, each of `SECRET_BYTES_MAX`.
 
 use super::disk_key::{DiskKey, DiskKeyLookup};
-use super::images::{COMMAND_TIMEOUT, REQUEST, take_upload, wait_until_persisted};
+use super::images::{REQUEST, command_task, take_upload, wait_until_persisted};
 use super::persistence::SNAPSHOT_BYTES_MAX;
 use super::program::ProgramError;
 use super::{ContainerTable, Containers};
@@ -168,13 +168,10 @@ fn name_of(call: &Call) -> Result<Name, Failure> {
 fn create(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let name = name_of(call)?;
     let path: Box<str> = call.text(1).unwrap_or_default().into();
-    Ok(CommandOutcome::wait(
-        COMMAND_TIMEOUT,
-        async move |mut cx| {
-            let value = files::read_whole(&mut cx, &path, SECRET_BYTES_MAX).await?;
-            store(&mut cx, &name, value).await
-        },
-    ))
+    command_task(async move |mut cx| {
+        let value = files::read_whole(&mut cx, &path, SECRET_BYTES_MAX).await?;
+        store(&mut cx, &name, value).await
+    })
 }
 
 fn receive(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
@@ -182,10 +179,7 @@ fn receive(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandRe
     let value = take_upload(call, kernel);
     let value = value
         .ok_or("no secret came with the request; use curl -T FILE http://NODE/secrets/NAME")?;
-    Ok(CommandOutcome::wait(
-        COMMAND_TIMEOUT,
-        async move |mut cx| store(&mut cx, &name, value).await,
-    ))
+    command_task(async move |mut cx| store(&mut cx, &name, value).await)
 }
 
 async fn store(cx: &mut TaskContext, name: &str, value: Vec<u8>) -> Result<(), Failure> {
@@ -219,12 +213,9 @@ fn remove(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandRes
     }
     containers.secrets.all.remove(name.as_str());
     containers.secrets.is_dirty = true;
-    Ok(CommandOutcome::wait(
-        COMMAND_TIMEOUT,
-        async move |mut cx| {
-            wait_until_persisted(&mut cx).await;
-            cx.print_line(format_args!("removed secret {name}"));
-            Ok(())
-        },
-    ))
+    command_task(async move |mut cx| {
+        wait_until_persisted(&mut cx).await;
+        cx.print_line(format_args!("removed secret {name}"));
+        Ok(())
+    })
 }

@@ -12,7 +12,7 @@ use crate::cluster::kv::{self, Database, TableUpdate};
 use crate::storage::commands::files;
 use crate::subsystem::*;
 use crate::workloads::containers::{
-    self, ContainerOptions, ContainerSettings, RestartPolicy, compose,
+    self, ContainerOptions, ContainerSettings, RestartPolicy, command_task, compose,
 };
 use crate::workloads::{name, vm};
 use alloc::format;
@@ -23,10 +23,7 @@ use rayos_base::membership::parse_node;
 use rayos_base::options::OptionSpec;
 use rayos_base::report::Report;
 use rayos_base::subject::Subject;
-use rayos_base::time::Duration;
 
-/// Timeout of these commands. It is long because images may have to be read first.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 /// Services may use 1/1024 of the heap: a node keeps several plans, each with up to three versions of them.
 const SERVICES_HEAP_DIVISOR: usize = 1024;
 
@@ -95,14 +92,11 @@ pub async fn store(cx: &mut TaskContext, request: TableUpdate) -> Result<(), Fai
 }
 
 pub fn store_and_report(request: TableUpdate, done: String) -> CommandResult {
-    Ok(CommandOutcome::wait(
-        COMMAND_TIMEOUT,
-        async move |mut cx| {
-            store(&mut cx, request).await?;
-            cx.print_line(format_args!("{done}"));
-            Ok(())
-        },
-    ))
+    command_task(async move |mut cx| {
+        store(&mut cx, request).await?;
+        cx.print_line(format_args!("{done}"));
+        Ok(())
+    })
 }
 
 fn run(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
@@ -114,21 +108,15 @@ fn run(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     };
     let services = Vec::from([parse(call.text(0).unwrap_or_default(), options)?]);
     let subject = call.subject;
-    Ok(CommandOutcome::wait(
-        COMMAND_TIMEOUT,
-        async move |mut cx| deploy(&mut cx, subject, services).await,
-    ))
+    command_task(async move |mut cx| deploy(&mut cx, subject, services).await)
 }
 
 fn apply(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let (subject, path) = (call.subject, String::from(call.text(0).unwrap_or_default()));
-    Ok(CommandOutcome::wait(
-        COMMAND_TIMEOUT,
-        async move |mut cx| {
-            let bytes = files::read_whole(&mut cx, &path, compose::FILE_BYTES_MAX).await?;
-            apply_text(&mut cx, subject, &path, &String::from_utf8_lossy(&bytes)).await
-        },
-    ))
+    command_task(async move |mut cx| {
+        let bytes = files::read_whole(&mut cx, &path, compose::FILE_BYTES_MAX).await?;
+        apply_text(&mut cx, subject, &path, &String::from_utf8_lossy(&bytes)).await
+    })
 }
 
 /// Creates or updates the services of a Compose file.
