@@ -226,16 +226,11 @@ async fn wait_for(
     name: &str,
     condition: DependencyCondition,
 ) -> Result<(), String> {
-    let check = |kernel: &KernelContext| match find(kernel, name) {
+    let check = |kernel: &mut KernelContext| match find(kernel, name) {
         Some(container) => container.outcome(kernel.now(), condition),
         None => Some(Err("its container is gone".into())),
     };
-    loop {
-        if let Some(outcome) = cx.with(|kernel, _| check(kernel)) {
-            return outcome;
-        }
-        cx.wait_until(|kernel| check(kernel).is_some()).await;
-    }
+    cx.poll(check).await
 }
 
 impl Container {

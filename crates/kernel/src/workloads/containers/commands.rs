@@ -277,10 +277,8 @@ pub async fn halt(cx: &mut TaskContext, name: &str) {
 
 /// Waits until the program has ended and that state is persisted.
 pub async fn wait_until_ended(cx: &mut TaskContext, name: &str) {
-    while !cx.with(|kernel, _| kernel.get::<Containers>().table.has_ended(name)) {
-        cx.wait_until(|kernel| kernel.get::<Containers>().table.has_ended(name))
-            .await;
-    }
+    cx.poll(|it| it.get::<Containers>().table.has_ended(name).then_some(()))
+        .await;
     wait_until_persisted(cx).await;
 }
 

@@ -55,9 +55,6 @@ named_enum! {
 }
 
 impl State {
-    /// The states for which `is_alive` is false.
-    pub const ENDED: [Self; 4] = [Self::Created, Self::Stopped, Self::Exited, Self::Failed];
-
     /// Whether the program is running or is going to run.
     pub const fn is_alive(self) -> bool {
         !matches!(
@@ -244,6 +241,11 @@ impl Container {
             .unwrap_or_default();
         self.reserved_bytes
             .saturating_sub(footprint.charged_bytes(self.reserved_bytes))
+    }
+
+    /// Whether the container's program is loaded, and runs on the given engine.
+    pub fn has_engine(&self, is_compiled: bool) -> bool {
+        self.program.as_ref().map(Program::is_compiled) == Some(is_compiled)
     }
 
     /// Whether the start is waiting for the program to be loaded.

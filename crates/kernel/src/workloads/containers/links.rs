@@ -68,14 +68,6 @@ impl Links {
         self.streams.is_empty()
     }
 
-    pub fn add_stream(&mut self, link: Link) {
-        self.streams.push(link);
-    }
-
-    pub fn add_pipe(&mut self, slot: usize, pipe: Pipe) {
-        self.pipes.push((slot, pipe));
-    }
-
     /// Moves data on all connections. Returns whether the program should be woken.
     pub fn exchange(
         &mut self,
@@ -206,13 +198,9 @@ impl Link {
         meter: &mut TrafficMeter,
         io: &mut LinkIo<'_>,
     ) -> Result<bool, Forbidden> {
-        let LinkIo {
-            now,
-            streams,
-            handlers,
-        } = io;
+        let streams = &mut *io.streams;
         let mut take = |meter: &mut TrafficMeter, wanted, operation: fn(usize) -> Operation| {
-            meter.admit_bytes(*now, handlers, self.port, wanted, operation)
+            meter.admit_bytes(io.now, io.handlers, self.port, wanted, operation)
         };
         let (id, mut has_moved) = (self.stream, false);
         while !connection.sent.is_empty() {
@@ -355,8 +343,9 @@ impl Pipe {
     }
 }
 
+#[derive(Default)]
 pub struct TrafficMeter {
-    tenant: Tenant,
+    tenant: Option<Tenant>,
     bucket: Option<TokenBucket>,
     /// The time until which traffic is held back.
     pub held_until: Option<Instant>,
@@ -367,22 +356,11 @@ pub struct TrafficMeter {
 /// An error meaning that the tenant may not use this connection, even after waiting.
 pub struct Forbidden;
 
-impl Default for TrafficMeter {
-    fn default() -> Self {
-        Self {
-            tenant: Tenant::KERNEL,
-            bucket: None,
-            held_until: None,
-            bytes: 0,
-            uploads: UploadStats::default(),
-        }
-    }
-}
-
 impl TrafficMeter {
     pub fn set(&mut self, tenant: Tenant, bytes_per_s: Option<u64>) {
         let bucket = |rate| TokenBucket::new(rate, (rate / BURSTS_PER_S).max(CHUNK_BYTES as u64));
-        (self.tenant, self.bucket, self.held_until) = (tenant, bytes_per_s.map(bucket), None);
+        self.tenant = Some(tenant);
+        (self.bucket, self.held_until) = (bytes_per_s.map(bucket), None);
     }
 
     /// How many of the wanted bytes may pass now.
@@ -403,9 +381,8 @@ impl TrafficMeter {
             return Ok(0);
         }
         // Skip the kernel's tenant, which is already charged for the underlying frames.
-        if self.tenant != Tenant::KERNEL
-            && let Err(error) =
-                handlers.admit_frame(now, self.tenant, operation(bytes), || Some(port))
+        if let Some(tenant) = self.tenant.filter(|it| *it != Tenant::KERNEL)
+            && let Err(error) = handlers.admit_frame(now, tenant, operation(bytes), || Some(port))
         {
             if let Some(bucket) = &mut self.bucket {
                 bucket.refund(bytes as u64);

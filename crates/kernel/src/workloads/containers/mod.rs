@@ -56,7 +56,6 @@ use self::container::{StartSender, State};
 use self::images::Images;
 use self::loader::{PROGRAM_BYTES_MAX, ProgramLoader};
 use self::persistence::{ContainerPersistence, LOG, SNAPSHOT_BYTES_MAX};
-use self::program::Program;
 use self::secrets::Secrets;
 use self::volumes::ContainerVolumes;
 use crate::subsystem::{Call, KernelContext, SubsystemEntry};
@@ -196,8 +195,7 @@ impl Containers {
 
     /// Memory still available to compiled or to interpreted programs.
     fn free_bytes(&self, is_compiled: bool) -> usize {
-        let same_engine = |it: &Program| it.is_compiled() == is_compiled;
-        let alike = |it: &&Container| it.program.as_ref().is_some_and(same_engine);
+        let alike = |it: &&Container| it.has_engine(is_compiled);
         let taken = self
             .table
             .all

@@ -82,12 +82,9 @@ pub struct ContainerNetwork {
 
 impl Container {
     fn connections(&mut self) -> Option<&mut WasiConnections> {
-        match (&mut self.instance, self.state) {
-            (InstanceSlot::Idle(instance), State::Running) => {
-                Some(&mut instance.wasi_mut().connections)
-            }
-            _ => None,
-        }
+        let is_running = self.state == State::Running;
+        let instance = self.instance().filter(|_| is_running)?;
+        Some(&mut instance.wasi_mut().connections)
     }
 
     /// Takes the program's next connect request.
@@ -221,13 +218,13 @@ impl ContainerNetwork {
                 let port = to.port;
                 let dial = match to.address.is_loopback() {
                     true => Self::open_pipe(all, index, port).map(|pipe| {
-                        all[index].links.add_pipe(slot, pipe);
+                        all[index].links.pipes.push((slot, pipe));
                         DialState::Done
                     }),
                     false => self
                         .open_stream(&mut all[index], counters, to, cx)
                         .map(|stream| {
-                            all[index].links.add_stream(Link { slot, stream, port });
+                            all[index].links.streams.push(Link { slot, stream, port });
                             DialState::Connecting
                         }),
                 };
@@ -261,17 +258,13 @@ impl ContainerNetwork {
         cx: &mut KernelContext,
     ) -> Result<StreamId, Errno> {
         let now = cx.now();
-        let Container {
-            settings,
-            outgoing,
-            attachment,
-            ..
-        } = &*from;
+        let (settings, outgoing) = (&from.settings, &from.outgoing);
         let is_listed = settings.destinations.iter().any(|it| {
             let address = it.address().or(outgoing.resolved.get(&it.host).copied());
             (address, it.port) == (Some(to.address), to.port)
         });
-        let network_address = attachment
+        let network_address = from
+            .attachment
             .as_ref()
             .filter(|it| cx.get::<Network>().is_neighbour(it, to))
             .map(|it| it.address.into());

@@ -225,7 +225,7 @@ fn restored(
     exit_reason: &str,
 ) -> Container {
     let mut container = Container::new(settings, now);
-    let ended = State::ENDED.into_iter().find(|it| it.name() == state);
+    let ended = State::parse(state).filter(|it| !it.is_alive());
     (container.state, container.exit_reason) = match ended {
         Some(state) => (state, Text::truncated(exit_reason)),
         None if container.settings.restart == RestartPolicy::Never => {
@@ -236,7 +236,6 @@ fn restored(
     container
 }
 
-fn digest_of(text: &str) -> Option<Digest> {
-    let mut digest = Digest::default();
-    (parse_hex(text, &mut digest)?.len() == digest.len()).then_some(digest)
+pub fn digest_of(text: &str) -> Option<Digest> {
+    parse_hex(text, &mut Digest::default())?.try_into().ok()
 }

@@ -245,30 +245,17 @@ impl ProbeIo for Pipe {
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ProbeKind {
-    /// Holds back clients and the other probes until it has passed once.
-    Startup,
-    /// If this probe fails, the program is ended.
-    Liveness,
-    /// While this probe fails, the program gets no new clients.
-    Readiness,
-    /// Acts as both a start-up probe and a liveness probe.
-    Health,
-}
-
-impl ProbeKind {
-    pub const fn option(self) -> &'static str {
-        match self {
-            Self::Startup => "--startup",
-            Self::Liveness => "--liveness",
-            Self::Readiness => "--readiness",
-            Self::Health => "--health",
-        }
-    }
-
-    pub fn name(self) -> &'static str {
-        self.option().trim_start_matches('-')
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum ProbeKind {
+        /// Holds back clients and the other probes until it has passed once.
+        Startup => "startup",
+        /// If this probe fails, the program is ended.
+        Liveness => "liveness",
+        /// While this probe fails, the program gets no new clients.
+        Readiness => "readiness",
+        /// Acts as both a start-up probe and a liveness probe.
+        Health => "health",
     }
 }
 
@@ -404,11 +391,7 @@ impl Container {
     fn end_if_unhealthy(&mut self, now: Instant) {
         if let (InstanceSlot::Idle(_), Some(probe)) = (&self.instance, self.probes.fatal_probe(now))
         {
-            let why = format!(
-                "{} probe failed: {}",
-                probe.settings.kind.name(),
-                probe.error
-            );
+            let why = format!("{} probe failed: {}", probe.settings.kind, probe.error);
             self.end(now, State::Failed, format_args!("{why}"));
         }
     }

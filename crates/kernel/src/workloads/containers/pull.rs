@@ -16,7 +16,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::capability::Capability;
-use rayos_base::digest::{Digest, Hex, parse_hex, sha256};
+use rayos_base::digest::{Digest, Hex, sha256};
 use rayos_base::failure::Failure;
 use rayos_base::report::Report;
 use rayos_base::subject::Subject;
@@ -279,8 +279,7 @@ impl ImageReference {
 }
 
 pub fn parse_digest(text: &str) -> Option<Digest> {
-    let mut digest = Digest::default();
-    (parse_hex(text.strip_prefix("sha256:")?, &mut digest)?.len() == digest.len()).then_some(digest)
+    super::persistence::digest_of(text.strip_prefix("sha256:")?)
 }
 
 /// Reads a manifest or an index.
@@ -330,13 +329,9 @@ pub fn manifest_of(image: &Image) -> String {
 
 /// Builds the `Authorization` header line for a bearer token.
 pub fn bearer(token: &[u8]) -> Option<String> {
+    let text = str::from_utf8(token).ok()?;
     let is_valid = token.iter().all(u8::is_ascii_graphic);
-    is_valid.then(|| {
-        format!(
-            "Authorization: Bearer {}\r\n",
-            String::from_utf8_lossy(token)
-        )
-    })
+    is_valid.then(|| format!("Authorization: Bearer {text}\r\n"))
 }
 
 /// Builds the Basic `Authorization` header line for `USER:PASSWORD`.
@@ -383,13 +378,8 @@ pub async fn answer_challenge(
 /// `realm="https://a.example/token",service="a",scope="repository:b:pull"`.
 pub fn token_url(parameters: &str) -> Option<Url> {
     let value = |name: &str| {
-        Some(
-            parameters
-                .split_once(&format!("{name}=\""))?
-                .1
-                .split_once('"')?
-                .0,
-        )
+        let (_, rest) = parameters.split_once(&format!("{name}=\""))?;
+        Some(rest.split_once('"')?.0)
     };
     let mut url = String::from(value("realm").filter(|it| it.contains("://"))?);
     for (name, value) in ["service", "scope"]

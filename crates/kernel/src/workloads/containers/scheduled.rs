@@ -37,11 +37,11 @@ impl Containers {
             .listed()
             .filter(|it| !it.settings.is_scheduled)
             .count();
-        let alike = self.table.all.iter().filter(|it| {
-            it.program
-                .as_ref()
-                .is_some_and(|it| it.is_compiled() == is_compiled)
-        });
+        let alike = self
+            .table
+            .all
+            .iter()
+            .filter(|it| it.has_engine(is_compiled));
         let scheduled = alike
             .filter(|it| it.settings.is_scheduled)
             .map(|it| it.reserved_bytes);

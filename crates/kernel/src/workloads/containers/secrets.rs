@@ -94,12 +94,9 @@ impl Secrets {
             let created = wasi.files.create(folder, name, content, now);
             created.map_err(|_| "no memory for its secrets")
         };
-        let run = create(
-            InodeId::ROOT,
-            "run",
-            InodeContent::Directory(BTreeMap::new()),
-        )?;
-        let folder = create(run, "secrets", InodeContent::Directory(BTreeMap::new()))?;
+        let empty = || InodeContent::Directory(BTreeMap::new());
+        let run = create(InodeId::ROOT, "run", empty())?;
+        let folder = create(run, "secrets", empty())?;
         for name in names {
             create(folder, name, InodeContent::File(self.get(name)?))?;
         }

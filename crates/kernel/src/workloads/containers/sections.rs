@@ -2,6 +2,7 @@
 
 use super::program::ProgramError;
 use alloc::format;
+use wasmparser::BinaryReader;
 
 const HEADER: &[u8] = b"\0asm\x01\0\0\0";
 const DATA: u8 = 11;
@@ -23,33 +24,20 @@ const COUNT_LIMITS: [(u8, u32, &str); 8] = [
 /// Rejects excessive counts: the engine allocates per declaration, and a few bytes can declare many.
 pub fn check(bytes: &[u8]) -> Result<(), ProgramError> {
     let rest = bytes.strip_prefix(HEADER);
-    let mut rest = rest.ok_or("not a WebAssembly module")?;
-    while let Some((id, after)) = rest.split_first() {
-        let (size, after) = read_leb128(after).ok_or("a section has no size")?;
-        let section = after.split_at_checked(size as usize);
-        let (section, after) = section.ok_or("a section is cut off")?;
+    let mut reader = BinaryReader::new(rest.ok_or("not a WebAssembly module")?, 0);
+    while let Ok(id) = &reader.read_u8() {
+        let size = reader.read_var_u32().map_err(|_| "a section has no size")?;
+        let section = reader.read_bytes(size as usize);
+        let section = section.map_err(|_| "a section is cut off")?;
         if let Some((_, max, what)) = COUNT_LIMITS.iter().find(|(other, ..)| other == id)
-            && let Some((count, _)) = read_leb128(section)
+            && let Ok(count) = BinaryReader::new(section, 0).read_var_u32()
             && count > *max
             && (*id != DATA || count as usize > bytes.len() / BYTES_PER_SEGMENT)
         {
             return Err(format!("too many {what}: {count}; the limit is {max}"));
         }
-        rest = after;
     }
     Ok(())
-}
-
-/// Decodes an unsigned LEB128 number of up to 32 bits.
-fn read_leb128(bytes: &[u8]) -> Option<(u32, &[u8])> {
-    let mut value = 0_u64;
-    for (index, byte) in bytes.iter().enumerate().take(5) {
-        value |= u64::from(byte & 0x7f) << (7 * index);
-        if byte & 0x80 == 0 {
-            return Some((u32::try_from(value).ok()?, &bytes[index + 1..]));
-        }
-    }
-    None
 }
 
 #[cfg(test)]

@@ -227,9 +227,9 @@ impl ContainerSettings {
             if !matches!(probe.action, ProbeAction::Exec(_))
                 && probe.listener(self.listeners()).is_none()
             {
-                let option = probe.kind.option();
+                let option = probe.kind;
                 return Err(Failure::malformed(format_args!(
-                    "{option} needs a --port or --expose that it can connect to"
+                    "--{option} needs a --port or --expose that it can connect to"
                 )));
             }
         }
@@ -387,7 +387,7 @@ impl ContainerSettings {
             add("--secret", name.to_string());
         }
         for probe in &self.probes {
-            add(probe.kind.option(), probe.text.clone());
+            add(&format!("--{}", probe.kind), probe.text.clone());
         }
         if self.is_handler {
             add("--handler", "cgi".into());

@@ -127,35 +127,28 @@ impl ContainerNetwork {
             let handlers = &mut *cx.handlers;
             network.with_open_streams(now, &self.ports, |streams| {
                 for container in all {
-                    let Container {
-                        settings,
-                        links,
-                        instance: body,
-                        due,
-                        state,
-                        probes,
-                        ..
-                    } = container;
-                    match body {
+                    let links = &mut container.links;
+                    match &mut container.instance {
                         InstanceSlot::OnWorker(_) => links.has_pipe_activity = false,
                         InstanceSlot::Idle(instance)
-                            if matches!(state, State::Running | State::Paused) =>
+                            if matches!(container.state, State::Running | State::Paused) =>
                         {
                             // New clients wait until the container is ready.
-                            let is_accepting = probes.is_ready();
+                            let is_accepting = container.probes.is_ready();
+                            let ports = &container.settings.ports;
                             let mut io = LinkIo {
                                 now,
                                 streams,
                                 handlers,
                             };
-                            if links.exchange(instance, &settings.ports, is_accepting, &mut io) {
-                                *due = Some(now);
+                            if links.exchange(instance, ports, is_accepting, &mut io) {
+                                container.due = Some(now);
                             }
                         }
                         InstanceSlot::Idle(instance) => {
                             links.end(Some(instance), streams);
                             volumes.release(instance.wasi_mut());
-                            *body = InstanceSlot::Empty;
+                            container.instance = InstanceSlot::Empty;
                         }
                         InstanceSlot::Empty => links.end(None, streams),
                     }

@@ -18,7 +18,7 @@ use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 use rayos_fat::files::{FileAction, FileError, FileTask, Files, listing};
 use rayos_fat::{FatError, LongName};
-use rayos_wasi::{Errno, FileTree, InodeContent, InodeId, Mount, WasiContext, WritebackState};
+use rayos_wasi::{Errno, FileTree, InodeContent, InodeId, Mount, WasiContext};
 
 /// Write-back interval for data that the program has not synced.
 const WRITEBACK_INTERVAL: Duration = Duration::from_secs(1);
@@ -84,8 +84,8 @@ impl ContainerVolumes {
     /// Lends a program its volumes for one slice. Returns `false` if any is unavailable.
     pub fn lend(&mut self, wasi: &mut WasiContext) -> bool {
         let numbers: Vec<u8> = wasi.files.mounts.iter().map(|it| it.number).collect();
-        let is_available = |it: &ContainerVolume| it.is_loaded && it.tree.is_some();
-        let is_available = |number: &u8| self.slot(*number).is_some_and(is_available);
+        let is_available = |it: &mut ContainerVolume| it.is_loaded && it.tree.is_some();
+        let is_available = |number: &u8| self.slot_mut(*number).is_some_and(is_available);
         if !numbers.iter().all(is_available) {
             return false;
         }
@@ -168,12 +168,6 @@ impl ContainerVolumes {
 
     pub fn usage(&self) -> Usage {
         usage!(CONTAINER_VOLUMES_MAX, used: self.slots.iter().flatten().count())
-    }
-
-    fn slot(&self, number: u8) -> Option<&ContainerVolume> {
-        self.slots
-            .get(usize::from(number).checked_sub(1)?)?
-            .as_ref()
     }
 
     fn slot_mut(&mut self, number: u8) -> Option<&mut ContainerVolume> {
@@ -262,11 +256,6 @@ impl ContainerVolume {
         }
     }
 
-    fn path(&self, path: &str) -> String {
-        let slash = if path.is_empty() { "" } else { "/" };
-        format!("{}{slash}{path}", self.name)
-    }
-
     pub fn is_idle(&self) -> bool {
         let is_saved = self.tree.as_ref().is_some_and(|tree| !tree.is_unsaved());
         self.running.is_none() && self.steps.is_empty() && is_saved
@@ -329,9 +318,7 @@ impl ContainerVolume {
 
     /// Completes a load or write-back after its last step.
     fn end(&mut self, now: Instant) -> bool {
-        let Some(tree) = &mut self.tree else {
-            return false;
-        };
+        let tree = invariant!(some &mut self.tree, "a lent volume is never due");
         let saved = self.planned.take().unwrap_or(tree.version());
         let writeback = tree.writeback.get_or_insert_default();
         writeback.check_name = Some(check_name);
@@ -344,17 +331,12 @@ impl ContainerVolume {
         self.steps.clear();
         (self.planned, self.needs_resync, self.next_at) = (None, true, now + WRITEBACK_INTERVAL);
         let writeback = self.tree.as_mut().and_then(|tree| tree.writeback.as_mut());
-        if let Some(WritebackState {
-            is_requested,
-            failures,
-            failure,
-            ..
-        }) = writeback
-        {
+        if let Some(writeback) = writeback {
             const FULL: FileError = FileError::Fat(FatError::Full);
             let is_full = matches!(why, SyncError::File(FULL) | SyncError::Write(_, FULL));
-            *failure = Some(if is_full { Errno::NoSpace } else { Errno::Io });
-            (*is_requested, *failures) = (false, *failures + 1);
+            writeback.failure = Some(if is_full { Errno::NoSpace } else { Errno::Io });
+            writeback.is_requested = false;
+            writeback.failures += 1;
         }
         if !self.is_loaded {
             self.failure = Some(why.to_string());
@@ -364,10 +346,7 @@ impl ContainerVolume {
     fn start(&mut self, now: Instant, step: Step, files: &mut Files) -> Result<(), SyncError> {
         // Schedule a retry; this is undone if the step starts now.
         let at = core::mem::replace(&mut self.next_at, now + RETRY_INTERVAL);
-        let Some(tree) = &self.tree else {
-            self.steps.push_front(step);
-            return Ok(());
-        };
+        let tree = invariant!(some & self.tree, "a lent volume is never due");
         let (mut version, mut bytes) = (0, Vec::new());
         let (path, act) = match &step {
             Step::List(path) => (path, FileAction::List),
@@ -391,7 +370,7 @@ impl ContainerVolume {
                 (path, FileAction::Receive)
             }
         };
-        let path = self.path(path);
+        let path = join(&self.name, path);
         let work = match act {
             FileAction::List | FileAction::Send => {
                 FileTask::read(files, &path, act, self.bytes_max)
@@ -428,10 +407,7 @@ impl ContainerVolume {
             Step::List(path) => {
                 let listed = result?;
                 for row in listing::rows(&listed) {
-                    let below = match &*path {
-                        "" => row.name.into(),
-                        path => format!("{path}/{}", row.name),
-                    };
+                    let below = join(&path, row.name);
                     if row.is_directory {
                         self.add(&below, InodeContent::Directory(BTreeMap::new()))?;
                         self.steps.push_back(Step::List(below));
@@ -461,7 +437,7 @@ impl ContainerVolume {
 
     /// Plans the steps that bring the disk up to date with memory.
     fn plan(&mut self, now: Instant) {
-        let Some(tree) = &self.tree else { return };
+        let tree = invariant!(some & self.tree, "a lent volume is never due");
         let mut wanted = BTreeMap::new();
         let mut folders = Vec::from([(String::new(), InodeId::root(tree.number()))]);
         while let Some((folder, id)) = folders.pop() {
@@ -469,8 +445,7 @@ impl ContainerVolume {
                 continue;
             };
             for (name, id) in entries {
-                let slash = if folder.is_empty() { "" } else { "/" };
-                let path = format!("{folder}{slash}{name}");
+                let path = join(&folder, name);
                 let node = tree.node(*id).ok();
                 let file = node.filter(|node| !node.is_directory());
                 if file.is_none() {
@@ -515,6 +490,11 @@ impl ContainerVolume {
         self.steps.extend(gone.into_iter().map(Step::Remove));
         (self.planned, self.next_at) = (Some(tree.version()), now);
     }
+}
+
+/// Joins two paths, either of which may be empty.
+fn join(folder: &str, path: &str) -> String {
+    format!("{folder}/{path}").trim_matches('/').into()
 }
 
 fn find(tree: &FileTree, path: &str) -> Option<InodeId> {

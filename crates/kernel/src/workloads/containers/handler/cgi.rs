@@ -85,10 +85,6 @@ fn add_header(all: &mut Vec<String>, name: &str, value: &str) {
     }
 }
 
-pub fn content_length(bytes: usize) -> String {
-    format!("CONTENT_LENGTH={bytes}")
-}
-
 /// Percent-decodes a path. Rejects `..`, because programs append the path to a directory name.
 fn decode(path: &str) -> Option<String> {
     let path = String::from_utf8(unescape(path)).ok()?;

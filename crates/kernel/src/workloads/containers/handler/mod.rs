@@ -75,14 +75,11 @@ pub struct HttpHandler {
 }
 
 fn expect_instance(instance: &mut Option<Box<dyn EngineInstance>>) -> &mut dyn EngineInstance {
-    match instance {
-        Some(instance) => instance.as_mut(),
-        None => panic!("a handler has lost its instance"),
-    }
+    invariant!(some instance, "a handler has lost its instance").as_mut()
 }
 
 fn waiting_bytes(clients: &VecDeque<HandlerConnection>) -> usize {
-    clients.iter().map(HandlerConnection::buffered_bytes).sum()
+    clients.iter().map(|it| it.bytes.len()).sum()
 }
 
 impl HttpHandler {
@@ -127,9 +124,7 @@ impl HttpHandler {
         let running = exchange.input.capacity() + exchange.output.as_ref().map_or(0, Vec::len);
         let buffered = running + waiting_bytes(&self.clients);
         for _ in 0..self.clients.len() {
-            let Some(mut client) = self.clients.pop_front() else {
-                break;
-            };
+            let mut client = invariant!(some self.clients.pop_front(), "a client is missing");
             let Ok(connection) = wasi.connections.get(client.slot) else {
                 continue;
             };
@@ -182,9 +177,7 @@ impl HttpHandler {
 
     /// Answers the current request and resets all state for the next one.
     fn finish(&mut self, now: Instant, result: Result<(), (HttpError, &str)>) {
-        let Some((mut client, _)) = self.current.take() else {
-            return;
-        };
+        let (mut client, _) = invariant!(some self.current.take(), "no request is running");
         self.instance = self.instance.take().map(EngineInstance::renew);
         let wasi = expect_instance(&mut self.instance).wasi_mut();
         wasi.environment.truncate(self.variables);
@@ -236,9 +229,10 @@ impl HttpHandler {
     /// Takes over the clients of a handler that has migrated here.
     pub fn adopt(&mut self, now: Instant, clients: HandlerClients) {
         self.clients = clients;
-        self.clients
-            .iter_mut()
-            .for_each(|it| it.renew_deadline(now));
+        // Restart the timeouts, since the nodes' clocks differ.
+        for client in &mut self.clients {
+            client.deadline = now + TIMEOUT;
+        }
     }
 
     pub fn wasi_mut(&mut self) -> &mut WasiContext {
@@ -311,15 +305,6 @@ impl HandlerConnection {
         }
     }
 
-    /// Restarts the timeout after a migration, since the nodes' clocks differ.
-    pub fn renew_deadline(&mut self, now: Instant) {
-        self.deadline = now + TIMEOUT;
-    }
-
-    pub fn buffered_bytes(&self) -> usize {
-        self.bytes.len()
-    }
-
     pub fn deadline(&self) -> Option<Instant> {
         (!matches!(self.stage, Stage::Complete)).then_some(self.deadline)
     }
@@ -378,7 +363,8 @@ impl HandlerConnection {
         let earned = Duration::from_millis(data as u64 * BODY_BYTE_MS);
         self.deadline = (self.deadline + earned).min(now + TIMEOUT);
         if is_complete {
-            self.variables.push(cgi::content_length(self.bytes.len()));
+            self.variables
+                .push(format!("CONTENT_LENGTH={}", self.bytes.len()));
             self.stage = Stage::Complete;
         }
         Ok(framing_bytes + data)

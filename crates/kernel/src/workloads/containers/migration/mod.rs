@@ -154,14 +154,12 @@ impl MigrationSlot {
             let container = table.find(&migration.transfer.ticket.container).ok();
             migration.step(container, cx);
         }
-        let Transfer {
-            ticket,
-            must_remove,
-            ..
-        } = &mut migration.transfer;
-        *must_remove = *must_remove
-            && table.scheduled(&ticket.container).is_some()
-            && !table.maybe_unschedule(cx.now(), &ticket.container);
+        let name = &migration.transfer.ticket.container;
+        if migration.transfer.must_remove
+            && (table.scheduled(name).is_none() || table.maybe_unschedule(cx.now(), name))
+        {
+            migration.transfer.must_remove = false;
+        }
     }
 }
 
@@ -209,7 +207,10 @@ impl Migration {
                 .send(&MigrationMessage::Failed(why.clone()), &[]);
             let outcome = match side {
                 Side::Source(it) => it.on_failure(why, transfer, container, cx),
-                Side::Destination(it) => it.on_failure(why),
+                Side::Destination(MigrationDestination::Resuming { broken }) => {
+                    MigrationOutcome::Arrived { broken: *broken }
+                }
+                Side::Destination(_) => MigrationOutcome::Missed(why),
             };
             transfer.outcome = Some(outcome);
             cx.with(Network::release_held);
@@ -322,7 +323,13 @@ impl MigrationSource {
                     migration,
                 }),
                 Some(container),
-            ) if migration == transfer.ticket.number => self.on_hello(transfer, container, cx)?,
+            ) if migration == transfer.ticket.number => {
+                if cx.spare_bytes() <= 2 * DirtyPageScanner::bytes_for(container.reserved_bytes) {
+                    return Err(SHORT_OF_MEMORY.into());
+                }
+                self.send_output(transfer, container);
+                self.stage = Stage::Greeted;
+            }
             (Stage::Sent, Some(MigrationMessage::Complete), Some(container)) => {
                 transfer.wire.send(&MigrationMessage::Commit, &[]);
                 container.links.reset_all(cx.get_mut::<Network>().tcp_mut());
@@ -341,20 +348,6 @@ impl MigrationSource {
             _ if waited > TIMEOUT => Err("the program has made no system call for 12 s".into()),
             _ => Ok(()),
         }
-    }
-
-    fn on_hello(
-        &mut self,
-        transfer: &mut Transfer,
-        container: &Container,
-        cx: &KernelContext,
-    ) -> Result<(), ProgramError> {
-        if cx.spare_bytes() <= 2 * DirtyPageScanner::bytes_for(container.reserved_bytes) {
-            return Err(SHORT_OF_MEMORY.into());
-        }
-        self.send_output(transfer, container);
-        self.stage = Stage::Greeted;
-        Ok(())
     }
 
     fn send_output(&mut self, transfer: &mut Transfer, container: &Container) {
@@ -594,12 +587,5 @@ impl MigrationDestination {
             _ => return Err(UNEXPECTED.into()),
         }
         Ok(true)
-    }
-
-    pub fn on_failure(&self, why: ProgramError) -> MigrationOutcome {
-        match *self {
-            Self::Resuming { broken } => MigrationOutcome::Arrived { broken },
-            _ => MigrationOutcome::Missed(why),
-        }
     }
 }

@@ -71,7 +71,7 @@ impl Links {
         let before = self.streams.len();
         for &(slot, port, ref connection) in &saved.used {
             match tcp.restore(now, connection) {
-                Some(stream) => self.add_stream(Link { slot, stream, port }),
+                Some(stream) => self.streams.push(Link { slot, stream, port }),
                 None => self.add_broken(slot),
             }
         }
@@ -84,7 +84,7 @@ impl Links {
 
     /// Makes the connection appear closed by the peer.
     fn add_broken(&mut self, slot: usize) {
-        self.add_pipe(slot, Pipe::pair().0);
+        self.pipes.push((slot, Pipe::pair().0));
     }
 
     pub(super) fn reset_all(&mut self, tcp: &mut Tcp) {
@@ -96,7 +96,7 @@ impl Links {
 }
 
 impl Container {
-    pub(super) fn instance(&mut self) -> Option<&mut Instance> {
+    pub fn instance(&mut self) -> Option<&mut Instance> {
         match &mut self.instance {
             InstanceSlot::Idle(instance) => Some(instance),
             _ => None,
