@@ -13,18 +13,19 @@ use crate::cluster::Cluster;
 use crate::net::network::Network;
 use crate::net::tls::{NODE_TLS_PORT, TlsPort};
 use crate::storage::Storage;
-use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
+use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry, TaskContext};
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use rayos_base::digest::{Hex, parse_hex};
+use rayos_base::failure::Failure;
 use rayos_base::job::JobOptions;
 use rayos_base::log::Level;
 use rayos_base::measurement::{Value, Visit, emit};
-use rayos_base::oneshot::{Receiver, Sender};
+use rayos_base::oneshot::{Receiver, Sender, channel};
 use rayos_base::time::{Duration, Instant};
 use rayos_fat::FatError;
 use rayos_fat::files::{FileAction, FileError, FileTask, Files, listing};
@@ -39,6 +40,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// disk must stay reachable.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The timeout of a whole load. It is in effect unlimited, because its job may have to wait for a core.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(RENEW_AFTER_SECS);
 const ROOTS_FILE: &str = "roots.pem";
 /// The certificate files that are used if the client sends no server name or an unknown one.
 const DEFAULT_FILES: [&str; 2] = ["default.pem", "default.crt"];
@@ -71,21 +74,14 @@ type LoadResult = Result<Arc<CertificateBundle>, &'static str>;
 pub struct Certificates {
     provider: Option<Provider>,
     bundle: Option<Arc<CertificateBundle>>,
-    stage: Stage,
+    /// The result of the load in progress, and the handle that keeps its task alive.
+    loading: Option<(Receiver<LoadResult>, Receiver<Result<(), Failure>>)>,
     check_at: Instant,
     /// Commands waiting for the next load, at most one per session. Those waiting for the current load are in
     /// `waiting`.
     queued: Vec<Sender<LoadResult>>,
     waiting: Vec<Sender<LoadResult>>,
     is_node_port_open: bool,
-}
-
-#[derive(Default)]
-enum Stage {
-    #[default]
-    Idle,
-    Reading(Box<TlsDirectoryReader>, BundleSources),
-    Building(Receiver<Result<CertificateBundle, TlsError>>),
 }
 
 /// The inputs that a node's certificate and authority depend on.
@@ -148,7 +144,7 @@ impl Certificates {
         is_due
     }
 
-    fn begin(&mut self, cx: &mut KernelContext) -> Result<Stage, &'static str> {
+    fn begin(&mut self, cx: &mut KernelContext) -> Result<(), &'static str> {
         self.waiting.append(&mut self.queued);
         let unix_secs = unix_secs(cx).ok_or(NO_CLOCK)?;
         let (seed, secret) = (cx.seed(), cx.seed());
@@ -162,48 +158,13 @@ impl Certificates {
             secret: self.bundle.as_ref().map_or(secret, |it| it.secret),
             previous: self.bundle.clone(),
         };
-        let own_secret = sources
-            .inputs
-            .cluster_secret
-            .is_none()
-            .then_some(sources.secret);
-        Ok(Stage::Reading(
-            Box::new(TlsDirectoryReader::new(cx.now(), own_secret)),
-            sources,
-        ))
-    }
-
-    fn build(
-        mut sources: BundleSources,
-        directory: TlsDirectory,
-        cx: &mut KernelContext,
-    ) -> Result<Stage, &'static str> {
-        sources.inputs.has_disk = cx.get::<Storage>().files.is_mounted();
-        let job = cx.start_job(JobOptions::normal(COST), move || {
-            CertificateBundle::new(sources, directory)
+        let (sender, loaded) = channel();
+        let task = cx.start_task(LOAD_TIMEOUT, async move |mut cx| {
+            sender.send(load(&mut cx, sources).await);
+            Ok(())
         });
-        job.map(Stage::Building)
-    }
-
-    fn advance(&mut self, cx: &mut KernelContext) -> Result<Stage, &'static str> {
-        match core::mem::take(&mut self.stage) {
-            Stage::Idle if self.is_due(cx) || !self.queued.is_empty() => self.begin(cx),
-            Stage::Idle => Ok(Stage::Idle),
-            Stage::Reading(mut reader, sources) => match reader.step(cx.now(), cx.get_mut()) {
-                Some(directory) => Self::build(sources, directory, cx),
-                None => Ok(Stage::Reading(reader, sources)),
-            },
-            Stage::Building(receiver) => {
-                let Some(built) = receiver.try_recv() else {
-                    return Ok(Stage::Building(receiver));
-                };
-                let bundle = built
-                    .unwrap_or(Err(TlsError::Internal))
-                    .map_err(TlsError::text)?;
-                self.on_loaded(&Ok(Arc::new(bundle)), cx);
-                Ok(Stage::Idle)
-            }
-        }
+        self.loading = Some((loaded, task));
+        Ok(())
     }
 
     fn on_loaded(&mut self, loaded: &LoadResult, cx: &mut KernelContext) {
@@ -241,22 +202,27 @@ impl Certificates {
 impl Subsystem for Certificates {
     fn step(&mut self, cx: &mut KernelContext) {
         self.maybe_open_node_port(cx);
-        match self.advance(cx) {
-            Ok(stage) => self.stage = stage,
-            Err(why) => self.on_loaded(&Err(why), cx),
+        if let Some(loaded) = self.loading.as_ref().and_then(|it| it.0.try_recv()) {
+            self.loading = None;
+            self.on_loaded(&loaded.unwrap_or(Err(TlsError::Internal.text())), cx);
+        } else if self.loading.is_none()
+            && (self.is_due(cx) || !self.queued.is_empty())
+            && let Err(why) = self.begin(cx)
+        {
+            self.on_loaded(&Err(why), cx);
         }
     }
 
-    fn next_deadline(&self, _: &KernelContext) -> Option<Instant> {
-        match &self.stage {
-            Stage::Idle => (!self.queued.is_empty()).then_some(Instant::ZERO),
-            Stage::Reading(reader, _) => Some(reader.next_deadline()),
-            Stage::Building(_) => None,
+    fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
+        match &self.loading {
+            None => (!self.queued.is_empty()).then_some(Instant::ZERO),
+            Some((loaded, _)) if loaded.is_ready() => Some(Instant::ZERO),
+            Some(_) => Some(cx.now() + RETRY_INTERVAL),
         }
     }
 
     fn is_idle(&self, _: &KernelContext) -> bool {
-        matches!(self.stage, Stage::Idle)
+        self.loading.is_none()
     }
 
     fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
@@ -278,128 +244,79 @@ fn unix_secs(cx: &KernelContext) -> Option<u64> {
 /// File contents by lower-case name, with errors per file or for the whole directory.
 pub type TlsDirectory = Result<BTreeMap<String, Result<Vec<u8>, String>>, String>;
 
-pub struct TlsDirectoryReader {
-    steps: VecDeque<Step>,
-    work: Option<FileTask>,
-    found: BTreeMap<String, Result<Vec<u8>, String>>,
-    /// The secret to save if the directory has none.
-    secret: Option<Vec<u8>>,
-    bytes_left: usize,
-    began: Instant,
-    next_at: Instant,
+async fn load(cx: &mut TaskContext, mut sources: BundleSources) -> LoadResult {
+    let needs_secret = sources.inputs.cluster_secret.is_none();
+    let directory = read_directory(cx, needs_secret.then_some(sources.secret)).await;
+    sources.inputs.has_disk = cx.with(|kernel, _| kernel.get::<Storage>().files.is_mounted());
+    let build = move || CertificateBundle::new(sources, directory);
+    let job = cx.with(|kernel, _| kernel.start_job(JobOptions::normal(COST), build))?;
+    let bundle = job.await.unwrap_or(Err(TlsError::Internal));
+    bundle.map(Arc::new).map_err(TlsError::text)
 }
 
-enum Step {
-    List,
-    Read(String),
-    MakeDirectory,
-    Save(Vec<u8>),
-}
-
-impl TlsDirectoryReader {
-    pub fn new(now: Instant, secret: Option<[u8; 32]>) -> Self {
-        Self {
-            steps: [Step::List].into(),
-            work: None,
-            found: BTreeMap::new(),
-            secret: secret.map(|it| format!("{}\n", Hex(&it)).into_bytes()),
-            bytes_left: TLS_FILES_BYTES_MAX,
-            began: now,
-            next_at: now,
+/// Reads the TLS directory, and saves `secret` there if the directory has none.
+async fn read_directory(cx: &mut TaskContext, mut secret: Option<[u8; 32]>) -> TlsDirectory {
+    let deadline = cx.with(|kernel, _| kernel.now() + TIMEOUT);
+    let (mut names, mut found, mut bytes_left) = (Vec::new(), BTreeMap::new(), TLS_FILES_BYTES_MAX);
+    let list = |it: &mut _| FileTask::read(it, DIRECTORY, FileAction::List, bytes_left);
+    let create = |it: &mut _| FileTask::write(it, DIRECTORY, FileAction::MakeDirectory, Vec::new());
+    let rows = match run_file(cx, deadline, &list).await? {
+        Err(FileError::Fat(FatError::NotFound)) if secret.is_none() => Vec::new(),
+        Err(FileError::Fat(FatError::NotFound)) => run_file(cx, deadline, &create).await??,
+        rows => rows?,
+    };
+    for row in listing::rows(&rows).filter(|row| !row.is_directory) {
+        let name = row.name.to_ascii_lowercase();
+        if name == SECRET_FILE && secret.take().is_some() {
+            names.insert(0, name);
+        } else if EXTENSIONS.iter().any(|extension| name.ends_with(extension)) {
+            names.push(name);
+        }
+        if names.len() > TLS_FILES_MAX {
+            return Err(format!("more than {TLS_FILES_MAX} files; remove some"));
         }
     }
-
-    pub const fn next_deadline(&self) -> Instant {
-        self.next_at
+    for name in names {
+        let path = format!("{DIRECTORY}/{name}");
+        let read = |it: &mut _| FileTask::read(it, &path, FileAction::Send, bytes_left);
+        let result = run_file(cx, deadline, &read).await?;
+        bytes_left -= result.as_ref().map_or(0, Vec::len);
+        found.insert(name, result.map_err(String::from));
     }
+    if let Some(bytes) = secret.map(|it| format!("{}\n", Hex(&it)).into_bytes()) {
+        let path = format!("{DIRECTORY}/{SECRET_FILE}");
+        let save = |it: &mut _| FileTask::write(it, &path, FileAction::Receive, bytes.clone());
+        let result = run_file(cx, deadline, &save).await?.map_err(String::from);
+        found.insert(SECRET_FILE.into(), result.map(|_| bytes));
+    }
+    Ok(found)
+}
 
-    /// Returns the directory once it has been read completely.
-    pub fn step(&mut self, now: Instant, storage: &mut Storage) -> Option<TlsDirectory> {
-        self.next_at = now + RETRY_INTERVAL;
-        if now.since(self.began) >= TIMEOUT {
-            if let Some(work) = self.work.take() {
+/// Runs a file operation as soon as the disk accepts it. The outer error means that the disk is missing or stuck.
+async fn run_file(
+    cx: &mut TaskContext,
+    deadline: Instant,
+    start: &dyn Fn(&mut Files) -> Result<FileTask, FileError>,
+) -> Result<Result<Vec<u8>, FileError>, String> {
+    let mut work: Option<FileTask> = None;
+    cx.poll(|kernel| {
+        let (now, storage) = (kernel.now(), kernel.get_mut::<Storage>());
+        if now >= deadline {
+            if let Some(work) = work.take() {
                 work.abort(&mut storage.files);
             }
             return Some(Err("the disk does not answer".into()));
         }
-        if !storage.files.is_mounted() && self.work.is_none() {
+        if !storage.files.is_mounted() && work.is_none() {
             return (!storage.is_preparing()).then(|| Err(FileError::NoDisk.into()));
         }
-        while let Some(step) = self.steps.front() {
-            let work = self
-                .work
-                .take()
-                .map_or_else(|| self.start(step, &mut storage.files), Ok);
-            let result = match work {
-                Ok(work) => self.work.insert(work).step(&mut storage.files)?,
-                Err(FileError::Busy) => return None,
-                Err(why) => Err(why),
-            };
-            self.work = None;
-            if let Err(why) = self.on_done(result) {
-                return Some(Err(why));
-            }
+        match work.take().map_or_else(|| start(&mut storage.files), Ok) {
+            Ok(started) => work.insert(started).step(&mut storage.files).map(Ok),
+            Err(FileError::Busy) => None,
+            Err(why) => Some(Ok(Err(why))),
         }
-        Some(Ok(core::mem::take(&mut self.found)))
-    }
-
-    fn start(&self, step: &Step, files: &mut Files) -> Result<FileTask, FileError> {
-        let path = |name: &str| format!("{DIRECTORY}/{name}");
-        match step {
-            Step::List => FileTask::read(files, DIRECTORY, FileAction::List, self.bytes_left),
-            Step::Read(name) => {
-                FileTask::read(files, &path(name), FileAction::Send, self.bytes_left)
-            }
-            Step::MakeDirectory => {
-                FileTask::write(files, DIRECTORY, FileAction::MakeDirectory, Vec::new())
-            }
-            Step::Save(secret) => FileTask::write(
-                files,
-                &path(SECRET_FILE),
-                FileAction::Receive,
-                secret.clone(),
-            ),
-        }
-    }
-
-    fn on_done(&mut self, result: Result<Vec<u8>, FileError>) -> Result<(), String> {
-        match self.steps.pop_front() {
-            Some(Step::List) if result == Err(FatError::NotFound.into()) => {
-                if let Some(secret) = self.secret.take() {
-                    self.steps.extend([Step::MakeDirectory, Step::Save(secret)]);
-                }
-            }
-            Some(Step::List) => self.plan(&result?)?,
-            Some(Step::Read(name)) => {
-                self.bytes_left -= result.as_ref().map_or(0, Vec::len);
-                self.found.insert(name, result.map_err(String::from));
-            }
-            Some(Step::Save(secret)) => {
-                self.found.insert(
-                    SECRET_FILE.into(),
-                    result.map(|_| secret).map_err(String::from),
-                );
-            }
-            Some(Step::MakeDirectory) | None => drop(result?),
-        }
-        Ok(())
-    }
-
-    fn plan(&mut self, rows: &[u8]) -> Result<(), String> {
-        for row in listing::rows(rows).filter(|row| !row.is_directory) {
-            let name = row.name.to_ascii_lowercase();
-            if name == SECRET_FILE && self.secret.take().is_some() {
-                self.steps.push_front(Step::Read(name));
-            } else if EXTENSIONS.iter().any(|extension| name.ends_with(extension)) {
-                self.steps.push_back(Step::Read(name));
-            }
-            if self.steps.len() > TLS_FILES_MAX {
-                return Err(format!("more than {TLS_FILES_MAX} files; remove some"));
-            }
-        }
-        self.steps.extend(self.secret.take().map(Step::Save));
-        Ok(())
-    }
+    })
+    .await
 }
 
 pub struct BundleSources {
