@@ -15,9 +15,10 @@ use crate::clients::limits::HTTP_FETCHES_MAX;
 use crate::config::BootView;
 use crate::net::ntp::{self, TimeKeeper};
 use alloc::boxed::Box;
+use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::file_sink::FileSink;
-use rayos_base::fixed::{Table, Vec};
+use rayos_base::fixed::Table;
 use rayos_base::oneshot::Sender;
 use rayos_base::time::{Duration, Instant};
 use rayos_dns::limits::DNS_LOOKUPS_MAX;
@@ -53,11 +54,9 @@ struct PendingResolution {
 pub struct NetClients {
     pub time: TimeKeeper,
     resolver: Resolver,
-    resolutions: Vec<PendingResolution, DNS_LOOKUPS_MAX>,
-    queries: Vec<PendingQuery, DNS_LOOKUPS_MAX>,
+    resolutions: Vec<PendingResolution>,
+    queries: Vec<PendingQuery>,
     fetches: Table<PendingFetch, HTTP_FETCHES_MAX>,
-    /// Finished or abandoned lookups, to be released in the resolver.
-    released: Vec<LookupId, DNS_LOOKUPS_MAX>,
     has_more: bool,
 }
 
@@ -76,7 +75,6 @@ impl NetClients {
             resolutions: Vec::new(),
             queries: Vec::new(),
             fetches: Table::default(),
-            released: Vec::new(),
             has_more: false,
         }
     }
@@ -91,8 +89,7 @@ impl NetClients {
     ) -> Result<(), &'static str> {
         let lookup = self.resolver.resolve(now, name, kind);
         let lookup = lookup.map_err(DnsError::message)?;
-        let pushed = self.queries.push(PendingQuery { reply, lookup });
-        invariant!(pushed.is_ok(), "more questions than lookups");
+        self.queries.push(PendingQuery { reply, lookup });
         Ok(())
     }
 
@@ -103,16 +100,15 @@ impl NetClients {
         name: Box<DomainName>,
         reply: Sender<Result<IpAddr, DnsError>>,
     ) -> Result<(), &'static str> {
-        if self.resolutions.is_full() {
+        if self.resolutions.len() >= DNS_LOOKUPS_MAX {
             return Err(DnsError::Full.message());
         }
         let lookup = HostLookup::begin(now, &name, &mut self.resolver);
-        let pushed = self.resolutions.push(PendingResolution {
+        self.resolutions.push(PendingResolution {
             reply,
             name,
             lookup: lookup.map_err(DnsError::message)?,
         });
-        invariant!(pushed.is_ok(), "a list with room refuses a search");
         Ok(())
     }
 
@@ -132,15 +128,10 @@ impl NetClients {
         streams: &mut dyn Streams,
         files: &mut dyn FileSink,
     ) {
-        self.drop_abandoned(now, streams, files);
-        self.release_lookups(datagrams, streams);
-        // Step fetches before and after the resolver, so that a cached name resolves within this step.
-        self.step_fetches(now, streams, files);
+        // Step requests before and after the resolver, so that a cached name resolves within this step.
+        self.step_requests(now, datagrams, streams, files);
         self.resolver.step(now, name_servers, datagrams, streams);
-        self.step_fetches(now, streams, files);
-        self.step_resolutions(now);
-        self.send_results();
-        self.release_lookups(datagrams, streams);
+        self.step_requests(now, datagrams, streams, files);
         self.time.step(&mut ntp::NtpContext {
             now,
             leased: time_servers,
@@ -158,51 +149,27 @@ impl NetClients {
         &self.resolver
     }
 
-    fn step_fetches(&mut self, now: Instant, streams: &mut dyn Streams, files: &mut dyn FileSink) {
+    /// Advances all requests, and removes those that have finished or whose receiver was dropped.
+    fn step_requests(
+        &mut self,
+        now: Instant,
+        datagrams: &mut dyn DatagramSockets,
+        streams: &mut dyn Streams,
+        files: &mut dyn FileSink,
+    ) {
+        let mut released = Vec::new();
+        let cx = &mut FetchContext {
+            now,
+            streams,
+            resolver: &mut self.resolver,
+            files,
+            released: &mut |lookup| released.push(lookup),
+        };
         self.has_more = false;
-        for pending in self.fetches.iter_mut() {
-            let released = &mut self.released;
-            self.has_more |= pending.fetch.step(&mut FetchContext {
-                now,
-                streams,
-                resolver: &mut self.resolver,
-                files,
-                released: &mut |lookup| defer_release(released, lookup),
-            });
-        }
-    }
-
-    fn step_resolutions(&mut self, now: Instant) {
-        let mut index = 0;
-        while let Some(resolution) = self.resolutions.get_mut(index) {
-            let released = &mut self.released;
-            let resolver = &mut self.resolver;
-            let found = resolution
-                .lookup
-                .step(now, &resolution.name, resolver, &mut |lookup| {
-                    defer_release(released, lookup)
-                });
-            match found {
-                None => index += 1,
-                Some(found) => {
-                    if let Some(resolution) = self.resolutions.remove(index) {
-                        resolution.reply.send(found);
-                    }
-                }
-            }
-        }
-    }
-
-    /// Sends finished results to their callers.
-    fn send_results(&mut self) {
-        let resolver = &self.resolver;
-        let is_answered = |query: &PendingQuery| resolver.answer(query.lookup).is_some();
-        while let Some(index) = self.queries.iter().position(is_answered) {
-            if let Some(query) = self.queries.remove(index)
-                && let Some(result) = self.resolver.answer(query.lookup)
-            {
-                defer_release(&mut self.released, query.lookup);
-                query.reply.send(result.clone());
+        for PendingFetch { reply, fetch } in self.fetches.iter_mut() {
+            match reply.is_closed() {
+                true => fetch.abort(cx),
+                false => self.has_more |= fetch.step(cx),
             }
         }
         let is_over = |pending: &PendingFetch| pending.fetch.result().is_some();
@@ -211,54 +178,24 @@ impl NetClients {
                 pending.reply.send(pending.fetch);
             }
         }
-    }
-
-    /// Releases the resources of requests whose receiver was dropped.
-    fn drop_abandoned(
-        &mut self,
-        now: Instant,
-        streams: &mut dyn Streams,
-        files: &mut dyn FileSink,
-    ) {
-        let is_abandoned = |pending: &PendingFetch| pending.reply.is_closed();
-        while let Some(at) = self.fetches.iter().position(is_abandoned) {
-            if let Some(mut pending) = self.fetches.remove(at) {
-                let released = &mut self.released;
-                pending.fetch.abort(&mut FetchContext {
-                    now,
-                    streams,
-                    resolver: &mut self.resolver,
-                    files,
-                    released: &mut |lookup| defer_release(released, lookup),
-                });
+        self.resolutions.retain_mut(|it| {
+            if it.reply.is_closed() {
+                (cx.released)(it.lookup.id());
+                return false;
+            }
+            let found = it.lookup.step(now, &it.name, cx.resolver, cx.released);
+            found.map(|found| it.reply.send_replace(found)).is_none()
+        });
+        let answer = |query: &PendingQuery| self.resolver.answer(query.lookup);
+        let is_over = |query: &mut PendingQuery| query.reply.is_closed() || answer(query).is_some();
+        for query in self.queries.extract_if(.., is_over) {
+            released.push(query.lookup);
+            if let Some(result) = answer(&query) {
+                query.reply.send(result.clone());
             }
         }
-        let released = &mut self.released;
-        self.queries.retain(|query| {
-            let is_abandoned = query.reply.is_closed();
-            if is_abandoned {
-                defer_release(released, query.lookup);
-            }
-            !is_abandoned
-        });
-        self.resolutions.retain(|resolution| {
-            let is_abandoned = resolution.reply.is_closed();
-            if is_abandoned {
-                defer_release(released, resolution.lookup.id());
-            }
-            !is_abandoned
-        });
-    }
-
-    fn release_lookups(&mut self, datagrams: &mut dyn DatagramSockets, streams: &mut dyn Streams) {
-        while let Some(lookup) = self.released.pop() {
+        for lookup in released {
             self.resolver.release(lookup, datagrams, streams);
         }
     }
-}
-
-/// Queues a lookup for release. Each lookup is queued only once, so the list cannot overflow.
-fn defer_release(released: &mut Vec<LookupId, DNS_LOOKUPS_MAX>, lookup: LookupId) {
-    let pushed = released.push(lookup);
-    invariant!(pushed.is_ok(), "a lookup was released twice");
 }
