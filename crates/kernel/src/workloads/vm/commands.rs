@@ -2,7 +2,7 @@
 
 use super::devices::VmDeviceKind;
 use super::guest::{
-    COPY_TIMEOUT, Guest, GuestPhase, KILLED, SLOW_POLL, VmClaim, VmLaunch, retry, transfer,
+    COPY_TIMEOUT, Guest, GuestPhase, SLOW_POLL, VmClaim, VmLaunch, retry, transfer,
 };
 use super::settings::{OPTIONS, VmSettings, parse_size};
 use super::vcpu::{EXIT_REASONS, SliceOutcome};
@@ -313,12 +313,12 @@ fn kill(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
     let guest = guest(call, kernel)?;
     match &mut guest.phase {
         GuestPhase::Starting(_) => guest.phase = GuestPhase::Off,
-        _ => guest.running_mut()?.stop_reason = Some(SliceOutcome::Failed(KILLED)),
+        _ => guest.running_mut()?.stop_reason = Some(SliceOutcome::Killed),
     }
     let name = guest.settings.name.clone();
     kernel.get_mut::<Guests>().is_changed = true;
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
-        wait_until_off(&mut cx, &name, KILLED).await
+        wait_until_off(&mut cx, &name, "killed").await
     }))
 }
 

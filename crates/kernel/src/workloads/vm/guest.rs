@@ -32,7 +32,6 @@ use rayos_platform::memory::guest::GuestMemory;
 use rayos_volumes::VolumeChange;
 
 pub const OFF: &str = "the machine is off";
-pub const KILLED: &str = "killed";
 /// Minimum uptime for a reboot. A VM that tries to reboot sooner stays off.
 const REBOOT_UPTIME_MIN: Duration = Duration::from_secs(10);
 /// Estimated time to clear a VM's memory.
@@ -87,12 +86,15 @@ impl Guest {
         match &self.phase {
             GuestPhase::Off => "off",
             GuestPhase::Starting(_) => "starting",
-            GuestPhase::On(running) if running.stop_reason.is_none() && running.is_suspended() => {
-                "paused"
-            }
-            GuestPhase::On(running) if running.stop_reason.is_none() => "running",
-            GuestPhase::On(_) | GuestPhase::Clearing(..) => "stopping",
+            _ if self.is_stopping() => "stopping",
+            GuestPhase::On(running) if running.is_suspended() => "paused",
+            _ => "running",
         }
+    }
+
+    pub fn is_stopping(&self) -> bool {
+        matches!(self.phase, GuestPhase::Clearing(..))
+            || self.running().is_some_and(|it| it.stop_reason.is_some())
     }
 
     pub const fn check_off(&self) -> Result<(), &'static str> {
@@ -165,7 +167,7 @@ impl Guest {
                 "rebooted within 10 s of its start; see vm logs",
                 AfterStop::Off,
             ),
-            Some(SliceOutcome::Failed(KILLED)) => (Level::Info, KILLED, AfterStop::Off),
+            Some(SliceOutcome::Killed) => (Level::Info, "killed", AfterStop::Off),
             Some(SliceOutcome::Failed(reason)) => (Level::Warn, reason, AfterStop::Off),
             _ => (Level::Info, "powered off", AfterStop::Off),
         };

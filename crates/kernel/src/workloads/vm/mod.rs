@@ -42,7 +42,7 @@ use crate::workloads::name::Name;
 use alloc::boxed::Box;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use guest::{KILLED, VmLaunch};
+use guest::VmLaunch;
 use migration::IncomingMigration;
 use rayos_base::digest::Digest;
 use rayos_base::failure::Failure;
@@ -306,7 +306,7 @@ impl Guests {
         self.check_unscheduled(name)?;
         let guest = self.find(name)?;
         if is_stopped {
-            guest.running_mut()?.stop_reason = Some(SliceOutcome::Failed(KILLED));
+            guest.running_mut()?.stop_reason = Some(SliceOutcome::Killed);
         } else {
             guest.check_off()?;
             guest.phase = GuestPhase::Starting(VmLaunch::new(by, None));

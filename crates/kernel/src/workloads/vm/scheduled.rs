@@ -1,6 +1,6 @@
 //! The cluster scheduler's interface to the VMs of this node.
 
-use super::guest::{COPY_TIMEOUT, GuestPhase, KILLED, VmLaunch};
+use super::guest::{COPY_TIMEOUT, GuestPhase, VmLaunch};
 use super::migration::{MigrationStats, OutgoingMigration};
 use super::settings::VmSettings;
 use super::vcpu::SliceOutcome;
@@ -88,9 +88,7 @@ impl Guests {
                         signal.map(|it| board.send(None, it)).is_some()
                     });
                 if !may_shut_down {
-                    running
-                        .stop_reason
-                        .get_or_insert(SliceOutcome::Failed(KILLED));
+                    running.stop_reason.get_or_insert(SliceOutcome::Killed);
                 }
                 return false;
             }

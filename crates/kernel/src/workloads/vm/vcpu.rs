@@ -50,6 +50,8 @@ pub enum SliceOutcome {
     Spinning(Instant),
     PoweredOff,
     Reset,
+    /// The VM was switched off from outside. A vCPU never returns this itself.
+    Killed,
     Failed(&'static str),
 }
 

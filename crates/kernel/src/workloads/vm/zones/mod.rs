@@ -147,9 +147,9 @@ impl Guests {
             Some(_) => Err("a zone or virtual machine has that name already".into()),
             None if parent.is_empty() => Ok(()),
             // The parent may be about to leave this node.
-            None if self.get(parent).is_ok_and(|it| {
-                it.state() == "stopping" || it.running().is_some_and(|it| it.has_migrated)
-            }) =>
+            None if self
+                .get(parent)
+                .is_ok_and(|it| it.is_stopping() || it.has_migrated()) =>
             {
                 Err("the parent is stopping; try again".into())
             }
