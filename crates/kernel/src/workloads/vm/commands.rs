@@ -7,7 +7,7 @@ use super::guest::{
 use super::settings::{OPTIONS, VmSettings, parse_size};
 use super::vcpu::{EXIT_REASONS, SliceOutcome};
 use super::volumes::{self, CHUNK_BLOCKS, CHUNK_BYTES, SizedVolume, VolumeTransfer, WRITE};
-use super::{Guests, acpi, migration, snapshots};
+use super::{Guests, migration, snapshots};
 use crate::storage::commands::files::stream_chunks;
 use crate::subsystem::*;
 use crate::subsystem::{Call, CommandOutcome, CommandResult, KernelContext, TaskContext};
@@ -125,7 +125,7 @@ fn statistics(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<()
     let mut table = report.table("devices", columns![device requests protocol_errors]);
     for kind in settings.devices() {
         let counts = statistics.devices[kind as usize];
-        table.row(cells! { kind.info().0, counts.requests, counts.protocol_errors });
+        table.row(cells! { kind.name(), counts.requests, counts.protocol_errors });
     }
     let mut table = report.table("exits", columns![reason count]);
     for (reason, count) in EXIT_REASONS
@@ -226,22 +226,19 @@ fn type_line(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResu
 }
 
 fn pause(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    set_paused(call, cx, true)?;
+    cx.get_mut::<Guests>()
+        .set_paused(name_argument(call), true)?;
     report_done("paused", call, report)
 }
 
 fn resume(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    set_paused(call, cx, false)?;
+    cx.get_mut::<Guests>()
+        .set_paused(name_argument(call), false)?;
     report_done("resumed", call, report)
 }
 
-fn set_paused(call: &Call, cx: &mut KernelContext, is_paused: bool) -> Result<(), Failure> {
-    guest(call, cx)?;
-    let guests = cx.get_mut::<Guests>();
-    Ok(guests.set_paused(name_argument(call), is_paused)?)
-}
-
 fn display(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let name = name_argument(call);
     cx.with(|guests: &mut Guests, cx| {
         if let Some(name) = call.text(0) {
             let guest = guests.find(name)?;
@@ -255,13 +252,8 @@ fn display(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult
             .machine
             .display()
             .ok_or("this node has no virtio display")?;
-        guests.screen.show(
-            display,
-            guests
-                .all
-                .iter()
-                .find(|it| it.settings.name == *name_argument(call)),
-        );
+        let shown = guests.all.iter().find(|it| it.settings.name == *name);
+        guests.screen.show(display, shown);
         Ok(CommandOutcome::Done)
     })
 }
@@ -298,9 +290,9 @@ fn stop(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
     let claim = VmClaim::new(kernel, name_argument(call))?;
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         let pressed = claim.with(&mut cx, |running, board, _| {
-            let signal = board.chipset.io_apic.signal(acpi::BUTTON_PIN)?;
-            running.is_paused = false;
-            Some(board.send(None, signal))
+            board
+                .press_power_button()
+                .then(|| running.is_paused = false)
         });
         pressed
             .await?

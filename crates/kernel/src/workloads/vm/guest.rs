@@ -8,7 +8,7 @@ use super::machine::{VmBoard, VmParts};
 use super::running::{ClaimMode, RunningVm, VmStatistics};
 use super::settings::VmSettings;
 use super::vcpu::SliceOutcome;
-use super::volumes::{VmVolumeClient, VolumeChunk, VolumeTransfer};
+use super::volumes::{SizedVolume, VmVolumeClient, VolumeChunk, VolumeTransfer};
 use super::{Guests, acpi};
 use crate::storage::Storage;
 use crate::storage::commands::files::{is_ready, request};
@@ -29,7 +29,7 @@ use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_fat::files::{FileAction, FileError, Files};
 use rayos_platform::memory::guest::GuestMemory;
-use rayos_volumes::VolumeChange;
+use rayos_volumes::{VolumeChange, VolumeOperation};
 
 pub const OFF: &str = "the machine is off";
 /// Minimum uptime for a reboot. A VM that tries to reboot sooner stays off.
@@ -427,6 +427,15 @@ pub async fn transfer(
         }))
     });
     Ok(submitted.await?.await??)
+}
+
+pub async fn read_chunk(
+    cx: &mut TaskContext,
+    volume: SizedVolume,
+    number: u64,
+) -> Result<VolumeChunk, Failure> {
+    let request = VolumeTransfer::chunk(volume, VolumeOperation::Read, number);
+    transfer(cx, request, &[]).await
 }
 
 pub async fn change_volumes(cx: &mut TaskContext, change: VolumeChange) -> Result<(), Failure> {

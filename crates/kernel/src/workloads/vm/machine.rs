@@ -15,6 +15,7 @@ use core::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use rayos_base::virtual_processor::{Doorbell, VcpuState};
 use rayos_base::wall_time::WallTime;
 use rayos_platform::memory::guest::GuestMemory;
+use rayos_platform::memory::guest::PAGE_BYTES;
 use rayos_platform::memory::sweep::{SweepMode, SweepProgress};
 use serde::{Deserialize, Serialize};
 use spin::{Mutex, MutexGuard};
@@ -117,6 +118,18 @@ impl VmBoard {
             },
             doorbells: processors.iter().map(|it| it.inner.doorbell()).collect(),
         }
+    }
+
+    /// Returns a copy of a page of guest memory.
+    pub fn page(&self, number: u32) -> [u8; PAGE_BYTES] {
+        let address = u64::from(number) * PAGE_BYTES as u64;
+        self.memory.array(address).unwrap_or([0; PAGE_BYTES])
+    }
+
+    /// Presses the ACPI power button. Returns `false` if the guest has masked its interrupt.
+    pub fn press_power_button(&mut self) -> bool {
+        let signal = self.chipset.io_apic.signal(super::acpi::BUTTON_PIN);
+        signal.map(|it| self.send(None, it)).is_some()
     }
 
     /// Delivers an interrupt; returns whether it reached another vCPU that may need a core.

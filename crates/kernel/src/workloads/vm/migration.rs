@@ -11,7 +11,7 @@
 use super::commands::name_argument;
 use super::devices::network_card::{FRAMES_MAX, GuestLink};
 use super::guest::{
-    COPY_TIMEOUT, SLOW_POLL, VmClaim, change_volumes, next_tick, retry, transfer, with_guests,
+    COPY_TIMEOUT, SLOW_POLL, VmClaim, change_volumes, next_tick, read_chunk, retry, with_guests,
 };
 use super::machine::{DAMAGED, VmParts};
 use super::records::{
@@ -39,9 +39,7 @@ use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_peer::bulk::{BulkId, BulkService, BulkStreams};
 use rayos_platform::memory::guest::{GuestMemory, PAGE_BYTES};
-use rayos_volumes::{
-    BLOCK_BYTES, VolumeChange, VolumeError, VolumeKind, VolumeName, VolumeOperation,
-};
+use rayos_volumes::{BLOCK_BYTES, VolumeChange, VolumeError, VolumeName};
 
 const ROUNDS_MAX: u64 = 20;
 /// Pre-copy ends once a round is this short.
@@ -185,13 +183,8 @@ impl OutgoingMigration {
         self.forward_frames(cx).await?;
         self.send(cx, false).await?;
         if self.disk.is_some() {
-            change_volumes(
-                cx,
-                VolumeChange::Delete {
-                    name: VolumeName::truncated(&self.claim.settings.volume),
-                },
-            )
-            .await?;
+            let name = VolumeName::truncated(&self.claim.settings.volume);
+            change_volumes(cx, VolumeChange::Delete { name }).await?;
         }
         Ok(MigrationStats {
             elapsed: ended.since(started_at),
@@ -218,12 +211,7 @@ impl OutgoingMigration {
                 0
             };
             for number in all.chain(dirty.into_iter().flatten()) {
-                let chunk = transfer(
-                    cx,
-                    VolumeTransfer::chunk(disk, VolumeOperation::Read, number),
-                    &[],
-                )
-                .await?;
+                let chunk = read_chunk(cx, disk, number).await?;
                 if !is_first
                     || chunk
                         .bytes()
@@ -253,10 +241,7 @@ impl OutgoingMigration {
             self.claim
                 .with(cx, |_, board, _| {
                     for number in numbers {
-                        let mut page = Box::new([0; PAGE_BYTES]);
-                        board
-                            .memory
-                            .read(u64::from(*number) * PAGE_BYTES as u64, &mut *page);
+                        let page = board.page(*number);
                         let copy = self.page_cache.remove(number);
                         self.unsent.put_page(
                             *number,
@@ -264,7 +249,7 @@ impl OutgoingMigration {
                             copy.as_deref().or(is_first.then_some(EMPTY_PAGE)),
                         );
                         if !is_first && self.page_cache.len() < self.cached_pages_max {
-                            self.page_cache.insert(*number, page);
+                            self.page_cache.insert(*number, Box::new(page));
                         }
                     }
                 })
@@ -540,19 +525,10 @@ impl IncomingMigration {
         guests.check_new(&settings)?;
         let parts = VmParts::new(cx, &settings, GuestMemory::new(settings.memory_bytes)?)?;
         if !settings.volume.is_empty() {
-            let (name, bytes) = (
-                VolumeName::truncated(&settings.volume),
-                manifest.disk_blocks.saturating_mul(BLOCK_BYTES as u64),
-            );
-            self.volume = Some(name.clone());
-            self.creation = Some(guests.volume_client.change(
-                cx,
-                VolumeChange::Create {
-                    name,
-                    kind: VolumeKind::Block,
-                    bytes,
-                },
-            ));
+            let bytes = manifest.disk_blocks.saturating_mul(BLOCK_BYTES as u64);
+            let creation = volumes::creation(&settings.volume, bytes);
+            self.volume = Some(VolumeName::truncated(&settings.volume));
+            self.creation = Some(guests.volume_client.change(cx, creation));
         }
         self.stage = Stage::Copying(Box::new((manifest, settings, parts)));
         Ok(())
@@ -578,16 +554,8 @@ impl IncomingMigration {
         let Stage::Copying(machine) = core::mem::take(&mut self.stage) else {
             return Err(DAMAGED.into());
         };
-        let (
-            VmManifest {
-                name,
-                rules,
-                digest,
-                ..
-            },
-            settings,
-            mut parts,
-        ) = *machine;
+        let (manifest, settings, mut parts) = *machine;
+        let (name, rules, digest) = (manifest.name, manifest.rules, manifest.digest);
         guests.check_expected(&settings)?;
         parts.restore(saved)?;
         self.flush(guests, cx)?;

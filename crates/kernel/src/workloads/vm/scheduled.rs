@@ -4,7 +4,7 @@ use super::guest::{COPY_TIMEOUT, GuestPhase, VmLaunch};
 use super::migration::{MigrationStats, OutgoingMigration};
 use super::settings::VmSettings;
 use super::vcpu::SliceOutcome;
-use super::{Guest, Guests, acpi};
+use super::{Guest, Guests};
 use crate::subsystem::KernelContext;
 use crate::workloads::containers::container::StdoutBuffer;
 use crate::workloads::name::Name;
@@ -83,10 +83,10 @@ impl Guests {
             Some(GuestPhase::On(running)) => {
                 let may_shut_down = is_graceful
                     && !running.is_paused
-                    && running.machine.try_lock().is_none_or(|mut board| {
-                        let signal = board.chipset.io_apic.signal(acpi::BUTTON_PIN);
-                        signal.map(|it| board.send(None, it)).is_some()
-                    });
+                    && running
+                        .machine
+                        .try_lock()
+                        .is_none_or(|mut board| board.press_power_button());
                 if !may_shut_down {
                     running.stop_reason.get_or_insert(SliceOutcome::Killed);
                 }

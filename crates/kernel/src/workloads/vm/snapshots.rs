@@ -2,7 +2,9 @@
 
 use super::Guests;
 use super::commands::name_argument;
-use super::guest::{COPY_TIMEOUT, VmClaim, change_volumes, next_tick, transfer, with_guests};
+use super::guest::{
+    COPY_TIMEOUT, VmClaim, change_volumes, next_tick, read_chunk, transfer, with_guests,
+};
 use super::machine::{DAMAGED, VmParts};
 use super::records::{
     EMPTY_PAGE, PAGES_PER_TICK, RECORD_BYTES_MAX, VmManifest, VmRecordBuffer, VmRecordKind,
@@ -17,8 +19,8 @@ use rayos_base::options;
 use rayos_base::report::Report;
 use rayos_base::subject::Subject;
 use rayos_base::time::Duration;
-use rayos_platform::memory::guest::{GuestMemory, PAGE_BYTES};
-use rayos_volumes::{VolumeChange, VolumeKind, VolumeName, VolumeOperation};
+use rayos_platform::memory::guest::GuestMemory;
+use rayos_volumes::{VolumeChange, VolumeName};
 
 /// Value of the number field in a snapshot's last record if the next chunk holds the SHA-256 of all earlier chunks. Old
 /// snapshots have no digest.
@@ -32,6 +34,13 @@ fn disk_snapshot(of: &str) -> Result<VolumeName, Failure> {
     } else {
         Ok(name)
     }
+}
+
+/// Takes the disk snapshot for the VM snapshot or clone `of`, and returns its name.
+async fn snapshot_disk(cx: &mut TaskContext, disk: &str, of: &str) -> Result<VolumeName, Failure> {
+    let (volume, name) = (VolumeName::truncated(disk), disk_snapshot(of)?);
+    change_volumes(cx, VolumeChange::Snapshot { volume, name }).await?;
+    disk_snapshot(of)
 }
 
 pub fn clone(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
@@ -59,18 +68,7 @@ pub fn clone(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> Command
         let mut parts = cx.with(|kernel, _| VmParts::new(kernel, &settings, memory))?;
         parts.restore(&saved)?;
         if !settings.volume.is_empty() {
-            let (volume, snapshot) = (
-                VolumeName::truncated(&settings.volume),
-                disk_snapshot(&name)?,
-            );
-            change_volumes(
-                &mut cx,
-                VolumeChange::Snapshot {
-                    volume,
-                    name: snapshot.clone(),
-                },
-            )
-            .await?;
+            let snapshot = snapshot_disk(&mut cx, &settings.volume, &name).await?;
             let cloned = change_volumes(
                 &mut cx,
                 VolumeChange::Clone {
@@ -127,15 +125,7 @@ pub fn snapshot(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> Comm
         // Size the volume for the worst case: only written blocks take up space in the pool.
         let bytes = (claim.settings.memory_bytes / 64 * 65 + RECORD_BYTES_MAX + CHUNK_BYTES)
             .next_multiple_of(CHUNK_BYTES) as u64;
-        change_volumes(
-            &mut cx,
-            VolumeChange::Create {
-                name: name.clone(),
-                kind: VolumeKind::Block,
-                bytes,
-            },
-        )
-        .await?;
+        change_volumes(&mut cx, volumes::creation(&name, bytes)).await?;
         if let Err(failure) = save(&mut cx, &claim, &name).await {
             return change_volumes(&mut cx, VolumeChange::Delete { name })
                 .await
@@ -177,12 +167,8 @@ async fn save(cx: &mut TaskContext, claim: &VmClaim, name: &str) -> Result<(), F
     {
         claim
             .with(cx, |_, board, _| {
-                let mut page = *EMPTY_PAGE;
                 for number in numbers {
-                    board
-                        .memory
-                        .read(u64::from(*number) * PAGE_BYTES as u64, &mut page);
-                    records.put_page(*number, &page, Some(EMPTY_PAGE));
+                    records.put_page(*number, &board.page(*number), Some(EMPTY_PAGE));
                 }
             })
             .await?;
@@ -198,14 +184,7 @@ async fn save(cx: &mut TaskContext, claim: &VmClaim, name: &str) -> Result<(), F
     transfer(cx, VolumeTransfer::chunk(volume, WRITE, written), &last).await?;
     transfer(cx, VolumeTransfer::flush(volume.id), &[]).await?;
     if !claim.settings.volume.is_empty() {
-        change_volumes(
-            cx,
-            VolumeChange::Snapshot {
-                volume: VolumeName::truncated(&claim.settings.volume),
-                name: disk_snapshot(name)?,
-            },
-        )
-        .await?;
+        snapshot_disk(cx, &claim.settings.volume, name).await?;
     }
     Ok(())
 }
@@ -261,9 +240,8 @@ async fn load(
         Hasher::default(),
         None::<VmParts>,
     );
-    let read = |index| VolumeTransfer::chunk(volume, VolumeOperation::Read, index);
     for index in 0..volume.blocks.div_ceil(volumes::CHUNK_BLOCKS) {
-        let chunk = transfer(cx, read(index), &[]).await?;
+        let chunk = read_chunk(cx, volume, index).await?;
         hasher.update(chunk.bytes());
         records.add(chunk.bytes());
         while let Some((kind, number, bytes)) = records.take().map_err(|_| NO_SNAPSHOT)? {
@@ -288,7 +266,7 @@ async fn load(
                     let mut parts = parts.take().ok_or(NO_SNAPSHOT)?;
                     let digest = hasher.finish();
                     if number == HAS_DIGEST
-                        && !transfer(cx, read(index + 1), &[])
+                        && !read_chunk(cx, volume, index + 1)
                             .await?
                             .bytes()
                             .starts_with(&digest)

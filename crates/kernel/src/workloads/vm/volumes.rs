@@ -15,7 +15,7 @@ use rayos_block::IoPriority;
 use rayos_volumes::limits::VOLUME_REQUEST_BLOCKS_MAX;
 use rayos_volumes::{
     BLOCK_BYTES, ChangeId, VolumeCaller, VolumeChange, VolumeDone, VolumeError, VolumeId,
-    VolumeOperation, VolumeRequest,
+    VolumeKind, VolumeName, VolumeOperation, VolumeRequest,
 };
 
 const BUFFERS: usize = 32;
@@ -121,12 +121,7 @@ impl VmVolumeClient {
         transfer: VolumeTransfer,
         fill: impl FnOnce(&mut [u8]),
     ) -> Receiver<VolumeTransferResult> {
-        let VolumeTransfer {
-            volume,
-            operation,
-            block,
-            blocks,
-        } = transfer;
+        let (operation, blocks) = (transfer.operation, transfer.blocks);
         let mut data = self.free.borrow_mut().pop_if(|_| blocks > 0);
         if let Some(buffer) = data.as_mut().filter(|_| operation == WRITE) {
             fill(&mut buffer.bytes_mut()[..blocks as usize * BLOCK_BYTES]);
@@ -135,11 +130,11 @@ impl VmVolumeClient {
         (self.next_number, self.has_submitted) = (number + 1, true);
         self.pending.insert(number, sender);
         let request = VolumeRequest {
-            volume,
+            volume: transfer.volume,
             caller: VolumeCaller::Kernel,
             tag: number,
             operation,
-            block,
+            block: transfer.block,
             blocks,
             data,
             priority,
@@ -215,4 +210,10 @@ pub fn find(cx: &KernelContext, name: &str) -> Result<SizedVolume, Failure> {
             "there is no volume {name}; see storage volumes"
         ))
     })
+}
+
+/// The change that creates a block volume.
+pub fn creation(name: &str, bytes: u64) -> VolumeChange {
+    let (name, kind) = (VolumeName::truncated(name), VolumeKind::Block);
+    VolumeChange::Create { name, kind, bytes }
 }
