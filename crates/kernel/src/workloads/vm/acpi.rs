@@ -112,15 +112,9 @@ fn dsdt(devices: &[VmDeviceKind]) -> Vec<u8> {
         1,
         serial::PORT_COUNT as u8,
     );
-    let interrupt = Interrupt::new(true, true, false, false, serial::PIN as u32);
-    let resources = ResourceTemplate::new(alloc::vec![&ports, &interrupt]);
-    let hardware_id = Name::new(Path::new("_HID"), &hardware_id);
-    let number = Name::new(Path::new("_UID"), &0u8);
-    let resources = Name::new(Path::new("_CRS"), &resources);
-    let parts = alloc::vec![&hardware_id as &dyn Aml, &number, &resources];
-    let serial = Device::new(Path::new("COM1"), parts);
+
     let off = Package::new(alloc::vec![&SLEEP_TYPE_S5, &0u8, &0u8, &0u8]);
-    let mut code = bytes(&Scope::new(Path::new("_SB_"), alloc::vec![&serial]));
+    let mut code = device("COM1", &hardware_id, 0, &ports, serial::PIN);
     code.extend(
         devices
             .iter()
@@ -160,32 +154,31 @@ fn power_button() -> Vec<u8> {
 fn virtio_device(index: usize) -> Vec<u8> {
     let address = devices::ADDRESS + index as u64 * devices::BYTES;
     let registers = Memory32Fixed::new(true, address as u32, devices::BYTES as u32);
-    let pin = devices::FIRST_PIN + index;
+    let (name, pin) = (alloc::format!("VIO{index}"), devices::FIRST_PIN + index);
+    device(&name, &VIRTIO, index as u8, &registers, pin)
+}
+
+/// Describes a device that has one block of registers and one interrupt.
+fn device(name: &str, hardware_id: &dyn Aml, uid: u8, registers: &dyn Aml, pin: usize) -> Vec<u8> {
     let interrupt = Interrupt::new(true, true, false, false, pin as u32);
-    let resources = ResourceTemplate::new(alloc::vec![&registers, &interrupt]);
-    let hardware_id = Name::new(Path::new("_HID"), &VIRTIO);
-    let number = Name::new(Path::new("_UID"), &(index as u8));
+    let resources = ResourceTemplate::new(alloc::vec![registers, &interrupt]);
+    let hardware_id = Name::new(Path::new("_HID"), hardware_id);
+    let number = Name::new(Path::new("_UID"), &uid);
     let resources = Name::new(Path::new("_CRS"), &resources);
-    let name = [b'V', b'I', b'O', b'0' + index as u8];
-    let name = Path::new(core::str::from_utf8(&name).unwrap_or("VIO"));
-    let device = Device::new(
-        name,
-        alloc::vec![&hardware_id as &dyn Aml, &number, &resources],
-    );
+    let parts = alloc::vec![&hardware_id as &dyn Aml, &number, &resources];
+    let device = Device::new(Path::new(name), parts);
     bytes(&Scope::new(Path::new("_SB_"), alloc::vec![&device]))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::workloads::vm::mmio::little_endian;
 
     #[test]
     fn tables_are_linked_and_have_valid_checksums() {
         let (address, tables) = (0xe_0000, tables(0xe_0000, 2, &VmDeviceKind::ALL));
-        let number = |at: usize, bytes: usize| {
-            let bytes = tables[at..at + bytes].iter().rev();
-            bytes.fold(0, |all, byte| all << 8 | u64::from(*byte)) as usize
-        };
+        let number = |at: usize, bytes: usize| little_endian(&tables[at..][..bytes]) as usize;
         let checked = |at: usize, name: &[u8]| {
             let table = &tables[at..at + number(at + 4, 4)];
             assert_eq!(&table[..4], name);

@@ -3,6 +3,7 @@
 //! Files are copied to their final addresses in chunks. See Linux's Documentation/arch/x86/boot.rst.
 
 use super::acpi::{RESET, RESET_PORT};
+use super::mmio::little_endian;
 use alloc::vec::Vec;
 use rayos_base::virtual_processor::{RSI, VcpuState};
 use rayos_platform::memory::guest::GuestMemory;
@@ -121,18 +122,13 @@ impl LinuxLoader {
         put(BOOT_PARAMS + HEADER, &self.head[HEADER..]);
         // A boot loader without an assigned ID.
         put(BOOT_PARAMS + TYPE_OF_LOADER, &[0xff]);
-        put(
-            BOOT_PARAMS + RAMDISK_IMAGE,
-            &(initrd_address as u32).to_le_bytes(),
-        );
-        put(
-            BOOT_PARAMS + RAMDISK_IMAGE + 4,
-            &(self.initrd_bytes as u32).to_le_bytes(),
-        );
-        put(
-            BOOT_PARAMS + CMD_LINE_PTR,
-            &(COMMAND_LINE as u32).to_le_bytes(),
-        );
+        for (field, value) in [
+            (RAMDISK_IMAGE, initrd_address),
+            (RAMDISK_IMAGE + 4, self.initrd_bytes),
+            (CMD_LINE_PTR, COMMAND_LINE),
+        ] {
+            put(BOOT_PARAMS + field, &(value as u32).to_le_bytes());
+        }
         put(COMMAND_LINE, command_line.as_bytes());
         put(ACPI_TABLES, tables);
         put(RESET_VECTOR, &RESET_CODE);
@@ -190,8 +186,7 @@ impl Header {
             0 => 4,
             sectors => usize::from(sectors),
         };
-        let number =
-            |at: usize| u32::from_le_bytes([0, 1, 2, 3].map(|index| kernel[at + index])) as usize;
+        let number = |at: usize| little_endian(&kernel[at..][..4]) as usize;
         if number(PREF_ADDRESS) < 2 * HIGH_MEMORY {
             return Err(NO_KERNEL);
         }
@@ -245,10 +240,7 @@ mod tests {
             expected
         });
         let parameters = &memory[state.general[RSI] as usize..];
-        let number = |at: usize| {
-            let bytes = [0, 1, 2, 3].map(|index| parameters[at + index]);
-            u32::from_le_bytes(bytes) as usize
-        };
+        let number = |at: usize| little_endian(&parameters[at..][..4]) as usize;
         assert_eq!(
             &memory[number(RAMDISK_IMAGE)..][..number(RAMDISK_IMAGE + 4)],
             b"disk"

@@ -86,10 +86,7 @@ fn decode_bytes(code: &[u8], general: &[u64; 16]) -> Option<MmioInstruction> {
     let store = |bytes| MmioAccess::Write(target(bytes, bytes).get(general));
     let immediate = |bytes: usize| {
         let bytes = code.get(after..after + bytes)?;
-        let value = bytes
-            .iter()
-            .rev()
-            .fold(0, |all, byte| all << 8 | u64::from(*byte));
+        let value = little_endian(bytes);
         // A 32-bit immediate is sign-extended.
         Some(if bytes.len() == 4 {
             value as i32 as u64
@@ -139,6 +136,12 @@ fn operand_length(code: &[u8]) -> Option<usize> {
         _ => 0,
     };
     (mode != 3).then_some(1 + index + displacement)
+}
+
+/// Reads a little-endian number from up to eight leading bytes.
+pub fn little_endian(bytes: &[u8]) -> u64 {
+    let bytes = bytes.iter().take(8).rev();
+    bytes.fold(0, |all, byte| all << 8 | u64::from(*byte))
 }
 
 const fn low(value: u64, bytes: u8) -> u64 {

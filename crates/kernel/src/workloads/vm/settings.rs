@@ -35,7 +35,7 @@ pub const OPTIONS: &[OptionSpec<VmSettings>] = choices! { it, word;
     "cmdline=" "at most 2047 bytes" => it.command_line = (word.len() <= COMMAND_LINE_MAX).then(|| word.into())?;
 };
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct VmSettings {
     pub name: Name,
     pub kernel: String,
@@ -101,18 +101,10 @@ impl VmSettings {
     pub fn parse(name: &str, options: &[impl AsRef<str>]) -> Result<Self, Failure> {
         let mut settings = Self {
             name: parse_name(name)?,
-            kernel: String::new(),
-            initrd: String::new(),
-            volume: String::new(),
             memory_bytes: MEMORY_DEFAULT,
-            port: String::new(),
             command_line: COMMAND_LINE_DEFAULT.into(),
             processors: 1,
-            mac: None,
-            display: None,
-            parent: String::new(),
-            is_scheduled: false,
-            options: Vec::new(),
+            ..Self::default()
         };
         for word in options.iter().map(AsRef::as_ref) {
             settings.set(word)?;

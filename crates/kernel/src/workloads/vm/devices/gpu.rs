@@ -46,7 +46,7 @@ struct Resource {
     runs: Vec<(u32, u32, u32)>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct GuestGpu {
     pub size: (u16, u16),
     resources: BTreeMap<u32, Resource>,

@@ -17,6 +17,7 @@ use self::balloon::Balloon;
 use self::gpu::GuestGpu;
 use self::network_card::NetworkCard;
 use self::virtio::GuestTransport;
+use super::mmio::little_endian;
 use super::settings::VmSettings;
 use crate::handlers::Operation;
 use crate::subsystem::KernelContext;
@@ -29,7 +30,7 @@ use serde::{Deserialize, Serialize};
 /// Base address of the devices' consecutive register blocks.
 pub const ADDRESS: u64 = 0xfeb0_0000;
 pub const BYTES: u64 = 0x200;
-pub const COUNT: usize = 7;
+pub const COUNT: usize = VmDeviceKind::ALL.len();
 pub const FIRST_PIN: usize = 5;
 const NOTIFY: u64 = 0x50;
 const STATUS: u64 = 0x70;
@@ -41,43 +42,35 @@ const BATCH_DELAY: Duration = Duration::from_millis(1);
 /// Minimum retry delay for a VM over its quota; shorter than a quota's burst.
 const THROTTLE_DELAY: Duration = Duration::from_millis(16);
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum VmDeviceKind {
-    Network,
-    Disk,
-    Console,
-    Entropy,
-    Balloon,
-    Gpu,
-    Keyboard,
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum VmDeviceKind {
+        Network => "network",
+        Disk => "disk",
+        Console => "console",
+        Entropy => "entropy",
+        Balloon => "balloon",
+        Gpu => "gpu",
+        Keyboard => "keyboard",
+    }
 }
 
 impl VmDeviceKind {
-    pub const ALL: [Self; COUNT] = [
-        Self::Network,
-        Self::Disk,
-        Self::Console,
-        Self::Entropy,
-        Self::Balloon,
-        Self::Gpu,
-        Self::Keyboard,
-    ];
-
-    /// The name, virtio device ID and feature bits.
-    pub const fn info(self) -> (&'static str, u32, u64) {
+    /// The virtio device ID and feature bits.
+    pub const fn info(self) -> (u32, u64) {
         match self {
-            Self::Network => ("network", 1, network_card::FEATURES),
-            Self::Disk => ("disk", 2, disk::FEATURES),
-            Self::Console => ("console", 3, 0),
-            Self::Entropy => ("entropy", 4, 0),
-            Self::Balloon => ("balloon", 5, balloon::FEATURES),
-            Self::Gpu => ("gpu", 16, 0),
-            Self::Keyboard => ("keyboard", 18, 0),
+            Self::Network => (1, network_card::FEATURES),
+            Self::Disk => (2, disk::FEATURES),
+            Self::Console => (3, 0),
+            Self::Entropy => (4, 0),
+            Self::Balloon => (5, balloon::FEATURES),
+            Self::Gpu => (16, 0),
+            Self::Keyboard => (18, 0),
         }
     }
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct VmDevices {
     pub transports: [GuestTransport; COUNT],
     pub card: NetworkCard,
@@ -98,17 +91,11 @@ impl VmDevices {
         let present = settings.devices();
         Self {
             transports: VmDeviceKind::ALL.map(|kind| {
-                let (_, number, features) = kind.info();
+                let (number, features) = kind.info();
                 GuestTransport::new(if present.contains(&kind) { number } else { 0 }, features)
             }),
-            card: NetworkCard::default(),
-            disk_blocks: 0,
-            balloon: Balloon::default(),
             gpu: GuestGpu::new(settings.display.unwrap_or_default()),
-            keyboard_select: [0; 2],
-            uses_console: false,
-            has_work: false,
-            needs_service: false,
+            ..Self::default()
         }
     }
 
@@ -129,10 +116,7 @@ impl VmDevices {
         let Some(at) = (offset % BYTES).checked_sub(CONFIGURATION) else {
             return self.transports[*kind as usize].read(offset % BYTES).into();
         };
-        let of = |bytes: &[u8]| {
-            let part = bytes.iter().skip(at as usize).take(8);
-            part.rev().fold(0, |all, byte| all << 8 | u64::from(*byte))
-        };
+        let of = |bytes: &[u8]| little_endian(bytes.get(at as usize..).unwrap_or_default());
         match kind {
             VmDeviceKind::Network => of(&self.card.mac),
             VmDeviceKind::Disk => of(&bytes_of(&disk::configuration(self.disk_blocks))),

@@ -220,6 +220,7 @@ fn header(offload: Offload, buffers: u16) -> [u8; HEADER_BYTES] {
     header
 }
 
+#[derive(Default)]
 pub struct GuestLink {
     mac: [u8; 6],
     /// Frames waiting for quota, or forwarded from another node during a migration.
@@ -249,10 +250,7 @@ impl GuestLink {
         }
         Ok(Self {
             mac,
-            rx_queue: VecDeque::new(),
-            tx_queue: VecDeque::new(),
-            is_blocked: false,
-            received_bytes: 0,
+            ..Self::default()
         })
     }
 

@@ -129,13 +129,19 @@ impl GuestTransport {
         chain
     }
 
+    /// Sets whether the driver must notify the device of new buffers, which costs a VM exit.
     pub fn set_notification(&self, queue: usize, memory: &mut GuestMemory, is_enabled: bool) {
-        self.queues[queue].set_notification(memory, is_enabled);
+        const NO_NOTIFY: u16 = 1;
+        let queue = &self.queues[queue];
+        if queue.is_ready {
+            memory.store(queue.at(USED, 0), if is_enabled { 0 } else { NO_NOTIFY });
+        }
     }
 
     /// Puts the last `count` chains back, to be taken again.
     pub const fn put_back(&mut self, queue: usize, count: usize) {
-        self.queues[queue].put_back(count as u16);
+        let queue = &mut self.queues[queue];
+        queue.next_available = queue.next_available.wrapping_sub(count as u16);
     }
 
     /// Adds chains to the used ring as one batch, each with its number of bytes written.
@@ -247,18 +253,6 @@ impl GuestVirtqueue {
             index = (entry >> 112) as u16;
         }
         None
-    }
-
-    /// Sets whether the driver must notify the device of new buffers, which costs a VM exit.
-    pub fn set_notification(&self, memory: &mut GuestMemory, is_enabled: bool) {
-        const NO_NOTIFY: u16 = 1;
-        if self.is_ready {
-            memory.store(self.at(USED, 0), if is_enabled { 0 } else { NO_NOTIFY });
-        }
-    }
-
-    pub const fn put_back(&mut self, count: u16) {
-        self.next_available = self.next_available.wrapping_sub(count);
     }
 
     /// Adds chains to the used ring. Returns whether the driver wants an interrupt; `None` if the ring is invalid.
