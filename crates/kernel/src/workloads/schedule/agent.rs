@@ -14,7 +14,7 @@ use crate::workloads::containers::{Container, ContainerSettings, ContainerState,
 use crate::workloads::name::Name;
 use crate::workloads::vm::Guests;
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::digest::Digest;
 use rayos_base::time::{Duration, Instant};
@@ -118,10 +118,7 @@ impl ContainerAgent {
                 containers.schedule(now, settings, address_of(replica.id))
             });
         if let Err(failure) = started {
-            return ReplicaStatus::Failed(ReplicaCrash {
-                reason: failure.text.to_string(),
-                output: String::new(),
-            });
+            return failed_to_start(failure.text);
         }
         let started = Started {
             name,
@@ -258,6 +255,11 @@ fn status(now: Instant, container: &Container) -> ReplicaStatus {
         (ContainerState::Paused, _) => ReplicaStatus::Unready("paused".into()),
         _ => ReplicaStatus::Starting,
     }
+}
+
+pub const fn failed_to_start(reason: String) -> ReplicaStatus {
+    let output = String::new();
+    ReplicaStatus::Failed(ReplicaCrash { reason, output })
 }
 
 pub fn failed(stdout: &StdoutBuffer, reason: &str) -> ReplicaStatus {

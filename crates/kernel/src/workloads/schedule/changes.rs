@@ -268,14 +268,8 @@ fn set_service(
 fn scale(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let (state, replicas) = (state(cx), call.number(1).unwrap_or_default() as usize);
     let (name, service) = service(call, state)?;
-    let request = set_service(
-        state,
-        name,
-        Service {
-            replicas,
-            ..service.clone()
-        },
-    )?;
+    let template = service.template.clone();
+    let request = set_service(state, name, Service { replicas, template })?;
     store_and_report(request, format!("scaling {name} to {replicas}"))
 }
 
@@ -291,17 +285,9 @@ fn rollback(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResul
         .ok_or("the service has no earlier version")?
         .clone();
     let done = format!("rolling back {name} to {}", template.image);
-    store_and_report(
-        set_service(
-            state,
-            name,
-            Service {
-                template,
-                ..*service
-            },
-        )?,
-        done,
-    )
+    let replicas = service.replicas;
+    let request = set_service(state, name, Service { replicas, template })?;
+    store_and_report(request, done)
 }
 
 fn remove(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
@@ -314,9 +300,7 @@ fn remove(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
 
 fn policy(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let before = state(cx).desired.policy;
-    let strategy = PlacementStrategy::ALL
-        .into_iter()
-        .find(|it| Some(it.name()) == call.text(0));
+    let strategy = call.text(0).and_then(PlacementStrategy::parse);
     let policy = PlacementPolicy {
         strategy: strategy.unwrap_or(before.strategy),
         cpu_percent: call.number(1).unwrap_or(before.cpu_percent),
@@ -411,13 +395,6 @@ impl ServiceSpec {
         it.validated()
     }
 
-    fn validated(self) -> Result<Self, Failure> {
-        match self.validation_error() {
-            Some(why) => Err(Failure::malformed(format_args!("{why}"))),
-            None => Ok(self),
-        }
-    }
-
     pub fn new(
         mut settings: ContainerSettings,
         options: &[(String, String)],
@@ -467,42 +444,27 @@ impl ServiceSpec {
         (choice.set)(self, value).ok_or(choice.expected)
     }
 
-    fn validation_error(&self) -> Option<&'static str> {
+    fn validated(self) -> Result<Self, Failure> {
         let settings = &self.settings;
         let bytes: usize = self.template(0).options.iter().map(String::len).sum();
-        let tests = [
-            (
-                settings.name.len() > NAME_BYTES_MAX || settings.name.contains('_'),
-                "invalid name of a service; use at most 21 letters, digits and -",
-            ),
-            (
-                !settings.ports.is_empty(),
-                "replicas cannot share a port of the node; use --expose PORT, which the mesh reaches",
-            ),
-            (
-                settings.network.is_some(),
-                "replicas have their addresses in the cluster's network; leave out --network",
-            ),
-            (
-                settings.pod.is_some(),
-                "pods cannot be scheduled; use containers run",
-            ),
-            (
-                settings.restart != RestartPolicy::Always,
-                "replicas are always restarted; leave out --restart",
-            ),
-            (
-                !settings.volumes.is_empty() && self.needs.node.is_none(),
-                VOLUMES_STAY,
-            ),
-            (
-                bytes > SERVICE_OPTIONS_BYTES_MAX,
-                "the options are longer than 2048 bytes",
-            ),
-        ];
-        tests
-            .into_iter()
-            .find_map(|(fails, why)| fails.then_some(why))
+        let why = if settings.name.len() > NAME_BYTES_MAX || settings.name.contains('_') {
+            "invalid name of a service; use at most 21 letters, digits and -"
+        } else if !settings.ports.is_empty() {
+            "replicas cannot share a port of the node; use --expose PORT, which the mesh reaches"
+        } else if settings.network.is_some() {
+            "replicas have their addresses in the cluster's network; leave out --network"
+        } else if settings.pod.is_some() {
+            "pods cannot be scheduled; use containers run"
+        } else if settings.restart != RestartPolicy::Always {
+            "replicas are always restarted; leave out --restart"
+        } else if !settings.volumes.is_empty() && self.needs.node.is_none() {
+            VOLUMES_STAY
+        } else if bytes > SERVICE_OPTIONS_BYTES_MAX {
+            "the options are longer than 2048 bytes"
+        } else {
+            return Ok(self);
+        };
+        Err(Failure::malformed(format_args!("{why}")))
     }
 
     pub fn template(&self, revision: u32) -> ServiceTemplate {

@@ -47,31 +47,20 @@ fn summary(state: &ScheduleState, name: &str, service: &Service) -> &'static str
     let Some(rollout) = state.plan.rollouts.get(name) else {
         return "pending";
     };
-    let own = state.plan.replicas_of(name).filter(|it| !it.is_leaving());
+    let own = state.plan.staying(name);
     let any = |predicate: &dyn Fn(&Replica) -> bool| own.clone().any(predicate);
     let revision = service.template.revision;
-    let tests = [
-        (
-            any(&|it| matches!(state.status(it), Some(ReplicaStatus::Failed(_)))),
-            "failing",
-        ),
-        (own.clone().count() < service.replicas, "pending"),
-        (
-            rollout.rejected.as_ref().is_some_and(|it| it.0 == revision),
-            "rolled back",
-        ),
-        (any(&|it| it.revision != revision), "updating"),
-        (
-            any(&|it| !state.is_current(it) || it.migration.is_some()),
-            "moving",
-        ),
-        (any(&|it| !state.is_ready(it)), "starting"),
-        (service.replicas == 0, "stopped"),
-    ];
-    tests
-        .into_iter()
-        .find_map(|(holds, label)| holds.then_some(label))
-        .unwrap_or("running")
+    let rejected = rollout.rejected.as_ref();
+    match service.replicas {
+        _ if any(&|it| state.crash(it).is_some()) => "failing",
+        wanted if own.clone().count() < wanted => "pending",
+        _ if rejected.is_some_and(|it| it.0 == revision) => "rolled back",
+        _ if any(&|it| it.revision != revision) => "updating",
+        _ if any(&|it| !state.is_current(it) || it.migration.is_some()) => "moving",
+        _ if any(&|it| !state.is_ready(it)) => "starting",
+        0 => "stopped",
+        _ => "running",
+    }
 }
 
 /// Warns of problems on this node that may affect the output.
@@ -111,15 +100,10 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
             .rollouts
             .get(name)
             .map_or(&service.template, |it| &it.target);
-        let ready = state
-            .plan
-            .replicas_of(name)
-            .filter(|it| state.is_ready(it))
-            .count();
+        let ready = state.ready(name).count();
         let updated = state
-            .plan
-            .replicas_of(name)
-            .filter(|it| state.is_ready(it) && it.revision == template.revision);
+            .ready(name)
+            .filter(|it| it.revision == template.revision);
         table.row(cells! {
             name.as_str(), template.image.as_str(), service.replicas, updated.count(), ready,
             summary(state, name, service)
@@ -337,10 +321,7 @@ fn crashes(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
     let failed = state
         .plan
         .replicas_of(name)
-        .filter_map(|it| match state.status(it) {
-            Some(ReplicaStatus::Failed(crash)) => Some((it.name(), crash)),
-            _ => None,
-        });
+        .filter_map(|it| Some((it.name(), state.crash(it)?)));
     let mut text = report.text("");
     for (name, crash) in failed.chain(rejected.map(|(_, crash)| ("the last update".into(), crash)))
     {

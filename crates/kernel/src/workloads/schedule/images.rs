@@ -179,8 +179,9 @@ impl ImageReplicator {
 
     fn on_message(&mut self, message: &[u8], cx: &mut KernelContext) -> Option<Vec<u8>> {
         let now = cx.now();
-        match (decode(message)?, &mut self.offer, &mut self.fetch) {
-            ((Message::Request { digest, .. }, _), None, _) => {
+        let (message, part) = decode(message)?;
+        match message {
+            Message::Request { digest, .. } if self.offer.is_none() => {
                 let max_bytes = Containers::file_bytes_max(cx);
                 let work = FileTask::read(
                     &mut cx.get_mut::<Storage>().files,
@@ -190,11 +191,10 @@ impl ImageReplicator {
                 );
                 self.offer = Some((digest, Offer::Reading(work.ok()?)));
             }
-            (
-                (Message::Request { digest, offset }, _),
-                Some((offered, Offer::Cached(end, bytes))),
-                _,
-            ) if digest == *offered => {
+            Message::Request { digest, offset }
+                if let Some((offered, Offer::Cached(end, bytes))) = &mut self.offer
+                    && digest == *offered =>
+            {
                 *end = now + OFFER_TIMEOUT;
                 let mut response = encode(&Message::Part {
                     digest,
@@ -204,18 +204,14 @@ impl ImageReplicator {
                 response.extend(bytes.get(offset..)?.chunks(PART_BYTES).next()?);
                 return Some(response);
             }
-            (
-                (
-                    Message::Part {
-                        digest,
-                        offset,
-                        size,
-                    },
-                    part,
-                ),
-                _,
-                Some((wanted, fetch)),
-            ) if (digest, offset) == (*wanted, fetch.bytes.len()) && fetch.storing.is_none() => {
+            Message::Part {
+                digest,
+                offset,
+                size,
+            } if let Some((wanted, fetch)) = &mut self.fetch
+                && (digest, offset) == (*wanted, fetch.bytes.len())
+                && fetch.storing.is_none() =>
+            {
                 fetch.bytes.extend_from_slice(part);
                 (fetch.size, fetch.tries, fetch.resend_at) = (Some(size), 0, now);
             }

@@ -1,11 +1,11 @@
 //! Starts, stops and moves this node's virtual machines as the plan says.
 
-use super::agent::{DRAIN_MAX, failed};
+use super::agent::{DRAIN_MAX, failed, failed_to_start};
 use super::lease::{NodeLeases, ReplicaAction};
 use super::migrator::Mover;
 use super::state::{
-    MigrationOutcome, MigrationStats, NodeNumber, Plan, PlannedMigration, Replica, ReplicaCrash,
-    ReplicaId, ReplicaStatus, ScheduleState, UNCOUNTED,
+    MigrationOutcome, MigrationStats, NodeNumber, Plan, PlannedMigration, Replica, ReplicaId,
+    ReplicaStatus, ScheduleState, UNCOUNTED,
 };
 use crate::subsystem::KernelContext;
 use crate::workloads::vm::Guests;
@@ -84,11 +84,7 @@ impl MachineAgent {
             own.filter(|it| it.migration.is_none() && leases.action(now, it) == ReplicaAction::Run)
         {
             if let Err(failure) = self.maybe_start(replica, plan, cx) {
-                let crash = ReplicaCrash {
-                    reason: failure.text.to_string(),
-                    ..ReplicaCrash::default()
-                };
-                statuses.insert(replica.id, ReplicaStatus::Failed(crash));
+                statuses.insert(replica.id, failed_to_start(failure.text));
             }
             statuses
                 .entry(replica.id)

@@ -152,45 +152,25 @@ impl<'a> PlacementRequest<'a> {
         state: &ScheduleState,
         candidate: &CandidateNode,
     ) -> Option<IneligibleReason> {
-        let (
-            CandidateNode {
-                node,
-                capacity,
-                used,
-                ..
-            },
-            wanted,
-        ) = (candidate, self.needs.resources);
-        let lacks = |of: Dimension, rejection: fn(u64) -> IneligibleReason| {
+        use IneligibleReason::*;
+        let (node, capacity, used) = (candidate.node, &candidate.capacity, &candidate.used);
+        let lacks = |of: Dimension| {
             let free = of(capacity).saturating_sub(of(used));
-            (of(&wanted) > free, rejection(free))
+            (of(&self.needs.resources) > free).then_some(free)
         };
-        let tests = [
-            (state.gone.contains(node), IneligibleReason::Gone),
-            (
-                state.desired.drained.contains(node),
-                IneligibleReason::Drained,
-            ),
-            (
-                self.needs.node.is_some_and(|only| only != *node),
-                IneligibleReason::Pinned,
-            ),
-            (candidate.has_conflict, IneligibleReason::Group),
-            (
-                used.containers >= capacity.containers,
-                IneligibleReason::Containers,
-            ),
-            lacks(MEMORY, |free_bytes| IneligibleReason::Memory { free_bytes }),
-            lacks(CPU, |free_percent| IneligibleReason::Cpu { free_percent }),
-            lacks(GPUS, |free| IneligibleReason::Gpus { free }),
-            lacks(NETWORK, |free_bytes_per_s| IneligibleReason::Bandwidth {
-                free_bytes_per_s,
-            }),
-            lacks(DISK, |free_bytes| IneligibleReason::Disk { free_bytes }),
-        ];
-        tests
-            .into_iter()
-            .find_map(|(fails, rejection)| fails.then_some(rejection))
+        Some(match self.needs.node {
+            _ if state.gone.contains(&node) => Gone,
+            _ if state.desired.drained.contains(&node) => Drained,
+            Some(only) if only != node => Pinned,
+            _ if candidate.has_conflict => Group,
+            _ if used.containers >= capacity.containers => Containers,
+            _ if let Some(free_bytes) = lacks(MEMORY) => Memory { free_bytes },
+            _ if let Some(free_percent) = lacks(CPU) => Cpu { free_percent },
+            _ if let Some(free) = lacks(GPUS) => Gpus { free },
+            _ if let Some(free_bytes_per_s) = lacks(NETWORK) => Bandwidth { free_bytes_per_s },
+            _ if let Some(free_bytes) = lacks(DISK) => Disk { free_bytes },
+            _ => return None,
+        })
     }
 
     /// Ranks a node for this request. A lower rank is better, and the first node wins a tie.

@@ -8,8 +8,7 @@
 use super::REPLICAS_MAX;
 use super::placement::PlacementRequest;
 use super::state::{
-    NodeNumber, Plan, Replica, ReplicaId, ReplicaPhase, ReplicaStatus, ScheduleState,
-    ServiceTemplate, port_of,
+    NodeNumber, Plan, Replica, ReplicaId, ReplicaPhase, ScheduleState, ServiceTemplate, port_of,
 };
 use crate::workloads::schedule::state::{
     MigrationOutcome, MigrationResult, PastMigration, PlannedMigration,
@@ -56,27 +55,23 @@ pub fn next_plan(state: &ScheduleState) -> Option<Plan> {
 pub fn migration_blocker(state: &ScheduleState, replica: &Replica) -> Option<&'static str> {
     let report = state.reports.get(&replica.node);
     let rollout = state.plan.rollouts.get(&replica.service);
-    let tests = [
-        (replica.needs.node.is_some(), "--node keeps it on its node"),
-        (
-            rollout.is_none_or(|it| it.target.revision != replica.revision)
-                || state.desired.moves.contains_key(&replica.id),
-            "it is being replaced",
-        ),
-        (!state.is_ready(replica), "it is not ready"),
-        (
-            !replica.needs.is_machine()
-                && report.is_none_or(|it| !it.savable.contains(&replica.id)),
-            "its program cannot be saved; see cargo xtask migratable",
-        ),
-        (
-            state.cluster_address(replica.node).is_none(),
-            "its node is not on the cluster network",
-        ),
-    ];
-    tests
-        .into_iter()
-        .find_map(|(fails, why)| fails.then_some(why))
+    Some(if replica.needs.node.is_some() {
+        "--node keeps it on its node"
+    } else if rollout.is_none_or(|it| it.target.revision != replica.revision)
+        || state.desired.moves.contains_key(&replica.id)
+    {
+        "it is being replaced"
+    } else if !state.is_ready(replica) {
+        "it is not ready"
+    } else if !replica.needs.is_machine()
+        && report.is_none_or(|it| !it.savable.contains(&replica.id))
+    {
+        "its program cannot be saved; see cargo xtask migratable"
+    } else if state.cluster_address(replica.node).is_none() {
+        "its node is not on the cluster network"
+    } else {
+        return None;
+    })
 }
 
 /// The migration's result; `None` while either node may still receive or hand over the container.
@@ -148,12 +143,10 @@ impl Planner {
                 (before.remove(name).unwrap_or_default(), &service.template);
             let new = state
                 .plan
-                .replicas_of(name)
-                .filter(|it| it.revision == desired.revision && !it.is_leaving());
-            let failure = new.clone().find_map(|it| match state.status(it) {
-                Some(ReplicaStatus::Failed(why)) => Some((desired.revision, why.clone())),
-                _ => None,
-            });
+                .staying(name)
+                .filter(|it| it.revision == desired.revision);
+            let crash = new.clone().find_map(|it| state.crash(it));
+            let failure = crash.map(|it| (desired.revision, it.clone()));
             let fallback = rollout
                 .stable
                 .clone()
@@ -164,11 +157,7 @@ impl Planner {
                 .filter(|_| rollout.rejected.is_some())
                 .unwrap_or_else(|| desired.clone());
             let ready = new.filter(|it| state.is_ready(it)).count();
-            let staying = state
-                .plan
-                .replicas_of(name)
-                .filter(|it| !it.is_leaving())
-                .count();
+            let staying = state.plan.staying(name).count();
             if rollout.rejected.is_none() && ready > 0 && ready == staying {
                 let before = rollout.stable.replace(desired.clone());
                 rollout.previous = before
@@ -206,12 +195,7 @@ impl Planner {
             let state = &self.state;
             let has_too_many = self.count(service, ScheduleState::is_current) > wanted;
             let has_spare = self.count(service, ScheduleState::is_ready) > wanted;
-            let staying = || {
-                state
-                    .plan
-                    .replicas_of(service)
-                    .filter(|it| !it.is_leaving())
-            };
+            let staying = || state.plan.staying(service);
             let spare = staying().filter(|it| match state.is_current(it) {
                 true => has_too_many,
                 false => has_spare || !state.is_ready(it),
@@ -262,10 +246,7 @@ impl Planner {
 
     fn choose(&self, request: PlacementRequest<'_>) -> Option<NodeNumber> {
         let state = &self.state;
-        let mut moved = state
-            .plan
-            .replicas_of(request.service)
-            .filter(|it| !it.is_leaving());
+        let mut moved = state.plan.staying(request.service);
         let requested = moved.find_map(|it| state.desired.moves.get(&it.id));
         let requested = requested.and_then(|requested| {
             request.choose(state, &|node| {
@@ -339,13 +320,8 @@ impl Planner {
                 .services
                 .get(&victim.service)
                 .map_or(0, |it| it.replicas);
-            let own = state
-                .plan
-                .replicas_of(&victim.service)
-                .filter(|it| !it.is_leaving());
-            let is_failing = own
-                .clone()
-                .any(|it| matches!(state.status(it), Some(ReplicaStatus::Failed(_))));
+            let own = state.plan.staying(&victim.service);
+            let is_failing = own.clone().any(|it| state.crash(it).is_some());
             let needs = state
                 .plan
                 .rollouts

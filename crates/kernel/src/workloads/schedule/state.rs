@@ -303,6 +303,11 @@ impl Plan {
         self.replicas.iter().filter(move |it| it.service == service)
     }
 
+    /// The replicas of a service that are not being stopped.
+    pub fn staying<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a Replica> + Clone {
+        self.replicas_of(service).filter(|it| !it.is_leaving())
+    }
+
     /// The replicas that run on `node` or are migrating to it.
     pub fn replicas_on(&self, node: NodeNumber) -> impl Iterator<Item = &Replica> + Clone {
         self.replicas.iter().filter(move |it| it.is_on(node))
@@ -398,6 +403,20 @@ impl ScheduleState {
 
     pub fn is_ready(&self, replica: &Replica) -> bool {
         !replica.is_leaving() && self.status(replica) == Some(&ReplicaStatus::Ready)
+    }
+
+    pub fn ready<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a Replica> {
+        self.plan
+            .replicas_of(service)
+            .filter(|it| self.is_ready(it))
+    }
+
+    /// Returns why the replica has failed, if it has.
+    pub fn crash(&self, replica: &Replica) -> Option<&ReplicaCrash> {
+        match self.status(replica)? {
+            ReplicaStatus::Failed(crash) => Some(crash),
+            _ => None,
+        }
     }
 
     /// Whether the replica is up to date and not due for replacement.

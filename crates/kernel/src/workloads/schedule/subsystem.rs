@@ -347,21 +347,17 @@ fn listings(state: &ScheduleState, network: &Network) -> ServiceListings {
         .iter()
         .filter(|(_, it)| it.target.is_served);
     let listings = served.map(|(name, _)| {
-        let servers = state
-            .plan
-            .replicas_of(name)
-            .filter(|it| state.is_ready(it))
-            .filter_map(|replica| {
-                let node = state.reports.get(&replica.node)?;
-                let own = Some(address_of(replica.id)).filter(|it| network.is_floating(*it));
-                Some((
-                    Endpoint {
-                        address: own.or(node.address)?,
-                        port: port_of(replica.id),
-                    },
-                    node.region.clone(),
-                ))
-            });
+        let servers = state.ready(name).filter_map(|replica| {
+            let node = state.reports.get(&replica.node)?;
+            let own = Some(address_of(replica.id)).filter(|it| network.is_floating(*it));
+            Some((
+                Endpoint {
+                    address: own.or(node.address)?,
+                    port: port_of(replica.id),
+                },
+                node.region.clone(),
+            ))
+        });
         (name.clone(), servers.collect())
     });
     listings.collect()
@@ -427,11 +423,7 @@ impl Subsystem for Scheduler {
         self.counters.visit(&[], visit);
         let state = &self.state;
         for (name, service) in &state.desired.services {
-            let ready = state
-                .plan
-                .replicas_of(name)
-                .filter(|it| state.is_ready(it))
-                .count();
+            let ready = state.ready(name).count();
             let missing = Value::Gauge(service.replicas.saturating_sub(ready) as u64);
             let help = "Replicas of a service that are not ready.";
             emit(
