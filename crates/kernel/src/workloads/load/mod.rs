@@ -94,13 +94,9 @@ impl Loads {
     }
 
     pub fn stop(&mut self, tenant: Tenant) -> Result<(), &'static str> {
-        match self.runs.get_mut(&tenant) {
-            Some(run) if run.is_running() => {
-                run.stop();
-                Ok(())
-            }
-            _ => Err(Self::NOT_RUNNING),
-        }
+        let run = self.runs.get_mut(&tenant).filter(|it| it.is_running());
+        run.ok_or(Self::NOT_RUNNING)?.is_stopped = true;
+        Ok(())
     }
 
     /// Whether no load has been started since boot.
@@ -143,10 +139,12 @@ impl Loads {
             let runs = self.runs.values_mut();
             let mut is_any = false;
             for run in runs.filter(|run| run.is_disk_load() && run.is_running()) {
-                let has_buffer = !self.buffers.is_empty();
-                let has_read = run.maybe_read(now, handlers, io, &mut self.buffers);
-                self.buffers_refused += u64::from(has_read && !has_buffer);
-                is_any |= has_read;
+                if run.is_due(now) {
+                    self.buffers_refused += u64::from(self.buffers.is_empty());
+                    let read = run.read(now, handlers, io, &mut self.buffers);
+                    run.failed += u64::from(read.is_none());
+                    is_any = true;
+                }
             }
             if !is_any {
                 break;
@@ -238,6 +236,7 @@ pub struct LoadRun {
     pace: TokenBucket,
     started_at: Instant,
     ended_at: Option<Instant>,
+    /// Whether the load is to end at the next step.
     is_stopped: bool,
     socket: Option<UdpSocket>,
     /// Number of operations that hold resources until the load ends.
@@ -292,11 +291,6 @@ impl LoadRun {
     /// Whether the load is running or has pending disk reads.
     pub const fn is_busy(&self) -> bool {
         self.is_running() || self.in_flight > 0
-    }
-
-    /// Makes the load end at the next step.
-    pub const fn stop(&mut self) {
-        self.is_stopped = true;
     }
 
     /// Releases the load's resources once its time is over. The counters are kept.
@@ -390,47 +384,31 @@ impl LoadRun {
         }
     }
 
-    /// Submits a read if one is due. Returns whether a read was due.
-    pub fn maybe_read(
-        &mut self,
-        now: Instant,
-        handlers: &mut DeviceHandlers,
-        io: &mut dyn SubmitIo,
-        buffers: &mut Vec<Buffer, LOAD_BUFFERS_MAX>,
-    ) -> bool {
-        if !self.is_due(now) {
-            return false;
-        }
-        match self.read(now, handlers, io, buffers) {
-            Ok(()) => self.in_flight += 1,
-            Err(ReadError::Denied) => self.denied += 1,
-            Err(ReadError::Failed) => self.failed += 1,
-        }
-        true
-    }
-
+    /// Submits the next read, or counts it as denied. Returns `None` if there is no disk, buffer or queue slot.
     fn read(
         &mut self,
         now: Instant,
         handlers: &mut DeviceHandlers,
         io: &mut dyn SubmitIo,
         buffers: &mut Vec<Buffer, LOAD_BUFFERS_MAX>,
-    ) -> Result<(), ReadError> {
+    ) -> Option<()> {
         let LoadKind::Block { disk } = self.spec.work else {
-            return Err(ReadError::Failed);
+            return None;
         };
-        let info = io.facts(disk).ok_or(ReadError::Failed)?;
+        let info = io.facts(disk)?;
         let sector = match self.next_sector + READ_SECTORS > info.sectors {
             true => 0,
             false => self.next_sector,
         };
         let tenant = self.spec.tenant;
         let operation = read_at(sector);
-        let admitted = handlers.admit(now, tenant, operation);
-        let ticket = admitted.map_err(|_| ReadError::Denied)?;
+        let Ok(ticket) = handlers.admit(now, tenant, operation) else {
+            self.denied += 1;
+            return Some(());
+        };
         let Some(buffer) = buffers.pop() else {
             handlers.release(tenant, operation, ticket);
-            return Err(ReadError::Failed);
+            return None;
         };
         let request = IoRequest {
             disk,
@@ -453,14 +431,15 @@ impl LoadRun {
                 pushed.is_ok(),
                 "a buffer that was taken has no place any more"
             );
-            return Err(ReadError::Failed);
+            return None;
         }
         if let Some(ticket) = ticket {
             let pushed = self.read_tickets.push((sector, ticket));
             invariant!(pushed.is_ok(), "more reads than buffers are under way");
         }
         self.next_sector = sector + READ_SECTORS;
-        Ok(())
+        self.in_flight += 1;
+        Some(())
     }
 
     /// Handles the completion of a read.
@@ -494,13 +473,6 @@ impl LoadRun {
             failed: self.failed,
         }
     }
-}
-
-enum ReadError {
-    /// Denied by a capability check or quota.
-    Denied,
-    /// No disk, no memory, or the disk's queue is full.
-    Failed,
 }
 
 const fn read_at(sector: u64) -> Operation {
