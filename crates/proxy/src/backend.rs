@@ -182,6 +182,12 @@ impl Backend {
         self.admin_state == AdminState::Offline
     }
 
+    pub(crate) fn on_response(&mut self, now: Instant, latency: Duration) {
+        self.counters.requests += 1;
+        self.counters.latency.add(latency);
+        self.rate.add(now);
+    }
+
     /// Records that a connection has ended.
     pub fn on_connection_closed(&mut self) {
         invariant!(self.open > 0, "a connection of a back end has ended twice");

@@ -248,6 +248,15 @@ impl BackendGroup {
         }
     }
 
+    /// Records that an attempt has failed and that its connection is closed.
+    pub fn on_refused(&mut self, now: Instant, id: BackendId, problem: &str) {
+        if let Some(backend) = self.get(id) {
+            backend.counters.refused += 1;
+            backend.on_connection_closed();
+        }
+        self.on_failure(now, id, problem);
+    }
+
     /// Starts due health checks and collects their results.
     pub fn poll_checks(&mut self, now: Instant, streams: &mut dyn Streams) {
         self.remove_drained();
@@ -486,8 +495,8 @@ mod tests {
         Endpoint { address, port }
     }
 
-    fn group(policy: BalancePolicy, ports: core::ops::RangeInclusive<u16>) -> BackendGroup {
-        let mut group = BackendGroup::new(policy, 1);
+    fn group(ports: core::ops::RangeInclusive<u16>) -> BackendGroup {
+        let mut group = BackendGroup::new(BalancePolicy::default(), 1);
         for port in ports {
             assert_eq!(group.add(end(port), 1), Ok(()));
         }
@@ -501,11 +510,7 @@ mod tests {
     #[test]
     fn a_check_without_a_free_connection_changes_nothing() {
         for is_reachable in [false, true] {
-            let policy = BalancePolicy {
-                check: HealthCheck::Connect,
-                ..BalancePolicy::default()
-            };
-            let (mut group, mut streams) = (group(policy, 1..=1), MemoryStreams::default());
+            let (mut group, mut streams) = (group(1..=1), MemoryStreams::default());
             streams.is_reachable = is_reachable;
             for minute in 0..9 {
                 group.poll_checks(at(60 * minute), &mut streams);
@@ -517,11 +522,8 @@ mod tests {
 
     #[test]
     fn a_client_stays_with_its_back_end_until_that_one_is_dead() {
-        let policy = BalancePolicy {
-            stick: Duration::from_secs(60),
-            ..BalancePolicy::default()
-        };
-        let mut group = group(policy, 1..=3);
+        let mut group = group(1..=3);
+        group.policy.stick = Duration::from_secs(60);
         let first = group.choose(at(0), 7, &[]).expect("three are healthy");
         for second in 1..50 {
             assert!(group.choose(at(second), second + 100, &[]).is_some());
@@ -536,7 +538,7 @@ mod tests {
 
     #[test]
     fn draining_backend_goes_offline_after_its_last_connection() {
-        let mut group = group(BalancePolicy::default(), 1..=2);
+        let mut group = group(1..=2);
         let open = [(); 4].map(|()| group.choose(at(0), 0, &[]).expect("both are healthy"));
         let drained = group
             .set_admin_state(end(1), AdminState::Draining)
@@ -557,7 +559,7 @@ mod tests {
 
     #[test]
     fn refusing_backend_is_not_retried_for_the_same_connection() {
-        let mut group = group(BalancePolicy::default(), 1..=3);
+        let mut group = group(1..=3);
         let mut tried = Vec::new();
         while let Some(id) = group.choose(at(0), 0, &tried) {
             tried.push(id);
@@ -567,7 +569,7 @@ mod tests {
 
     #[test]
     fn a_full_group_refuses_and_counts() {
-        let mut group = group(BalancePolicy::default(), 1..=BACKENDS_MAX as u16);
+        let mut group = group(1..=BACKENDS_MAX as u16);
         assert_eq!(group.add(end(1), 1), Err(DUPLICATE));
         assert_eq!(group.add(end(99), 1), Err(FULL));
         assert_eq!((group.refused, group.high_water()), (1, BACKENDS_MAX));
@@ -575,7 +577,7 @@ mod tests {
 
     #[test]
     fn first_failed_check_removes_a_backend_and_two_passes_restore_it() {
-        let mut group = group(BalancePolicy::default(), 1..=1);
+        let mut group = group(1..=1);
         let mut streams = MemoryStreams::default();
         let mut states = Vec::new();
         for second in 0..8 {
@@ -589,7 +591,7 @@ mod tests {
 
     #[test]
     fn one_failed_check_moves_traffic_away_unless_nobody_else_is_left() {
-        let mut group = group(BalancePolicy::default(), 1..=2);
+        let mut group = group(1..=2);
         for has_passed in [true, false] {
             group.backends[0]
                 .health
@@ -609,13 +611,8 @@ mod tests {
             path: "/".into(),
             expected: "".into(),
         };
-        let mut group = group(
-            BalancePolicy {
-                check,
-                ..BalancePolicy::default()
-            },
-            1..=1,
-        );
+        let mut group = group(1..=1);
+        group.policy.check = check;
         let mut streams = MemoryStreams::default();
         group.poll_checks(at(0), &mut streams);
         assert_eq!((streams.in_use(), group.remove(end(1))), (2, Ok(())));

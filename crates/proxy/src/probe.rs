@@ -41,7 +41,7 @@ impl HealthProbe {
                 let request = alloc::format!(
                     "GET {path} HTTP/1.1\r\nHost: {to}\r\nUser-Agent: RayOS\r\nConnection: close\r\n\r\n"
                 );
-                let stream = policy.protocol.connect(to, tls_mode, None, streams);
+                let stream = policy.connect(to, None, streams);
                 (stream, ProbeExchange::http(deadline, request, expected))
             }
             // A TCP check needs a new connection; opening a stream on an existing one would prove nothing.

@@ -6,22 +6,12 @@ const SECONDS: u64 = 10;
 /// One extra bucket for the current second.
 const BUCKETS: usize = SECONDS as usize + 1;
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct EventRate {
     counts: [u32; BUCKETS],
     /// Timestamps of the newest and the first event, in seconds.
     newest: u64,
     first: Option<u64>,
-}
-
-impl Default for EventRate {
-    fn default() -> Self {
-        Self {
-            counts: [0; BUCKETS],
-            newest: 0,
-            first: None,
-        }
-    }
 }
 
 const fn second_of(now: Instant) -> u64 {

@@ -209,18 +209,17 @@ pub enum UpstreamProtocol {
     Http2,
 }
 
-impl UpstreamProtocol {
+impl BalancePolicy {
     /// Connects to an instance. The caller reads and writes HTTP/1.1 regardless of the protocol on the wire.
     pub(crate) fn connect(
-        self,
+        &self,
         to: Endpoint,
-        tls_mode: &Protection,
         client: Option<IpAddr>,
         streams: &mut dyn Streams,
     ) -> Result<StreamId, ConnectError> {
-        match self {
-            Self::Http1 => streams.connect_with(to, tls_mode, Alpn::Http1),
-            Self::Http2 => streams.connect_http2(to, tls_mode, client),
+        match self.protocol {
+            UpstreamProtocol::Http1 => streams.connect_with(to, &self.tls_mode, Alpn::Http1),
+            UpstreamProtocol::Http2 => streams.connect_http2(to, &self.tls_mode, client),
         }
     }
 }

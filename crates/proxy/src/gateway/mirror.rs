@@ -5,7 +5,7 @@
 
 use super::message::{MeshResponse, read_head};
 use super::registry::MeshService;
-use super::session::{GatewayContext, ProxiedRequest};
+use super::session::{GatewayContext, ProxiedRequest, has_peer_finished};
 use super::{MIRROR_BYTES_MAX, MIRRORS_MAX};
 use crate::backend::BackendId;
 use alloc::rc::Rc;
@@ -135,11 +135,7 @@ impl Delivery {
         let idle = cx
             .idle
             .take((copy.service, backend), &rules.tls_mode, streams);
-        let connect = || {
-            rules
-                .protocol
-                .connect(address, &rules.tls_mode, None, streams)
-        };
+        let connect = || rules.connect(address, None, streams);
         let Ok(server) = idle.map_or_else(connect, Ok) else {
             service.group.get(backend)?.on_connection_closed();
             return None;
@@ -166,10 +162,7 @@ impl Delivery {
         if self.read(streams).is_none() {
             return Progress::Failed;
         }
-        let is_over = matches!(
-            streams.state(server),
-            StreamState::Ended | StreamState::Closed
-        );
+        let is_over = has_peer_finished(server, streams);
         match &self.response {
             Some((body, is_persistent)) if body.is_done() => Progress::Answered {
                 keeps_alive: *is_persistent && is_sent,
@@ -217,9 +210,7 @@ impl Delivery {
         };
         backend.on_connection_closed();
         if let Progress::Answered { .. } = progress {
-            backend.counters.requests += 1;
-            backend.counters.latency.add(now.since(self.since));
-            backend.rate.add(now);
+            backend.on_response(now, now.since(self.since));
             service.counters.mirrored += 1;
         } else {
             service.counters.mirrors_dropped += 1;

@@ -10,6 +10,7 @@ use super::mirror::MirrorCopies;
 use super::routes::{MeshRoute, RouteQuery, normalized};
 use super::session::ProxiedRequest;
 use super::{INSTANCES_MAX, ROUTES_MAX, SERVICES_MAX};
+use crate::backend::{Backend, BackendId};
 use crate::group::{BackendGroup, digest, digest_of_address};
 use crate::settings::{
     self, COUNT_HINT, Name, ProxySettings, SERVICE_OPTIONS, SHARED_OPTIONS, parse_count,
@@ -224,6 +225,10 @@ impl MeshRegistry {
 
     pub(crate) fn get(&mut self, id: u32) -> Option<&mut MeshService> {
         self.services.iter_mut().find(|it| it.id == id)
+    }
+
+    pub(crate) fn backend(&mut self, service: u32, id: BackendId) -> Option<&mut Backend> {
+        self.get(service)?.group.get(id)
     }
 
     /// Returns the index of the service that a request is routed to.

@@ -4,7 +4,7 @@
 //! host, then by path length. If none matches, the host names the service: `web` or `web.mesh`.
 
 use super::Gateway;
-use super::registry::{MeshRegistry, MeshService};
+use super::registry::MeshRegistry;
 use crate::group::weighted_random;
 use alloc::borrow::Cow;
 use alloc::boxed::Box;
@@ -115,6 +115,12 @@ impl MeshRoute {
     }
 }
 
+/// Formats pairs as `a=1 b=2`.
+pub fn join_pairs(pairs: &[(Box<str>, impl core::fmt::Display)]) -> String {
+    let pairs = pairs.iter().map(|it| alloc::format!("{}={}", it.0, it.1));
+    pairs.collect::<Vec<_>>().join(" ")
+}
+
 /// Parses header arguments: `x-beta=1` or `x-beta: 1`.
 fn headers<'a>(arguments: &[&'a str]) -> Result<Vec<(&'a str, &'a str)>, Failure> {
     let header = |word: &&'a str| {
@@ -156,12 +162,7 @@ pub fn explain(
         if mismatch.is_none() {
             taken.get_or_insert(route);
         }
-        let to = route
-            .to
-            .iter()
-            .map(|(name, weight)| alloc::format!("{name}={weight}"));
-        let to: Vec<_> = to.collect();
-        table.row(cells! { &*route.name, verdict, to.join(" ").as_str() });
+        table.row(cells! { &*route.name, verdict, join_pairs(&route.to).as_str() });
     }
     let own = [(query.service_name().into(), 1)];
     let to = taken.map_or(&own[..], |route| &route.to);
@@ -200,20 +201,15 @@ fn instances(registry: &MeshRegistry, now: Instant, to: &[(&str, u64)], report: 
             table.row(cells! { *name, share, Value::Unknown, "no such service", Value::Unknown });
             continue;
         };
-        let parts = parts(service, now);
-        let sum: u64 = parts.iter().sum();
-        for (backend, part) in service.group.backends().iter().zip(parts) {
+        let (backends, part_of) = (service.group.backends(), service.group.shares(now, &[]));
+        let sum = backends.iter().map(&part_of).sum();
+        for backend in backends {
             let address = Text::<64>::format(format_args!("{}", backend.address));
-            let part = Value::Ratio { of: part, to: sum };
+            let of = part_of(backend);
+            let part = Value::Ratio { of, to: sum };
             table.row(cells! { *name, share, address.as_str(), backend.state(now).name(), part });
         }
     }
-}
-
-/// Each instance's share of the service's requests.
-fn parts(service: &MeshService, now: Instant) -> Vec<u64> {
-    let share = service.group.shares(now, &[]);
-    service.group.backends().iter().map(share).collect()
 }
 
 #[cfg(test)]

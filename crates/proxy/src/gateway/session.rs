@@ -147,17 +147,13 @@ impl Session {
             }
             self.out.clear();
             self.out_sent = 0;
-            let next = match &self.stage {
+            let next = match self.stage {
                 GatewayStage::Reading => self.read(cx, streams),
                 GatewayStage::Choosing => self.choose(cx, streams),
                 GatewayStage::Connecting(upstream, since) => {
-                    let (upstream, since) = (*upstream, *since);
                     self.await_server(upstream, since, cx, streams)
                 }
-                GatewayStage::Requesting(upstream) => {
-                    let upstream = *upstream;
-                    self.forward_request(upstream, cx, streams)
-                }
+                GatewayStage::Requesting(upstream) => self.forward_request(upstream, cx, streams),
                 GatewayStage::Responding(..) => self.forward_response(cx, streams),
                 GatewayStage::Upgraded(..) => Some(self.relay(cx, streams)),
                 GatewayStage::Closing => {
@@ -244,14 +240,7 @@ impl Session {
         let idle = cx
             .idle
             .take((service.id, backend), &rules.tls_mode, streams);
-        let server = idle.map_or_else(
-            || {
-                rules
-                    .protocol
-                    .connect(address, &rules.tls_mode, Some(self.peer), streams)
-            },
-            Ok,
-        );
+        let server = idle.map_or_else(|| rules.connect(address, Some(self.peer), streams), Ok);
         match server {
             Ok(server) => {
                 streams.charge_to(server, self.peer);
@@ -369,10 +358,7 @@ impl Session {
         let deadline = since + service.settings.timeout;
         // Only health checks count here; failures of other requests say nothing about this one.
         let is_dead = !service.group.get(upstream.backend)?.health.is_healthy;
-        let is_over = matches!(
-            streams.state(server),
-            StreamState::Ended | StreamState::Closed
-        );
+        let is_over = has_peer_finished(server, streams);
         let problem = match read {
             Ok(Some(response)) => {
                 self.head_buffer.clear();
@@ -436,14 +422,8 @@ impl Session {
             self.stage = GatewayStage::Closing;
             return;
         };
-        if let Some(backend) = service.group.get(id) {
-            backend.counters.refused += 1;
-            backend.on_connection_closed();
-        }
-        service.group.on_failure(cx.now, id, why);
-        let Some(pending) = &mut self.pending else {
-            return;
-        };
+        service.group.on_refused(cx.now, id, why);
+        let pending = invariant!(some &mut self.pending, "a service was found without a request");
         let may_retry = pending.may_retry();
         pending.tried.push(id);
         pending.sent = 0;
@@ -520,13 +500,9 @@ impl Session {
         }
         let has_failed = matches!(response.status, 502..=504);
         // If there is no other instance to try, forward this instance's error: it is more informative than ours.
-        let has_others = || {
+        let mut has_others = || {
             let tried = [&pending.tried[..], &[upstream.backend]].concat();
-            let service = cx
-                .registry
-                .services
-                .iter()
-                .find(|it| it.id == pending.service);
+            let service = cx.registry.get(pending.service);
             service.is_some_and(|it| it.group.has_others(now, &tried))
         };
         if has_failed && may_retry && has_others() {
@@ -538,9 +514,7 @@ impl Session {
             if let Some(backend) = service.group.get(upstream.backend) {
                 backend.counters.server_errors += u64::from(response.status >= 500);
                 service.counters.errors += u64::from(response.status >= 500);
-                backend.counters.requests += 1;
-                backend.counters.latency.add(latency);
-                backend.rate.add(now);
+                backend.on_response(now, latency);
             }
             match has_failed {
                 true => service
@@ -575,10 +549,8 @@ impl Session {
         if up + down > 0 {
             self.active_at = cx.now;
         }
-        let is_over = matches!(
-            streams.state(upstream.server),
-            StreamState::Ended | StreamState::Closed
-        ) && streams.readable(upstream.server).is_empty();
+        let is_over = has_peer_finished(upstream.server, streams)
+            && streams.readable(upstream.server).is_empty();
         let is_stream = matches!(response.body, BodyFraming::Stream);
         let has_ended = is_over && is_stream && streams.failure(upstream.server).is_none();
         if response.body.is_done() || has_ended {
@@ -587,9 +559,7 @@ impl Session {
             let is_sent = pending.sent == pending.head.len() && pending.body.is_done();
             let keeps_server = response.keeps_alive && is_sent && !is_over;
             let key = (pending.service, upstream.backend);
-            if let Some(service) = cx.registry.get(pending.service)
-                && let Some(backend) = service.group.get(upstream.backend)
-            {
+            if let Some(backend) = cx.registry.backend(pending.service, upstream.backend) {
                 backend.counters.received_bytes += down as u64;
                 backend.on_connection_closed();
             }
@@ -623,9 +593,7 @@ impl Session {
             // A truncated response must not look complete.
             return Some(self.abort(cx, streams));
         }
-        if let Some(service) = cx.registry.get(pending.service)
-            && let Some(backend) = service.group.get(upstream.backend)
-        {
+        if let Some(backend) = cx.registry.backend(pending.service, upstream.backend) {
             backend.counters.received_bytes += down as u64;
         }
         Some(match up + down > 0 {
@@ -650,6 +618,10 @@ impl Session {
             PipeState::Ended | PipeState::Broken => self.abort(cx, streams),
         }
     }
+}
+
+pub(crate) fn has_peer_finished(id: StreamId, streams: &dyn Streams) -> bool {
+    matches!(streams.state(id), StreamState::Ended | StreamState::Closed)
 }
 
 pub(crate) fn drop_server(upstream: Upstream, streams: &mut dyn Streams) {
@@ -724,8 +696,7 @@ impl ProxiedRequest {
         let mut mirror = |bytes: &[u8]| self.copy.iter_mut().for_each(|copy| copy.extend(bytes));
         let passed = self.body.forward(client, server, streams, &mut mirror)?;
         if passed > 0
-            && let Some(service) = registry.get(self.service)
-            && let Some(backend) = service.group.get(upstream.backend)
+            && let Some(backend) = registry.backend(self.service, upstream.backend)
         {
             backend.counters.sent_bytes += passed as u64;
         }

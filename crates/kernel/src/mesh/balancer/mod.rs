@@ -292,7 +292,7 @@ impl Session {
         let group = &mut balancer.group;
         let Some(backend) = group.choose(now, self.key, &self.tried) else {
             balancer.counters.refused += 1;
-            return Some(self.end(streams));
+            return Some(self.abort(streams));
         };
         let address = group.get(backend)?.address;
         match streams.connect_with(address, &group.policy.tls_mode, balancer.settings.alpn) {
@@ -309,7 +309,7 @@ impl Session {
             Err(ConnectError::Full) => {
                 group.get(backend)?.on_connection_closed();
                 balancer.counters.refused += 1;
-                return Some(self.end(streams));
+                return Some(self.abort(streams));
             }
         }
         None
@@ -325,10 +325,8 @@ impl Session {
     ) -> Option<SessionPoll> {
         let Upstream { server, backend } = upstream;
         if streams.state(self.client) == StreamState::Closed {
-            streams.abort(server);
-            streams.release(server);
             balancer.group.get(backend)?.on_connection_closed();
-            return Some(self.end(streams));
+            return Some(self.abort(streams));
         }
         let deadline = since + CONNECT_TIMEOUT;
         let problem = match streams.state(server) {
@@ -364,11 +362,7 @@ impl Session {
     }
 
     fn try_another(&mut self, now: Instant, id: BackendId, why: &str, balancer: &mut Balancer) {
-        if let Some(backend) = balancer.group.get(id) {
-            backend.counters.refused += 1;
-            backend.on_connection_closed();
-        }
-        balancer.group.on_failure(now, id, why);
+        balancer.group.on_refused(now, id, why);
         self.tried.push(id);
         self.stage = Stage::Choosing;
     }
@@ -446,10 +440,6 @@ impl Session {
             streams.abort(server);
             streams.release(server);
         }
-        self.end(streams)
-    }
-
-    fn end(&self, streams: &mut dyn Streams) -> SessionPoll {
         streams.abort(self.client);
         streams.release(self.client);
         SessionPoll::Done

@@ -14,7 +14,7 @@ use rayos_proxy::BACKENDS_MAX;
 use rayos_proxy::gateway::registry::{
     INSTANCE_OPTIONS, InstanceOptions, ROUTE_OPTIONS, TrafficSplit, parse_endpoint,
 };
-use rayos_proxy::gateway::routes::{MeshRoute, explain};
+use rayos_proxy::gateway::routes::{MeshRoute, explain, join_pairs};
 use rayos_proxy::gateway::{INSTANCES_MAX, MESH_PORT, ROUTES_MAX, SERVICES_MAX};
 use rayos_proxy::settings::{self, ProxySettings, SERVICE_OPTIONS, SHARED_OPTIONS};
 
@@ -141,14 +141,7 @@ fn show(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
 fn routes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table("routes", columns![route host path headers to]);
     for route in &cx.get::<Mesh>().gateway.registry.routes {
-        let join = |pairs: &mut dyn Iterator<Item = String>| {
-            let pairs: alloc::vec::Vec<_> = pairs.collect();
-            pairs.join(" ")
-        };
-        let headers = route.headers.iter();
-        let headers = join(&mut headers.map(|(name, value)| format!("{name}={value}")));
-        let to = route.to.iter();
-        let to = join(&mut to.map(|(name, weight)| format!("{name}={weight}")));
+        let (headers, to) = (join_pairs(&route.headers), join_pairs(&route.to));
         table.row(
             cells! { &*route.name, &*route.host, &*route.path, headers.as_str(), to.as_str() },
         );
