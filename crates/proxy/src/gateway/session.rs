@@ -404,10 +404,7 @@ impl Session {
         drop_server(upstream, streams);
         if (upstream.is_reused || was_closing) && self.head_buffer.is_empty() && may_retry {
             // The connection was closed before the request arrived, which is not a failure.
-            self.service(cx.registry)?
-                .group
-                .get(upstream.backend)?
-                .on_connection_closed();
+            self.on_upstream_closed(upstream, cx);
             self.pending.as_mut()?.sent = 0;
             self.stage = GatewayStage::Choosing;
         } else {
@@ -458,6 +455,10 @@ impl Session {
         streams: &mut dyn Streams,
     ) {
         drop_server(upstream, streams);
+        self.on_upstream_closed(upstream, cx);
+    }
+
+    fn on_upstream_closed(&self, upstream: Upstream, cx: &mut GatewayContext<'_>) {
         let service = self.service(cx.registry);
         if let Some(backend) = service.and_then(|it| it.group.get(upstream.backend)) {
             backend.on_connection_closed();
@@ -615,7 +616,15 @@ impl Session {
             PipeState::Open => SessionPoll::Wait(cx.now + Duration::from_secs(3600)),
             PipeState::HasMore => SessionPoll::Again,
             PipeState::Lingering(until) => SessionPoll::Wait(until),
-            PipeState::Ended | PipeState::Broken => self.abort(cx, streams),
+            PipeState::Broken => self.abort(cx, streams),
+            // Do not reset the connections, which may still have data to deliver.
+            PipeState::Ended => {
+                let upstream = *upstream;
+                self.on_upstream_closed(upstream, cx);
+                streams.release(upstream.server);
+                streams.release(self.client);
+                SessionPoll::Done
+            }
         }
     }
 }

@@ -236,6 +236,13 @@ fn upgraded_connection_is_tunnelled() {
     assert!(received.ends_with("\r\n\r\nhello"));
     rig.write(client, "frames");
     assert_eq!(rig.read(server), "frames");
+    rig.streams.finish(client);
+    rig.write(server, "bye");
+    rig.streams.finish(server);
+    rig.step();
+    assert!(rig.gateway.sessions.is_empty());
+    assert_eq!(rig.read(client), "bye");
+    assert_eq!(rig.streams.state(client), StreamState::Ended);
 }
 
 impl Rig {
