@@ -6,6 +6,7 @@ use crate::keys::{ED25519, HostKey};
 use crate::wire::{Reader, ReaderExt, Writer, number};
 use alloc::vec::Vec;
 use ml_kem::{EncapsulationKey, MlKem768};
+use rayos_base::digest::sha256;
 use sha2::{Digest, Sha256};
 use x25519_dalek::{X25519_BASEPOINT_BYTES, x25519};
 
@@ -35,8 +36,12 @@ const MAC: &str = "hmac-sha2-256-etm@openssh.com";
 pub fn kexinit(cookie: &[u8]) -> Writer {
     let methods = METHODS.map(|(name, _)| name).join(",") + ",kex-strict-s-v00@openssh.com";
     let ciphers = CIPHERS.map(|(name, _)| name).join(",");
+    kexinit_with(cookie, &methods, &ciphers)
+}
+
+pub fn kexinit_with(cookie: &[u8], methods: &str, ciphers: &str) -> Writer {
     let lists = [
-        &methods, ED25519, &ciphers, &ciphers, MAC, MAC, "none", "none", "", "",
+        methods, ED25519, ciphers, ciphers, MAC, MAC, "none", "none", "", "",
     ];
     let message = Writer::new(number::KEXINIT).raw(cookie);
     lists
@@ -130,7 +135,7 @@ impl KexInput {
             Method::Hybrid => {
                 let key = EncapsulationKey::<MlKem768>::new(lattice_key.try_into().ok()?).ok()?;
                 let (sealed, secret) = key.encapsulate_deterministic(&self.random[1].into());
-                let both = hash(&[&secret, &curve_secret]);
+                let both = sha256(&[&secret, &curve_secret]);
                 (
                     [&sealed[..], &own_point].concat(),
                     Writer::default().string(both),
@@ -168,16 +173,8 @@ pub fn derive(
 ) -> [Cipher; 2] {
     [0, 1].map(|direction| {
         let [nonce, key] =
-            [b'A', b'C'].map(|letter| hash(&[secret, digest, &[letter + direction], session_id]));
-        let keys = [key, hash(&[secret, digest, &key])];
+            [b'A', b'C'].map(|letter| sha256(&[secret, digest, &[letter + direction], session_id]));
+        let keys = [key, sha256(&[secret, digest, &key])];
         Cipher::new(algorithms[usize::from(direction)], keys, &nonce)
     })
-}
-
-pub fn hash(parts: &[&[u8]]) -> Hash {
-    parts
-        .iter()
-        .fold(Sha256::new(), Sha256::chain_update)
-        .finalize()
-        .into()
 }

@@ -15,7 +15,7 @@ use crate::cipher::{Cipher, Direction, LENGTH_BYTES};
 use crate::exchange::{self, Hash, KexInput, KexOutput, Negotiated};
 use crate::keys::{Fingerprint, HostKey, SIGNATURES, UserKey};
 use crate::wire::{Reader, ReaderExt, Writer, number};
-use crate::work::{Operation, OperationResult, Outcome, Work};
+use crate::work::{OperationResult, Outcome, Work};
 use alloc::boxed::Box;
 use alloc::string::ToString;
 use alloc::sync::Arc;
@@ -23,6 +23,7 @@ use alloc::vec::Vec;
 use channels::Channel;
 use core::fmt::Display;
 use core::mem;
+use rayos_base::digest::sha256;
 use sha2::{Digest, Sha256};
 
 pub const VERSION: &str = "SSH-2.0-RayOS";
@@ -326,7 +327,7 @@ impl Connection {
     }
 
     fn next_random(&mut self) -> Hash {
-        let [next, drawn] = [0, 1].map(|purpose| exchange::hash(&[&self.random, &[purpose]]));
+        let [next, drawn] = [0, 1].map(|purpose| sha256(&[&self.random, &[purpose]]));
         self.random = next;
         drawn
     }
@@ -387,11 +388,12 @@ impl Connection {
             random,
         };
         self.exchange = KexState::Computing(input.negotiated);
-        self.wait_for(Operation::Exchange(input, self.host.clone()));
+        let host = self.host.clone();
+        self.wait_for(move || OperationResult::Exchanged(input.compute(&host).map(Box::new)));
         Ok(())
     }
 
-    fn wait_for(&mut self, operation: Operation) {
+    fn wait_for(&mut self, operation: impl FnOnce() -> OperationResult + Send + 'static) {
         (self.work, self.is_waiting) = (Some(Work(Box::new(operation))), true);
     }
 
@@ -485,11 +487,13 @@ impl Connection {
         if signature.text()? != algorithm {
             return Err(SshError::Malformed);
         }
-        self.wait_for(Operation::Verify {
-            blob: blob.into(),
-            algorithm: algorithm.into(),
-            message: Writer::default().string(session).raw(signed).0,
-            signature: signature.string()?.into(),
+        let message = Writer::default().string(session).raw(signed).0;
+        let (blob, algorithm) = (blob.to_vec(), algorithm.to_string());
+        let signature = signature.string()?.to_vec();
+        self.wait_for(move || {
+            let key = UserKey::parse(&blob).ok().flatten();
+            let verified = key.and_then(|key| key.verify(&algorithm, &message, &signature));
+            OperationResult::Verified(fingerprint, verified.is_some())
         });
         Ok(None)
     }

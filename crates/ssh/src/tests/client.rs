@@ -30,14 +30,7 @@ impl Client {
     /// A client that has sent nothing yet.
     pub fn silent(cipher: usize) -> Self {
         let mut server = Connection::new(Arc::new(HostKey::new(&[1; 32])), [3; 32]);
-        server.on_sent(
-            server
-                .output()
-                .iter()
-                .position(|byte| *byte == b'\n')
-                .unwrap()
-                + 1,
-        );
+        server.on_sent("SSH-2.0-RayOS\r\n".len());
         Self {
             server,
             events: Vec::new(),
@@ -128,25 +121,7 @@ impl Client {
     }
 
     pub fn offer(&self, methods: &str) -> Writer {
-        let cipher = self.cipher.0;
-        let lists = [
-            methods,
-            "ssh-ed25519",
-            cipher,
-            cipher,
-            "",
-            "",
-            "none",
-            "none",
-            "",
-            "",
-        ];
-        let message = Writer::new(number::KEXINIT).raw(&[0; 16]);
-        lists
-            .into_iter()
-            .fold(message, Writer::string)
-            .byte(0)
-            .u32(0)
+        exchange::kexinit_with(&[0; 16], methods, self.cipher.0)
     }
 
     pub fn exchange(&mut self) -> Result<(), SshError> {
@@ -168,7 +143,7 @@ impl Client {
             .string(host)
             .raw(&key_share().0[1..])
             .string(point);
-        let digest = exchange::hash(&[&transcript.0, &secret]);
+        let digest = rayos_base::digest::sha256(&[&transcript.0, &secret]);
         let session = *self.session.get_or_insert(digest);
         let [outbound, inbound] = exchange::derive([self.cipher.1; 2], &secret, &digest, &session);
         self.expect(number::NEWKEYS);
