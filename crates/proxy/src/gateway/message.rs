@@ -181,6 +181,13 @@ pub(crate) fn without_port(host: &str) -> &str {
     }
 }
 
+#[derive(Debug)]
+pub enum ResponseError {
+    /// The head exceeds this node's limits.
+    TooLong,
+    Invalid(&'static str),
+}
+
 pub struct MeshResponse<'a> {
     pub status: u16,
     reason: &'a str,
@@ -193,13 +200,13 @@ pub struct MeshResponse<'a> {
 
 impl<'a> MeshResponse<'a> {
     /// Parses a response head. Returns `None` while it is incomplete. A response to a HEAD request has no body.
-    pub fn parse(bytes: &'a [u8], is_head: bool) -> Result<Option<Self>, &'static str> {
-        const MALFORMED: &str = "the answer is not valid HTTP";
+    pub fn parse(bytes: &'a [u8], is_head: bool) -> Result<Option<Self>, ResponseError> {
+        const MALFORMED: ResponseError = ResponseError::Invalid("the answer is not valid HTTP");
         let mut slots = [MaybeUninit::uninit(); HTTP_HEADERS_MAX];
         let (status, reason, head) = match http1::parse_response(bytes, &mut slots) {
             Ok(Some(parsed)) => parsed,
             Ok(None) if bytes.len() < HTTP_HEADER_BYTES_MAX => return Ok(None),
-            Ok(None) | Err(ParseError::TooManyHeaders) => return Err(LONG_RESPONSE),
+            Ok(None) | Err(ParseError::TooManyHeaders) => return Err(ResponseError::TooLong),
             Err(_) => return Err(MALFORMED),
         };
         let body = head.response_body(status, is_head).map_err(|_| MALFORMED)?;

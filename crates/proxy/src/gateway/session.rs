@@ -5,7 +5,9 @@
 
 use super::MESH_PORT;
 use super::idle::IdlePool;
-use super::message::{LONG_RESPONSE, MeshRejection, MeshRequest, MeshResponse, read_head};
+use super::message::{
+    LONG_RESPONSE, MeshRejection, MeshRequest, MeshResponse, ResponseError, read_head,
+};
 use super::mirror::RequestCopy;
 use super::registry::{MeshRegistry, MeshService};
 use crate::backend::BackendId;
@@ -336,7 +338,9 @@ impl Session {
             };
             let connection = match response.status {
                 101 if !pending.upgrades => {
-                    return Err("it switched protocols without being asked");
+                    return Err(ResponseError::Invalid(
+                        "it switched protocols without being asked",
+                    ));
                 }
                 100..200 => "",
                 _ => pending.connection_header(&response.body),
@@ -366,13 +370,13 @@ impl Session {
                 return None;
             }
             // The response exceeded this node's own limit, so it does not count as a failure of the instance.
-            Err(LONG_RESPONSE) => {
+            Err(ResponseError::TooLong) => {
                 service.counters.errors += 1;
                 self.release_upstream(upstream, cx, streams);
                 self.reject(MeshRejection(StatusCode::BAD_GATEWAY, LONG_RESPONSE));
                 return None;
             }
-            Err(why) => why,
+            Err(ResponseError::Invalid(why)) => why,
             Ok(None) if is_over => streams
                 .failure(server)
                 .unwrap_or("the connection ended without an answer"),
