@@ -18,6 +18,25 @@ pub struct FileDescriptor {
     pub can_write: bool,
 }
 
+impl FileDescriptor {
+    /// Creates the descriptor of a standard stream, a socket or a preopened directory.
+    pub(crate) fn new(target: DescriptorTarget, flags: Flags) -> Self {
+        Self {
+            target,
+            flags,
+            can_read: target != DescriptorTarget::Output,
+            can_write: target != DescriptorTarget::Input,
+        }
+    }
+
+    pub(crate) const fn directory(self) -> Result<InodeId, Errno> {
+        match self.target {
+            DescriptorTarget::Directory { node, .. } => Ok(node),
+            _ => Err(Errno::NotDirectory),
+        }
+    }
+}
+
 /// WASI's `fdflags`.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub struct Flags(u16);

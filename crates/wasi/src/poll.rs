@@ -1,10 +1,9 @@
 //! `poll_oneoff`: waits for timers and descriptor readiness.
 
-use crate::WasiArguments;
 use crate::context::{WasiContext, WasiResult, WasiStop};
 use crate::descriptor::DescriptorTarget;
 use crate::errno::Errno;
-use crate::guest::LinearMemory;
+use crate::guest::HostCall;
 use rayos_base::time::{Duration, Instant};
 
 const SUBSCRIPTION_BYTES: u32 = 48;
@@ -18,6 +17,7 @@ const WRITE: u8 = 2;
 const REALTIME: u32 = 0;
 const IS_ABSOLUTE: u32 = 1;
 
+#[derive(Default)]
 struct Event {
     errno: u16,
     bytes: u64,
@@ -31,26 +31,7 @@ enum State {
     Pending(Option<Instant>),
 }
 
-impl Event {
-    const EMPTY: Self = Self {
-        errno: 0,
-        bytes: 0,
-        has_hung_up: false,
-    };
-
-    const fn failed(errno: Errno) -> Self {
-        Self {
-            errno: errno as u16,
-            ..Self::EMPTY
-        }
-    }
-}
-
-pub(crate) fn poll_oneoff(
-    wasi: &mut WasiContext,
-    guest: &mut LinearMemory<'_>,
-    call: &WasiArguments,
-) -> WasiResult {
+pub(crate) fn poll_oneoff(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     let (subscriptions, events, count) = (call.int(0), call.int(1), call.int(2));
     if count == 0 || count > SUBSCRIPTIONS_MAX {
         return Err(Errno::Invalid.into());
@@ -61,19 +42,24 @@ pub(crate) fn poll_oneoff(
     let mut ready = 0;
     for index in 0..count {
         let subscription = subscriptions.saturating_add(index * SUBSCRIPTION_BYTES);
-        let tag = guest.bytes(subscription.saturating_add(8), 1)?[0];
+        let tag = call.bytes(subscription.saturating_add(8), 1)?[0];
         let state = match tag {
-            CLOCK => clock(wasi, guest, subscription, since, now)?,
+            CLOCK => clock(wasi, call, subscription, since, now)?,
             READ | WRITE => {
-                let number = guest.u32(subscription.saturating_add(16))?;
-                descriptor(wasi, number, tag == READ)
+                let number = call.u32(subscription.saturating_add(16))?;
+                descriptor(wasi, number, tag == READ).unwrap_or_else(|errno| {
+                    State::Ready(Event {
+                        errno: errno as u16,
+                        ..Event::default()
+                    })
+                })
             }
             _ => return Err(Errno::Invalid.into()),
         };
         match state {
             State::Ready(event) => {
                 let at = events.saturating_add(ready * EVENT_BYTES);
-                write(guest, at, guest.u64(subscription)?, tag, &event)?;
+                write(call, at, call.u64(subscription)?, tag, &event)?;
                 ready += 1;
             }
             State::Pending(at) => until = until.into_iter().chain(at).min(),
@@ -83,54 +69,47 @@ pub(crate) fn poll_oneoff(
         0 => Err(WasiStop::Blocked(
             until.map(|at| wasi.now() + at.since(now)),
         )),
-        _ => Ok(guest.set_u32(call.int(3), ready)?),
+        _ => Ok(call.set_u32(call.int(3), ready)?),
     }
 }
 
 fn clock(
     wasi: &WasiContext,
-    guest: &LinearMemory<'_>,
+    call: &HostCall,
     subscription: u32,
     since: Instant,
     now: Instant,
 ) -> Result<State, Errno> {
-    let time = guest.u64(subscription.saturating_add(24))?;
-    let is_absolute = guest.u32(subscription.saturating_add(40))? & IS_ABSOLUTE != 0;
-    let until = match (is_absolute, guest.u32(subscription.saturating_add(16))?) {
+    let time = call.u64(subscription.saturating_add(24))?;
+    let is_absolute = call.u32(subscription.saturating_add(40))? & IS_ABSOLUTE != 0;
+    let until = match (is_absolute, call.u32(subscription.saturating_add(16))?) {
         (false, _) => since + Duration::from_nanos(time),
         (true, REALTIME) => now + Duration::from_nanos(time.saturating_sub(wasi.time())),
         (true, _) => Instant::from_nanos(time),
     };
     Ok(match until <= now {
-        true => State::Ready(Event::EMPTY),
+        true => State::Ready(Event::default()),
         false => State::Pending(Some(until)),
     })
 }
 
-fn descriptor(wasi: &mut WasiContext, number: u32, is_read: bool) -> State {
-    let target = match wasi.descriptors.get(number) {
-        Ok(descriptor) => descriptor.target,
-        Err(errno) => return State::Ready(Event::failed(errno)),
-    };
-    let bytes = match target {
-        DescriptorTarget::Connection(index) => match wasi.connections.get(index) {
-            Ok(it) if is_read && it.is_readable() => {
-                return State::Ready(Event {
-                    bytes: it.received.len() as u64,
-                    has_hung_up: it.is_ended || it.is_broken,
-                    errno: 0,
-                });
+fn descriptor(wasi: &mut WasiContext, number: u32, is_read: bool) -> Result<State, Errno> {
+    let mut event = Event::default();
+    event.bytes = match wasi.descriptors.get(number)?.target {
+        DescriptorTarget::Connection(index) => match wasi.connections.get(index)? {
+            it if is_read && it.is_readable() => {
+                event.has_hung_up = it.is_ended || it.is_broken;
+                it.received.len() as u64
             }
-            Ok(it) if !is_read && it.is_writable() => it.sent.space() as u64,
-            Ok(_) => return State::Pending(None),
-            Err(errno) => return State::Ready(Event::failed(errno)),
+            it if !is_read && it.is_writable() => it.sent.space() as u64,
+            _ => return Ok(State::Pending(None)),
         },
         DescriptorTarget::Listener(port) => match &wasi.connections.waiting[port] {
-            waiting if waiting.is_empty() => return State::Pending(None),
+            waiting if waiting.is_empty() => return Ok(State::Pending(None)),
             waiting => waiting.len() as u64,
         },
         DescriptorTarget::Output if !is_read && wasi.output.space() == 0 => {
-            return State::Pending(None);
+            return Ok(State::Pending(None));
         }
         DescriptorTarget::Output => wasi.output.space() as u64,
         DescriptorTarget::Input => wasi.exchange.input.len() as u64,
@@ -139,24 +118,15 @@ fn descriptor(wasi: &mut WasiContext, number: u32, is_read: bool) -> State {
         | DescriptorTarget::File { .. }
         | DescriptorTarget::Directory { .. } => 0,
     };
-    State::Ready(Event {
-        bytes,
-        ..Event::EMPTY
-    })
+    Ok(State::Ready(event))
 }
 
-fn write(
-    guest: &mut LinearMemory<'_>,
-    at: u32,
-    user: u64,
-    tag: u8,
-    event: &Event,
-) -> Result<(), Errno> {
+fn write(call: &mut HostCall, at: u32, user: u64, tag: u8, event: &Event) -> Result<(), Errno> {
     let mut bytes = [0; EVENT_BYTES as usize];
     bytes[..8].copy_from_slice(&user.to_le_bytes());
     bytes[8..10].copy_from_slice(&event.errno.to_le_bytes());
     bytes[10] = tag;
     bytes[16..24].copy_from_slice(&event.bytes.to_le_bytes());
     bytes[24] = u8::from(event.has_hung_up);
-    guest.set(at, &bytes)
+    call.set(at, &bytes)
 }

@@ -5,7 +5,9 @@
 
 use super::MESH_PORT;
 use super::idle::IdlePool;
-use super::message::{LONG_RESPONSE, MeshRejection, MeshRequest, MeshResponse, read_head};
+use super::message::{
+    LONG_RESPONSE, MeshRejection, MeshRequest, MeshResponse, ResponseError, read_head,
+};
 use super::mirror::RequestCopy;
 use super::registry::{MeshRegistry, MeshService};
 use crate::backend::BackendId;
@@ -147,17 +149,13 @@ impl Session {
             }
             self.out.clear();
             self.out_sent = 0;
-            let next = match &self.stage {
+            let next = match self.stage {
                 GatewayStage::Reading => self.read(cx, streams),
                 GatewayStage::Choosing => self.choose(cx, streams),
                 GatewayStage::Connecting(upstream, since) => {
-                    let (upstream, since) = (*upstream, *since);
                     self.await_server(upstream, since, cx, streams)
                 }
-                GatewayStage::Requesting(upstream) => {
-                    let upstream = *upstream;
-                    self.forward_request(upstream, cx, streams)
-                }
+                GatewayStage::Requesting(upstream) => self.forward_request(upstream, cx, streams),
                 GatewayStage::Responding(..) => self.forward_response(cx, streams),
                 GatewayStage::Upgraded(..) => Some(self.relay(cx, streams)),
                 GatewayStage::Closing => {
@@ -244,14 +242,7 @@ impl Session {
         let idle = cx
             .idle
             .take((service.id, backend), &rules.tls_mode, streams);
-        let server = idle.map_or_else(
-            || {
-                rules
-                    .protocol
-                    .connect(address, &rules.tls_mode, Some(self.peer), streams)
-            },
-            Ok,
-        );
+        let server = idle.map_or_else(|| rules.connect(address, Some(self.peer), streams), Ok);
         match server {
             Ok(server) => {
                 streams.charge_to(server, self.peer);
@@ -347,7 +338,9 @@ impl Session {
             };
             let connection = match response.status {
                 101 if !pending.upgrades => {
-                    return Err("it switched protocols without being asked");
+                    return Err(ResponseError::Invalid(
+                        "it switched protocols without being asked",
+                    ));
                 }
                 100..200 => "",
                 _ => pending.connection_header(&response.body),
@@ -369,10 +362,7 @@ impl Session {
         let deadline = since + service.settings.timeout;
         // Only health checks count here; failures of other requests say nothing about this one.
         let is_dead = !service.group.get(upstream.backend)?.health.is_healthy;
-        let is_over = matches!(
-            streams.state(server),
-            StreamState::Ended | StreamState::Closed
-        );
+        let is_over = has_peer_finished(server, streams);
         let problem = match read {
             Ok(Some(response)) => {
                 self.head_buffer.clear();
@@ -380,13 +370,13 @@ impl Session {
                 return None;
             }
             // The response exceeded this node's own limit, so it does not count as a failure of the instance.
-            Err(LONG_RESPONSE) => {
+            Err(ResponseError::TooLong) => {
                 service.counters.errors += 1;
                 self.release_upstream(upstream, cx, streams);
                 self.reject(MeshRejection(StatusCode::BAD_GATEWAY, LONG_RESPONSE));
                 return None;
             }
-            Err(why) => why,
+            Err(ResponseError::Invalid(why)) => why,
             Ok(None) if is_over => streams
                 .failure(server)
                 .unwrap_or("the connection ended without an answer"),
@@ -418,10 +408,7 @@ impl Session {
         drop_server(upstream, streams);
         if (upstream.is_reused || was_closing) && self.head_buffer.is_empty() && may_retry {
             // The connection was closed before the request arrived, which is not a failure.
-            self.service(cx.registry)?
-                .group
-                .get(upstream.backend)?
-                .on_connection_closed();
+            self.on_upstream_closed(upstream, cx);
             self.pending.as_mut()?.sent = 0;
             self.stage = GatewayStage::Choosing;
         } else {
@@ -436,14 +423,8 @@ impl Session {
             self.stage = GatewayStage::Closing;
             return;
         };
-        if let Some(backend) = service.group.get(id) {
-            backend.counters.refused += 1;
-            backend.on_connection_closed();
-        }
-        service.group.on_failure(cx.now, id, why);
-        let Some(pending) = &mut self.pending else {
-            return;
-        };
+        service.group.on_refused(cx.now, id, why);
+        let pending = invariant!(some &mut self.pending, "a service was found without a request");
         let may_retry = pending.may_retry();
         pending.tried.push(id);
         pending.sent = 0;
@@ -478,6 +459,10 @@ impl Session {
         streams: &mut dyn Streams,
     ) {
         drop_server(upstream, streams);
+        self.on_upstream_closed(upstream, cx);
+    }
+
+    fn on_upstream_closed(&self, upstream: Upstream, cx: &mut GatewayContext<'_>) {
         let service = self.service(cx.registry);
         if let Some(backend) = service.and_then(|it| it.group.get(upstream.backend)) {
             backend.on_connection_closed();
@@ -520,13 +505,9 @@ impl Session {
         }
         let has_failed = matches!(response.status, 502..=504);
         // If there is no other instance to try, forward this instance's error: it is more informative than ours.
-        let has_others = || {
+        let mut has_others = || {
             let tried = [&pending.tried[..], &[upstream.backend]].concat();
-            let service = cx
-                .registry
-                .services
-                .iter()
-                .find(|it| it.id == pending.service);
+            let service = cx.registry.get(pending.service);
             service.is_some_and(|it| it.group.has_others(now, &tried))
         };
         if has_failed && may_retry && has_others() {
@@ -538,9 +519,7 @@ impl Session {
             if let Some(backend) = service.group.get(upstream.backend) {
                 backend.counters.server_errors += u64::from(response.status >= 500);
                 service.counters.errors += u64::from(response.status >= 500);
-                backend.counters.requests += 1;
-                backend.counters.latency.add(latency);
-                backend.rate.add(now);
+                backend.on_response(now, latency);
             }
             match has_failed {
                 true => service
@@ -575,10 +554,8 @@ impl Session {
         if up + down > 0 {
             self.active_at = cx.now;
         }
-        let is_over = matches!(
-            streams.state(upstream.server),
-            StreamState::Ended | StreamState::Closed
-        ) && streams.readable(upstream.server).is_empty();
+        let is_over = has_peer_finished(upstream.server, streams)
+            && streams.readable(upstream.server).is_empty();
         let is_stream = matches!(response.body, BodyFraming::Stream);
         let has_ended = is_over && is_stream && streams.failure(upstream.server).is_none();
         if response.body.is_done() || has_ended {
@@ -587,9 +564,7 @@ impl Session {
             let is_sent = pending.sent == pending.head.len() && pending.body.is_done();
             let keeps_server = response.keeps_alive && is_sent && !is_over;
             let key = (pending.service, upstream.backend);
-            if let Some(service) = cx.registry.get(pending.service)
-                && let Some(backend) = service.group.get(upstream.backend)
-            {
+            if let Some(backend) = cx.registry.backend(pending.service, upstream.backend) {
                 backend.counters.received_bytes += down as u64;
                 backend.on_connection_closed();
             }
@@ -623,9 +598,7 @@ impl Session {
             // A truncated response must not look complete.
             return Some(self.abort(cx, streams));
         }
-        if let Some(service) = cx.registry.get(pending.service)
-            && let Some(backend) = service.group.get(upstream.backend)
-        {
+        if let Some(backend) = cx.registry.backend(pending.service, upstream.backend) {
             backend.counters.received_bytes += down as u64;
         }
         Some(match up + down > 0 {
@@ -647,9 +620,21 @@ impl Session {
             PipeState::Open => SessionPoll::Wait(cx.now + Duration::from_secs(3600)),
             PipeState::HasMore => SessionPoll::Again,
             PipeState::Lingering(until) => SessionPoll::Wait(until),
-            PipeState::Ended | PipeState::Broken => self.abort(cx, streams),
+            PipeState::Broken => self.abort(cx, streams),
+            // Do not reset the connections, which may still have data to deliver.
+            PipeState::Ended => {
+                let upstream = *upstream;
+                self.on_upstream_closed(upstream, cx);
+                streams.release(upstream.server);
+                streams.release(self.client);
+                SessionPoll::Done
+            }
         }
     }
+}
+
+pub(crate) fn has_peer_finished(id: StreamId, streams: &dyn Streams) -> bool {
+    matches!(streams.state(id), StreamState::Ended | StreamState::Closed)
 }
 
 pub(crate) fn drop_server(upstream: Upstream, streams: &mut dyn Streams) {
@@ -724,8 +709,7 @@ impl ProxiedRequest {
         let mut mirror = |bytes: &[u8]| self.copy.iter_mut().for_each(|copy| copy.extend(bytes));
         let passed = self.body.forward(client, server, streams, &mut mirror)?;
         if passed > 0
-            && let Some(service) = registry.get(self.service)
-            && let Some(backend) = service.group.get(upstream.backend)
+            && let Some(backend) = registry.backend(self.service, upstream.backend)
         {
             backend.counters.sent_bytes += passed as u64;
         }

@@ -3,7 +3,7 @@
 use super::Containers;
 use super::commands::is_file;
 use super::images::{
-    COMMAND_TIMEOUT, FOLDER, Image, ImageName, name_of, parse_name, path_of, read, report_stored,
+    FOLDER, Image, ImageName, command_task, name_of, parse_name, path_of, read, report_stored,
     stem, store_image,
 };
 use crate::clients::commands::{get, may_use};
@@ -16,7 +16,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::capability::Capability;
-use rayos_base::digest::{Digest, Hex, parse_hex, sha256};
+use rayos_base::digest::{Digest, Hex, sha256};
 use rayos_base::failure::Failure;
 use rayos_base::report::Report;
 use rayos_base::subject::Subject;
@@ -206,15 +206,12 @@ impl ImageDownload {
 /// Serves the content at `PATH`, the part of an OCI distribution URL that follows `/v2/`.
 fn serve(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let path = String::from(call.text(0).unwrap_or_default());
-    Ok(CommandOutcome::wait(
-        COMMAND_TIMEOUT,
-        async move |mut cx| {
-            let bytes = content(&mut cx, &path).await?;
-            cx.print_line(format_args!("/v2/{path} has {} bytes", bytes.len()));
-            cx.with(|kernel, _| kernel.get_mut::<Containers>().served.push((path, bytes)));
-            Ok(())
-        },
-    ))
+    command_task(async move |mut cx| {
+        let bytes = content(&mut cx, &path).await?;
+        cx.print_line(format_args!("/v2/{path} has {} bytes", bytes.len()));
+        cx.with(|kernel, _| kernel.get_mut::<Containers>().served.push((path, bytes)));
+        Ok(())
+    })
 }
 
 async fn content(cx: &mut TaskContext, path: &str) -> Result<Vec<u8>, Failure> {
@@ -282,8 +279,7 @@ impl ImageReference {
 }
 
 pub fn parse_digest(text: &str) -> Option<Digest> {
-    let mut digest = Digest::default();
-    (parse_hex(text.strip_prefix("sha256:")?, &mut digest)?.len() == digest.len()).then_some(digest)
+    super::persistence::digest_of(text.strip_prefix("sha256:")?)
 }
 
 /// Reads a manifest or an index.
@@ -333,13 +329,9 @@ pub fn manifest_of(image: &Image) -> String {
 
 /// Builds the `Authorization` header line for a bearer token.
 pub fn bearer(token: &[u8]) -> Option<String> {
+    let text = str::from_utf8(token).ok()?;
     let is_valid = token.iter().all(u8::is_ascii_graphic);
-    is_valid.then(|| {
-        format!(
-            "Authorization: Bearer {}\r\n",
-            String::from_utf8_lossy(token)
-        )
-    })
+    is_valid.then(|| format!("Authorization: Bearer {text}\r\n"))
 }
 
 /// Builds the Basic `Authorization` header line for `USER:PASSWORD`.
@@ -386,13 +378,8 @@ pub async fn answer_challenge(
 /// `realm="https://a.example/token",service="a",scope="repository:b:pull"`.
 pub fn token_url(parameters: &str) -> Option<Url> {
     let value = |name: &str| {
-        Some(
-            parameters
-                .split_once(&format!("{name}=\""))?
-                .1
-                .split_once('"')?
-                .0,
-        )
+        let (_, rest) = parameters.split_once(&format!("{name}=\""))?;
+        Some(rest.split_once('"')?.0)
     };
     let mut url = String::from(value("realm").filter(|it| it.contains("://"))?);
     for (name, value) in ["service", "scope"]
