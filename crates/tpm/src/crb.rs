@@ -5,11 +5,9 @@
 
 use crate::REGISTERS_ADDRESS;
 use crate::codec::packet::HEADER_BYTES;
-use crate::transport::{
-    self, CHUNK_BYTES, Exchange, TIMEOUT_B, TIMEOUT_C, TIMEOUT_D, Transport, TransportPort,
-};
+use crate::transport::*;
+use core::ops::Range;
 use rayos_base::registers::Registers;
-use rayos_base::time::Instant;
 use rayos_base::tpm::TpmFault;
 
 /// Registers of locality 0.
@@ -54,60 +52,104 @@ pub(crate) mod status {
 /// The interface type of a CRB, in the lowest four bits of `INTERFACE`.
 const TYPE_CRB: u32 = 1;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Phase {
-    Claim {
-        is_requested: bool,
-    },
-    Prepare {
-        is_requested: bool,
-    },
-    /// Reads the addresses of the buffers.
-    Locate,
-    Write {
-        at: usize,
-    },
-    Execute,
-    /// The command timed out and is being cancelled.
-    Cancel,
-    Read {
-        at: usize,
-    },
-    /// The response has been read; waiting for the device to become idle.
-    GoIdle {
-        is_requested: bool,
-    },
+/// Returns the device and vendor IDs and the revision, or `None` if there is no CRB.
+pub(crate) fn probe(registers: &dyn Registers) -> Option<(u32, u8)> {
+    let interface = registers.read_u32(register::INTERFACE);
+    let ids = registers.read_u32(register::VENDOR_AND_DEVICE);
+    (interface & 0xf == TYPE_CRB).then_some((ids, (interface >> 24) as u8))
 }
 
-/// The offset and size of a buffer.
-#[derive(Clone, Copy, Default)]
-struct Window {
-    offset: usize,
-    bytes: usize,
+pub(crate) struct Crb<'a> {
+    pub registers: &'a dyn Registers,
+    pub exchange: &'a Exchange,
 }
 
-type Flow = transport::Flow<Phase>;
+impl Crb<'_> {
+    /// Sends the command and replaces it with the response.
+    pub(crate) async fn run(&self) -> Result<(), TpmFault> {
+        let result = self.transfer().await;
+        if result.is_err() {
+            self.set(register::CANCEL, 0);
+            self.set(register::REQUEST, request::GO_IDLE);
+        }
+        self.set(register::LOCALITY_CONTROL, locality::RELINQUISH);
+        result
+    }
 
-pub(crate) struct Crb<R> {
-    registers: R,
-    command: Window,
-    response: Window,
-    exchange: Exchange,
-}
+    async fn transfer(&self) -> Result<(), TpmFault> {
+        use register::*;
+        self.prepare().await?;
+        let command = self.window(COMMAND_LOW, COMMAND_HIGH, COMMAND_BYTES)?;
+        let response = self.window(RESPONSE_LOW, RESPONSE_HIGH, RESPONSE_BYTES)?;
+        self.write_command(command).await?;
+        self.execute().await?;
+        self.read_response(response).await?;
+        // A timeout is harmless here, because the response has arrived.
+        self.set(REQUEST, request::GO_IDLE);
+        let is_idle = &mut || Ok(self.read(REQUEST)? & request::GO_IDLE == 0);
+        self.exchange.wait(TIMEOUT_D, is_idle).await.map(drop)
+    }
 
-impl<R: Registers> Crb<R> {
-    /// Opens the CRB at `registers`, or returns `None` if there is none.
-    pub(crate) fn open(registers: R) -> Option<TransportPort<Self>> {
-        let interface = registers.read_u32(register::INTERFACE);
-        let ids = registers.read_u32(register::VENDOR_AND_DEVICE);
-        let is_present = interface != u32::MAX && interface & 0xf == TYPE_CRB;
-        let transport = is_present.then(|| Self {
-            registers,
-            command: Window::default(),
-            response: Window::default(),
-            exchange: Exchange::new("crb", ids, (interface >> 24) as u8),
-        });
-        transport.map(TransportPort::new)
+    /// Requests the locality, and makes the device ready for a command.
+    async fn prepare(&self) -> Result<(), TpmFault> {
+        const OURS: u32 = locality::IS_VALID | locality::IS_ASSIGNED;
+        let is_ours =
+            &mut || Ok(self.read(register::LOCALITY_STATE)? & (OURS | locality::ACTIVE) == OURS);
+        if !is_ours()? {
+            self.set(register::LOCALITY_CONTROL, locality::REQUEST_ACCESS);
+        }
+        if !self.exchange.wait(TIMEOUT_A, is_ours).await? {
+            return Err(not_ready("locality"));
+        }
+        self.set(register::REQUEST, request::COMMAND_READY);
+        let is_ready = &mut || {
+            let (request, status) = (self.read(register::REQUEST)?, self.checked_status()?);
+            Ok(request & request::COMMAND_READY == 0 && status & status::IS_IDLE == 0)
+        };
+        let is_ready = self.exchange.wait(TIMEOUT_C, is_ready).await?;
+        is_ready.then_some(()).ok_or(not_ready("readiness"))
+    }
+
+    async fn write_command(&self, buffer: Range<usize>) -> Result<(), TpmFault> {
+        let bytes = self.exchange.length();
+        if bytes > buffer.len() {
+            return Err(TpmFault::BadCommand { bytes });
+        }
+        for index in 0..bytes {
+            if index % CHUNK_BYTES == 0 {
+                next_step().await;
+            }
+            let byte = self.exchange.message.borrow()[index];
+            self.registers.write_u8(buffer.start + index, byte);
+        }
+        Ok(())
+    }
+
+    async fn execute(&self) -> Result<(), TpmFault> {
+        self.set(register::CANCEL, 0);
+        self.set(register::START, 1);
+        let timeout = duration_max(&self.exchange.message.borrow());
+        let is_done = &mut || Ok(self.read(register::START)? & 1 == 0);
+        if self.exchange.wait(timeout, is_done).await? {
+            return self.checked_status().map(drop);
+        }
+        // The command has timed out, whether the device cancels it or not.
+        self.set(register::CANCEL, 1);
+        self.exchange.wait(TIMEOUT_B, is_done).await?;
+        Err(timed_out("answer"))
+    }
+
+    async fn read_response(&self, buffer: Range<usize>) -> Result<(), TpmFault> {
+        self.exchange.message.borrow_mut().clear();
+        let read = |index| self.registers.read_u8(buffer.start + index);
+        loop {
+            next_step().await;
+            match self.exchange.read_chunk(CHUNK_BYTES, read)? {
+                expected if expected > buffer.len() => return Err(too_long(expected)),
+                expected if expected == self.exchange.length() => return Ok(()),
+                _ => {}
+            }
+        }
     }
 
     /// Reads a register; all ones mean that the device is gone.
@@ -122,62 +164,17 @@ impl<R: Registers> Crb<R> {
         self.registers.write_u32(offset, value);
     }
 
-    fn claim(&mut self, now: Instant, is_requested: bool) -> Result<Flow, TpmFault> {
-        let waited_for = "locality";
-        let state = self.read(register::LOCALITY_STATE)?;
-        let is_ours = locality::IS_VALID | locality::IS_ASSIGNED;
-        if state & (is_ours | locality::ACTIVE) == is_ours {
-            self.exchange.begin(now, TIMEOUT_C);
-            return Ok(Flow::Continue(Phase::Prepare {
-                is_requested: false,
-            }));
-        }
-        if !is_requested {
-            self.set(register::LOCALITY_CONTROL, locality::REQUEST_ACCESS);
-            return Ok(Flow::Continue(Phase::Claim { is_requested: true }));
-        }
-        self.exchange.wait(now, TpmFault::NotReady { waited_for })
-    }
-
-    fn prepare(&mut self, now: Instant, is_requested: bool) -> Result<Flow, TpmFault> {
-        let waited_for = "readiness";
-        if !is_requested {
-            self.set(register::REQUEST, request::COMMAND_READY);
-            return Ok(Flow::Continue(Phase::Prepare { is_requested: true }));
-        }
-        let request = self.read(register::REQUEST)?;
-        let status = self.checked_status()?;
-        if request & request::COMMAND_READY == 0 && status & status::IS_IDLE == 0 {
-            return Ok(Flow::Continue(Phase::Locate));
-        }
-        self.exchange.wait(now, TpmFault::NotReady { waited_for })
-    }
-
     fn checked_status(&self) -> Result<u32, TpmFault> {
         let status = self.read(register::STATUS)?;
         match status & status::FATAL_ERROR {
             0 => Ok(status),
-            _ => Err(TpmFault::InvalidValue {
-                name: "the device's status",
-                value: u64::from(status),
-            }),
-        }
-    }
-
-    fn locate(&mut self) -> Result<Flow, TpmFault> {
-        use register::*;
-        self.command = self.window(COMMAND_LOW, COMMAND_HIGH, COMMAND_BYTES)?;
-        self.response = self.window(RESPONSE_LOW, RESPONSE_HIGH, RESPONSE_BYTES)?;
-        let bytes = self.exchange.length;
-        match bytes <= self.command.bytes {
-            true => Ok(Flow::Continue(Phase::Write { at: 0 })),
-            false => Err(TpmFault::BadCommand { bytes }),
+            _ => Err(invalid("the device's status", u64::from(status))),
         }
     }
 
     /// Locates a buffer, which must be inside of the mapped registers and after the control
     /// registers.
-    fn window(&self, low: usize, high: usize, size: usize) -> Result<Window, TpmFault> {
+    fn window(&self, low: usize, high: usize, size: usize) -> Result<Range<usize>, TpmFault> {
         const FIRST: usize = 0x80;
         let word = |offset| self.registers.read_u32(offset);
         let address = u64::from(word(high)) << 32 | u64::from(word(low));
@@ -185,139 +182,15 @@ impl<R: Registers> Crb<R> {
         if address == u64::MAX {
             return Err(TpmFault::Gone);
         }
-        let outside = TpmFault::InvalidValue {
-            name: "the address of a buffer",
-            value: address,
-        };
+        let outside = invalid("the address of a buffer", address);
         // The device gives buffers as physical addresses.
         let offset = address.checked_sub(REGISTERS_ADDRESS).ok_or(outside)?;
         let offset = usize::try_from(offset).map_err(|_| outside)?;
         let end = offset.checked_add(bytes).ok_or(outside)?;
         let is_inside = offset >= FIRST && end <= self.registers.bytes();
         match is_inside && bytes >= HEADER_BYTES {
-            true => Ok(Window { offset, bytes }),
+            true => Ok(offset..end),
             false => Err(outside),
         }
-    }
-
-    fn write(&mut self, now: Instant, at: usize) -> Result<Flow, TpmFault> {
-        let end = self.exchange.length.min(at + CHUNK_BYTES);
-        for (index, byte) in (at..).zip(&self.exchange.message[at..end]) {
-            self.registers.write_u8(self.command.offset + index, *byte);
-        }
-        if end < self.exchange.length {
-            return Ok(Flow::Continue(Phase::Write { at: end }));
-        }
-        self.set(register::CANCEL, 0);
-        self.set(register::START, 1);
-        self.exchange.begin(now, self.exchange.duration_max);
-        Ok(Flow::Continue(Phase::Execute))
-    }
-
-    fn execute(&mut self, now: Instant) -> Result<Flow, TpmFault> {
-        let waited_for = "answer";
-        let is_executing = self.read(register::START)? & 1 != 0;
-        if !is_executing {
-            self.checked_status()?;
-            return Ok(Flow::Continue(Phase::Read { at: 0 }));
-        }
-        match self.exchange.wait(now, TpmFault::TimedOut { waited_for }) {
-            Ok(flow) => Ok(flow),
-            Err(_) => {
-                self.set(register::CANCEL, 1);
-                self.exchange.begin(now, TIMEOUT_B);
-                Ok(Flow::Continue(Phase::Cancel))
-            }
-        }
-    }
-
-    /// Waits for the cancellation; the command times out whether the device cancels it or not.
-    fn cancel(&mut self, now: Instant) -> Result<Flow, TpmFault> {
-        let fault = TpmFault::TimedOut {
-            waited_for: "answer",
-        };
-        match self.read(register::START)? & 1 {
-            0 => Err(fault),
-            _ => self.exchange.wait(now, fault),
-        }
-    }
-
-    fn read_response(&mut self, now: Instant, at: usize) -> Result<Flow, TpmFault> {
-        let end = self.exchange.chunk_end(at, CHUNK_BYTES)?;
-        for index in at..end {
-            let offset = self.response.offset + index;
-            self.exchange.message[index] = self.registers.read_u8(offset);
-        }
-        if end < HEADER_BYTES {
-            return Ok(Flow::Continue(Phase::Read { at: end }));
-        }
-        let declared = self.exchange.declared()?;
-        if declared > self.response.bytes {
-            return Err(TpmFault::TooLong {
-                bytes: declared as u64,
-            });
-        }
-        if end < declared {
-            return Ok(Flow::Continue(Phase::Read { at: end }));
-        }
-        self.exchange.length = declared;
-        self.exchange.begin(now, TIMEOUT_D);
-        Ok(Flow::Continue(Phase::GoIdle {
-            is_requested: false,
-        }))
-    }
-
-    /// Requests the idle state. A timeout is harmless here, because the response has arrived.
-    fn go_idle(&mut self, now: Instant, is_requested: bool) -> Result<Flow, TpmFault> {
-        if !is_requested {
-            self.set(register::REQUEST, request::GO_IDLE);
-            return Ok(Flow::Continue(Phase::GoIdle { is_requested: true }));
-        }
-        match self.read(register::REQUEST)? & request::GO_IDLE {
-            0 => Ok(Flow::End),
-            _ => Ok(self
-                .exchange
-                .wait(now, TpmFault::Aborted)
-                .unwrap_or(Flow::End)),
-        }
-    }
-}
-
-impl<R: Registers> Transport for Crb<R> {
-    type Phase = Phase;
-
-    fn exchange(&self) -> &Exchange {
-        &self.exchange
-    }
-
-    fn exchange_mut(&mut self) -> &mut Exchange {
-        &mut self.exchange
-    }
-
-    fn start_claim(&mut self) -> Phase {
-        Phase::Claim {
-            is_requested: false,
-        }
-    }
-
-    fn step(&mut self, now: Instant, phase: Phase) -> Result<Flow, TpmFault> {
-        match phase {
-            Phase::Claim { is_requested } => self.claim(now, is_requested),
-            Phase::Prepare { is_requested } => self.prepare(now, is_requested),
-            Phase::Locate => self.locate(),
-            Phase::Write { at } => self.write(now, at),
-            Phase::Execute => self.execute(now),
-            Phase::Cancel => self.cancel(now),
-            Phase::Read { at } => self.read_response(now, at),
-            Phase::GoIdle { is_requested } => self.go_idle(now, is_requested),
-        }
-    }
-
-    fn release(&mut self, failed_in: Option<Phase>) {
-        if failed_in.is_some() {
-            self.set(register::CANCEL, 0);
-            self.set(register::REQUEST, request::GO_IDLE);
-        }
-        self.set(register::LOCALITY_CONTROL, locality::RELINQUISH);
     }
 }

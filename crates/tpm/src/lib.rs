@@ -1,7 +1,7 @@
 //! TPM 2.0: two transports (TIS and CRB), the command encoding, and a client.
 //!
-//! [`open`] turns the TPM's registers into a [`TpmPort`]. [`client::TpmClient`] runs one [`client::TpmJob`] at a time
-//! on that port, without blocking: it extends, reads and quotes PCRs, gets random bytes, and accesses NV storage.
+//! [`open`] turns the TPM's registers into a [`TpmDevice`]. [`client::TpmClient`] runs one [`client::TpmJob`] at a time
+//! on its port, without blocking: it extends, reads and quotes PCRs, gets random bytes, and accesses NV storage.
 //! [`codec`] encodes commands and responses. Call [`shut_down`] before power-off.
 //!
 //! # Example
@@ -40,8 +40,9 @@ mod transport;
 
 use alloc::boxed::Box;
 use rayos_base::registers::Registers;
-use rayos_base::tpm::{TpmInterface, TpmPort, TpmTable};
+use rayos_base::tpm::{TpmInfo, TpmInterface, TpmTable};
 pub use shutdown::shut_down;
+pub use transport::TpmDevice;
 
 /// The standard address of the TPM in PCs: five localities of one page each.
 pub const REGISTERS_ADDRESS: u64 = 0xfed4_0000;
@@ -53,17 +54,29 @@ const CONTROL_ADDRESS: u64 = REGISTERS_ADDRESS + crb::register::REQUEST as u64;
 pub fn open<R: Registers + Send + 'static>(
     registers: R,
     table: &TpmTable,
-) -> Result<Box<dyn TpmPort + Send>, &'static str> {
+) -> Result<TpmDevice, &'static str> {
     const NO_RESPONSE: &str = "the ACPI table lists one, but its registers do not respond";
     const UNSUPPORTED_ADDRESS: &str =
         "its registers are at a non-standard address, which is not supported";
-    match table.interface {
+    let interface = table.interface.map_err(|method| method.reason())?;
+    let (name, probed) = match interface {
         // Firmware TPMs may have their control area anywhere in memory, which is not supported.
-        Ok(TpmInterface::Crb) if table.control_address != CONTROL_ADDRESS => {
-            Err(UNSUPPORTED_ADDRESS)
+        TpmInterface::Crb if table.control_address != CONTROL_ADDRESS => {
+            return Err(UNSUPPORTED_ADDRESS);
         }
-        Ok(TpmInterface::Tis) => Ok(Box::new(tis::Tis::open(registers).ok_or(NO_RESPONSE)?)),
-        Ok(TpmInterface::Crb) => Ok(Box::new(crb::Crb::open(registers).ok_or(NO_RESPONSE)?)),
-        Err(other) => Err(other.reason()),
-    }
+        TpmInterface::Crb => ("crb", crb::probe(&registers)),
+        TpmInterface::Tis => ("tis", tis::probe(&registers)),
+    };
+    let (ids, revision) = probed.ok_or(NO_RESPONSE)?;
+    Ok(TpmDevice {
+        registers: Box::new(registers),
+        interface,
+        info: TpmInfo {
+            interface: name,
+            vendor_id: ids as u16,
+            device_id: (ids >> 16) as u16,
+            revision,
+            faults: 0,
+        },
+    })
 }

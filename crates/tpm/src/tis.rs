@@ -3,12 +3,9 @@
 //! Limits: `ACCESSES_PER_POLL_MAX` register accesses per poll; every phase has a timeout.
 //! Invariant: the locality is released after every exchange.
 
-use crate::codec::packet::HEADER_BYTES;
-use crate::transport::{
-    self, CHUNK_BYTES, Exchange, TIMEOUT_A, TIMEOUT_B, TIMEOUT_C, Transport, TransportPort,
-};
+use crate::transport::*;
 use rayos_base::registers::Registers;
-use rayos_base::time::Instant;
+use rayos_base::time::Duration;
 use rayos_base::tpm::TpmFault;
 
 /// Registers of locality 0.
@@ -41,61 +38,156 @@ pub(crate) mod status {
     pub(crate) const CANCEL: u8 = 1;
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Phase {
-    /// Requests the locality.
-    Claim {
-        is_requested: bool,
-    },
-    Prepare {
-        is_requested: bool,
-    },
-    Write {
-        at: usize,
-    },
-    /// Everything is written; checks that the device expects nothing more.
-    Written,
-    Execute,
-    Read {
-        at: usize,
-    },
-    /// The declared length has been read; checks that nothing is left.
-    Check,
+/// Returns the device and vendor IDs and the revision, or `None` if no TPM responds.
+pub(crate) fn probe(registers: &dyn Registers) -> Option<(u32, u8)> {
+    let ids = registers.read_u32(register::DEVICE_AND_VENDOR);
+    let revision = registers.read_u8(register::REVISION);
+    (!matches!(ids, 0 | u32::MAX)).then_some((ids, revision))
 }
 
-type Flow = transport::Flow<Phase>;
-
-pub(crate) struct Tis<R> {
-    registers: R,
-    /// Whether the response has been requested a second time.
-    has_retried: bool,
-    exchange: Exchange,
+pub(crate) struct Tis<'a> {
+    pub registers: &'a dyn Registers,
+    pub exchange: &'a Exchange,
 }
 
-impl<R: Registers> Tis<R> {
-    /// Opens the TPM at `registers`, or returns `None` if nothing responds there.
-    pub(crate) fn open(registers: R) -> Option<TransportPort<Self>> {
-        let device_and_vendor = registers.read_u32(register::DEVICE_AND_VENDOR);
-        let revision = registers.read_u8(register::REVISION);
-        let is_present = !matches!(device_and_vendor, 0 | u32::MAX);
-        let transport = is_present.then(|| Self {
-            registers,
-            has_retried: false,
-            exchange: Exchange::new("tis", device_and_vendor, revision),
-        });
-        transport.map(TransportPort::new)
+impl Tis<'_> {
+    /// Sends the command and replaces it with the response.
+    pub(crate) async fn run(&self) -> Result<(), TpmFault> {
+        let result = self.transfer().await;
+        self.set_status(status::COMMAND_READY);
+        self.registers.write_u8(register::ACCESS, access::ACTIVE);
+        result
+    }
+
+    async fn transfer(&self) -> Result<(), TpmFault> {
+        self.prepare().await?;
+        self.write_command().await?;
+        self.set_status(status::GO);
+        let timeout = duration_max(&self.exchange.message.borrow());
+        // A device that is ready for the next command has dropped this one.
+        self.wait_for_response(timeout, status::COMMAND_READY)
+            .await?;
+        let result = self.read_response().await;
+        let Err(TpmFault::TooShort { .. }) = result else {
+            return result;
+        };
+        self.set_status(status::RESPONSE_RETRY);
+        self.wait_for_response(TIMEOUT_C, 0).await?;
+        self.read_response().await
+    }
+
+    /// Requests the locality, and makes the device ready for a command.
+    async fn prepare(&self) -> Result<(), TpmFault> {
+        let mut is_requested = false;
+        let is_ours = &mut || {
+            if !is_requested && self.access()? == access::IS_VALID {
+                self.registers
+                    .write_u8(register::ACCESS, access::REQUEST_USE);
+                is_requested = true;
+            }
+            Ok(self.access()? == access::IS_VALID | access::ACTIVE)
+        };
+        if !self.exchange.wait(TIMEOUT_A, is_ours).await? {
+            return Err(not_ready("locality"));
+        }
+        let is_ready = &mut || Ok(self.status()?.0 & status::COMMAND_READY != 0);
+        if !is_ready()? {
+            self.set_status(status::COMMAND_READY);
+        }
+        let is_ready = self.exchange.wait(TIMEOUT_B, is_ready).await?;
+        is_ready.then_some(()).ok_or(not_ready("readiness"))
+    }
+
+    /// Writes everything but the last byte in bursts, then the last one alone.
+    async fn write_command(&self) -> Result<(), TpmFault> {
+        const ROOM: &str = "room for a command";
+        let (mut at, last) = (0, self.exchange.length() - 1);
+        while at < last {
+            let (_, burst) = self.wait(TIMEOUT_A, ROOM, &|_, burst| burst > 0).await?;
+            let end = last.min(at + burst.min(CHUNK_BYTES));
+            self.put(at..end);
+            at = end;
+        }
+        let has_room = &|flags, burst| is_valid(flags) && burst > 0;
+        let (mut flags, _) = self.wait(TIMEOUT_A, ROOM, has_room).await?;
+        if flags & status::EXPECT == 0 {
+            return Err(invalid("expect before the last byte", flags.into()));
+        }
+        self.put(last..last + 1);
+        let is_taken = &mut || {
+            (flags, _) = self.status()?;
+            Ok(is_valid(flags) && flags & status::EXPECT == 0)
+        };
+        match self.exchange.wait(TIMEOUT_C, is_taken).await? {
+            true => Ok(()),
+            false => Err(invalid("expect behind the last byte", flags.into())),
+        }
+    }
+
+    /// Waits for the response to start. Cancels the command on a fault, or if one of `abort_flags` is set instead.
+    async fn wait_for_response(&self, timeout: Duration, abort_flags: u8) -> Result<(), TpmFault> {
+        let is_over = &|flags, _| is_valid(flags) && (has_data(flags) || flags & abort_flags != 0);
+        let fault = match self.wait(timeout, "answer", is_over).await {
+            Ok((flags, _)) if has_data(flags) => return Ok(()),
+            Ok(_) => TpmFault::Aborted,
+            Err(fault) => fault,
+        };
+        self.registers.write_u8(register::CANCEL, status::CANCEL);
+        Err(fault)
+    }
+
+    /// Reads the declared length, and checks that nothing is left.
+    async fn read_response(&self) -> Result<(), TpmFault> {
+        let exchange = self.exchange;
+        exchange.message.borrow_mut().clear();
+        let is_known = &|flags, burst| is_valid(flags) && (burst > 0 || !has_data(flags));
+        loop {
+            let (flags, burst) = self.wait(TIMEOUT_A, "rest of the answer", is_known).await?;
+            if !has_data(flags) {
+                let bytes = exchange.length();
+                return Err(TpmFault::TooShort { bytes });
+            }
+            let read = |_| self.registers.read_u8(register::FIFO);
+            if exchange.read_chunk(burst.min(CHUNK_BYTES), read)? == exchange.length() {
+                break;
+            }
+        }
+        let is_known = &|flags, _| is_valid(flags);
+        match self.wait(TIMEOUT_C, "end of the answer", is_known).await? {
+            (flags, burst) if has_data(flags) => Err(too_long(exchange.length() + burst.max(1))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Waits until `is_done` accepts the status flags and the burst count, and returns them.
+    async fn wait(
+        &self,
+        timeout: Duration,
+        waited_for: &'static str,
+        is_done: &dyn Fn(u8, usize) -> bool,
+    ) -> Result<(u8, usize), TpmFault> {
+        let mut status = (0, 0);
+        let check = &mut || {
+            status = self.status()?;
+            Ok(is_done(status.0, status.1))
+        };
+        let is_done = self.exchange.wait(timeout, check).await?;
+        is_done.then_some(status).ok_or(timed_out(waited_for))
+    }
+
+    fn access(&self) -> Result<u8, TpmFault> {
+        match self.registers.read_u8(register::ACCESS) {
+            u8::MAX => Err(TpmFault::Gone),
+            flags => Ok(flags & (access::IS_VALID | access::ACTIVE)),
+        }
     }
 
     /// The status flags and the burst count.
     fn status(&self) -> Result<(u8, usize), TpmFault> {
-        let word = self.registers.read_u32(register::STATUS);
-        if word != u32::MAX {
-            return Ok((word as u8, (word >> 8) as usize & 0xffff));
-        }
-        // The status register also reads as all ones if the locality was lost.
-        match self.registers.read_u8(register::ACCESS) {
-            u8::MAX => Err(TpmFault::Gone),
-            _ => Err(TpmFault::Aborted),
+        match self.registers.read_u32(register::STATUS) {
+            // The status register also reads as all ones if the locality was lost.
+            u32::MAX => self.access().and(Err(TpmFault::Aborted)),
+            word => Ok((word as u8, (word >> 8) as usize & 0xffff)),
         }
     }
 
@@ -103,189 +195,17 @@ impl<R: Registers> Tis<R> {
         self.registers.write_u8(register::STATUS, flag);
     }
 
-    fn claim(&mut self, now: Instant, is_requested: bool) -> Result<Flow, TpmFault> {
-        let waited_for = "locality";
-        let access = self.registers.read_u8(register::ACCESS);
-        if access == u8::MAX {
-            return Err(TpmFault::Gone);
-        }
-        let is_valid = access & access::IS_VALID != 0;
-        if is_valid && access & access::ACTIVE != 0 {
-            self.exchange.begin(now, TIMEOUT_B);
-            return Ok(Flow::Continue(Phase::Prepare {
-                is_requested: false,
-            }));
-        }
-        if is_valid && !is_requested {
-            self.registers
-                .write_u8(register::ACCESS, access::REQUEST_USE);
-            return Ok(Flow::Continue(Phase::Claim { is_requested: true }));
-        }
-        self.exchange.wait(now, TpmFault::NotReady { waited_for })
-    }
-
-    fn prepare(&mut self, now: Instant, is_requested: bool) -> Result<Flow, TpmFault> {
-        let waited_for = "readiness";
-        let (flags, _) = self.status()?;
-        if flags & status::COMMAND_READY != 0 {
-            self.exchange.begin(now, TIMEOUT_A);
-            return Ok(Flow::Continue(Phase::Write { at: 0 }));
-        }
-        if !is_requested {
-            self.set_status(status::COMMAND_READY);
-            return Ok(Flow::Continue(Phase::Prepare { is_requested: true }));
-        }
-        self.exchange.wait(now, TpmFault::NotReady { waited_for })
-    }
-
-    /// Writes everything but the last byte in bursts, then the last one alone.
-    fn write(&mut self, now: Instant, at: usize) -> Result<Flow, TpmFault> {
-        let waited_for = "room for a command";
-        let (flags, burst) = self.status()?;
-        if burst == 0 {
-            return self.exchange.wait(now, TpmFault::TimedOut { waited_for });
-        }
-        let last = self.exchange.length - 1;
-        if at < last {
-            let end = last.min(at + burst.min(CHUNK_BYTES));
-            self.put(at..end);
-            self.exchange.begin(now, TIMEOUT_A);
-            return Ok(Flow::Continue(Phase::Write { at: end }));
-        }
-        if flags & status::IS_VALID == 0 {
-            return self.exchange.wait(now, TpmFault::TimedOut { waited_for });
-        }
-        if flags & status::EXPECT == 0 {
-            return Err(TpmFault::InvalidValue {
-                name: "expect before the last byte",
-                value: u64::from(flags),
-            });
-        }
-        self.put(last..last + 1);
-        self.exchange.begin(now, TIMEOUT_C);
-        Ok(Flow::Continue(Phase::Written))
-    }
-
     fn put(&self, range: core::ops::Range<usize>) {
-        for byte in &self.exchange.message[range] {
+        for byte in &self.exchange.message.borrow()[range] {
             self.registers.write_u8(register::FIFO, *byte);
-        }
-    }
-
-    fn go(&mut self, now: Instant) -> Result<Flow, TpmFault> {
-        let (flags, _) = self.status()?;
-        let is_taken = flags & (status::IS_VALID | status::EXPECT) == status::IS_VALID;
-        if !is_taken {
-            let fault = TpmFault::InvalidValue {
-                name: "expect behind the last byte",
-                value: u64::from(flags),
-            };
-            return self.exchange.wait(now, fault);
-        }
-        self.set_status(status::GO);
-        self.exchange.begin(now, self.exchange.duration_max);
-        Ok(Flow::Continue(Phase::Execute))
-    }
-
-    fn execute(&mut self, now: Instant) -> Result<Flow, TpmFault> {
-        let waited_for = "answer";
-        let (flags, _) = self.status()?;
-        let is_valid = flags & status::IS_VALID != 0;
-        if is_valid && flags & status::DATA_AVAILABLE != 0 {
-            self.exchange.begin(now, TIMEOUT_A);
-            return Ok(Flow::Continue(Phase::Read { at: 0 }));
-        }
-        // The device is ready for the next command, so it has dropped this one.
-        if is_valid && flags & status::COMMAND_READY != 0 && !self.has_retried {
-            return Err(TpmFault::Aborted);
-        }
-        self.exchange.wait(now, TpmFault::TimedOut { waited_for })
-    }
-
-    fn read(&mut self, now: Instant, at: usize) -> Result<Flow, TpmFault> {
-        let waited_for = "rest of the answer";
-        let (flags, burst) = self.status()?;
-        let is_valid = flags & status::IS_VALID != 0;
-        if is_valid && flags & status::DATA_AVAILABLE == 0 {
-            return self.on_truncated(now, at);
-        }
-        if !is_valid || burst == 0 {
-            return self.exchange.wait(now, TpmFault::TimedOut { waited_for });
-        }
-        let end = self.exchange.chunk_end(at, burst.min(CHUNK_BYTES))?;
-        for index in at..end {
-            self.exchange.message[index] = self.registers.read_u8(register::FIFO);
-        }
-        self.exchange.begin(now, TIMEOUT_A);
-        if end < HEADER_BYTES || end < self.exchange.declared()? {
-            return Ok(Flow::Continue(Phase::Read { at: end }));
-        }
-        self.exchange.length = end;
-        self.exchange.begin(now, TIMEOUT_C);
-        Ok(Flow::Continue(Phase::Check))
-    }
-
-    /// Requests a truncated response once more.
-    fn on_truncated(&mut self, now: Instant, at: usize) -> Result<Flow, TpmFault> {
-        if self.has_retried {
-            return Err(TpmFault::TooShort { bytes: at });
-        }
-        self.has_retried = true;
-        self.set_status(status::RESPONSE_RETRY);
-        self.exchange.begin(now, TIMEOUT_C);
-        Ok(Flow::Continue(Phase::Execute))
-    }
-
-    fn check(&mut self, now: Instant) -> Result<Flow, TpmFault> {
-        let waited_for = "end of the answer";
-        let (flags, burst) = self.status()?;
-        if flags & status::IS_VALID == 0 {
-            return self.exchange.wait(now, TpmFault::TimedOut { waited_for });
-        }
-        match flags & status::DATA_AVAILABLE {
-            0 => Ok(Flow::End),
-            _ => Err(TpmFault::TooLong {
-                bytes: (self.exchange.length + burst.max(1)) as u64,
-            }),
         }
     }
 }
 
-impl<R: Registers> Transport for Tis<R> {
-    type Phase = Phase;
+const fn is_valid(flags: u8) -> bool {
+    flags & status::IS_VALID != 0
+}
 
-    fn exchange(&self) -> &Exchange {
-        &self.exchange
-    }
-
-    fn exchange_mut(&mut self) -> &mut Exchange {
-        &mut self.exchange
-    }
-
-    fn start_claim(&mut self) -> Phase {
-        self.has_retried = false;
-        Phase::Claim {
-            is_requested: false,
-        }
-    }
-
-    fn step(&mut self, now: Instant, phase: Phase) -> Result<Flow, TpmFault> {
-        match phase {
-            Phase::Claim { is_requested } => self.claim(now, is_requested),
-            Phase::Prepare { is_requested } => self.prepare(now, is_requested),
-            Phase::Write { at } => self.write(now, at),
-            Phase::Written => self.go(now),
-            Phase::Execute => self.execute(now),
-            Phase::Read { at } => self.read(now, at),
-            Phase::Check => self.check(now),
-        }
-    }
-
-    fn release(&mut self, failed_in: Option<Phase>) {
-        if failed_in == Some(Phase::Execute) {
-            self.registers.write_u8(register::CANCEL, status::CANCEL);
-        }
-        self.set_status(status::COMMAND_READY);
-        self.registers.write_u8(register::ACCESS, access::ACTIVE);
-    }
+const fn has_data(flags: u8) -> bool {
+    flags & status::DATA_AVAILABLE != 0
 }

@@ -1,15 +1,20 @@
-//! The common state machine of both transports.
+//! Drives a transport's `async fn`, a bounded number of steps per poll.
 //!
-//! Timeouts of a TPM (PC Client Platform TPM Profile, 6.5.1).
+//! The timeouts are those of the PC Client Platform TPM Profile, 6.5.1.
 
 use crate::codec::codes::CommandCode;
 use crate::codec::packet::HEADER_BYTES;
 use crate::limits::TPM_MESSAGE_BYTES_MAX;
+use crate::{crb, tis};
 use alloc::boxed::Box;
-use alloc::vec;
+use alloc::rc::Rc;
+use alloc::vec::Vec;
+use core::cell::{Cell, RefCell};
 use rayos_base::pause::Pause;
+use rayos_base::registers::Registers;
+use rayos_base::task::{LocalBoxFuture, poll_once, until};
 use rayos_base::time::{Duration, Instant};
-use rayos_base::tpm::{TpmFault, TpmInfo, TpmPort};
+use rayos_base::tpm::{TpmFault, TpmInfo, TpmInterface, TpmPort};
 
 /// Bytes transferred per step.
 pub(crate) const CHUNK_BYTES: usize = 32;
@@ -38,197 +43,187 @@ const LONG: Duration = Duration::from_millis(60_000);
 const POLL_INTERVAL_MIN: Duration = Duration::from_micros(50);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(10);
 
-/// The phases that a transport implements.
-pub(crate) trait Transport {
-    type Phase: Copy;
-
-    fn exchange(&self) -> &Exchange;
-    fn exchange_mut(&mut self) -> &mut Exchange;
-    /// Returns the first phase, which requests the locality.
-    fn start_claim(&mut self) -> Self::Phase;
-    fn step(&mut self, now: Instant, phase: Self::Phase) -> Result<Flow<Self::Phase>, TpmFault>;
-    /// Leaves the device idle and releases the locality.
-    fn release(&mut self, failed_in: Option<Self::Phase>);
+/// A TPM that responds. Unlike its port, it can be sent to another thread.
+pub struct TpmDevice {
+    pub(crate) registers: Box<dyn Registers + Send>,
+    pub(crate) interface: TpmInterface,
+    pub(crate) info: TpmInfo,
 }
 
-/// Runs commands over a transport.
-pub(crate) struct TransportPort<T: Transport> {
-    transport: T,
-    /// The phase of the current exchange, or `None` while the port is idle.
-    phase: Option<T::Phase>,
-}
+impl TpmDevice {
+    /// Creates the port, and allocates all its memory.
+    pub fn into_port(self) -> Box<dyn TpmPort> {
+        let exchange = Rc::new(Exchange::default());
+        exchange.message.borrow_mut().reserve(TPM_MESSAGE_BYTES_MAX);
+        Box::new(TransportPort {
+            info: self.info,
+            task: Box::pin(self.serve(exchange.clone())),
+            exchange,
+        })
+    }
 
-impl<T: Transport> TransportPort<T> {
-    pub(crate) const fn new(transport: T) -> Self {
-        Self {
-            transport,
-            phase: None,
+    /// Runs one command after another. The port polls this only while it has a command.
+    async fn serve(self, exchange: Rc<Exchange>) {
+        let (registers, exchange) = (&*self.registers, &*exchange);
+        let tis = tis::Tis {
+            registers,
+            exchange,
+        };
+        let crb = crb::Crb {
+            registers,
+            exchange,
+        };
+        loop {
+            exchange.result.set(Some(match self.interface {
+                TpmInterface::Tis => tis.run().await,
+                TpmInterface::Crb => crb.run().await,
+            }));
+            next_step().await;
         }
     }
 }
 
-impl<T: Transport> TpmPort for TransportPort<T> {
+struct TransportPort {
+    info: TpmInfo,
+    task: LocalBoxFuture<'static>,
+    exchange: Rc<Exchange>,
+}
+
+impl TpmPort for TransportPort {
     fn info(&self) -> TpmInfo {
-        self.transport.exchange().facts
+        self.info
     }
 
     fn send(&mut self, now: Instant, command: &[u8]) -> Result<(), TpmFault> {
-        if self.phase.is_some() {
+        if self.next_deadline(now).is_some() {
             return Err(TpmFault::Busy);
         }
-        self.transport.exchange_mut().take_command(command)?;
-        self.transport.exchange_mut().begin(now, TIMEOUT_A);
-        self.phase = Some(self.transport.start_claim());
+        let bytes = command.len();
+        if !(HEADER_BYTES..=TPM_MESSAGE_BYTES_MAX).contains(&bytes) {
+            return Err(TpmFault::BadCommand { bytes });
+        }
+        let mut message = self.exchange.message.borrow_mut();
+        message.clear();
+        message.extend_from_slice(command);
+        self.exchange.next_poll.set(Some(now));
         Ok(())
     }
 
     fn poll(&mut self, now: Instant, response: &mut [u8]) -> Option<Result<usize, TpmFault>> {
-        if now < self.next_deadline(now)? {
-            return None;
-        }
+        self.exchange.now.set(now);
         for _ in 0..STEPS_PER_POLL {
-            let result = match self.transport.step(now, self.phase?) {
-                Ok(Flow::Continue(phase)) => {
-                    self.phase = Some(phase);
-                    continue;
-                }
-                Ok(Flow::Wait) => return None,
-                Ok(Flow::End) => Ok(()),
-                Err(fault) => Err(fault),
-            };
-            let failed_in = self.phase.take().filter(|_| result.is_err());
-            self.transport.release(failed_in);
-            return Some(self.transport.exchange_mut().end(result, response));
+            self.next_deadline(now).filter(|at| *at <= now)?;
+            poll_once(&mut self.task);
+            if let Some(result) = self.exchange.result.take() {
+                self.exchange.next_poll.set(None);
+                let result = result.and_then(|()| self.exchange.copy_to(response));
+                self.info.faults += u64::from(result.is_err());
+                return Some(result);
+            }
         }
         None
     }
 
     fn on_pause(&mut self, pause: Pause) {
-        pause.postpone(&mut self.transport.exchange_mut().until);
+        self.exchange.deadline.update(|at| at + pause.length);
     }
 
     fn next_deadline(&self, _: Instant) -> Option<Instant> {
-        self.phase.map(|_| self.transport.exchange().next_poll)
+        self.exchange.next_poll.get()
     }
 }
 
-/// The result of a step.
-pub(crate) enum Flow<P> {
-    /// Continue at once, in this phase.
-    Continue(P),
-    /// Poll again later.
-    Wait,
-    /// The response is complete.
-    End,
-}
-
+/// The state that the port shares with its transport.
+#[derive(Default)]
 pub(crate) struct Exchange {
     /// Holds the command, then the response.
-    pub message: Box<[u8]>,
-    pub length: usize,
-    pub duration_max: Duration,
-    /// The start and the deadline of the current phase.
-    since: Instant,
-    pub until: Instant,
-    pub next_poll: Instant,
-    pub facts: TpmInfo,
+    pub message: RefCell<Vec<u8>>,
+    now: Cell<Instant>,
+    /// When the current wait times out.
+    deadline: Cell<Instant>,
+    /// When the next step is due, or `None` while the port is idle.
+    next_poll: Cell<Option<Instant>>,
+    result: Cell<Option<Result<(), TpmFault>>>,
 }
 
 impl Exchange {
-    pub(crate) fn new(interface: &'static str, device_and_vendor: u32, revision: u8) -> Self {
-        Self {
-            message: vec![0; TPM_MESSAGE_BYTES_MAX].into(),
-            length: 0,
-            duration_max: Duration::ZERO,
-            since: Instant::ZERO,
-            until: Instant::ZERO,
-            next_poll: Instant::ZERO,
-            facts: TpmInfo {
-                interface,
-                vendor_id: device_and_vendor as u16,
-                device_id: (device_and_vendor >> 16) as u16,
-                revision,
-                faults: 0,
-            },
-        }
+    pub(crate) fn length(&self) -> usize {
+        self.message.borrow().len()
     }
 
-    pub(crate) fn take_command(&mut self, command: &[u8]) -> Result<(), TpmFault> {
-        let bytes = command.len();
-        match self.message.get_mut(..bytes) {
-            Some(target) if bytes >= HEADER_BYTES => target.copy_from_slice(command),
-            _ => return Err(TpmFault::BadCommand { bytes }),
-        }
-        self.length = bytes;
-        self.duration_max = duration_max(command);
-        Ok(())
-    }
-
-    /// Starts a phase with a time limit.
-    pub(crate) fn begin(&mut self, now: Instant, timeout: Duration) {
-        self.since = now;
-        self.until = now + timeout;
-        self.next_poll = now;
-    }
-
-    /// Continues to wait, or fails if the phase has timed out.
-    pub(crate) fn wait<P>(&mut self, now: Instant, fault: TpmFault) -> Result<Flow<P>, TpmFault> {
-        if now >= self.until {
-            return Err(fault);
-        }
-        self.next_poll = next_poll(now, self.since).min(self.until);
-        Ok(Flow::Wait)
-    }
-
-    /// Returns where the next read of the response ends. The header is read first, then the length that it declares.
-    pub(crate) fn chunk_end(&self, at: usize, bytes_max: usize) -> Result<usize, TpmFault> {
-        let wanted = match at < HEADER_BYTES {
-            true => HEADER_BYTES,
-            false => self.declared()?,
-        };
-        Ok(wanted.min(at + bytes_max))
-    }
-
-    /// The length declared in the response header, which must have been received.
-    pub(crate) fn declared(&self) -> Result<usize, TpmFault> {
-        let field = self
-            .message
-            .get(2..6)
-            .and_then(|field| field.try_into().ok());
-        let declared = field.map_or(0, u32::from_be_bytes);
-        let bytes = declared as usize;
-        if bytes > self.message.len() {
-            return Err(TpmFault::TooLong {
-                bytes: u64::from(declared),
-            });
-        }
-        match bytes >= HEADER_BYTES {
-            true => Ok(bytes),
-            false => Err(TpmFault::InvalidValue {
-                name: "the answer's length",
-                value: u64::from(declared),
-            }),
-        }
-    }
-
-    /// Copies the response out, or counts the fault.
-    pub(crate) fn end(
-        &mut self,
-        result: Result<(), TpmFault>,
-        response: &mut [u8],
-    ) -> Result<usize, TpmFault> {
-        let bytes = self.length;
-        let result = result.and_then(|()| match response.get_mut(..bytes) {
-            Some(target) => {
-                target.copy_from_slice(&self.message[..bytes]);
-                Ok(bytes)
+    /// Calls `is_done` once per step, at growing intervals. Returns whether it held before the timeout.
+    pub(crate) async fn wait(
+        &self,
+        timeout: Duration,
+        is_done: &mut dyn FnMut() -> Result<bool, TpmFault>,
+    ) -> Result<bool, TpmFault> {
+        let since = self.now.get();
+        self.deadline.set(since + timeout);
+        loop {
+            next_step().await;
+            let (now, deadline) = (self.now.get(), self.deadline.get());
+            let is_done = is_done()?;
+            if is_done || now >= deadline {
+                return Ok(is_done);
             }
-            None => Err(TpmFault::TooLong {
-                bytes: bytes as u64,
-            }),
-        });
-        self.facts.faults += u64::from(result.is_err());
-        result
+            self.next_poll
+                .set(Some(next_poll(now, since).min(deadline)));
+        }
+    }
+
+    /// Appends up to `bytes_max` bytes of the response, and returns the total length that is now expected.
+    pub(crate) fn read_chunk(
+        &self,
+        bytes_max: usize,
+        read: impl FnMut(usize) -> u8,
+    ) -> Result<usize, TpmFault> {
+        let mut message = self.message.borrow_mut();
+        let missing = message.len()..expected_length(&message)?;
+        message.extend(missing.take(bytes_max).map(read));
+        expected_length(&message)
+    }
+
+    fn copy_to(&self, response: &mut [u8]) -> Result<usize, TpmFault> {
+        let bytes = self.length();
+        let target = response.get_mut(..bytes).ok_or(too_long(bytes))?;
+        target.copy_from_slice(&self.message.borrow());
+        Ok(bytes)
+    }
+}
+
+/// Ends the current step, so that the port can bound the register accesses of a poll.
+pub(crate) async fn next_step() {
+    let mut has_yielded = false;
+    until(|| core::mem::replace(&mut has_yielded, true)).await;
+}
+
+/// Returns the length that a response declares, or that of its header until the header is complete.
+fn expected_length(response: &[u8]) -> Result<usize, TpmFault> {
+    let Some(&[_, _, length @ .., _, _, _, _]) = response.first_chunk::<HEADER_BYTES>() else {
+        return Ok(HEADER_BYTES);
+    };
+    match u32::from_be_bytes(length) as usize {
+        bytes @ ..HEADER_BYTES => Err(invalid("the answer's length", bytes as u64)),
+        bytes if bytes > TPM_MESSAGE_BYTES_MAX => Err(too_long(bytes)),
+        bytes => Ok(bytes),
+    }
+}
+
+pub(crate) const fn not_ready(waited_for: &'static str) -> TpmFault {
+    TpmFault::NotReady { waited_for }
+}
+
+pub(crate) const fn timed_out(waited_for: &'static str) -> TpmFault {
+    TpmFault::TimedOut { waited_for }
+}
+
+pub(crate) const fn invalid(name: &'static str, value: u64) -> TpmFault {
+    TpmFault::InvalidValue { name, value }
+}
+
+pub(crate) const fn too_long(bytes: usize) -> TpmFault {
+    TpmFault::TooLong {
+        bytes: bytes as u64,
     }
 }
 
@@ -261,7 +256,7 @@ pub(crate) fn duration_max(command: &[u8]) -> Duration {
     }
 }
 
-pub(crate) fn next_poll(now: Instant, since: Instant) -> Instant {
+fn next_poll(now: Instant, since: Instant) -> Instant {
     let eighth = Duration::from_nanos(now.since(since).as_nanos() / 8);
     now + eighth.clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)
 }

@@ -42,6 +42,7 @@ use rayos_platform::memory;
 use rayos_platform::memory::guest::GuestMemory;
 use rayos_platform::memory::view::MemoryView;
 use rayos_realtime::RealTimeCores;
+use rayos_tpm::TpmDevice;
 
 /// Maximum number of virtual display cells painted per tick. The screen has the same limit.
 const CELLS_PER_TICK: usize = 400;
@@ -53,7 +54,7 @@ pub struct Metal {
     serial: SerialConsole,
     screen: Option<ScreenHandle>,
     devices: Option<Devices>,
-    tpm: Option<Box<dyn TpmPort + Send>>,
+    tpm: Option<Box<dyn TpmPort>>,
 }
 
 impl Metal {
@@ -62,7 +63,7 @@ impl Metal {
         inputs: BootInputs,
         cores_present: usize,
         devices: Option<DevicesSetup>,
-        tpm: Option<Box<dyn TpmPort + Send>>,
+        tpm: Option<TpmDevice>,
     ) -> Self {
         let screen = boot.framebuffer.map(|_| ScreenHandle);
         Self {
@@ -72,7 +73,7 @@ impl Metal {
             serial: SerialConsole,
             screen,
             devices: devices.map(|setup| Devices::new(setup, clock::now())),
-            tpm,
+            tpm: tpm.map(TpmDevice::into_port),
         }
     }
 }

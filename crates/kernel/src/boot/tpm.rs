@@ -2,18 +2,12 @@
 
 use super::notes::{Missing, note_missing};
 use crate::config::Config;
-use alloc::boxed::Box;
-use rayos_base::tpm::TpmPort;
 use rayos_drivers::acpi::Acpi;
 use rayos_platform::memory::DeviceRegisters;
-use rayos_tpm::{REGISTERS_ADDRESS, REGISTERS_BYTES};
+use rayos_tpm::{REGISTERS_ADDRESS, REGISTERS_BYTES, TpmDevice};
 
 /// Maps and probes the TPM; sends no commands yet.
-pub fn start(
-    acpi: &Acpi,
-    config: &Config,
-    missing: &mut Missing,
-) -> Option<Box<dyn TpmPort + Send>> {
+pub fn start(acpi: &Acpi, config: &Config, missing: &mut Missing) -> Option<TpmDevice> {
     let table = acpi.tpm?;
     if !config.is_tpm_used {
         note_missing(missing, "tpm", "disabled by tpm=off");
@@ -27,7 +21,7 @@ pub fn start(
         }
     };
     match rayos_tpm::open(registers, &table) {
-        Ok(port) => Some(port),
+        Ok(device) => Some(device),
         Err(reason) => {
             note_missing(missing, "tpm", reason);
             None
