@@ -40,13 +40,12 @@ impl<'a> TpmCommand<'a> for Quote<'a> {
         self.selection.emit(out);
     }
 
-    fn parse(handles: [u32; HANDLES_MAX], mut reader: Reader<'a>) -> Result<Self, Malformed> {
+    fn parse(handles: [u32; HANDLES_MAX], reader: &mut Reader<'a>) -> Result<Self, Malformed> {
         let nonce = reader.sized("nonce")?;
         if reader.u16("signing scheme")? != algorithm::NULL {
             return Err(Malformed("signing scheme"));
         }
-        let selection = PcrSelection::parse(&mut reader)?;
-        reader.finish("PCR selection")?;
+        let selection = PcrSelection::parse(reader)?;
         Ok(Self {
             key: handles[0],
             nonce,
@@ -206,19 +205,14 @@ impl TpmCommand<'_> for CreatePrimary {
 
     fn emit_parameters(&self, out: &mut Writer<'_>) {
         // TPM2B_SENSITIVE_CREATE without authorisation value and data.
-        let field = out.begin_sized();
-        out.sized(&[]);
-        out.sized(&[]);
-        out.end_sized(field);
-        let field = out.begin_sized();
-        emit_template(&[], &[], out);
-        out.end_sized(field);
+        out.sized(&[0; 4]);
+        out.length_prefixed(2, |out| emit_template(&[], &[], out));
         // The `outsideInfo` field is empty.
         out.sized(&[]);
         out.u32(0);
     }
 
-    fn parse(handles: [u32; HANDLES_MAX], mut reader: Reader<'_>) -> Result<Self, Malformed> {
+    fn parse(handles: [u32; HANDLES_MAX], reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         if handles[0] != handle::ENDORSEMENT {
             return Err(Malformed("hierarchy"));
         }
@@ -226,7 +220,6 @@ impl TpmCommand<'_> for CreatePrimary {
         let public = reader.sized("key template")?;
         let outside = reader.sized("outside information")?;
         let pcrs = reader.u32("PCR selection")?;
-        reader.finish("PCR selection")?;
         let (x, y) = parse_template(public)?;
         match sensitive == [0; 4] && outside.is_empty() && pcrs == 0 && x.is_empty() && y.is_empty()
         {

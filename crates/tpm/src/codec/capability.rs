@@ -32,7 +32,6 @@ pub struct GetCapability(pub CapabilityQuery);
 
 impl TpmCommand<'_> for GetCapability {
     const CODE: CommandCode = CommandCode::GetCapability;
-    const HANDLES: usize = 0;
 
     fn emit_parameters(&self, out: &mut Writer<'_>) {
         let words = match self.0 {
@@ -42,11 +41,10 @@ impl TpmCommand<'_> for GetCapability {
         words.into_iter().for_each(|word| out.u32(word));
     }
 
-    fn parse(_: [u32; HANDLES_MAX], mut reader: Reader<'_>) -> Result<Self, Malformed> {
+    fn parse(_: [u32; HANDLES_MAX], reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         let capability = reader.u32("capability")?;
         let first = reader.u32("property")?;
         let count = reader.u32("property count")?;
-        reader.finish("property count")?;
         match capability {
             CAPABILITY_PCRS => Ok(Self(CapabilityQuery::Pcrs)),
             CAPABILITY_PROPERTIES => Ok(Self(CapabilityQuery::Properties { first, count })),

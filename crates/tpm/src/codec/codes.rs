@@ -2,63 +2,38 @@
 //!
 //! Response codes and their meaning (TPM 2.0 Library, part 2, 6.6).
 
-use CommandCode::*;
 use core::fmt;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum CommandCode {
-    NvUndefineSpace,
-    NvDefineSpace,
-    CreatePrimary,
-    NvWrite,
-    SelfTest,
-    Startup,
-    Shutdown,
-    NvRead,
-    Quote,
-    FlushContext,
-    NvReadPublic,
-    StartAuthSession,
-    GetCapability,
-    GetRandom,
-    PcrRead,
-    PcrExtend,
+named_enum! {
+    /// Each command with its number and its name in the specification.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum CommandCode {
+        NvUndefineSpace = 0x122 => "NV_UndefineSpace",
+        NvDefineSpace = 0x12a => "NV_DefineSpace",
+        CreatePrimary = 0x131 => "CreatePrimary",
+        NvWrite = 0x137 => "NV_Write",
+        SelfTest = 0x143 => "SelfTest",
+        Startup = 0x144 => "Startup",
+        Shutdown = 0x145 => "Shutdown",
+        NvRead = 0x14e => "NV_Read",
+        Quote = 0x158 => "Quote",
+        FlushContext = 0x165 => "FlushContext",
+        NvReadPublic = 0x169 => "NV_ReadPublic",
+        StartAuthSession = 0x176 => "StartAuthSession",
+        GetCapability = 0x17a => "GetCapability",
+        GetRandom = 0x17b => "GetRandom",
+        PcrRead = 0x17e => "PCR_Read",
+        PcrExtend = 0x182 => "PCR_Extend",
+    }
 }
 
-/// Each command with its number and its name in the specification.
-const CODES: [(CommandCode, u32, &str); 16] = [
-    (NvUndefineSpace, 0x122, "NV_UndefineSpace"),
-    (NvDefineSpace, 0x12a, "NV_DefineSpace"),
-    (CreatePrimary, 0x131, "CreatePrimary"),
-    (NvWrite, 0x137, "NV_Write"),
-    (SelfTest, 0x143, "SelfTest"),
-    (Startup, 0x144, "Startup"),
-    (Shutdown, 0x145, "Shutdown"),
-    (NvRead, 0x14e, "NV_Read"),
-    (Quote, 0x158, "Quote"),
-    (FlushContext, 0x165, "FlushContext"),
-    (NvReadPublic, 0x169, "NV_ReadPublic"),
-    (StartAuthSession, 0x176, "StartAuthSession"),
-    (GetCapability, 0x17a, "GetCapability"),
-    (GetRandom, 0x17b, "GetRandom"),
-    (PcrRead, 0x17e, "PCR_Read"),
-    (PcrExtend, 0x182, "PCR_Extend"),
-];
-
 impl CommandCode {
-    pub fn number(self) -> u32 {
-        let row = CODES.iter().find(|(code, ..)| *code == self);
-        row.map_or(0, |(_, number, _)| *number)
-    }
-
-    pub fn name(self) -> &'static str {
-        let row = CODES.iter().find(|(code, ..)| *code == self);
-        row.map_or("?", |(.., name)| name)
+    pub const fn number(self) -> u32 {
+        self as u32
     }
 
     pub fn from_number(number: u32) -> Option<Self> {
-        let row = CODES.iter().find(|(_, own, _)| *own == number)?;
-        Some(row.0)
+        Self::ALL.into_iter().find(|code| code.number() == number)
     }
 }
 

@@ -68,9 +68,7 @@ impl NvPublic {
     }
 
     pub fn emit_sized(&self, out: &mut Writer<'_>) {
-        let field = out.begin_sized();
-        self.emit(out);
-        out.end_sized(field);
+        out.length_prefixed(2, |out| self.emit(out));
     }
 
     /// Parses the contents of a `TPM2B_NV_PUBLIC`.
@@ -123,8 +121,7 @@ impl TpmCommand<'_> for NvReadPublic {
 
     fn emit_parameters(&self, _: &mut Writer<'_>) {}
 
-    fn parse(handles: [u32; HANDLES_MAX], reader: Reader<'_>) -> Result<Self, Malformed> {
-        reader.finish("parameters")?;
+    fn parse(handles: [u32; HANDLES_MAX], _: &mut Reader<'_>) -> Result<Self, Malformed> {
         Ok(Self { index: handles[0] })
     }
 }
@@ -163,12 +160,11 @@ impl TpmCommand<'_> for NvDefineSpace {
         self.public.emit_sized(out);
     }
 
-    fn parse(handles: [u32; HANDLES_MAX], mut reader: Reader<'_>) -> Result<Self, Malformed> {
+    fn parse(handles: [u32; HANDLES_MAX], reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         if !reader.sized("NV authorisation")?.is_empty() {
             return Err(Malformed("NV authorisation"));
         }
         let public = NvPublic::parse(reader.sized("NV description")?)?;
-        reader.finish("NV description")?;
         Ok(Self {
             auth_handle: handles[0],
             public,
@@ -193,8 +189,7 @@ impl TpmCommand<'_> for NvUndefineSpace {
 
     fn emit_parameters(&self, _: &mut Writer<'_>) {}
 
-    fn parse(handles: [u32; HANDLES_MAX], reader: Reader<'_>) -> Result<Self, Malformed> {
-        reader.finish("parameters")?;
+    fn parse(handles: [u32; HANDLES_MAX], _: &mut Reader<'_>) -> Result<Self, Malformed> {
         Ok(Self {
             auth_handle: handles[0],
             index: handles[1],
@@ -224,10 +219,9 @@ impl<'a> TpmCommand<'a> for NvWrite<'a> {
         out.u16(self.offset);
     }
 
-    fn parse(handles: [u32; HANDLES_MAX], mut reader: Reader<'a>) -> Result<Self, Malformed> {
+    fn parse(handles: [u32; HANDLES_MAX], reader: &mut Reader<'a>) -> Result<Self, Malformed> {
         let data = reader.sized("NV data")?;
         let offset = reader.u16("NV offset")?;
-        reader.finish("NV offset")?;
         Ok(Self {
             auth_handle: handles[0],
             index: handles[1],
@@ -260,10 +254,9 @@ impl TpmCommand<'_> for NvRead {
         out.u16(self.offset);
     }
 
-    fn parse(handles: [u32; HANDLES_MAX], mut reader: Reader<'_>) -> Result<Self, Malformed> {
+    fn parse(handles: [u32; HANDLES_MAX], reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         let bytes = reader.u16("NV size")?;
         let offset = reader.u16("NV offset")?;
-        reader.finish("NV offset")?;
         Ok(Self {
             auth_handle: handles[0],
             index: handles[1],

@@ -12,7 +12,7 @@ pub(crate) const HANDLES_MAX: usize = 2;
 pub trait TpmCommand<'a>: Sized {
     const CODE: CommandCode;
     /// The number of handles in the command and in its response.
-    const HANDLES: usize;
+    const HANDLES: usize = 0;
     const RESPONSE_HANDLES: usize = 0;
 
     /// The command's handles; only the first `HANDLES` are used.
@@ -22,7 +22,7 @@ pub trait TpmCommand<'a>: Sized {
 
     fn emit_parameters(&self, out: &mut Writer<'_>);
 
-    fn parse(handles: [u32; HANDLES_MAX], parameters: Reader<'a>) -> Result<Self, Malformed>;
+    fn parse(handles: [u32; HANDLES_MAX], parameters: &mut Reader<'a>) -> Result<Self, Malformed>;
 }
 
 /// Encodes a command; `None` if it does not fit into the buffer.
@@ -42,10 +42,10 @@ pub fn emit<'a, R: TpmCommand<'a>>(
     handles[..R::HANDLES]
         .iter()
         .for_each(|handle| out.u32(*handle));
-    let area = authorisation.reserve(&mut out);
+    authorisation.reserve(&mut out);
     let start = out.length();
     request.emit_parameters(&mut out);
-    authorisation.seal(R::CODE, &handles[..R::HANDLES], area, start, &mut out);
+    authorisation.seal(R::CODE, &handles[..R::HANDLES], start, &mut out);
     let length = out.length();
     out.put(2, &(length as u32).to_be_bytes());
     out.finish()
@@ -105,7 +105,9 @@ impl<'a> CommandPacket<'a> {
             return Err(Malformed("command code"));
         }
         let parts = self.parts(R::HANDLES)?;
-        let request = R::parse(parts.handles, Reader::new(parts.parameters))?;
+        let mut parameters = Reader::new(parts.parameters);
+        let request = R::parse(parts.handles, &mut parameters)?;
+        parameters.finish("parameters")?;
         Ok((request, parts.authorisation))
     }
 }
@@ -263,10 +265,6 @@ pub struct Writer<'a> {
     has_overflowed: bool,
 }
 
-/// A length that is filled in later.
-#[derive(Clone, Copy)]
-pub struct LengthField(usize);
-
 impl<'a> Writer<'a> {
     pub const fn new(buffer: &'a mut [u8]) -> Self {
         Self {
@@ -305,41 +303,17 @@ impl<'a> Writer<'a> {
 
     /// Writes bytes with a 16-bit length in front.
     pub fn sized(&mut self, bytes: &[u8]) {
-        match u16::try_from(bytes.len()) {
-            Ok(length) => {
-                self.u16(length);
-                self.bytes(bytes);
-            }
-            Err(_) => self.has_overflowed = true,
-        }
+        self.length_prefixed(2, |out| out.bytes(bytes));
     }
 
-    /// Reserves a 16-bit length.
-    pub(crate) fn begin_sized(&mut self) -> LengthField {
-        let field = LengthField(self.length);
-        self.u16(0);
-        field
-    }
-
-    /// Sets the length to what was written since `begin_sized`.
-    pub(crate) fn end_sized(&mut self, field: LengthField) {
-        let length = self.length.saturating_sub(field.0 + 2);
-        match u16::try_from(length) {
-            Ok(length) => self.put(field.0, &length.to_be_bytes()),
-            Err(_) => self.has_overflowed = true,
-        }
-    }
-
-    /// Reserves a 32-bit length.
-    pub(crate) fn begin_sized_u32(&mut self) -> LengthField {
-        let field = LengthField(self.length);
-        self.u32(0);
-        field
-    }
-
-    pub(crate) fn end_sized_u32(&mut self, field: LengthField) {
-        let length = self.length.saturating_sub(field.0 + 4) as u32;
-        self.put(field.0, &length.to_be_bytes());
+    /// Writes the output of `write` with its length in front, in `width` bytes.
+    pub(crate) fn length_prefixed(&mut self, width: usize, write: impl FnOnce(&mut Self)) {
+        let at = self.length;
+        self.bytes(&[0; 4][..width]);
+        write(self);
+        let length = self.length.saturating_sub(at + width) as u64;
+        self.has_overflowed |= length >> (8 * width) != 0;
+        self.put(at, &length.to_be_bytes()[8 - width..]);
     }
 
     /// The bytes written since `start`.

@@ -71,15 +71,13 @@ pub struct PcrRead {
 
 impl TpmCommand<'_> for PcrRead {
     const CODE: CommandCode = CommandCode::PcrRead;
-    const HANDLES: usize = 0;
 
     fn emit_parameters(&self, out: &mut Writer<'_>) {
         self.selection.emit(out);
     }
 
-    fn parse(_: [u32; HANDLES_MAX], mut reader: Reader<'_>) -> Result<Self, Malformed> {
-        let selection = PcrSelection::parse(&mut reader)?;
-        reader.finish("PCR selection")?;
+    fn parse(_: [u32; HANDLES_MAX], reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+        let selection = PcrSelection::parse(reader)?;
         Ok(Self { selection })
     }
 }
@@ -144,9 +142,8 @@ impl TpmCommand<'_> for PcrExtend {
         self.digests.emit(out);
     }
 
-    fn parse(handles: [u32; HANDLES_MAX], mut reader: Reader<'_>) -> Result<Self, Malformed> {
-        let digests = BankDigests::parse(&mut reader)?;
-        reader.finish("digests")?;
+    fn parse(handles: [u32; HANDLES_MAX], reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+        let digests = BankDigests::parse(reader)?;
         Ok(Self {
             pcr: handles[0],
             digests,

@@ -41,13 +41,12 @@ impl TpmCommand<'_> for StartAuthSession {
         out.u16(algorithm::SHA256);
     }
 
-    fn parse(handles: [u32; HANDLES_MAX], mut reader: Reader<'_>) -> Result<Self, Malformed> {
+    fn parse(handles: [u32; HANDLES_MAX], reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         let nonce = reader.sized("nonce")?.try_into();
         let salt = reader.sized("salt")?;
         let kind = reader.u8("session kind")?;
         let symmetric = reader.u16("session algorithm")?;
         let hash = reader.u16("session hash")?;
-        reader.finish("session hash")?;
         let is_ours = handles == [handle::NULL; 2]
             && salt.is_empty()
             && (kind, symmetric, hash) == (KIND_HMAC, algorithm::NULL, algorithm::SHA256);
@@ -110,34 +109,25 @@ pub enum Authorisation<'a> {
 }
 
 impl Authorisation<'_> {
-    /// Writes the area with zeroes in place of the HMAC; returns its start.
-    pub(super) fn reserve(&self, out: &mut Writer<'_>) -> usize {
-        let start = out.length();
-        match self {
-            Self::None => {}
-            Self::EmptyPassword => {
-                let field = out.begin_sized_u32();
-                out.u32(handle::PASSWORD);
-                out.sized(&[]);
-                out.u8(0);
-                out.sized(&[]);
-                out.end_sized_u32(field);
-            }
+    /// Writes the area with zeroes in place of the HMAC.
+    pub(super) fn reserve(&self, out: &mut Writer<'_>) {
+        let (handle, nonce, attributes) = match self {
+            Self::None => return,
+            Self::EmptyPassword => (handle::PASSWORD, &[][..], 0),
             Self::Session {
                 session,
                 nonce,
                 is_continued,
                 ..
-            } => {
-                let field = out.begin_sized_u32();
-                out.u32(session.handle);
-                out.sized(nonce);
-                out.u8(attributes(*is_continued));
-                out.sized(&[0; DIGEST_BYTES]);
-                out.end_sized_u32(field);
-            }
-        }
-        start
+            } => (session.handle, &nonce[..], attributes(*is_continued)),
+        };
+        out.length_prefixed(4, |out| {
+            out.u32(handle);
+            out.sized(nonce);
+            out.u8(attributes);
+            // A session's nonce and HMAC are both digests. With the empty password, both are empty.
+            out.sized(&[0; DIGEST_BYTES][..nonce.len()]);
+        });
     }
 
     /// Fills in the HMAC, if there is one, once the parameters are written.
@@ -145,12 +135,9 @@ impl Authorisation<'_> {
         &mut self,
         code: CommandCode,
         handles: &[u32],
-        area: usize,
         start: usize,
         out: &mut Writer<'_>,
     ) {
-        // Offset of the HMAC. It follows the size, the handle, the sized nonce, the attributes and its own length.
-        const HMAC_AT: usize = 4 + 4 + 2 + DIGEST_BYTES + 1 + 2;
         if let Self::Session {
             session,
             secret,
@@ -163,7 +150,8 @@ impl Authorisation<'_> {
             session.nonce_caller = *nonce;
             let attributes = attributes(*is_continued);
             let hmac = session.command_hmac(secret, &hash, attributes);
-            out.put(area + HMAC_AT, &hmac);
+            // The HMAC is the last field before the parameters.
+            out.put(start.saturating_sub(DIGEST_BYTES), &hmac);
         }
     }
 }

@@ -12,13 +12,12 @@ pub struct Startup {
 
 impl TpmCommand<'_> for Startup {
     const CODE: CommandCode = CommandCode::Startup;
-    const HANDLES: usize = 0;
 
     fn emit_parameters(&self, out: &mut Writer<'_>) {
         out.u16(u16::from(!self.is_clear));
     }
 
-    fn parse(_: [u32; HANDLES_MAX], reader: Reader<'_>) -> Result<Self, Malformed> {
+    fn parse(_: [u32; HANDLES_MAX], reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         let is_clear = parse_is_clear(reader, "startup type")?;
         Ok(Self { is_clear })
     }
@@ -33,24 +32,21 @@ pub struct Shutdown {
 
 impl TpmCommand<'_> for Shutdown {
     const CODE: CommandCode = CommandCode::Shutdown;
-    const HANDLES: usize = 0;
 
     fn emit_parameters(&self, out: &mut Writer<'_>) {
         out.u16(u16::from(!self.is_clear));
     }
 
-    fn parse(_: [u32; HANDLES_MAX], reader: Reader<'_>) -> Result<Self, Malformed> {
+    fn parse(_: [u32; HANDLES_MAX], reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         let is_clear = parse_is_clear(reader, "shutdown type")?;
         Ok(Self { is_clear })
     }
 }
 
 /// Parses a `TPM_SU`: 0 is clear, 1 is state.
-fn parse_is_clear(mut reader: Reader<'_>, name: &'static str) -> Result<bool, Malformed> {
-    let kind = reader.u16(name)?;
-    reader.finish(name)?;
-    match kind {
-        0 | 1 => Ok(kind == 0),
+fn parse_is_clear(reader: &mut Reader<'_>, name: &'static str) -> Result<bool, Malformed> {
+    match reader.u16(name)? {
+        kind @ (0 | 1) => Ok(kind == 0),
         _ => Err(Malformed(name)),
     }
 }
@@ -64,15 +60,13 @@ pub struct SelfTest {
 
 impl TpmCommand<'_> for SelfTest {
     const CODE: CommandCode = CommandCode::SelfTest;
-    const HANDLES: usize = 0;
 
     fn emit_parameters(&self, out: &mut Writer<'_>) {
         out.u8(u8::from(self.is_full));
     }
 
-    fn parse(_: [u32; HANDLES_MAX], mut reader: Reader<'_>) -> Result<Self, Malformed> {
+    fn parse(_: [u32; HANDLES_MAX], reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         let is_full = reader.u8("full test")?;
-        reader.finish("full test")?;
         match is_full {
             0 | 1 => Ok(Self {
                 is_full: is_full == 1,
@@ -90,15 +84,13 @@ pub struct GetRandom {
 
 impl TpmCommand<'_> for GetRandom {
     const CODE: CommandCode = CommandCode::GetRandom;
-    const HANDLES: usize = 0;
 
     fn emit_parameters(&self, out: &mut Writer<'_>) {
         out.u16(self.bytes);
     }
 
-    fn parse(_: [u32; HANDLES_MAX], mut reader: Reader<'_>) -> Result<Self, Malformed> {
+    fn parse(_: [u32; HANDLES_MAX], reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         let bytes = reader.u16("bytes")?;
-        reader.finish("bytes")?;
         Ok(Self { bytes })
     }
 }
@@ -129,9 +121,8 @@ impl TpmCommand<'_> for FlushContext {
         out.u32(self.handle);
     }
 
-    fn parse(_: [u32; HANDLES_MAX], mut reader: Reader<'_>) -> Result<Self, Malformed> {
+    fn parse(_: [u32; HANDLES_MAX], reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         let handle = reader.u32("handle")?;
-        reader.finish("handle")?;
         Ok(Self { handle })
     }
 }
