@@ -13,4 +13,4 @@ pub mod session;
 pub mod simple;
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

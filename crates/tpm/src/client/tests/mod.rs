@@ -5,6 +5,7 @@ mod replay;
 
 use super::*;
 use crate::codec::pcr::BankDigests;
+use crate::codec::tests::goldens::recorded;
 use crate::limits::TPM_NV_BYTES;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::token::Secret;
@@ -78,15 +79,15 @@ pub(crate) struct Completion {
     pub at: Instant,
 }
 
-/// Steps as the kernel does until the job completes; panics if it never does.
-pub(crate) fn finish(
+/// Queues a job and steps as the kernel does until it completes; panics if it never does.
+pub(crate) fn run_job(
     client: &mut TpmClient,
     port: &mut dyn TpmPort,
-    from: Instant,
-    id: TpmJobId,
+    mut now: Instant,
+    job: TpmJob,
 ) -> Completion {
     const STEPS_MAX: usize = 5_000;
-    let mut now = from;
+    let id = client.request(job).unwrap();
     for _ in 0..STEPS_MAX {
         client.step(now, Some(port));
         if let Some((done, result)) = client.take_done() {
@@ -97,17 +98,6 @@ pub(crate) fn finish(
         now = next.max(now + Duration::from_nanos(1));
     }
     panic!("a job that is never answered");
-}
-
-/// Queues a job and runs it to completion.
-pub(crate) fn run_job(
-    client: &mut TpmClient,
-    port: &mut dyn TpmPort,
-    now: Instant,
-    job: TpmJob,
-) -> Completion {
-    let id = client.request(job).unwrap();
-    finish(client, port, now, id)
 }
 
 /// Runs a job and returns only its result.
@@ -121,23 +111,6 @@ pub(crate) fn job_result(
 
 /// A command and its response.
 pub(crate) type Pair = (Vec<u8>, Vec<u8>);
-
-/// All recorded exchanges, in order.
-pub(crate) fn recording() -> Vec<Pair> {
-    let lines = include_str!("swtpm.txt").lines();
-    let mut lines = lines.filter(|line| !line.starts_with('#'));
-    let mut pairs = Vec::new();
-    while let (Some(command), Some(response)) = (lines.next(), lines.next()) {
-        let bytes = |line: &str, sign| {
-            let digits = line.strip_prefix(sign).expect("a line of the other side");
-            let mut bytes = std::vec![0; digits.len() / 2];
-            rayos_base::digest::parse_hex(digits, &mut bytes).expect("hexadecimal digits");
-            bytes
-        };
-        pairs.push((bytes(command, "> "), bytes(response, "< ")));
-    }
-    pairs
-}
 
 /// Modifies a response before it is delivered.
 pub(crate) type Mutator<'a> =
@@ -164,7 +137,7 @@ impl<'a> ReplayPort<'a> {
     /// Responds by command code, and modifies the responses.
     pub(crate) fn changed(change: Mutator<'a>) -> Self {
         Self {
-            pairs: recording().into(),
+            pairs: recorded("> ").into_iter().zip(recorded("< ")).collect(),
             is_strict: false,
             change,
             pending: None,

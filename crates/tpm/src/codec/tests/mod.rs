@@ -1,4 +1,4 @@
 //! Byte-exact tests of commands and responses.
 
-mod goldens;
+pub(crate) mod goldens;
 mod sessions;

@@ -51,10 +51,7 @@ fn exchanges() -> std::vec::Vec<(Session, Code, std::vec::Vec<u8>, std::vec::Vec
 
 fn is_command_valid(before: &Session, code: Code, command: &[u8], secret: &[u8]) -> bool {
     let handles = handle_count(code);
-    let Ok(packet) = CommandPacket::new_checked(command) else {
-        return false;
-    };
-    let Ok(parts) = packet.parts(handles) else {
+    let Ok(parts) = CommandPacket::new_checked(command).and_then(|it| it.parts(handles)) else {
         return false;
     };
     let Some(area) = parts.authorisation else {
