@@ -249,7 +249,6 @@ pub(crate) fn duration_max(command: &[u8]) -> Duration {
             | CommandCode::NvRead
             | CommandCode::NvWrite
             | CommandCode::NvDefineSpace
-            | CommandCode::NvUndefineSpace
             | CommandCode::Quote,
         ) => MEDIUM,
         Some(CommandCode::SelfTest | CommandCode::CreatePrimary) | None => LONG,

@@ -10,9 +10,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_base::tpm::{TpmFault, TpmInfo, TpmPort};
 use rayos_tpm::codec::capability::{CapabilityQuery, GetCapability, emit_banks, emit_properties};
 use rayos_tpm::codec::codes::{CommandCode, ResponseCode, handle, tag};
-use rayos_tpm::codec::nv::{
-    NvDefineSpace, NvPublic, NvRead, NvReadPublic, NvUndefineSpace, NvWrite, attribute,
-};
+use rayos_tpm::codec::nv::{NvDefineSpace, NvPublic, NvRead, NvReadPublic, NvWrite, attribute};
 use rayos_tpm::codec::packet::{CommandPacket, Malformed, TpmCommand, Writer, emit_error};
 use rayos_tpm::codec::pcr::{DIGESTS_PER_READ, PcrExtend, PcrRead, PcrSelection, PcrValues};
 use rayos_tpm::codec::session::{AuthArea, Session, StartAuthSession, command_hash, response_hash};
@@ -186,10 +184,6 @@ impl SimTpm {
             CommandCode::NvDefineSpace => self
                 .as_owner::<NvDefineSpace>(command, |memory, request| {
                     memory.define(request.public)
-                }),
-            CommandCode::NvUndefineSpace => self
-                .as_owner::<NvUndefineSpace>(command, |memory, request| {
-                    memory.undefine(request.index)
                 }),
             CommandCode::NvWrite => self.as_owner::<NvWrite<'_>>(command, Memory::write),
             CommandCode::CreatePrimary | CommandCode::Quote => Err(ResponseCode::COMMAND_CODE),
@@ -446,11 +440,6 @@ impl Memory {
         let data = vec![0xff; usize::from(public.bytes)];
         self.0.insert(public.index, (public, data));
         Ok(())
-    }
-
-    pub fn undefine(&mut self, index: u32) -> Result<(), ResponseCode> {
-        let removed = self.0.remove(&index);
-        removed.map(drop).ok_or(MISSING)
     }
 
     pub fn write(&mut self, request: NvWrite<'_>) -> Result<(), ResponseCode> {

@@ -111,13 +111,6 @@ fn only_the_owner_writes_nv_memory_and_it_persists() {
         assert!(rig.store("hunter3", 3).is_err());
         assert!(rig.store("hunter2", 3).is_ok());
     }
-    let owner = Secret::parse_foreign("hunter2").ok();
-    let remove = TpmJob::NvRemove {
-        index: INDEX,
-        owner,
-    };
-    assert_eq!(rig.ask(remove), Ok(TpmOutput::NvRemoved));
-    assert_eq!(rig.ask(load), missing);
 }
 
 #[test]

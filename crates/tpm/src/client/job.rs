@@ -52,10 +52,6 @@ pub enum TpmJob {
     NvLoad {
         index: u32,
     },
-    NvRemove {
-        index: u32,
-        owner: Option<Secret>,
-    },
 }
 
 impl TpmJob {
@@ -80,7 +76,6 @@ pub enum TpmOutput {
         is_new: bool,
     },
     NvLoaded(Box<NvData>),
-    NvRemoved,
 }
 
 /// A consistent set of PCR values.
@@ -110,7 +105,7 @@ pub enum TpmError {
     #[error("no TPM available; see status")]
     Absent,
     #[error("{0}")]
-    Fault(TpmFault),
+    Fault(#[from] TpmFault),
     #[error("{0}; try again")]
     Malformed(#[from] Malformed),
     #[error(fmt = refused)]
@@ -148,12 +143,6 @@ impl TpmError {
             Self::Refused { code, .. } => code.is_transient(),
             _ => false,
         }
-    }
-}
-
-impl From<TpmFault> for TpmError {
-    fn from(fault: TpmFault) -> Self {
-        Self::Fault(fault)
     }
 }
 

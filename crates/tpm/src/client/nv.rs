@@ -1,4 +1,4 @@
-//! Reads, writes and removes NV indices.
+//! Reads and writes NV indices.
 //!
 //! The owner's secret never crosses the bus: an HMAC session proves that both sides know
 //! it. The session is closed by its last command, or flushed after a failure.
@@ -6,9 +6,7 @@
 use super::job::{NvData, TpmError, TpmOutput};
 use super::procedure::Tpm;
 use crate::codec::codes::{ResponseCode, handle};
-use crate::codec::nv::{
-    NvDefineSpace, NvPublic, NvRead, NvReadPublic, NvUndefineSpace, NvWrite, parse_public,
-};
+use crate::codec::nv::{NvDefineSpace, NvPublic, NvRead, NvReadPublic, NvWrite, parse_public};
 use crate::codec::packet::{Malformed, TpmCommand};
 use crate::codec::session::Authorisation::{self, EmptyPassword};
 use crate::codec::session::{Session, StartAuthSession};
@@ -42,22 +40,6 @@ pub(crate) async fn store(
     };
     session.send(tpm, &request, false).await?;
     Ok(TpmOutput::NvStored { is_new })
-}
-
-pub(crate) async fn remove(
-    tpm: &Tpm,
-    index: u32,
-    owner: Option<Secret>,
-) -> Result<TpmOutput, TpmError> {
-    let existing = find(tpm, index).await?;
-    let public = existing.ok_or(TpmError::NotStored { index })?;
-    let mut session = OwnerSession::start(tpm, owner, public).await?;
-    let request = NvUndefineSpace {
-        auth_handle: handle::OWNER,
-        index,
-    };
-    session.send(tpm, &request, false).await?;
-    Ok(TpmOutput::NvRemoved)
 }
 
 async fn find(tpm: &Tpm, index: u32) -> Result<Option<NvPublic>, TpmError> {

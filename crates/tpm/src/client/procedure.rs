@@ -114,6 +114,5 @@ pub(crate) async fn run(
         TpmJob::Quote { nonce } => pcrs::quote(&tpm, nonce).await,
         TpmJob::NvStore { index, owner, data } => nv::store(&tpm, index, owner, &data).await,
         TpmJob::NvLoad { index } => nv::load(&tpm, index).await,
-        TpmJob::NvRemove { index, owner } => nv::remove(&tpm, index, owner).await,
     }
 }

@@ -8,7 +8,6 @@ named_enum! {
     /// Each command with its number and its name in the specification.
     #[derive(Clone, Copy, PartialEq, Eq, Debug)]
     pub enum CommandCode {
-        NvUndefineSpace = 0x122 => "NV_UndefineSpace",
         NvDefineSpace = 0x12a => "NV_DefineSpace",
         CreatePrimary = 0x131 => "CreatePrimary",
         NvWrite = 0x137 => "NV_Write",

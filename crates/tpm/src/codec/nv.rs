@@ -172,31 +172,6 @@ impl TpmCommand<'_> for NvDefineSpace {
     }
 }
 
-/// Removes an NV index (part 3, 31.4).
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct NvUndefineSpace {
-    pub auth_handle: u32,
-    pub index: u32,
-}
-
-impl TpmCommand<'_> for NvUndefineSpace {
-    const CODE: CommandCode = CommandCode::NvUndefineSpace;
-    const HANDLES: usize = 2;
-
-    fn handles(&self) -> [u32; HANDLES_MAX] {
-        [self.auth_handle, self.index]
-    }
-
-    fn emit_parameters(&self, _: &mut Writer<'_>) {}
-
-    fn parse(handles: [u32; HANDLES_MAX], _: &mut Reader<'_>) -> Result<Self, Malformed> {
-        Ok(Self {
-            auth_handle: handles[0],
-            index: handles[1],
-        })
-    }
-}
-
 /// Writes to an NV index (part 3, 31.7).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NvWrite<'a> {

@@ -269,7 +269,7 @@ impl MeasuredBoot {
                 NvRecordState::PolicyRecord(record) => self.report_record(record, report),
                 state => report.fail(format_args!("{state}")),
             },
-            TpmOutput::Extended | TpmOutput::Random(_) | TpmOutput::NvRemoved => {}
+            TpmOutput::Extended | TpmOutput::Random(_) => {}
         }
     }
 

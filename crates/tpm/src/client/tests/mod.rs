@@ -43,11 +43,6 @@ pub(crate) fn recorded_jobs() -> Vec<TpmJob> {
         store(&owner, [9; TPM_NV_BYTES]),
         TpmJob::NvLoad { index: INDEX },
         store(&wrong, [1; TPM_NV_BYTES]),
-        TpmJob::NvRemove {
-            index: INDEX,
-            owner
-        },
-        TpmJob::NvLoad { index: INDEX },
         quote(&[0xbb; 64]),
         extend(30, b""),
     ]

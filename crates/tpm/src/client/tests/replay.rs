@@ -38,8 +38,6 @@ fn every_job_matches_the_swtpm_recording() {
     assert_eq!(loaded(8), (256, 1, 0x5a));
     assert_eq!(results[9], Ok(TpmOutput::NvStored { is_new: false }));
     assert_eq!(loaded(10), (256, 9, 9));
-    assert_eq!(results[12], Ok(TpmOutput::NvRemoved));
-    assert_eq!(results[13], Err(missing));
     let message = |at: usize| format!("{}", results[at].clone().unwrap_err());
     assert_eq!(
         message(11),
@@ -47,7 +45,7 @@ fn every_job_matches_the_swtpm_recording() {
          (code 0x9a2, session 1)"
     );
     assert_eq!(
-        message(15),
+        message(13),
         "PCR_Extend: the TPM refused the command (code 0x184, handle 1)"
     );
     assert_eq!(client.state, TpmClientState::Ready);
@@ -64,7 +62,7 @@ fn every_job_matches_the_swtpm_recording() {
     // No command is retried. One would be if the key had dictionary attack protection.
     assert_eq!(
         (client.counters.retries, client.counters.jobs_failed),
-        (0, 4)
+        (0, 3)
     );
 }
 
@@ -90,7 +88,7 @@ fn an_extended_pcr_is_the_hash_of_its_old_value_and_the_digest() {
 #[test]
 fn a_quote_includes_the_values_that_it_signs() {
     let (results, _) = replay();
-    let (Ok(TpmOutput::Pcrs(pcrs)), Ok(TpmOutput::Quote(quote))) = (&results[4], &results[14])
+    let (Ok(TpmOutput::Pcrs(pcrs)), Ok(TpmOutput::Quote(quote))) = (&results[4], &results[12])
     else {
         panic!("no quote");
     };

@@ -3,9 +3,7 @@
 use crate::codec::attest::{Attest, CreatePrimary, Quote, QuoteKey, SignedQuote};
 use crate::codec::capability::{ActiveBanks, GetCapability, TpmIdentity, emit_banks};
 use crate::codec::codes::{CommandCode as Code, ErrorLocation, ResponseCode};
-use crate::codec::nv::{
-    NvDefineSpace, NvRead, NvReadPublic, NvUndefineSpace, NvWrite, parse_public,
-};
+use crate::codec::nv::{NvDefineSpace, NvRead, NvReadPublic, NvWrite, parse_public};
 use crate::codec::packet::{CommandPacket, ResponsePacket, TpmCommand, Writer, emit, emit_error};
 use crate::codec::pcr::{BankSet, PcrExtend, PcrRead, PcrSelection, PcrValues};
 use crate::codec::session::{Authorisation, Session, StartAuthSession};
@@ -78,7 +76,6 @@ fn round_trip(bytes: &[u8]) -> (Code, Vec<u8>) {
         Code::PcrRead => reencoded::<PcrRead>,
         Code::PcrExtend => reencoded::<PcrExtend>,
         Code::NvDefineSpace => reencoded::<NvDefineSpace>,
-        Code::NvUndefineSpace => reencoded::<NvUndefineSpace>,
         Code::NvWrite => reencoded::<NvWrite<'_>>,
         Code::NvRead => reencoded::<NvRead>,
         Code::NvReadPublic => reencoded::<NvReadPublic>,
@@ -98,7 +95,7 @@ fn every_recorded_command_round_trips() {
         assert_eq!(reencoded, bytes, "{}", code.name());
         seen.insert(code.number());
     }
-    assert_eq!(seen.len(), 16, "a command without a golden");
+    assert_eq!(seen.len(), Code::ALL.len(), "a command without a golden");
 }
 
 #[test]
@@ -173,7 +170,7 @@ fn every_recorded_response_round_trips() {
         };
         assert_eq!(reencoded, parameters, "{}", code.name());
     }
-    assert_eq!(seen.len(), 16, "an answer without a golden");
+    assert_eq!(seen.len(), Code::ALL.len(), "an answer without a golden");
 }
 
 #[test]

@@ -31,7 +31,7 @@ fn exchanges() -> std::vec::Vec<(Session, Code, std::vec::Vec<u8>, std::vec::Vec
                 new.nonce_caller = nonce;
                 session = Some(new);
             }
-            Code::NvDefineSpace | Code::NvWrite | Code::NvUndefineSpace => {
+            Code::NvDefineSpace | Code::NvWrite => {
                 let now = session.as_mut().unwrap();
                 found.push((*now, code, command.clone(), response_bytes.clone()));
                 if response.code.is_success() {
@@ -73,7 +73,7 @@ fn is_command_valid(before: &Session, code: Code, command: &[u8], secret: &[u8])
 #[test]
 fn hmacs_match_those_of_swtpm() {
     let exchanges = exchanges();
-    assert_eq!(exchanges.len(), 5);
+    assert_eq!(exchanges.len(), 4);
     for (before, code, command, response_bytes) in exchanges {
         let is_good = ResponsePacket::new_checked(&response_bytes)
             .unwrap()
