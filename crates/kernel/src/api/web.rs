@@ -91,10 +91,10 @@ impl Web {
         while let Some((peer, denied)) = self.api.take_denial() {
             let from = format_args!("{peer}");
             let event = match denied {
-                ApiAuthError::Wrong => TrailEvent::wrong_token(Subject::Anonymous, from),
+                ApiAuthError::Wrong => TrailEvent::login_denied(from, "wrong token"),
                 ApiAuthError::RateLimited => TrailEvent::blocked(from),
                 ApiAuthError::NoToken | ApiAuthError::Missing => {
-                    TrailEvent::no_token(Subject::Anonymous, from)
+                    TrailEvent::login_denied(from, "no token")
                 }
             };
             cx.get_mut::<Security>().audit.append(now, event);

@@ -86,8 +86,6 @@ fn setup(cx: &mut KernelContext) -> SecuritySetup {
     SecuritySetup {
         secrets: SecretFacts {
             shortest_bytes: lengths.min(),
-            // Without a token, nobody can change anything by HTTP.
-            is_open_without_token: false,
         },
         heap_bytes: cx.memory().heap_bytes as usize,
         path: cx.boot().path,

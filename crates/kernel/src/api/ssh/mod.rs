@@ -245,11 +245,10 @@ impl Ssh {
 
     fn on_notice(&mut self, notice: SshNotice, cx: &mut KernelContext) {
         let now = cx.now();
-        let login = |from: &str| TrailEvent::new(Kind::Security, Verb::LogIn, from);
         let event = match notice {
             SshNotice::LoggedIn(from, key) => {
                 report(cx, from, SuspectAction::ValidKey(tag(key)));
-                login(&from.to_string())
+                TrailEvent::new(Kind::Security, Verb::LogIn, &from.to_string())
                     .by(Subject::Ssh)
                     .level(audit::Level::Notice)
                     .outcome(Outcome::Allowed)
@@ -260,11 +259,10 @@ impl Ssh {
                 return report(cx, from, SuspectAction::WrongSecret(tag(key)));
             }
             // Omit the key, so that a flood of refused logins is merged into one audit entry per second.
-            SshNotice::Refused(from) => login(&client_prefix(from).to_string())
-                .by(Subject::Anonymous)
-                .level(audit::Level::Warning)
-                .outcome(Outcome::Denied)
-                .text(format_args!("ssh key not accepted")),
+            SshNotice::Refused(from) => {
+                let from = format_args!("{}", client_prefix(from));
+                TrailEvent::login_denied(from, "ssh key not accepted")
+            }
             SshNotice::Line(key, line) => {
                 let key = Text::<20>::format(format_args!("{key}"));
                 TrailEvent::line_at(Subject::Ssh, &key, &line)

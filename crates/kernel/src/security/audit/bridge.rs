@@ -33,19 +33,20 @@ struct OpenRecord {
 /// which gets its own entry.
 pub fn from_device_record(record: &AuditRecord) -> Option<TrailEvent> {
     let subject = Subject::Tenant(record.tenant);
+    let used = |name| {
+        TrailEvent::new(Kind::Security, Verb::Use, name)
+            .by(subject)
+            .times(u32::try_from(times(record)).unwrap_or(u32::MAX))
+    };
+    let denied = |name| used(name).level(Level::Warning).outcome(Outcome::Denied);
     match &record.event {
         AuditEvent::Denied {
             resource,
             limit,
             requested,
-            times,
+            ..
         } => {
-            let event = TrailEvent::new(Kind::Security, Verb::Use, resource.name())
-                .level(Level::Warning)
-                .by(subject)
-                .outcome(Outcome::Denied)
-                .times(u32::try_from(*times).unwrap_or(u32::MAX));
-            let unit = resource.unit();
+            let (event, unit) = (denied(resource.name()), resource.unit());
             Some(match resource.kind() {
                 QuotaKind::Rate => event.text(format_args!("exceeded {limit} {unit}")),
                 QuotaKind::Held | QuotaKind::Bound => {
@@ -54,23 +55,12 @@ pub fn from_device_record(record: &AuditRecord) -> Option<TrailEvent> {
             })
         }
         AuditEvent::Forbidden {
-            capability,
-            reason,
-            times,
-        } => {
-            let event = TrailEvent::new(Kind::Security, Verb::Use, capability.name())
-                .level(Level::Warning)
-                .by(subject)
-                .outcome(Outcome::Denied)
-                .times(u32::try_from(*times).unwrap_or(u32::MAX));
-            Some(event.text(format_args!("{reason}")))
-        }
-        AuditEvent::Used { capability, times } => {
-            let event = TrailEvent::new(Kind::Security, Verb::Use, capability.name())
+            capability, reason, ..
+        } => Some(denied(capability.name()).text(format_args!("{reason}"))),
+        AuditEvent::Used { capability, .. } => {
+            let event = used(capability.name())
                 .level(Level::Notice)
-                .by(subject)
-                .outcome(Outcome::Allowed)
-                .times(u32::try_from(*times).unwrap_or(u32::MAX));
+                .outcome(Outcome::Allowed);
             Some(event.text(format_args!("audited by a rule of the policy")))
         }
         AuditEvent::QuotaSet {
@@ -139,9 +129,7 @@ impl AuditTrail {
     fn close_expired(&mut self, now: Instant, handlers: &DeviceHandlers) {
         let is_expired = |open: &OpenRecord| now >= open.until;
         while let Some(index) = self.devices.open.iter().position(is_expired) {
-            let Some(open) = self.devices.open.remove(index) else {
-                return;
-            };
+            let open = invariant!(some self.devices.open.remove(index), "it was just found");
             if let Some(record) = open.record(handlers)
                 && let Some(event) = from_device_record(record)
                 && open.uncopied(handlers) > 0

@@ -332,20 +332,12 @@ impl TrailEvent {
             .text(format_args!("{reason}"))
     }
 
-    /// A client sent a wrong token; `from` is its address.
-    pub fn wrong_token(subject: Subject, from: fmt::Arguments<'_>) -> Self {
+    /// Creates the event for a client at address `from` whose credentials were wrong or missing.
+    pub fn login_denied(from: fmt::Arguments<'_>, reason: &str) -> Self {
         Self::remote(Verb::LogIn, from)
-            .by(subject)
+            .by(Subject::Anonymous)
             .outcome(Outcome::Denied)
-            .text(format_args!("wrong token"))
-    }
-
-    /// A client without a token asked for something that needs it.
-    pub fn no_token(subject: Subject, from: fmt::Arguments<'_>) -> Self {
-        Self::remote(Verb::LogIn, from)
-            .by(subject)
-            .outcome(Outcome::Denied)
-            .text(format_args!("no token"))
+            .text(format_args!("{reason}"))
     }
 
     /// An address is blocked for a while after too many wrong tokens.

@@ -112,40 +112,21 @@ pub struct ChainCheck {
 
 impl ChainCheck {
     pub fn new(source: &dyn ChainSource) -> Self {
-        Self::starting_at(0, source.base())
-    }
-
-    /// Starts at entry `index`, which must continue from `at`.
-    pub const fn starting_at(index: usize, at: ChainLink) -> Self {
         Self {
-            index,
-            at,
+            index: 0,
+            at: source.base(),
             after: None,
             checked: 0,
         }
     }
 
-    /// The index of the next entry.
-    pub const fn index(&self) -> usize {
-        self.index
-    }
-
-    /// Adjusts for `count` entries evicted from the front of the ring.
-    pub fn on_evicted(&mut self, count: usize, base: ChainLink) {
-        match self.index.checked_sub(count) {
-            Some(index) => self.index = index,
+    /// Adjusts for an entry evicted from the front of the ring.
+    fn on_evicted(&mut self, base: ChainLink) {
+        match self.index {
             // The next entry itself was evicted: continue at the new first entry.
-            None => {
-                let checked = self.checked;
-                *self = Self::starting_at(0, base);
-                self.checked = checked;
-            }
+            0 => (self.at, self.after) = (base, None),
+            _ => self.index -= 1,
         }
-    }
-
-    /// The number of entries that are correct.
-    pub const fn checked(&self) -> u64 {
-        self.checked
     }
 
     /// Checks one entry; returns the result after the last one or at the first problem.
@@ -303,7 +284,7 @@ pub fn verify(source: &dyn ChainSource) -> Result<u64, ChainFinding> {
     let mut check = ChainCheck::new(source);
     loop {
         if let Some(result) = check.step(source) {
-            return result.map(|()| check.checked());
+            return result.map(|()| check.checked);
         }
     }
 }
@@ -391,7 +372,7 @@ impl Verification {
 
     pub fn on_evicted(&mut self, base: super::entry::ChainLink) {
         if let Some(run) = &mut self.running {
-            run.check.on_evicted(1, base);
+            run.check.on_evicted(base);
         }
     }
 
@@ -448,7 +429,7 @@ impl AuditTrail {
         run.slices += 1;
         for _ in 0..SLICE_ENTRIES {
             if let Some(result) = run.check.step(&self.chain) {
-                let (checked, slices) = (run.check.checked(), run.slices);
+                let (checked, slices) = (run.check.checked, run.slices);
                 let result = result.and_then(|()| self.check_anchors(checked));
                 self.on_verified(now, slices, result);
                 return;

@@ -257,8 +257,6 @@ pub struct DefaultFacts {
 pub struct SecretFacts {
     /// The length of the shortest secret; `None` without secrets.
     pub shortest_bytes: Option<usize>,
-    /// Whether an HTTP client can make changes without a token.
-    pub is_open_without_token: bool,
 }
 
 named_enum! {
@@ -359,13 +357,8 @@ impl Requirement {
             }
             Self::SecretsStrong => facts.secrets.map(|secrets| {
                 let is_long = |bytes| bytes >= SECRET_BYTES_MIN;
-                match secrets.is_open_without_token {
-                    true => ComplianceStatus::Violated("changes are possible without a token"),
-                    false => ComplianceStatus::of(
-                        secrets.shortest_bytes.is_none_or(is_long),
-                        "a secret is shorter than 16 bytes",
-                    ),
-                }
+                let is_met = secrets.shortest_bytes.is_none_or(is_long);
+                ComplianceStatus::of(is_met, "a secret is shorter than 16 bytes")
             }),
         };
         status.unwrap_or(ComplianceStatus::Unknown)

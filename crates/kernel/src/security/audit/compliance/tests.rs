@@ -41,7 +41,6 @@ fn good(now: Instant) -> ComplianceFacts {
         }),
         secrets: Some(SecretFacts {
             shortest_bytes: None,
-            is_open_without_token: false,
         }),
     }
 }
@@ -49,7 +48,7 @@ fn good(now: Instant) -> ComplianceFacts {
 type Mutation = fn(&mut ComplianceFacts);
 
 /// Changes that violate a requirement.
-const BAD: [(Requirement, Mutation); 15] = [
+const BAD: [(Requirement, Mutation); 14] = [
     (Requirement::DenialsRecorded, |facts| {
         facts.denials.as_mut().unwrap().recorded = 6;
     }),
@@ -88,9 +87,6 @@ const BAD: [(Requirement, Mutation); 15] = [
     }),
     (Requirement::SecretsStrong, |facts| {
         facts.secrets.as_mut().unwrap().shortest_bytes = Some(15);
-    }),
-    (Requirement::SecretsStrong, |facts| {
-        facts.secrets.as_mut().unwrap().is_open_without_token = true;
     }),
     (Requirement::TrailAnchored, |facts| {
         let anchors = facts.anchors.as_mut().unwrap();

@@ -61,8 +61,7 @@ fn repeated_denials_are_merged_and_counted() {
 fn a_flood_of_denials_takes_few_entries() {
     let mut trail = AuditTrail::default();
     for number in 0..100_000u64 {
-        let denied =
-            TrailEvent::wrong_token(Subject::Anonymous, format_args!("10.0.2.{}", number % 8));
+        let denied = TrailEvent::login_denied(format_args!("10.0.2.{}", number % 8), "no token");
         trail.append(Instant::from_nanos(number * 100_000), denied);
     }
     trail.step(at(20_000));

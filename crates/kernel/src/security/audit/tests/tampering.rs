@@ -75,19 +75,12 @@ impl TrailCopy {
 /// Intact trails: complete ones, and ones whose oldest entries were evicted.
 fn copies(random: &mut Prng) -> Vec<TrailCopy> {
     let trail = random_trail(random, 30);
-    let mut late = TrailCopy::of(&trail, false);
-    let evicted = late.entries.drain(..9).next_back().expect("nine have left");
-    late.base = ChainLink::after(&evicted.entry, evicted.hash);
-    let mut late_export = late.clone();
-    let hashes = late.entries.iter().map(|sealed| sealed.hash);
-    let before = core::iter::once(late.base.hash).chain(hashes);
-    late_export.previous = Some(before.take(late.entries.len()).collect());
-    let copies = alloc::vec![
-        TrailCopy::of(&trail, false),
-        TrailCopy::of(&trail, true),
-        late,
-        late_export
-    ];
+    let mut copies = alloc::vec![TrailCopy::of(&trail, false), TrailCopy::of(&trail, true)];
+    for mut late in copies.clone() {
+        late.base = ChainLink::after(&late.entries[8].entry, late.entries[8].hash);
+        (0..9).for_each(|_| late.remove(0));
+        copies.push(late);
+    }
     for copy in &copies {
         assert_eq!(verify(copy), Ok(copy.entries.len() as u64));
     }
