@@ -2,10 +2,9 @@
 
 use crate::security::Security;
 use crate::security::audit::FILTER_COMPLETIONS;
-use crate::security::audit::{AuditEntry, AuditFilter, SealedEntry};
+use crate::security::audit::{AuditEntry, AuditFilter};
 use crate::subsystem::*;
 use rayos_base::digest::Hex;
-use rayos_base::fixed::Vec;
 use rayos_base::limits::REPORT_TEXT_BYTES;
 use rayos_base::report::Report;
 use rayos_base::report::Value;
@@ -59,17 +58,13 @@ fn filter(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
             .iter()
             .filter(|sealed| filter.matches(now, &sealed.entry))
     };
-    let mut newest: Vec<&SealedEntry, SHOWN_MAX> = Vec::new();
-    for sealed in matching().rev() {
-        if newest.push(sealed).is_err() {
-            break;
-        }
-    }
+    let fitting = matching().count();
+    let skipped = fitting.saturating_sub(SHOWN_MAX);
     report
         .fields("")
-        .value("fitting", matching().count())
-        .value("shown", newest.len());
-    report_entries(newest.iter().rev().map(|sealed| &sealed.entry), report);
+        .value("fitting", fitting)
+        .value("shown", fitting - skipped);
+    report_entries(matching().skip(skipped).map(|sealed| &sealed.entry), report);
     Ok(())
 }
 

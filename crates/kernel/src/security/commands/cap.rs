@@ -2,10 +2,11 @@
 
 use crate::security::Security;
 use crate::subsystem::*;
+use alloc::string::{String, ToString};
 use core::num::NonZeroU64;
 use rayos_base::capability::{
     AccessBasis, Capability, CapabilityEventKind, CapabilityRequest, CapabilitySet, Constraints,
-    GrantChange, GrantError, GrantRequest, Grants, PortRange, Right,
+    GrantChange, GrantError, GrantRequest, PortRange,
 };
 use rayos_base::fixed::Text;
 use rayos_base::options::{self, OptionSpec};
@@ -81,17 +82,12 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
     let now = cx.now();
     let grants = cx.handlers.grants();
     let rights = || grants.rights();
+    let delegations = rights().filter(|right| right.source.is_some()).count();
     report
         .fields("capabilities")
         .count("version", grants.version())
-        .count(
-            "grants",
-            rights().filter(|right| right.source.is_none()).count() as u64,
-        )
-        .count(
-            "delegations",
-            rights().filter(|right| right.source.is_some()).count() as u64,
-        )
+        .count("grants", (rights().count() - delegations) as u64)
+        .count("delegations", delegations as u64)
         .count("changes_refused", grants.refused_count());
     let columns = columns![subject standing for_a_time policy];
     let mut table = report.table("subjects", columns);
@@ -102,9 +98,9 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
         let policy = grants.mandatory(subject).intersection(Policy::MASKED);
         table.row(cells! {
             format_args!("{subject}"),
-            set_value(grants.standing(subject), &format_args!("{}", grants.standing(subject))),
-            set_value(temporary, &format_args!("{temporary}")),
-            policy_value(policy, &format_args!("{policy}"))
+            &*set_text(grants.standing(subject), CapabilitySet::ALL),
+            &*set_text(temporary, CapabilitySet::ALL),
+            &*set_text(policy, Policy::MASKED)
         });
     }
     let columns = columns![number from to capabilities constraints running ends_in_ns by version];
@@ -112,15 +108,14 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
     for right in rights() {
         table.row(&[
             right.number.into(),
-            match right.source {
-                Some(ref source) => (*source).into(),
-                None => Value::Text("-"),
-            },
+            right.source.map_or(Value::Text("-"), Value::from),
             format_args!("{}", right.to).into(),
             format_args!("{}", right.capabilities).into(),
             // The right's own constraints, plus those inherited from its source.
             format_args!("{}", right.effective).into(),
-            running_value(grants, right),
+            grants
+                .in_flight(right)
+                .map_or(Value::Text("-"), Value::from),
             right.expires_at.since(now).into(),
             format_args!("{}", right.by).into(),
             right.version.into(),
@@ -129,27 +124,11 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
     Ok(())
 }
 
-/// Formats a capability set, showing the full set as `all`.
-fn set_value<'a>(set: CapabilitySet, names: &'a core::fmt::Arguments<'a>) -> Value<'a> {
-    match set == CapabilitySet::ALL {
-        true => Value::Text("all"),
-        false => (*names).into(),
-    }
-}
-
-/// The device capabilities that the security policy allows.
-fn policy_value<'a>(set: CapabilitySet, names: &'a core::fmt::Arguments<'a>) -> Value<'a> {
-    match set == Policy::MASKED {
-        true => Value::Text("all"),
-        false => (*names).into(),
-    }
-}
-
-/// The number of operations in flight, or a dash if no constraint limits them.
-fn running_value(grants: &Grants, right: &Right) -> Value<'static> {
-    match grants.in_flight(right) {
-        Some(running) => Value::Count(running.into()),
-        None => Value::Text("-"),
+/// Formats a capability set, as `all` if it equals `full`.
+fn set_text(set: CapabilitySet, full: CapabilitySet) -> String {
+    match set == full {
+        true => "all".into(),
+        false => set.to_string(),
     }
 }
 
@@ -193,10 +172,7 @@ fn set_standing(call: &Call, cx: &mut KernelContext, report: &mut Report) -> Com
     report
         .fields("")
         .value("subject", format_args!("{subject}"))
-        .value(
-            "standing",
-            set_value(capabilities, &format_args!("{capabilities}")),
-        );
+        .value("standing", &*set_text(capabilities, CapabilitySet::ALL));
     let change = GrantChange::SetStanding {
         subject,
         capabilities,
@@ -262,7 +238,7 @@ fn audit(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
         let by = event.by.map(|by| Name::format(format_args!("{by}")));
         table.row(cells! {
             event.at, event.kind.name(), format_args!("{}", event.subject),
-            set_value(event.capabilities, &format_args!("{}", event.capabilities)),
+            &*set_text(event.capabilities, CapabilitySet::ALL),
             event.right.map_or(Value::Text("-"), Value::Count), by.as_deref().unwrap_or("-"),
             event.count
         });

@@ -164,14 +164,8 @@ fn nv_record(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
     let mut fields = report.fields("nv");
     fields.value("state", format_args!("{}", measured.nv_record()));
     if let Some(record) = measured.nv_record().record() {
-        let is_active = record.policy_digest == *security.policy.digest();
-        fields
-            .count("times", record.stored)
-            .count("policy_version", record.policy_version)
-            .value("policy", format_args!("{}", Hex(&record.policy_digest)))
-            .value("is_in_force", is_active)
-            .value("audit_head", format_args!("{}", Hex(&record.audit_head)))
-            .count("audit_entries", record.audit_entries);
+        let is_in_force = record.policy_digest == *security.policy.digest();
+        record.report(is_in_force, &mut fields);
     }
     Ok(())
 }

@@ -10,6 +10,7 @@ use rayos_base::digest::{Digest, Hex};
 use rayos_base::fixed::Vec;
 use rayos_base::metric::Usage;
 use rayos_base::oneshot::Sender;
+use rayos_base::report::Fields;
 use rayos_base::report::Report;
 use rayos_base::time::Duration;
 use rayos_base::token::Secret;
@@ -266,7 +267,10 @@ impl MeasuredBoot {
                     .value("is_new", *is_new);
             }
             TpmOutput::NvLoaded(_) => match self.nv_record() {
-                NvRecordState::PolicyRecord(record) => self.report_record(record, report),
+                NvRecordState::PolicyRecord(record) => {
+                    let is_in_force = self.is_active_policy(&record.policy_digest);
+                    record.report(is_in_force, &mut report.fields("stored"));
+                }
                 state => report.fail(format_args!("{state}")),
             },
             TpmOutput::Extended | TpmOutput::Random(_) => {}
@@ -341,16 +345,17 @@ impl MeasuredBoot {
             .count("log_events", request.log_events as u64);
         add_pcrs(&quote.pcrs.values, report);
     }
+}
 
-    fn report_record(&self, record: &PolicyRecord, report: &mut Report) {
-        report
-            .fields("stored")
-            .count("times", record.stored)
-            .count("policy_version", record.policy_version)
-            .value("policy", format_args!("{}", Hex(&record.policy_digest)))
-            .value("is_in_force", self.is_active_policy(&record.policy_digest))
-            .value("audit_head", format_args!("{}", Hex(&record.audit_head)))
-            .count("audit_entries", record.audit_entries);
+impl PolicyRecord {
+    pub fn report(&self, is_in_force: bool, fields: &mut Fields<'_>) {
+        fields
+            .count("times", self.stored)
+            .count("policy_version", self.policy_version)
+            .value("policy", format_args!("{}", Hex(&self.policy_digest)))
+            .value("is_in_force", is_in_force)
+            .value("audit_head", format_args!("{}", Hex(&self.audit_head)))
+            .count("audit_entries", self.audit_entries);
     }
 }
 
