@@ -83,7 +83,8 @@ pub struct MeasuredBoot {
     pub(super) client: Box<TpmClient>,
     pub(super) log: EventLog,
     root: RootOfTrust,
-    phases: Phases,
+    /// When each phase ended; `None` for pending ones.
+    phases: [Option<Instant>; MeasuredPhase::ALL.len()],
     stage: Stage,
     /// Pending measurements, oldest first, with the TPM job that extends the PCR.
     waiting: Box<Queue<(Option<TpmJobId>, Measurement), TPM_JOBS_MAX>>,
@@ -131,7 +132,7 @@ impl MeasuredBoot {
             client: Box::new(TpmClient::new(seed)),
             log: EventLog::new(heap_bytes),
             root: RootOfTrust::Unknown,
-            phases: Phases::default(),
+            phases: Default::default(),
             stage: Stage::Starting,
             waiting: Box::default(),
             pcr_job: None,
@@ -258,7 +259,7 @@ impl MeasuredBoot {
                 self.measure_required(now, Measurement::separator(pcr));
             }
         }
-        self.phases.end(MeasuredPhase::Firmware, now);
+        self.phases[MeasuredPhase::Firmware as usize].get_or_insert(now);
         self.measure_settings(now);
         self.stage = Stage::Hashing;
     }
@@ -306,7 +307,7 @@ impl MeasuredBoot {
 
     fn complete(&mut self, now: Instant) {
         self.stage = Stage::Complete;
-        self.phases.end(MeasuredPhase::Running, now);
+        self.phases[MeasuredPhase::Running as usize].get_or_insert(now);
         self.complete_emulated();
     }
 
@@ -366,7 +367,7 @@ impl MeasuredBoot {
                 .push(measurement.pcr, measurement.kind, measurement.data());
             self.logged += 1;
             if let Some(phase) = measurement.ends {
-                self.phases.end(phase, now);
+                self.phases[phase as usize].get_or_insert(now);
             }
         }
     }
@@ -555,9 +556,7 @@ impl MeasuredBoot {
     }
 
     pub fn phases(&self) -> impl Iterator<Item = (MeasuredPhase, Option<Instant>)> {
-        MeasuredPhase::ALL
-            .into_iter()
-            .map(|phase| (phase, self.phases.ended(phase)))
+        MeasuredPhase::ALL.into_iter().zip(self.phases)
     }
 
     /// Whether the firmware's log was adopted, or why not.
@@ -589,19 +588,5 @@ named_enum! {
         Policy => "policy",
         /// Commands are accepted, and workloads can be launched.
         Running => "running",
-    }
-}
-
-/// When each phase ended; `None` for pending ones.
-#[derive(Clone, Copy, Default, Debug)]
-pub struct Phases([Option<Instant>; MeasuredPhase::ALL.len()]);
-
-impl Phases {
-    pub fn end(&mut self, phase: MeasuredPhase, now: Instant) {
-        self.0[phase as usize].get_or_insert(now);
-    }
-
-    pub const fn ended(&self, phase: MeasuredPhase) -> Option<Instant> {
-        self.0[phase as usize]
     }
 }

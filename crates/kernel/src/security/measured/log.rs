@@ -10,7 +10,6 @@
 use super::boot::MeasuredPhase;
 use super::format::{
     self, EV_ACTION, EV_IPL, EV_NO_ACTION, EV_SEPARATOR, EventLogError, LogBanks, TcgEvent,
-    TcgEvents,
 };
 use crate::security::limits::{EVENT_LOG_BYTES_MAX, FIRMWARE_LOG_BYTES_MAX};
 use alloc::vec::Vec;
@@ -33,6 +32,7 @@ const STARTUP_LOCALITY: &[u8] = b"StartupLocality\0";
 /// Maximum size of an event's data. The longest text holds a digest and a number.
 pub const DATA_BYTES_MAX: usize = 160;
 
+#[derive(Default)]
 pub struct EventLog {
     bytes: Vec<u8>,
     bytes_max: usize,
@@ -72,15 +72,9 @@ impl EventLog {
     /// Creates a log that initially has only a SHA-256 bank.
     pub fn new(heap_bytes: usize) -> Self {
         let mut log = Self {
-            bytes: Vec::new(),
             bytes_max: (heap_bytes / HEAP_SHARE_DIVISOR)
                 .clamp(2 * FIRMWARE_LOG_BYTES_MAX, EVENT_LOG_BYTES_MAX),
-            anchor_bytes: 0,
-            banks: LogBanks::default(),
-            event_hashes: Vec::new(),
-            firmware_events: 0,
-            expected: PcrBank::new(),
-            refused: 0,
+            ..Self::default()
         };
         log.begin(&[HashAlgorithm::Sha256]);
         log
@@ -110,10 +104,8 @@ impl EventLog {
         {
             return Err(AdoptError::NoSha256);
         }
-        let mut count = 0;
-        for event in events {
-            event.map_err(AdoptError::Damaged)?;
-            count += 1;
+        if let Some(error) = events.clone().find_map(Result::err) {
+            return Err(AdoptError::Damaged(error));
         }
         if firmware.len() > FIRMWARE_LOG_BYTES_MAX {
             return Err(AdoptError::TooLong);
@@ -123,12 +115,12 @@ impl EventLog {
         self.banks = banks;
         self.event_hashes.clear();
         self.expected = PcrBank::new();
-        for event in TcgEvents::flatten(format::read(firmware).map_err(AdoptError::Damaged)?) {
+        for event in events.flatten() {
             self.expected.replay(&event, &self.banks);
             self.event_hashes.push(sha256(&[event.raw]));
         }
-        self.firmware_events = count;
-        Ok(count)
+        self.firmware_events = self.len();
+        Ok(self.len())
     }
 
     /// Ensures that `count` events of up to `data_bytes` can be pushed, the last one for `pcr`.
@@ -240,13 +232,9 @@ pub struct PcrBank([Digest; PCR_COUNT]);
 
 impl PcrBank {
     /// The reset state (PC Client Platform TPM Profile, 4.6).
-    pub const fn new() -> Self {
+    pub fn new() -> Self {
         let mut registers = [[0; DIGEST_BYTES]; PCR_COUNT];
-        let mut index = 17;
-        while index < 23 {
-            registers[index] = [0xff; DIGEST_BYTES];
-            index += 1;
-        }
+        registers[17..23].fill([0xff; DIGEST_BYTES]);
         Self(registers)
     }
 
@@ -309,15 +297,9 @@ pub struct Measurement {
     pub pcr: u8,
     pub kind: u32,
     /// The event data. All of it is hashed, so no part can be changed later.
-    data: Data,
+    data: Text<DATA_BYTES_MAX>,
     /// The boot phase that ends when this is logged.
     pub ends: Option<MeasuredPhase>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Data {
-    Text(Text<DATA_BYTES_MAX>),
-    Separator,
 }
 
 impl Measurement {
@@ -325,7 +307,7 @@ impl Measurement {
         Self {
             pcr,
             kind: EV_IPL,
-            data: Data::Text(Text::format(text)),
+            data: Text::format(text),
             ends: None,
         }
     }
@@ -381,12 +363,10 @@ impl Measurement {
     }
 
     /// Marks the end of the firmware's measurements.
-    pub const fn separator(pcr: u8) -> Self {
+    pub fn separator(pcr: u8) -> Self {
         Self {
-            pcr,
             kind: EV_SEPARATOR,
-            data: Data::Separator,
-            ends: None,
+            ..Self::new(pcr, format_args!("\0\0\0\0"))
         }
     }
 
@@ -398,10 +378,7 @@ impl Measurement {
     }
 
     pub fn data(&self) -> &[u8] {
-        match &self.data {
-            Data::Text(text) => text.as_bytes(),
-            Data::Separator => &[0; 4],
-        }
+        self.data.as_bytes()
     }
 }
 

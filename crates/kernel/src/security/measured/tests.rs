@@ -138,22 +138,13 @@ fn an_invalid_log_is_rejected_and_the_old_one_remains() {
     short_digests[32 + 30] = 20;
     let wrong = AdoptError::Damaged(EventLogError::WrongBanks);
     assert_eq!(log.adopt(&short_digests), Err(wrong));
-    let mut sha1_only = Vec::new();
-    format::emit_header(&[HashAlgorithm::Sha1], &mut |part| {
-        sha1_only.extend_from_slice(part)
-    });
-    assert_eq!(log.adopt(&sha1_only), Err(AdoptError::NoSha256));
-    // Reject a header with wrong digest sizes, which would make the kernel's own events unparsable.
-    let mut short = Vec::new();
-    format::emit_header(&[HashAlgorithm::Sha256], &mut |part| {
-        short.extend_from_slice(part)
-    });
-    short[32 + 30] = 20;
-    let mut none = Vec::new();
-    format::emit_header(&[], &mut |part| none.extend_from_slice(part));
-    for bytes in [short, none] {
-        let wrong = AdoptError::Damaged(EventLogError::WrongBanks);
-        assert_eq!(log.adopt(&bytes), Err(wrong));
+    for (banks, error) in [
+        (&[HashAlgorithm::Sha1][..], AdoptError::NoSha256),
+        (&[], wrong),
+    ] {
+        let mut header = EventLog::new(0);
+        header.begin(banks);
+        assert_eq!(log.adopt(header.bytes()), Err(error));
     }
     assert_eq!(log.bytes(), before);
 }
@@ -173,14 +164,8 @@ fn anchors_leave_half_of_the_log_to_launches() {
 #[test]
 fn every_changed_byte_of_an_event_is_found_at_that_event() {
     let whole = filled();
-    let begin = {
-        let mut events = format::read(whole.bytes()).unwrap();
-        let mut starts = std::vec![whole.bytes().len() - events.rest().len()];
-        while events.next().is_some() {
-            starts.push(whole.bytes().len() - events.rest().len());
-        }
-        starts
-    };
+    let offset = |raw: &[u8]| raw.as_ptr().addr() - whole.bytes().as_ptr().addr();
+    let begin: Vec<_> = whole.events().map(|it| offset(it.raw)).collect();
     let registers = live(&whole);
     for at in begin[0]..whole.bytes().len() {
         let changed = begin.iter().rposition(|start| *start <= at).unwrap();
@@ -207,20 +192,14 @@ fn an_unlogged_extend_is_reported_with_its_pcr() {
 fn a_lost_or_doubled_end_is_found() {
     let whole = filled();
     let registers = live(&whole);
-    let last = {
-        let mut events = format::read(whole.bytes()).unwrap();
-        for _ in 1..whole.len() {
-            events.next();
-        }
-        events.rest().to_vec()
-    };
+    let last = whole.events().last().unwrap().raw;
     let mut lost = filled();
     let length = lost.bytes().len() - last.len();
     lost.bytes_mut().truncate(length);
     let lengths = |read| Err(EventLogMismatch::WrongLength { logged: 13, read });
     assert_eq!(verify(&lost, &registers), lengths(12));
     let mut doubled = filled();
-    doubled.bytes_mut().extend_from_slice(&last);
+    doubled.bytes_mut().extend_from_slice(last);
     assert_eq!(verify(&doubled, &registers), lengths(14));
 }
 
