@@ -32,129 +32,55 @@ const SUBJECTS: [&str; 7] = [
     USER,
 ];
 
-#[derive(Default)]
-struct Parser {
-    state: State,
-    number: Option<usize>,
-    effect: Option<Effect>,
-    subject: Option<SubjectPattern>,
-    verbs: Option<VerbSet>,
-    object: Option<ObjectPattern>,
-}
-
-/// The word that is expected next.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-enum State {
-    /// `at` or the effect.
-    #[default]
-    Begin,
-    Number,
-    Effect,
-    Subject,
-    Verbs,
-    Object,
-    End,
-}
-
 /// Parses the arguments of `security rule add`.
 pub fn parse_rule(arguments: &[&str]) -> Result<NewRule, PolicySyntaxError> {
-    Parser::read(arguments)?.finish()
+    let mut words = arguments.iter().copied();
+    let mut next = |part| words.next().ok_or(PolicySyntaxError::Missing(part));
+    let (mut word, mut number) = (next(Missing::Effect)?, None);
+    if word == AT {
+        number = Some(parse_number(next(Missing::Number)?)?);
+        word = next(Missing::Effect)?;
+    }
+    let effect =
+        Effect::parse(word).ok_or_else(|| PolicySyntaxError::InvalidEffect(excerpt(word)))?;
+    let subject = parse_subject(next(Missing::Subject)?)?;
+    let verbs = parse_verbs(next(Missing::Verbs)?)?;
+    let word = next(Missing::Object)?;
+    let object =
+        parse_object(word).ok_or_else(|| PolicySyntaxError::InvalidObjectPattern(excerpt(word)))?;
+    let rule = Rule {
+        effect,
+        subject,
+        verbs,
+        object,
+    };
+    match words.next() {
+        None => Ok(NewRule { rule, number }),
+        Some(word) => Err(PolicySyntaxError::TrailingArgument(excerpt(word))),
+    }
 }
 
 /// Offers completions for the next argument, if they can be enumerated.
 pub fn offer_next(arguments: &[&str], offer: &mut dyn FnMut(&'static str)) {
-    if let Ok(parser) = Parser::read(arguments) {
-        parser.offer_next(offer);
-    }
+    let Err(PolicySyntaxError::Missing(part)) = parse_rule(arguments) else {
+        return;
+    };
+    let words: [&[&str]; 2] = match part {
+        Missing::Number => return,
+        Missing::Effect if arguments.is_empty() => [&Effect::NAMES, &[AT]],
+        Missing::Effect => [&Effect::NAMES, &[]],
+        Missing::Subject => [&SUBJECTS, &builtin::CONTEXT_NAMES],
+        Missing::Verbs => [&[STAR], &Verb::NAMES],
+        Missing::Object => [&[STAR], &ObjectClass::WILDCARDS],
+    };
+    words.into_iter().flatten().copied().for_each(offer);
 }
 
-impl Parser {
-    fn read(arguments: &[&str]) -> Result<Self, PolicySyntaxError> {
-        let mut parser = Self::default();
-        for word in arguments {
-            parser.take(word)?;
-        }
-        Ok(parser)
+fn parse_number(word: &str) -> Result<usize, PolicySyntaxError> {
+    match word.parse() {
+        Ok(number @ 1..=POLICY_RULES_MAX) => Ok(number),
+        _ => Err(PolicySyntaxError::InvalidNumber(excerpt(word))),
     }
-
-    fn take(&mut self, word: &str) -> Result<(), PolicySyntaxError> {
-        self.state = match self.state {
-            State::Begin if word == AT => State::Number,
-            State::Number => {
-                let numbers = 1..=POLICY_RULES_MAX;
-                let number = word.parse().ok().filter(|number| numbers.contains(number));
-                self.number =
-                    Some(number.ok_or_else(|| PolicySyntaxError::InvalidNumber(excerpt(word)))?);
-                State::Effect
-            }
-            State::Begin | State::Effect => {
-                let effect = Effect::parse(word);
-                self.effect =
-                    Some(effect.ok_or_else(|| PolicySyntaxError::InvalidEffect(excerpt(word)))?);
-                State::Subject
-            }
-            State::Subject => {
-                self.subject = Some(parse_subject(word)?);
-                State::Verbs
-            }
-            State::Verbs => {
-                self.verbs = Some(parse_verbs(word)?);
-                State::Object
-            }
-            State::Object => {
-                let object = parse_object(word);
-                self.object = Some(
-                    object.ok_or_else(|| PolicySyntaxError::InvalidObjectPattern(excerpt(word)))?,
-                );
-                State::End
-            }
-            State::End => return Err(PolicySyntaxError::TrailingArgument(excerpt(word))),
-        };
-        Ok(())
-    }
-
-    fn offer_next(&self, offer: &mut dyn FnMut(&'static str)) {
-        match self.state {
-            State::Begin => {
-                offer_effects(offer);
-                offer(AT);
-            }
-            State::Effect => offer_effects(offer),
-            State::Subject => {
-                SUBJECTS.into_iter().for_each(&mut *offer);
-                builtin::CONTEXT_NAMES.into_iter().for_each(offer);
-            }
-            State::Verbs => {
-                offer(STAR);
-                Verb::NAMES.into_iter().for_each(offer);
-            }
-            State::Object => {
-                offer(STAR);
-                ObjectClass::WILDCARDS.into_iter().for_each(offer);
-            }
-            State::Number | State::End => {}
-        }
-    }
-
-    fn finish(self) -> Result<NewRule, PolicySyntaxError> {
-        let missing = |missing| move || PolicySyntaxError::Missing(missing);
-        if self.state == State::Number {
-            return Err(PolicySyntaxError::Missing(Missing::Number));
-        }
-        Ok(NewRule {
-            rule: Rule {
-                effect: self.effect.ok_or_else(missing(Missing::Effect))?,
-                subject: self.subject.ok_or_else(missing(Missing::Subject))?,
-                verbs: self.verbs.ok_or_else(missing(Missing::Verbs))?,
-                object: self.object.ok_or_else(missing(Missing::Object))?,
-            },
-            number: self.number,
-        })
-    }
-}
-
-fn offer_effects(offer: &mut dyn FnMut(&'static str)) {
-    Effect::ALL.iter().for_each(|effect| offer(effect.name()));
 }
 
 fn parse_subject(word: &str) -> Result<SubjectPattern, PolicySyntaxError> {
