@@ -6,9 +6,9 @@
 
 use crate::Policy;
 use crate::context::{Owner, SecurityContext, Transition};
-use crate::limits::{POLICY_CONTEXTS_MAX, POLICY_TRANSITIONS_MAX};
 use crate::object::Object;
 use crate::rule::{NamePattern, ObjectPattern, Rule, SubjectPattern};
+use alloc::vec::Vec;
 use rayos_base::digest::Digest;
 use sha2::{Digest as _, Sha256};
 
@@ -97,16 +97,10 @@ impl Encoder {
     }
 
     fn contexts(&mut self, policy: &Policy) {
-        let mut order = [0; POLICY_CONTEXTS_MAX];
-        let used = policy.contexts().count();
-        for (slot, (id, _)) in order.iter_mut().zip(policy.contexts.iter()) {
-            *slot = id.index();
-        }
-        let at = |slot: usize| policy.contexts.slots()[slot].as_ref();
-        let name = |slot: &usize| at(*slot).map(|context| context.name.as_str());
-        order[..used].sort_unstable_by_key(name);
-        self.count(used);
-        for context in order[..used].iter().filter_map(|slot| at(*slot)) {
+        let mut contexts: Vec<_> = policy.contexts().map(|(_, it)| it).collect();
+        contexts.sort_unstable_by_key(|it| it.name.as_str());
+        self.count(contexts.len());
+        for context in contexts {
             self.context(context);
         }
     }
@@ -120,24 +114,14 @@ impl Encoder {
     }
 
     fn transitions(&mut self, policy: &Policy) {
-        let entries = policy.transitions();
-        let mut order = [0; POLICY_TRANSITIONS_MAX];
-        for (index, slot) in order.iter_mut().enumerate() {
-            *slot = index;
-        }
         let name = |id| policy.context(id).map_or("", |context| &context.name);
-        let key = |slot: &usize| {
-            let Transition { from, object, .. } = &entries[*slot];
-            (name(*from), object.as_object())
-        };
-        let order = &mut order[..entries.len()];
-        order.sort_unstable_by_key(key);
-        self.count(entries.len());
-        for slot in order.iter() {
-            let (from, object) = key(slot);
-            self.text(from);
-            self.object(&object);
-            self.text(name(entries[*slot].to));
+        let mut transitions = Vec::from_iter(policy.transitions());
+        transitions.sort_unstable_by_key(|it| (name(it.from), it.object.as_object()));
+        self.count(transitions.len());
+        for Transition { from, object, to } in transitions {
+            self.text(name(*from));
+            self.object(&object.as_object());
+            self.text(name(*to));
         }
     }
 }

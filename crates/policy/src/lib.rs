@@ -183,9 +183,7 @@ impl Policy {
             is_complete &= self.transitions.entries.push(transition).is_ok();
         }
         for line in builtin::RULES {
-            let mut words = rayos_base::fixed::Vec::<&str, 8>::new();
-            is_complete &= line.split(' ').all(|word| words.push(word).is_ok());
-            match parser::parse_rule(&words) {
+            match parser::parse_rule(&Vec::from_iter(line.split(' '))) {
                 Ok(new_rule) => self.rules.push(RuleEntry::new(new_rule.rule)),
                 Err(_) => is_complete = false,
             }
