@@ -13,7 +13,7 @@ use crate::limits::{
 use crate::response::StatusCode;
 use crate::websocket::WebSocketHandshake;
 use alloc::vec::Vec;
-use core::mem::MaybeUninit;
+use core::mem::{MaybeUninit, replace};
 use core::net::IpAddr;
 use rayos_base::span::TraceContext;
 
@@ -156,31 +156,24 @@ fn build_head<'a>(
         StatusCode::NOT_IMPLEMENTED,
         "unknown method; use GET or POST",
     ))?;
-    let mut fields = Fields::default();
-    for header in head.headers {
-        fields.add(header)?;
-    }
-    let target = Target::parse(method, target)?;
-    if is_version_1_1 && fields.host.is_none() {
-        return Err(malformed("the Host header is missing"));
-    }
-    Ok(RequestHead {
+    let mut request = RequestHead {
         method,
-        path: target.path,
-        query: target.query,
-        host: target.authority.or(fields.host),
-        accept: fields.accept,
-        authorization: fields.authorization,
-        origin: fields.origin,
-        if_none_match: fields.if_none_match,
-        trace: fields.trace.filter(|_| !fields.has_two_traces),
-        trace_state: fields.trace_state,
-        websocket: fields.websocket,
-        framing: framing(method, head)?,
-        expects_continue: fields.expects_continue && is_version_1_1,
         keeps_alive: head.keeps_alive(),
         is_version_1_1,
-    })
+        ..RequestHead::default()
+    };
+    let mut has_trace = false;
+    for header in head.headers {
+        request.add_header(header, &mut has_trace)?;
+    }
+    let has_host = request.host.is_some();
+    request.set_target(target)?;
+    if is_version_1_1 && !has_host {
+        return Err(malformed("the Host header is missing"));
+    }
+    request.framing = framing(method, head)?;
+    request.expects_continue &= is_version_1_1;
+    Ok(request)
 }
 
 fn from_httparse(error: httparse::Error) -> HttpError {
@@ -195,21 +188,11 @@ fn from_httparse(error: httparse::Error) -> HttpError {
     }
 }
 
-/// A parsed request target.
-struct Target<'a> {
-    path: &'a str,
-    query: Option<&'a str>,
-    authority: Option<&'a str>,
-}
-
-impl<'a> Target<'a> {
-    fn parse(method: Method, text: &'a str) -> Result<Self, HttpError> {
-        if text == "*" && method == Method::Options {
-            return Ok(Self {
-                path: text,
-                query: None,
-                authority: None,
-            });
+impl<'a> RequestHead<'a> {
+    fn set_target(&mut self, text: &'a str) -> Result<(), HttpError> {
+        if text == "*" && self.method == Method::Options {
+            self.path = text;
+            return Ok(());
         }
         // Absolute form, which every server must accept (RFC 9112, 3.2.2).
         let scheme = (!text.starts_with('/')).then(|| text.split_once("://"));
@@ -226,36 +209,15 @@ impl<'a> Target<'a> {
                 "the target is not a path that begins with a slash",
             ));
         }
-        let (path, query) = match rest.split_once('?') {
+        (self.path, self.query) = match rest.split_once('?') {
             Some((path, query)) => (path, Some(query)),
             None => (rest, None),
         };
-        Ok(Self {
-            path,
-            query,
-            authority,
-        })
+        self.host = authority.or(self.host);
+        Ok(())
     }
-}
 
-/// The header fields that the server uses.
-#[derive(Default)]
-struct Fields<'a> {
-    host: Option<&'a str>,
-    accept: Option<&'a [u8]>,
-    authorization: Option<&'a [u8]>,
-    origin: Option<&'a [u8]>,
-    if_none_match: Option<&'a [u8]>,
-    trace: Option<&'a [u8]>,
-    trace_state: Option<&'a [u8]>,
-    /// A duplicate `traceparent` is ambiguous, so both are ignored.
-    has_two_traces: bool,
-    websocket: WebSocketHandshake<'a>,
-    expects_continue: bool,
-}
-
-impl<'a> Fields<'a> {
-    fn add(&mut self, header: &Header<'a>) -> Result<(), HttpError> {
+    fn add_header(&mut self, header: &Header<'a>, has_trace: &mut bool) -> Result<(), HttpError> {
         let (name, value) = (header.name, header.value.trim_ascii());
         // Matching on the length first avoids most comparisons.
         let is = |other: &str| name.eq_ignore_ascii_case(other);
@@ -265,7 +227,8 @@ impl<'a> Fields<'a> {
             6 if is("expect") => self.set_expectation(value)?,
             6 if is("origin") => only_once(&mut self.origin, value)?,
             10 if is("tracestate") => self.trace_state = Some(value),
-            11 if is("traceparent") => self.has_two_traces |= self.trace.replace(value).is_some(),
+            // A duplicate `traceparent` is ambiguous, so both are ignored.
+            11 if is("traceparent") => self.trace = (!replace(has_trace, true)).then_some(value),
             13 if is("authorization") => only_once(&mut self.authorization, value)?,
             13 if is("if-none-match") => self.if_none_match = Some(value),
             7 if is("upgrade") => self.websocket.upgrade = Some(value),
@@ -343,60 +306,33 @@ fn is_authority(text: &str) -> bool {
         .all(|byte| byte.is_ascii_alphanumeric() || b"-._:[]%".contains(&byte))
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Method {
-    Get,
-    Head,
-    Post,
-    Put,
-    Delete,
-    Patch,
-    Options,
-    Trace,
-    Connect,
-}
-
-impl Method {
-    pub fn parse(name: &str) -> Option<Self> {
-        Some(match name {
-            "GET" => Self::Get,
-            "HEAD" => Self::Head,
-            "POST" => Self::Post,
-            "PUT" => Self::Put,
-            "DELETE" => Self::Delete,
-            "PATCH" => Self::Patch,
-            "OPTIONS" => Self::Options,
-            "TRACE" => Self::Trace,
-            "CONNECT" => Self::Connect,
-            _ => return None,
-        })
-    }
-
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Get => "GET",
-            Self::Head => "HEAD",
-            Self::Post => "POST",
-            Self::Put => "PUT",
-            Self::Delete => "DELETE",
-            Self::Patch => "PATCH",
-            Self::Options => "OPTIONS",
-            Self::Trace => "TRACE",
-            Self::Connect => "CONNECT",
-        }
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+    pub enum Method {
+        #[default]
+        Get => "GET",
+        Head => "HEAD",
+        Post => "POST",
+        Put => "PUT",
+        Delete => "DELETE",
+        Patch => "PATCH",
+        Options => "OPTIONS",
+        Trace => "TRACE",
+        Connect => "CONNECT",
     }
 }
 
 /// How the body of a message is delimited.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Framing {
+    #[default]
     None,
     Length(usize),
     Chunked,
 }
 
 /// The head of a request, borrowing from the received bytes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct RequestHead<'a> {
     pub method: Method,
     /// The path, still percent-encoded. It begins with a slash, or is `*` for the server as a whole.
