@@ -49,6 +49,15 @@ impl HttpResponse {
         }
     }
 
+    /// An uncacheable response without a static body.
+    pub const fn empty(status: StatusCode, content_type: &'static str) -> Self {
+        Self {
+            content_type,
+            body: [&[]; 3],
+            ..Self::error(status, "")
+        }
+    }
+
     pub(crate) const fn from_error(error: HttpError) -> Self {
         Self::error(error.status, error.message)
     }
@@ -71,11 +80,7 @@ pub(crate) enum ResponseFraming {
 
 /// The fields of a response header.
 pub(crate) struct ResponseHeader<'a> {
-    pub status: StatusCode,
-    pub content_type: &'static str,
-    pub headers: &'static str,
-    pub etag: &'static str,
-    pub retry_after_secs: Option<u64>,
+    pub response: &'a HttpResponse,
     /// The complete `Date` line, or empty.
     pub date: &'a str,
     pub framing: ResponseFraming,
@@ -97,10 +102,10 @@ pub(crate) type HeaderBytes = Vec<u8, HTTP_ANSWER_HEADER_MAX>;
 impl ResponseHeader<'_> {
     pub(crate) fn write(&self, alt_svc: Option<AltSvc>, out: &mut HeaderBytes) {
         out.clear();
-        add(out, self.status.line());
-        if !self.content_type.is_empty() {
+        add(out, self.response.status.line());
+        if !self.response.content_type.is_empty() {
             add(out, "Content-Type: ");
-            add(out, self.content_type);
+            add(out, self.response.content_type);
             add(out, "\r\n");
         }
         match self.framing {
@@ -108,16 +113,16 @@ impl ResponseHeader<'_> {
             ResponseFraming::Chunked => add(out, "Transfer-Encoding: chunked\r\n"),
             ResponseFraming::NoBody | ResponseFraming::Close => {}
         }
-        if let Some(seconds) = self.retry_after_secs {
+        if let Some(seconds) = self.response.retry_after_secs {
             add_number(out, "Retry-After: ", seconds);
         }
-        if !self.etag.is_empty() {
+        if !self.response.etag.is_empty() {
             add(out, "ETag: ");
-            add(out, self.etag);
+            add(out, self.response.etag);
             add(out, "\r\n");
         }
         add(out, self.date);
-        add(out, self.headers);
+        add(out, self.response.headers);
         if let Some(alt_svc) = alt_svc {
             add(out, &alt_svc.header_line());
         }
@@ -170,31 +175,49 @@ fn add_digits(out: &mut HeaderBytes, number: u64) {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct StatusCode(u16);
 
-impl StatusCode {
-    pub(crate) const SWITCHING_PROTOCOLS: Self = Self(101);
-    pub const OK: Self = Self(200);
-    pub const NO_CONTENT: Self = Self(204);
-    pub const NOT_MODIFIED: Self = Self(304);
-    pub const BAD_REQUEST: Self = Self(400);
-    pub const UNAUTHORIZED: Self = Self(401);
-    pub const FORBIDDEN: Self = Self(403);
-    pub const NOT_FOUND: Self = Self(404);
-    pub const METHOD_NOT_ALLOWED: Self = Self(405);
-    pub const REQUEST_TIMEOUT: Self = Self(408);
-    pub const CONFLICT: Self = Self(409);
-    pub const LENGTH_REQUIRED: Self = Self(411);
-    pub const CONTENT_TOO_LARGE: Self = Self(413);
-    pub(crate) const URI_TOO_LONG: Self = Self(414);
-    pub(crate) const EXPECTATION_FAILED: Self = Self(417);
-    pub const MISDIRECTED: Self = Self(421);
-    pub const TOO_MANY_REQUESTS: Self = Self(429);
-    pub const HEADERS_TOO_LARGE: Self = Self(431);
-    pub(crate) const NOT_IMPLEMENTED: Self = Self(501);
-    pub const BAD_GATEWAY: Self = Self(502);
-    pub const UNAVAILABLE: Self = Self(503);
-    pub const GATEWAY_TIMEOUT: Self = Self(504);
-    pub(crate) const VERSION_NOT_SUPPORTED: Self = Self(505);
+macro_rules! status_codes {
+    ($($name:ident $code:literal $reason:literal,)+) => {
+        impl StatusCode {
+            $(pub const $name: Self = Self($code);)+
 
+            /// The status line, including CRLF.
+            pub const fn line(self) -> &'static str {
+                match self.0 {
+                    $($code => concat!("HTTP/1.1 ", $code, " ", $reason, "\r\n"),)+
+                    _ => "HTTP/1.1 500 Internal Server Error\r\n",
+                }
+            }
+        }
+    };
+}
+
+status_codes! {
+    SWITCHING_PROTOCOLS 101 "Switching Protocols",
+    OK 200 "OK",
+    NO_CONTENT 204 "No Content",
+    NOT_MODIFIED 304 "Not Modified",
+    BAD_REQUEST 400 "Bad Request",
+    UNAUTHORIZED 401 "Unauthorized",
+    FORBIDDEN 403 "Forbidden",
+    NOT_FOUND 404 "Not Found",
+    METHOD_NOT_ALLOWED 405 "Method Not Allowed",
+    REQUEST_TIMEOUT 408 "Request Timeout",
+    CONFLICT 409 "Conflict",
+    LENGTH_REQUIRED 411 "Length Required",
+    CONTENT_TOO_LARGE 413 "Content Too Large",
+    URI_TOO_LONG 414 "URI Too Long",
+    EXPECTATION_FAILED 417 "Expectation Failed",
+    MISDIRECTED 421 "Misdirected Request",
+    TOO_MANY_REQUESTS 429 "Too Many Requests",
+    HEADERS_TOO_LARGE 431 "Request Header Fields Too Large",
+    NOT_IMPLEMENTED 501 "Not Implemented",
+    BAD_GATEWAY 502 "Bad Gateway",
+    UNAVAILABLE 503 "Service Unavailable",
+    GATEWAY_TIMEOUT 504 "Gateway Timeout",
+    VERSION_NOT_SUPPORTED 505 "HTTP Version Not Supported",
+}
+
+impl StatusCode {
     pub const fn code(self) -> u16 {
         self.0
     }
@@ -207,36 +230,6 @@ impl StatusCode {
     /// Whether the status forbids a body, and hence a length.
     pub(crate) const fn is_bodiless(self) -> bool {
         matches!(self.0, 204 | 304)
-    }
-
-    /// The status line, including CRLF.
-    pub const fn line(self) -> &'static str {
-        match self.0 {
-            101 => "HTTP/1.1 101 Switching Protocols\r\n",
-            200 => "HTTP/1.1 200 OK\r\n",
-            204 => "HTTP/1.1 204 No Content\r\n",
-            304 => "HTTP/1.1 304 Not Modified\r\n",
-            400 => "HTTP/1.1 400 Bad Request\r\n",
-            401 => "HTTP/1.1 401 Unauthorized\r\n",
-            403 => "HTTP/1.1 403 Forbidden\r\n",
-            404 => "HTTP/1.1 404 Not Found\r\n",
-            405 => "HTTP/1.1 405 Method Not Allowed\r\n",
-            408 => "HTTP/1.1 408 Request Timeout\r\n",
-            409 => "HTTP/1.1 409 Conflict\r\n",
-            411 => "HTTP/1.1 411 Length Required\r\n",
-            413 => "HTTP/1.1 413 Content Too Large\r\n",
-            414 => "HTTP/1.1 414 URI Too Long\r\n",
-            417 => "HTTP/1.1 417 Expectation Failed\r\n",
-            421 => "HTTP/1.1 421 Misdirected Request\r\n",
-            429 => "HTTP/1.1 429 Too Many Requests\r\n",
-            431 => "HTTP/1.1 431 Request Header Fields Too Large\r\n",
-            501 => "HTTP/1.1 501 Not Implemented\r\n",
-            502 => "HTTP/1.1 502 Bad Gateway\r\n",
-            503 => "HTTP/1.1 503 Service Unavailable\r\n",
-            504 => "HTTP/1.1 504 Gateway Timeout\r\n",
-            505 => "HTTP/1.1 505 HTTP Version Not Supported\r\n",
-            _ => "HTTP/1.1 500 Internal Server Error\r\n",
-        }
     }
 }
 

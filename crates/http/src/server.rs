@@ -275,17 +275,14 @@ impl Slots {
     /// Sends a best-effort 503 and closes the stream.
     fn reject_busy(stream: StreamId, cx: &mut ConnectionContext<'_>) {
         cx.counters.connections_refused += 1;
-        let response = HttpResponse::error(
+        let mut response = HttpResponse::error(
             StatusCode::UNAVAILABLE,
             "too many requests at the same time; try again",
         );
+        response.retry_after_secs = Some(1);
         let mut header = HeaderBytes::new();
         ResponseHeader {
-            status: response.status,
-            content_type: response.content_type,
-            headers: response.headers,
-            etag: response.etag,
-            retry_after_secs: Some(1),
+            response: &response,
             date: cx.date,
             framing: ResponseFraming::Length(response.length()),
             trace: None,

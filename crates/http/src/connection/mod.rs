@@ -12,8 +12,8 @@ use crate::limits::{
     HTTP_BODY_BYTES_MAX, HTTP_HEADER_BYTES_MAX, HTTP_PATH_SHOWN, HTTP_REQUESTS_SHOWN,
 };
 use crate::response::{
-    ConnectionLine, HeaderBytes, HttpResponse, NO_STORE_HEADERS, ResponseFraming, ResponseHeader,
-    StaticBody, StatusCode,
+    ConnectionLine, HeaderBytes, HttpResponse, ResponseFraming, ResponseHeader, StaticBody,
+    StatusCode,
 };
 use crate::server::{
     HttpAction, HttpJobId, HttpService, JobResponseHead, RequestRecord, ServerCounters,
@@ -21,7 +21,7 @@ use crate::server::{
 use alloc::boxed::Box;
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::fixed::{Ring, Text, Vec};
-use rayos_base::span::{OpenSpan, SpanRecorder, TraceContext};
+use rayos_base::span::{OpenSpan, SpanRecorder};
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::fairness::ClientKey;
 use rayos_socket::stream::{StreamId, StreamState, Streams};
@@ -421,17 +421,8 @@ impl Connection {
             }
             HttpAction::Stream(job, content_type) => {
                 self.exchange.keeps_alive = false;
-                self.write_header(&ResponseHeader {
-                    status: StatusCode::OK,
-                    content_type,
-                    headers: NO_STORE_HEADERS,
-                    etag: "",
-                    retry_after_secs: None,
-                    date: cx.date,
-                    framing: ResponseFraming::Close,
-                    trace: self.response_trace(),
-                    connection: self.connection_line(),
-                });
+                let response = HttpResponse::empty(StatusCode::OK, content_type);
+                self.write_header(&response, ResponseFraming::Close, cx.date);
                 self.enter_phase(Phase::Opening(job), cx.now);
             }
         }
@@ -443,17 +434,7 @@ impl Connection {
             true => ResponseFraming::NoBody,
             false => ResponseFraming::Length(response.length()),
         };
-        self.write_header(&ResponseHeader {
-            status: response.status,
-            content_type: response.content_type,
-            headers: response.headers,
-            etag: response.etag,
-            retry_after_secs: response.retry_after_secs,
-            date: cx.date,
-            framing,
-            trace: self.response_trace(),
-            connection: self.connection_line(),
-        });
+        self.write_header(response, framing, cx.date);
         let has_body = framing != ResponseFraming::NoBody && !self.is_head();
         self.body = if has_body {
             response.body
@@ -551,17 +532,11 @@ impl Connection {
             (false, false) => ResponseFraming::Close,
         };
         self.exchange.keeps_alive &= framing != ResponseFraming::Close;
-        self.write_header(&ResponseHeader {
-            status: head.status,
-            content_type: head.content_type,
+        let response = HttpResponse {
             headers: head.headers,
-            etag: "",
-            retry_after_secs: None,
-            date: cx.date,
-            framing,
-            trace: self.response_trace(),
-            connection: self.connection_line(),
-        });
+            ..HttpResponse::empty(head.status, head.content_type)
+        };
+        self.write_header(&response, framing, cx.date);
         framing
     }
 
@@ -654,8 +629,16 @@ impl Connection {
         Transition::Again
     }
 
-    fn write_header(&mut self, header: &ResponseHeader) {
-        self.exchange.status = header.status;
+    fn write_header(&mut self, response: &HttpResponse, framing: ResponseFraming, date: &str) {
+        let span = self.exchange.span.filter(|_| self.exchange.echoes_trace);
+        let header = ResponseHeader {
+            response,
+            date,
+            framing,
+            trace: span.map(|open| open.context()),
+            connection: self.connection_line(),
+        };
+        self.exchange.status = response.status;
         self.exchange.sent_bytes = 0;
         let alt_svc = self.exchange.alt_svc.filter(|_| self.is_encrypted);
         header.write(alt_svc, &mut self.header);
@@ -688,11 +671,6 @@ impl Connection {
 
     fn is_head(&self) -> bool {
         self.exchange.method == Some(Method::Head)
-    }
-
-    fn response_trace(&self) -> Option<TraceContext> {
-        let open = self.exchange.span.filter(|_| self.exchange.echoes_trace);
-        open.map(|open| open.context())
     }
 
     fn connection_line(&self) -> ConnectionLine {

@@ -60,23 +60,16 @@ impl Asset {
     pub fn response(&self, if_none_match: Option<&[u8]>) -> HttpResponse {
         let etag = core::str::from_utf8(self.etag).unwrap_or_default();
         let is_cached = if_none_match.is_some_and(|etags| is_listed(self.etag, etags));
-        let whole = HttpResponse {
-            status: StatusCode::OK,
-            content_type: self.content_type,
+        let mut response = HttpResponse {
             headers: HEADERS,
             etag,
-            retry_after_secs: None,
-            body: [self.bytes, b"", b""],
+            ..HttpResponse::empty(StatusCode::NOT_MODIFIED, "")
         };
-        match is_cached {
-            true => HttpResponse {
-                status: StatusCode::NOT_MODIFIED,
-                content_type: "",
-                body: Default::default(),
-                ..whole
-            },
-            false => whole,
+        if !is_cached {
+            (response.status, response.content_type) = (StatusCode::OK, self.content_type);
+            response.body[0] = self.bytes;
         }
+        response
     }
 }
 

@@ -302,11 +302,8 @@ impl Api {
     fn watch(&mut self, now: Instant, request: &HttpRequest<'_>) -> ApiResult {
         let caller = self.caller_of(now, request)?;
         if request.head.method == Method::Head {
-            return Ok(HttpAction::Response(HttpResponse {
-                content_type: EVENTS,
-                body: Default::default(),
-                ..HttpResponse::error(StatusCode::OK, "")
-            }));
+            let response = HttpResponse::empty(StatusCode::OK, EVENTS);
+            return Ok(HttpAction::Response(response));
         }
         let client = ClientKey::of(request.peer);
         Ok(match self.live.reserve(caller.subject, client) {
@@ -353,9 +350,7 @@ impl Api {
             },
             route if method == Method::Options => HttpResponse {
                 headers: route.allow_header(),
-                content_type: "",
-                body: Default::default(),
-                ..HttpResponse::error(StatusCode::NO_CONTENT, "")
+                ..HttpResponse::empty(StatusCode::NO_CONTENT, "")
             },
             ApiRoute::Asset(asset) => asset.response(request.head.if_none_match),
             ApiRoute::Page(page) => {
