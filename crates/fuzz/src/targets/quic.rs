@@ -90,11 +90,7 @@ fn initial(input: &[u8]) -> Option<()> {
             number,
         };
         let mut packet = Vec::new();
-        header.seal(
-            &padded::<1200>(frames),
-            (&keys.header, &keys.packet),
-            &mut packet,
-        );
+        header.seal(&padded::<1200>(frames), &keys, &mut packet);
         server.exchange(vec![packet]);
     }
     let connection = server.http3.quic.connections().next()?;

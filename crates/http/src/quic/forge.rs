@@ -18,7 +18,7 @@ impl Quic {
             key_phase: false,
             number: space.next_number,
         };
-        header.seal(payload, (&keys.header, &keys.packet), &mut out);
+        header.seal(payload, keys, &mut out);
         space.next_number += 1;
         Some(out)
     }

@@ -500,11 +500,8 @@ impl QuicConnection {
     fn seal(&mut self, packet: PendingPacket, now: Instant, out: &mut Vec<u8>) {
         let (index, start) = (packet.level as usize, out.len());
         if let Some(keys) = &self.spaces[index].keys {
-            self.header(packet.level).seal(
-                &packet.payload,
-                (&keys.local.header, &keys.local.packet),
-                out,
-            );
+            self.header(packet.level)
+                .seal(&packet.payload, &keys.local, out);
         }
         let (space, bytes) = (&mut self.spaces[index], out.len() - start);
         if !packet.frames.is_empty() {

@@ -3,7 +3,7 @@
 use super::frame::QuicError;
 use alloc::vec::Vec;
 use rayos_base::codec::{BIG_ENDIAN, ByteReader, ReadError};
-use rayos_tls::quic::{HeaderKey, Level, PacketKey, TAG_BYTES, retry_tag};
+use rayos_tls::quic::{HeaderKey, Keys, Level, PacketKey, TAG_BYTES, retry_tag};
 
 pub(crate) const VERSION: u32 = 1;
 pub(crate) const VARINT_MAX: u64 = (1 << 62) - 1;
@@ -228,7 +228,7 @@ impl OutgoingHeader<'_> {
     }
 
     /// Appends the protected packet.
-    pub fn seal(&self, payload: &[u8], (mask, key): (&HeaderKey, &PacketKey), out: &mut Vec<u8>) {
+    pub fn seal(&self, payload: &[u8], keys: &Keys, out: &mut Vec<u8>) {
         let (start, first) = (out.len(), FIXED | (NUMBER_BYTES as u8 - 1));
         if self.level == Level::Application {
             out.push(first | (u8::from(self.key_phase) * KEY_PHASE));
@@ -251,9 +251,10 @@ impl OutgoingHeader<'_> {
         let end = out.len();
         out.extend_from_slice(payload);
         let (header, text) = out.split_at_mut(end);
-        let tag = key.seal(self.number, &header[start..], text);
+        let tag = keys.packet.seal(self.number, &header[start..], text);
         out.extend(tag);
-        let [first, mask @ ..] = mask.mask(&core::array::from_fn(|index| out[end + index]));
+        let sample = core::array::from_fn(|index| out[end + index]);
+        let [first, mask @ ..] = keys.header.mask(&sample);
         out[start] ^= first & protected_bits(out[start]);
         for (byte, mask) in out[end - NUMBER_BYTES..].iter_mut().zip(mask) {
             *byte ^= mask;
