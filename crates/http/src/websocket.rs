@@ -3,6 +3,7 @@
 use crate::StatusCode;
 use alloc::string::String;
 use alloc::vec::Vec;
+use base64ct::{Base64, Encoding};
 use sha1::{Digest, Sha1};
 
 pub const CONTINUATION: u8 = 0;
@@ -59,17 +60,7 @@ impl<'a> WebSocketHandshake<'a> {
 }
 
 pub fn base64(bytes: &[u8]) -> String {
-    const DIGITS: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut text = String::new();
-    for group in bytes.chunks(3) {
-        let byte = |index| usize::from(*group.get(index).unwrap_or(&0u8));
-        let bits = byte(0) << 16 | byte(1) << 8 | byte(2);
-        text.extend((0..4).map(|index| match index <= group.len() {
-            true => char::from(DIGITS[bits >> (18 - 6 * index) & 63]),
-            false => '=',
-        }));
-    }
-    text
+    Base64::encode_string(bytes)
 }
 
 pub struct WebSocketFrame {

@@ -1,6 +1,7 @@
 //! The signed quote (TPMS_ATTEST) and its key, in the formats of tpm2-tools.
 
 use anyhow::{Context, ensure};
+use base64ct::{Base64, Encoding};
 use rayos_base::codec::{BIG_ENDIAN, ByteReader, DecodeError};
 
 use super::bank::{Bank, sha256};
@@ -159,7 +160,7 @@ impl Key {
             0x30, 0x59, 0x30, 0x13, 0x06, 0x07, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01, 0x06,
             0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07, 0x03, 0x42, 0x00, 0x04,
         ];
-        let text = base64(&[BEFORE, &self.point[0], &self.point[1]].concat());
+        let text = Base64::encode_string(&[BEFORE, &self.point[0], &self.point[1]].concat());
         let lines = text.as_bytes().chunks(64).map(String::from_utf8_lossy);
         let lines = lines.collect::<Vec<_>>().join("\n");
         format!("-----BEGIN PUBLIC KEY-----\n{lines}\n-----END PUBLIC KEY-----\n")
@@ -180,25 +181,6 @@ fn coordinate(reader: &mut Reader<'_>) -> anyhow::Result<[u8; COORDINATE_BYTES]>
     let mut coordinate = [0; COORDINATE_BYTES];
     coordinate[blank..].copy_from_slice(bytes);
     Ok(coordinate)
-}
-
-fn base64(bytes: &[u8]) -> String {
-    const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut text = String::new();
-    for chunk in bytes.chunks(3) {
-        let number = (0..3).fold(0, |sum, index| {
-            sum << 8 | usize::from(*chunk.get(index).unwrap_or(&0))
-        });
-        for index in 0..4 {
-            let digit = DIGITS[number >> (18 - 6 * index) & 63];
-            text.push(if index <= chunk.len() {
-                char::from(digit)
-            } else {
-                '='
-            });
-        }
-    }
-    text
 }
 
 /// Encodes PCRs as for `tpm2_quote -o` and `tpm2_checkquote -f`, which use raw little-endian C structures: a
