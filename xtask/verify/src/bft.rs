@@ -1,7 +1,7 @@
 //! `bft`: checks certificates of the notary without a node.
 
+use crate::audit::read;
 use std::fs;
-use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -100,15 +100,4 @@ fn write_quote(text: &[u8], directory: &Path) -> anyhow::Result<()> {
         .and_then(|()| fs::write(files.pem(), key))
         .and_then(|()| fs::write(files.nonce(), nonce))
         .with_context(|| format!("cannot write to {}", directory.display()))
-}
-
-fn read(file: &Path) -> anyhow::Result<String> {
-    if file == Path::new("-") {
-        let mut text = String::new();
-        let input = io::stdin().read_to_string(&mut text);
-        input.context("cannot read standard input")?;
-        return Ok(text);
-    }
-    fs::read_to_string(file)
-        .map_err(|error| UserError(format!("cannot read {}: {error}", file.display())).into())
 }

@@ -1,7 +1,5 @@
 //! Parses an exported audit trail: lines of JSON, exactly as the kernel writes them.
 
-use std::fmt;
-
 use rayos_base::digest::{DIGEST_BYTES, Digest, parse_hex};
 use rayos_base::subject::Subject;
 use rayos_base::time::Instant;
@@ -31,20 +29,6 @@ struct PageBoundary {
     begin: ChainLink,
 }
 
-/// An error in the format of an export.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ParseExportError {
-    /// The line number, counted from 1.
-    pub line: usize,
-    pub reason: &'static str,
-}
-
-impl fmt::Display for ParseExportError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "line {}: {}", self.line, self.reason)
-    }
-}
-
 enum Line {
     Base(ChainLink),
     Entry(Box<SealedEntry>, Digest),
@@ -52,22 +36,16 @@ enum Line {
 }
 
 impl Export {
-    pub fn parse(text: &str) -> Result<Self, ParseExportError> {
+    pub fn parse(text: &str) -> Result<Self, String> {
         let mut reader = Reader::default();
         let mut count = 0;
         for (index, text) in text.lines().enumerate() {
             count = index + 1;
             let result = reader.read(text.trim());
-            result.map_err(|reason| ParseExportError {
-                line: count,
-                reason,
-            })?;
+            result.map_err(|reason| format!("line {count}: {reason}"))?;
         }
         let reason = "no head at the end; the export is incomplete";
-        reader.end().ok_or(ParseExportError {
-            line: count,
-            reason,
-        })
+        reader.end().ok_or(format!("line {count}: {reason}"))
     }
 
     /// Checks that the pages are consecutive.
@@ -96,13 +74,7 @@ impl Export {
     fn point(&self, index: usize) -> ChainLink {
         match index.checked_sub(1) {
             None => self.base,
-            Some(index) => {
-                let sealed = &self.entries[index];
-                ChainLink {
-                    entries: sealed.entry.number.saturating_add(1),
-                    hash: sealed.hash,
-                }
-            }
+            Some(index) => ChainLink::after(&self.entries[index].entry, self.entries[index].hash),
         }
     }
 }
@@ -253,7 +225,7 @@ fn link(value: &Value) -> Option<ChainLink> {
     })
 }
 
-fn digest(digits: &str) -> Option<Digest> {
+pub fn digest(digits: &str) -> Option<Digest> {
     let mut digest = [0; DIGEST_BYTES];
     let length = parse_hex(digits, &mut digest)?.len();
     (length == DIGEST_BYTES).then_some(digest)

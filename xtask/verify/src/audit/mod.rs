@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context;
-use rayos_base::digest::{DIGEST_BYTES, Digest, Hex, parse_hex};
+use rayos_base::digest::{Digest, Hex};
 use rayos_kernel::security::audit::verify;
 
 use self::export::Export;
@@ -68,15 +68,11 @@ pub fn verify_export(export: &Export, head: Option<&Digest>) -> Result<String, S
 }
 
 fn parse_head(digits: &str) -> anyhow::Result<Digest> {
-    let mut head = [0; DIGEST_BYTES];
-    let length = parse_hex(digits, &mut head).map(<[u8]>::len);
-    match length {
-        Some(DIGEST_BYTES) => Ok(head),
-        _ => Err(UserError("--head must be 64 hexadecimal digits".to_owned()).into()),
-    }
+    export::digest(digits)
+        .ok_or_else(|| UserError("--head must be 64 hexadecimal digits".to_owned()).into())
 }
 
-fn read(file: &Path) -> anyhow::Result<String> {
+pub fn read(file: &Path) -> anyhow::Result<String> {
     let mut bytes = Vec::new();
     if file == Path::new("-") {
         io::stdin()

@@ -73,7 +73,7 @@ fn pages(trail: &AuditTrail, from: u64, bytes_max: usize) -> Vec<String> {
 }
 
 fn verdict(text: &str) -> Result<String, String> {
-    let export = Export::parse(text).map_err(|error| error.to_string())?;
+    let export = Export::parse(text)?;
     verify_export(&export, None)
 }
 
