@@ -168,6 +168,13 @@ impl Rig {
         self.streams.dial(PORT)
     }
 
+    /// Opens a connection and writes `bytes` to it.
+    pub(crate) fn send(&mut self, bytes: &[u8]) -> StreamId {
+        let client = self.dial();
+        self.write(client, bytes);
+        client
+    }
+
     pub(crate) fn write(&mut self, client: StreamId, bytes: &[u8]) {
         assert_eq!(self.streams.write(client, bytes), bytes.len());
     }
@@ -180,8 +187,7 @@ impl Rig {
 
     /// Sends one request on a new connection and returns the response.
     pub(crate) fn round_trip(&mut self, request: &[u8]) -> String {
-        let client = self.dial();
-        self.write(client, request);
+        let client = self.send(request);
         let response = self.read(client);
         self.streams.release(client);
         self.step();

@@ -44,8 +44,7 @@ fn request_may_be_split_at_any_byte() {
         assert!(whole.starts_with("HTTP/1.1 200"), "{whole}");
         for cut in 1..request.len() {
             let mut rig = Rig::new();
-            let client = rig.dial();
-            rig.write(client, &request[..cut]);
+            let client = rig.send(&request[..cut]);
             rig.step();
             rig.write(client, &request[cut..]);
             assert_eq!(rig.read(client), whole, "cut at {cut}");
@@ -100,8 +99,7 @@ fn connection_persists_unless_one_side_opts_out() {
     ];
     for (request, is_persistent) in cases {
         let mut rig = Rig::new();
-        let client = rig.dial();
-        rig.write(client, request);
+        let client = rig.send(request);
         let response = rig.read(client);
         let state = if is_persistent {
             StreamState::Open
@@ -145,11 +143,7 @@ fn a_client_that_reads_slowly_gets_everything() {
     for window in [1, 3, 50, 700] {
         let mut rig = Rig::new();
         rig.streams.window = 200;
-        let client = rig.dial();
-        rig.write(
-            client,
-            b"GET /job/5000 HTTP/1.0\r\nConnection: keep-alive\r\n\r\n",
-        );
+        let client = rig.send(b"GET /job/5000 HTTP/1.0\r\nConnection: keep-alive\r\n\r\n");
         rig.streams.window = window;
         let mut response = String::new();
         while rig.streams.state(client) != StreamState::Ended {
@@ -250,9 +244,7 @@ fn ambiguous_requests_are_rejected() {
 #[test]
 fn expect_header_gets_100_continue() {
     let mut rig = Rig::new();
-    let client = rig.dial();
-    rig.write(
-        client,
+    let client = rig.send(
         b"POST /echo HTTP/1.1\r\nHost: x\r\nExpect: 100-continue\r\nContent-Length: 2\r\n\r\n",
     );
     assert_eq!(rig.read(client), "HTTP/1.1 100 Continue\r\n\r\n");
@@ -336,8 +328,7 @@ fn disconnecting_client_leaks_nothing() {
     for request in requests {
         for is_abort in [true, false] {
             let mut rig = Rig::new();
-            let client = rig.dial();
-            rig.write(client, request);
+            let client = rig.send(request);
             rig.streams.window = 100;
             rig.step();
             if is_abort {
@@ -360,21 +351,15 @@ fn request_records_omit_queries_and_secrets() {
     let shown: std::vec::Vec<_> = rig
         .server
         .records()
-        .map(|record| {
-            (
-                record.method.map(|method| method.name()),
-                record.path.as_str().to_owned(),
-                record.status.code(),
-            )
-        })
+        .map(|it| (it.method.map(|it| it.name()), &*it.path, it.status.code()))
         .collect();
     assert_eq!(
         shown,
         [
-            (Some("GET"), "/".to_owned(), 200),
-            (Some("GET"), "/no".to_owned(), 404),
-            (Some("GET"), "/no/token=(hidden)".to_owned(), 404),
-            (None, String::new(), 400),
+            (Some("GET"), "/", 200),
+            (Some("GET"), "/no", 404),
+            (Some("GET"), "/no/token=(hidden)", 404),
+            (None, "", 400),
         ]
     );
     let counters = rig.server.view().counters;
@@ -384,8 +369,7 @@ fn request_records_omit_queries_and_secrets() {
 #[test]
 fn endless_response_is_handed_over_and_holds_no_slot() {
     let mut rig = Rig::new();
-    let client = rig.dial();
-    rig.write(client, b"GET /stream HTTP/1.1\r\nHost: x\r\n\r\n");
+    let client = rig.send(b"GET /stream HTTP/1.1\r\nHost: x\r\n\r\n");
     let head = rig.read(client);
     assert!(head.starts_with("HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n"));
     assert!(head.contains("Connection: close\r\n") && !head.contains("Transfer-Encoding"));

@@ -160,8 +160,7 @@ fn slow_head_gets_408() {
 fn body_must_arrive_at_a_minimum_rate() {
     let mut rig = Rig::new();
     let post = b"POST /echo HTTP/1.1\r\nHost: x\r\nContent-Length: 2000\r\n\r\n";
-    let slow = rig.dial();
-    rig.write(slow, post);
+    let slow = rig.send(post);
     rig.step();
     for _ in 0..4 {
         rig.write(slow, b"b");
@@ -170,8 +169,7 @@ fn body_must_arrive_at_a_minimum_rate() {
     assert_eq!(rig.read(slow), "");
     rig.wait(1);
     assert!(rig.read(slow).starts_with("HTTP/1.1 408"));
-    let steady = rig.dial();
-    rig.write(steady, post);
+    let steady = rig.send(post);
     rig.step();
     for _ in 0..8 {
         rig.write(steady, &[b'b'; 250]);
@@ -184,8 +182,7 @@ fn body_must_arrive_at_a_minimum_rate() {
 #[test]
 fn client_that_stops_reading_is_dropped() {
     let mut rig = Rig::new();
-    let client = rig.dial();
-    rig.write(client, b"GET /job/5000 HTTP/1.1\r\nHost: x\r\n\r\n");
+    let client = rig.send(b"GET /job/5000 HTTP/1.1\r\nHost: x\r\n\r\n");
     rig.streams.window = 500;
     rig.step();
     rig.wait(19);
@@ -201,8 +198,7 @@ fn client_that_stops_reading_is_dropped() {
 fn waiting_too_long_for_a_worker_gets_503() {
     let mut rig = Rig::new();
     rig.service.jobs_max = 0;
-    let client = rig.dial();
-    rig.write(client, b"GET /job/1 HTTP/1.1\r\nHost: x\r\n\r\n");
+    let client = rig.send(b"GET /job/1 HTTP/1.1\r\nHost: x\r\n\r\n");
     rig.step();
     rig.wait(4);
     assert_eq!(rig.read(client), "");

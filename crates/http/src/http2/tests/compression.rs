@@ -7,8 +7,7 @@ use std::string::String;
 use std::vec::Vec;
 
 fn decode(decoder: &mut HpackDecoder, hex: &str) -> Result<String, Http2Reason> {
-    let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).expect("it is hexadecimal");
-    let bytes: Vec<_> = (0..hex.len()).step_by(2).map(byte).collect();
+    let bytes = crate::quic::tests::hex(hex);
     decoder.decode(&bytes).map(|fields| text_of(&fields))
 }
 
