@@ -90,8 +90,7 @@ pub struct Host {
 
 /// The error for a field with an invalid value.
 pub(crate) fn invalid<T>(name: &'static str, value: impl Into<u64>) -> Result<T> {
-    let value = value.into();
-    Err(ProtocolError::Field { name, value }.into())
+    crate::virtio::transport::invalid(name, value)
 }
 
 impl Host {

@@ -8,7 +8,7 @@
 
 use super::queue::{DmaRegion, QueueView, UsedElement, Virtqueue};
 use super::transport;
-use super::transport::{EVENT_INDEX, ProtocolError, StartError, Transport};
+use super::transport::{EVENT_INDEX, ProtocolError, StartError, Transport, invalid};
 use crate::devices::driver::{DeviceEvent, Driver};
 use crate::limits::VIRTIO_QUEUE_ENTRIES_MAX;
 use crate::virtio::transport::read_config;
@@ -256,9 +256,8 @@ fn parse_status(
     used: UsedElement,
     status: u8,
 ) -> Result<Result<(), DiskError>, ProtocolError> {
-    let field = |name, value: u64| Err(ProtocolError::Field { name, value });
     if used.bytes == 0 {
-        return field("request length", 0);
+        return invalid("request length", used.bytes);
     }
     let sector = request.sector;
     match status {
@@ -268,13 +267,13 @@ fn parse_status(
                 _ => 1,
             };
             if u64::from(used.bytes) != wanted {
-                return field("request length", u64::from(used.bytes));
+                return invalid("request length", used.bytes);
             }
             Ok(Ok(()))
         }
         STATUS_ERROR => Ok(Err(DiskError::Device { sector })),
         STATUS_UNSUPPORTED => Ok(Err(DiskError::Unsupported)),
-        status => field("request status", u64::from(status)),
+        status => invalid("request status", status),
     }
 }
 
@@ -334,11 +333,10 @@ impl Driver for BlockDriver {
         {
             self.on_used(used)?;
         }
-        match self.oldest() {
-            Some(since) if now.since(since) >= REQUEST_TIMEOUT => Err(ProtocolError::Field {
-                name: "request age in seconds",
-                value: now.since(since).as_millis() / 1000,
-            }),
+        match self.oldest().map(|since| now.since(since)) {
+            Some(age) if age >= REQUEST_TIMEOUT => {
+                invalid("request age in seconds", age.as_millis() / 1000)
+            }
             _ => Ok(()),
         }
     }
@@ -484,7 +482,7 @@ impl Config {
         };
         let field = |transport: &mut dyn Transport, feature, name, at| match features & feature {
             0 => Ok(0),
-            _ if at + 4 > transport.config_bytes() => Err(error(name, u64::MAX)),
+            _ if at + 4 > transport.config_bytes() => invalid(name, u64::MAX),
             _ => read_config(transport, |transport| transport.config_u32(at)),
         };
         if features & BLOCK_SIZE != 0 {
@@ -492,14 +490,14 @@ impl Config {
             let is_valid =
                 bytes.is_power_of_two() && (SECTOR_BYTES as u32..=BLOCK_BYTES_MAX).contains(&bytes);
             if !is_valid {
-                return Err(error("block size", u64::from(bytes)));
+                return invalid("block size", bytes);
             }
             config.block_sectors = u64::from(bytes) / SECTOR_BYTES as u64;
         }
         if features & SIZE_MAX != 0 {
             let bytes = field(transport, SIZE_MAX, "largest segment", SIZE_MAX_AT)?;
             if (bytes as usize) < SECTOR_BYTES {
-                return Err(error("largest segment", u64::from(bytes)));
+                return invalid("largest segment", bytes);
             }
             config.segment_bytes_max = config.segment_bytes_max.min(u64::from(bytes));
         }
@@ -628,16 +626,9 @@ impl Config {
     }
 }
 
-const fn error(name: &'static str, value: u64) -> ProtocolError {
-    ProtocolError::Field { name, value }
-}
-
 fn read_capacity(transport: &mut dyn Transport) -> Result<u64, ProtocolError> {
     if transport.config_bytes() < CAPACITY_BYTES {
-        return Err(error(
-            "configuration length",
-            transport.config_bytes() as u64,
-        ));
+        return invalid("configuration length", transport.config_bytes() as u64);
     }
     let sectors = read_config(transport, |transport| {
         let low = u64::from(transport.config_u32(CAPACITY_AT));
@@ -645,7 +636,7 @@ fn read_capacity(transport: &mut dyn Transport) -> Result<u64, ProtocolError> {
     })?;
     match sectors {
         1..=SECTORS_MAX => Ok(sectors),
-        _ => Err(error("capacity in sectors", sectors)),
+        _ => invalid("capacity in sectors", sectors),
     }
 }
 

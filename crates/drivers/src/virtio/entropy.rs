@@ -4,7 +4,7 @@
 
 use super::queue::{DmaRegion, QueueView, Virtqueue};
 use super::transport;
-use super::transport::{EVENT_INDEX, ProtocolError, StartError, Transport};
+use super::transport::{EVENT_INDEX, ProtocolError, StartError, Transport, invalid};
 use crate::devices::driver::{DeviceEvent, Driver};
 use crate::limits::ENTROPY_BYTES;
 use alloc::boxed::Box;
@@ -69,9 +69,8 @@ impl EntropyDriver {
         let Some(session) = &self.session else {
             return Ok(());
         };
-        let error = |name, value| Err(ProtocolError::Field { name, value });
         if bytes == 0 {
-            return error("entropy length", 0);
+            return invalid("entropy length", 0u8);
         }
         let start = self.ready_bytes;
         // The queue has checked the length.
@@ -85,7 +84,7 @@ impl EntropyDriver {
             self.last = *first;
             if is_constant || is_repeated {
                 fresh.fill(0);
-                return error("repeated entropy byte", u64::from(self.last[0]));
+                return invalid("repeated entropy byte", self.last[0]);
             }
         }
         self.ready_bytes = end;

@@ -5,7 +5,7 @@
 
 use super::queue::{DmaRegion, QueueView, Virtqueue};
 use super::transport;
-use super::transport::{EVENT_INDEX, ProtocolError, StartError, Transport};
+use super::transport::{EVENT_INDEX, ProtocolError, StartError, Transport, invalid};
 use crate::devices::driver::{DeviceEvent, Driver};
 use crate::limits::{INPUT_DEVICES_MAX, VIRTIO_INPUT_EVENTS_MAX};
 use alloc::boxed::Box;
@@ -74,10 +74,7 @@ impl InputDriver {
                 break;
             };
             if used.bytes as usize != EVENT_BYTES {
-                return Err(ProtocolError::Field {
-                    name: "input event length",
-                    value: u64::from(used.bytes),
-                });
+                return invalid("input event length", used.bytes);
             }
             let event = session.read_event(used.token as usize);
             // The loop condition guarantees space.

@@ -1,6 +1,6 @@
 //! Virtio over PCI (virtio 1.2, 4.1): registers are located by capabilities.
 
-use super::transport::{InterruptTransport, ProtocolError, QueueLayout, StartError, Transport};
+use super::transport::{InterruptTransport, QueueLayout, StartError, Transport, invalid};
 use crate::pci::bars::Bars;
 use crate::pci::config::SharedRegisters;
 use crate::pci::function::{Capabilities, PciFunction, VENDOR};
@@ -147,19 +147,18 @@ fn region(
     min_bytes: u64,
     map: MapFn<'_>,
 ) -> Result<Region, StartError> {
-    let error = |name, value| Err(StartError::Protocol(ProtocolError::Field { name, value }));
     let Some(bar) = bars.iter().find(|bar| bar.index == capability.bar) else {
-        return error("capability's range", u64::from(capability.bar));
+        return invalid("capability's range", u64::from(capability.bar));
     };
     if bar.start == 0 {
         return Err(StartError::Lacks("an address from the firmware"));
     }
     let bytes = capability.bytes.min(REGION_BYTES_MAX);
     if bytes < min_bytes || !capability.offset.is_multiple_of(4) {
-        return error("capability's length", capability.bytes);
+        return invalid("capability's length", capability.bytes);
     }
     if capability.offset.saturating_add(bytes) > bar.bytes {
-        return error("capability's offset", capability.offset);
+        return invalid("capability's offset", capability.offset);
     }
     let bytes = bytes as usize;
     let registers = map(bar.start + capability.offset, bytes)?;
@@ -231,10 +230,7 @@ impl Transport for PciTransport {
         let step = usize::from(common.read_u16(QUEUE_NOTIFY));
         let offset = step.saturating_mul(self.notify_multiplier);
         if offset.saturating_add(2) > self.notify.bytes {
-            return Err(StartError::Protocol(ProtocolError::Field {
-                name: "queue notify offset",
-                value: step as u64,
-            }));
+            return invalid("queue notify offset", step as u64);
         }
         self.notify_offsets.retain(|it| it.0 != queue);
         let pushed = self.notify_offsets.push((queue, offset));

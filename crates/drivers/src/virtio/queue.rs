@@ -4,7 +4,7 @@
 //! descriptors in flight, their chains and their lengths.
 //! Invariant: a chain is in flight from `add` until `pop` or `drain` returns its token.
 
-use super::transport::{ProtocolError, QueueLayout, StartError, Transport};
+use super::transport::{ProtocolError, QueueLayout, StartError, Transport, invalid};
 use crate::limits::VIRTIO_QUEUE_ENTRIES_MAX;
 use alloc::boxed::Box;
 use alloc::vec;
@@ -468,10 +468,7 @@ fn usable_size(
     let offered = transport.queue_size_max(index);
     match offered {
         0 => Err(StartError::NoQueue(index)),
-        _ if !offered.is_power_of_two() => Err(StartError::Protocol(ProtocolError::Field {
-            name: "queue size",
-            value: u64::from(offered),
-        })),
+        _ if !offered.is_power_of_two() => invalid("queue size", offered),
         _ => Ok(offered.min(size_max).min(VIRTIO_QUEUE_ENTRIES_MAX as u16)),
     }
 }

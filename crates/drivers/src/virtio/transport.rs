@@ -112,10 +112,7 @@ pub(crate) fn read_config<T>(
             return Ok(value);
         }
     }
-    Err(ProtocolError::Field {
-        name: "config generation",
-        value: TORN_READS_MAX as u64,
-    })
+    invalid("config generation", TORN_READS_MAX as u64)
 }
 
 /// A protocol violation by a device. Every violation causes the device to be reset.
@@ -160,6 +157,15 @@ impl ProtocolError {
             Self::Field { name, .. } | Self::Timeout { name } => name,
         }
     }
+}
+
+/// Returns the error for a field to which the device gave an invalid value.
+pub(crate) fn invalid<T, E: From<ProtocolError>>(
+    name: &'static str,
+    value: impl Into<u64>,
+) -> Result<T, E> {
+    let value = value.into();
+    Err(ProtocolError::Field { name, value }.into())
 }
 
 /// Negotiates the features of a device that has just been reset.

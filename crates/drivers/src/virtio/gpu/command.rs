@@ -1,6 +1,6 @@
 //! The 2D commands of a virtio GPU (virtio 1.2, 5.7.6).
 
-use crate::virtio::transport::ProtocolError;
+use crate::virtio::transport::{ProtocolError, invalid};
 use rayos_console::screen::framebuffer::Rectangle;
 
 /// The size of the longest command.
@@ -145,19 +145,14 @@ impl GpuCommand {
 
     /// Parses the response; `bytes` is the part that the device says it has written.
     pub(crate) fn parse(&self, bytes: &[u8]) -> Result<GpuResponse, ProtocolError> {
-        let error = |name, value: u32| ProtocolError::Field {
-            name,
-            value: u64::from(value),
-        };
-        let word = |at: usize| {
-            let word = bytes.get(at..at + 4).and_then(|bytes| bytes.first_chunk());
-            let word = word.ok_or_else(|| error("GPU answer length", bytes.len() as u32))?;
-            Ok(u32::from_le_bytes(*word))
+        let word = |at: usize| match bytes.get(at..).and_then(|rest| rest.first_chunk()) {
+            Some(word) => Ok::<_, ProtocolError>(u32::from_le_bytes(*word)),
+            None => invalid("GPU answer length", bytes.len() as u64),
         };
         // The header must be complete.
         word(HEADER_BYTES - 4)?;
         match (word(0)?, self) {
-            (OK, Self::DisplayInfo) => Err(error("GPU answer", OK)),
+            (OK, Self::DisplayInfo) => invalid("GPU answer", OK),
             (OK, _) => Ok(GpuResponse::Done),
             (OUT_OF_MEMORY, Self::Create { .. }) => Ok(GpuResponse::NoMemory),
             (OK_DISPLAY_INFO, Self::DisplayInfo) => {
@@ -169,14 +164,14 @@ impl GpuCommand {
                     return Ok(GpuResponse::Display(None));
                 }
                 if !(1..=SIDE_MAX).contains(&size.width) {
-                    return Err(error("display width", size.width));
+                    return invalid("display width", size.width);
                 }
                 if !(1..=SIDE_MAX).contains(&size.height) {
-                    return Err(error("display height", size.height));
+                    return invalid("display height", size.height);
                 }
                 Ok(GpuResponse::Display(Some(size)))
             }
-            (response, _) => Err(error("GPU answer", response)),
+            (response, _) => invalid("GPU answer", response),
         }
     }
 }

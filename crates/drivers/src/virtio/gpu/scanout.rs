@@ -3,7 +3,7 @@
 use super::command::{COMMAND_BYTES_MAX, GpuCommand, GpuResponse, RESPONSE_BYTES_MAX, Size};
 use crate::limits::{GPU_COMMANDS_MAX, GPU_DISPLAY_BYTES_MAX};
 use crate::virtio::queue::{DmaRegion, QueueView, Virtqueue};
-use crate::virtio::transport::{self, ProtocolError, StartError, Transport};
+use crate::virtio::transport::{self, ProtocolError, StartError, Transport, invalid};
 use alloc::boxed::Box;
 use rayos_base::buffer::Buffer;
 use rayos_base::display::PanelItems;
@@ -64,13 +64,12 @@ pub(crate) struct Scanout {
 
 /// Checks that the device has a valid number of scanouts.
 pub(crate) fn check_config(transport: &mut dyn Transport) -> Result<(), ProtocolError> {
-    let error = |name, value| Err(ProtocolError::Field { name, value });
     if transport.config_bytes() < CONFIG_BYTES {
-        return error("configuration length", transport.config_bytes() as u64);
+        return invalid("configuration length", transport.config_bytes() as u64);
     }
     match transport.config_u32(SCANOUTS_AT) {
         1..=SCANOUTS_MAX => Ok(()),
-        count => error("number of scan-outs", u64::from(count)),
+        count => invalid("number of scan-outs", count),
     }
 }
 

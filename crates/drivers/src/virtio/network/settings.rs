@@ -1,7 +1,7 @@
 //! The negotiated features and configuration of a network card.
 
 use crate::virtio::transport::{
-    EVENT_INDEX, ProtocolError, StartError, Transport, negotiate, read_config,
+    EVENT_INDEX, StartError, Transport, invalid, negotiate, read_config,
 };
 use rayos_base::network_port::OffloadView;
 
@@ -93,20 +93,14 @@ impl VirtioNetConfig {
         let (hardware_address, mtu, status) = fields?;
         let is_multicast = hardware_address[0] & 1 != 0;
         if is_multicast || hardware_address == [0; 6] {
-            return Err(StartError::Protocol(ProtocolError::Field {
-                name: "MAC address",
-                value: u64::from(hardware_address[0]),
-            }));
+            return invalid("MAC address", hardware_address[0]);
         }
         let mtu = match features & MTU {
             0 => DEFAULT_MTU,
             _ => usize::from(mtu),
         };
         if !(MTU_MIN..=MTU_MAX).contains(&mtu) {
-            return Err(StartError::Protocol(ProtocolError::Field {
-                name: "mtu",
-                value: mtu as u64,
-            }));
+            return invalid("mtu", mtu as u64);
         }
         let pairs = match features & QUEUE_PAIRS {
             0 => 1,
