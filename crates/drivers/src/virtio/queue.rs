@@ -7,7 +7,6 @@
 use super::transport::{ProtocolError, QueueLayout, StartError, Transport, invalid};
 use crate::limits::VIRTIO_QUEUE_ENTRIES_MAX;
 use alloc::boxed::Box;
-use alloc::vec;
 use core::sync::atomic::{Ordering::SeqCst, fence};
 use rayos_base::fixed::Full;
 use rayos_platform::memory::{MemoryError, SharedMemory};
@@ -111,7 +110,11 @@ impl Virtqueue {
         // Offset by four bytes, so that each ring element is one aligned word.
         let used = (available + 6 + 2 * count).next_multiple_of(64) + 4;
         let memory = SharedMemory::allocate(used + 6 + USED_BYTES * count)?;
-        let mut queue = Self {
+        let free_slot = |next| Slot {
+            next: next % size,
+            ..Slot::default()
+        };
+        Ok(Self {
             index,
             size,
             mask: size - 1,
@@ -119,7 +122,7 @@ impl Virtqueue {
             memory,
             available,
             used,
-            slots: vec![Slot::default(); count].into_boxed_slice(),
+            slots: (1..=size).map(free_slot).collect(),
             free_head: 0,
             free: size,
             in_flight: 0,
@@ -134,9 +137,7 @@ impl Virtqueue {
                 size,
                 ..QueueView::default()
             },
-        };
-        queue.clear();
-        Ok(queue)
+        })
     }
 
     /// Creates and sets up queue `index`, as large as the device offers and at most `size_max`.
@@ -146,24 +147,22 @@ impl Virtqueue {
         size_max: u16,
         has_event_index: bool,
     ) -> Result<Self, StartError> {
-        let size = usable_size(transport, index, size_max)?;
-        let mut queue = Self::new(index, size, has_event_index)?;
-        queue.restart(transport)?;
+        if index >= transport.queues() {
+            return Err(StartError::NoQueue(index));
+        }
+        let size = match transport.queue_size_max(index) {
+            0 => return Err(StartError::NoQueue(index)),
+            offered if !offered.is_power_of_two() => return invalid("queue size", offered),
+            offered => offered.min(size_max).min(VIRTIO_QUEUE_ENTRIES_MAX as u16),
+        };
+        let queue = Self::new(index, size, has_event_index)?;
+        transport.start_queue(index, &queue.layout())?;
         Ok(queue)
     }
 
     /// Stops checking used lengths. Some devices wrongly report the bytes that they read as written.
     pub(crate) fn tolerate_lengths(&mut self) {
         self.checks_lengths = false;
-    }
-
-    /// Sets up the emptied queue in a device that was reset.
-    pub(crate) fn restart(&mut self, transport: &mut dyn Transport) -> Result<(), StartError> {
-        if usable_size(transport, self.index, self.size)? != self.size {
-            return Err(StartError::NoQueue(self.index));
-        }
-        self.clear();
-        transport.start_queue(self.index, &self.layout())
     }
 
     pub fn layout(&self) -> QueueLayout {
@@ -302,22 +301,16 @@ impl Virtqueue {
         let at = self.used + 4 + USED_BYTES * usize::from(self.next_used & self.mask);
         let element = self.memory.read_u64(at);
         let (id, bytes) = (element as u32, (element >> 32) as u32);
-        if id >= u32::from(self.size) {
-            return Err(ProtocolError::UsedId {
-                queue: self.index,
-                id,
-            });
-        }
-        let slot = self.slots[id as usize];
+        let queue = self.index;
+        let Some(&slot) = self.slots.get(id as usize) else {
+            return Err(ProtocolError::UsedId { queue, id });
+        };
         if slot.chain == 0 {
-            return Err(ProtocolError::UsedIdle {
-                queue: self.index,
-                id,
-            });
+            return Err(ProtocolError::UsedIdle { queue, id });
         }
         if bytes > slot.offered && self.checks_lengths {
             return Err(ProtocolError::UsedLength {
-                queue: self.index,
+                queue,
                 bytes,
                 offered: slot.offered,
             });
@@ -361,45 +354,39 @@ impl Virtqueue {
     /// Enables the interrupt for the next completion. Returns true if a completion has arrived in the meantime, in
     /// which case the caller must pop it first.
     pub(crate) fn enable_interrupt(&mut self) -> Result<bool, ProtocolError> {
-        self.wants_interrupts = true;
-        match self.has_event_index {
-            true => {
-                let at = self.available + 4 + 2 * self.entries();
-                self.memory.write_u16(at, self.next_used);
-            }
-            false => self.memory.write_u16(self.available, 0),
-        }
-        // The flag must be visible before the ring is checked; otherwise a completion could be
-        // missed.
-        fence(SeqCst);
-        self.refresh_used()
+        self.enable_interrupt_after(1)
     }
 
     /// Disables interrupts while the queue is polled anyway.
     pub(crate) fn disable_interrupts(&mut self) {
         if self.wants_interrupts {
             self.wants_interrupts = false;
-            match self.has_event_index {
-                // Set the event index to a past value, which recurs only after 65,536 completions.
-                true => {
-                    let at = self.available + 4 + 2 * self.entries();
-                    self.memory.write_u16(at, self.next_used.wrapping_sub(1));
-                }
-                false => self.memory.write_u16(self.available, NO_INTERRUPT),
-            }
+            // Set the event index to a past value, which recurs only after 65,536 completions.
+            self.set_suppression(self.next_used.wrapping_sub(1), NO_INTERRUPT);
+        }
+    }
+
+    /// Writes `used_event` if the event index was negotiated, and the available ring's `flags` otherwise (2.7.7).
+    fn set_suppression(&self, used_event: u16, flags: u16) {
+        let event_at = self.available + 4 + 2 * self.entries();
+        match self.has_event_index {
+            true => self.memory.write_u16(event_at, used_event),
+            false => self.memory.write_u16(self.available, flags),
         }
     }
 
     /// Requests an interrupt once `count` (at least one) completions are pending; returns true if they already are.
     /// Devices without an event index interrupt on every completion.
     pub fn enable_interrupt_after(&mut self, count: u16) -> Result<bool, ProtocolError> {
-        if !self.has_event_index || count <= 1 {
-            return self.enable_interrupt();
-        }
+        let count = if self.has_event_index {
+            count.max(1)
+        } else {
+            1
+        };
         self.wants_interrupts = true;
-        let event = self.next_used.wrapping_add(count - 1);
-        let at = self.available + 4 + 2 * self.entries();
-        self.memory.write_u16(at, event);
+        self.set_suppression(self.next_used.wrapping_add(count - 1), 0);
+        // The flag must be visible before the ring is checked; otherwise a completion could be
+        // missed.
         fence(SeqCst);
         self.refresh_used()?;
         Ok(self.seen_used.wrapping_sub(self.next_used) >= count)
@@ -430,45 +417,9 @@ impl Virtqueue {
         self.release(head as u16);
         Some(token)
     }
-
-    /// Clears the queue. Call `drain` first, because requests in flight are forgotten.
-    fn clear(&mut self) {
-        self.memory.fill_with_zeroes();
-        for (descriptor, slot) in self.slots.iter_mut().enumerate() {
-            *slot = Slot {
-                next: (descriptor as u16 + 1) & self.mask,
-                ..Slot::default()
-            };
-        }
-        self.free_head = 0;
-        self.free = self.size;
-        self.in_flight = 0;
-        self.next_available = 0;
-        self.published = 0;
-        self.next_used = 0;
-        self.seen_used = 0;
-        self.wants_interrupts = true;
-    }
 }
 
 /// Whether the index passed `event` on the way from `old` to `new`.
 const fn is_passed(event: u16, old: u16, new: u16) -> bool {
     new.wrapping_sub(event).wrapping_sub(1) < new.wrapping_sub(old)
-}
-
-/// The size that the device offers, capped at `size_max`. Fails if the offer is not a power of two.
-fn usable_size(
-    transport: &mut dyn Transport,
-    index: u16,
-    size_max: u16,
-) -> Result<u16, StartError> {
-    if index >= transport.queues() {
-        return Err(StartError::NoQueue(index));
-    }
-    let offered = transport.queue_size_max(index);
-    match offered {
-        0 => Err(StartError::NoQueue(index)),
-        _ if !offered.is_power_of_two() => invalid("queue size", offered),
-        _ => Ok(offered.min(size_max).min(VIRTIO_QUEUE_ENTRIES_MAX as u16)),
-    }
 }
