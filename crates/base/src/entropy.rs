@@ -15,17 +15,6 @@ use chacha20poly1305::{ChaCha20Poly1305, KeyInit};
 pub trait EntropySource {
     /// Fills `bytes` with fresh random data. Returns false and takes nothing if too few bytes are ready.
     fn take(&mut self, bytes: &mut [u8]) -> bool;
-
-    fn view(&self) -> EntropyView;
-}
-
-#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub struct EntropyView {
-    pub ready_bytes: usize,
-    pub received_bytes: u64,
-    pub given_bytes: u64,
-    /// The number of requests refused because too few bytes were ready.
-    pub refused: u64,
 }
 
 crate::named_enum! {

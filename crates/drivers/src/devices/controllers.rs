@@ -95,7 +95,7 @@ impl Devices {
                 .push(map(bar.start, bar.bytes.min(REGISTER_BYTES_MAX) as usize)?);
         }
         if kind.bars.is_empty() {
-            host.virtio = Some(PciTransport::find(function, &capabilities, bars, map)?);
+            host.virtio = Some(PciTransport::find(&capabilities, bars, map)?);
         }
         let table = MsixTable::find(function, &capabilities, bars, map);
         let message = platform.allocate_message(kind.name, Signal::Queues(entry));

@@ -97,8 +97,6 @@ pub trait Driver: Send {
 /// The reason for a poll.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct DeviceEvent {
-    /// Whether the device has finished with buffers in one of its queues.
-    pub has_used: bool,
     /// The device's configuration has changed.
     pub has_config_changed: bool,
 }

@@ -141,7 +141,7 @@ impl Entry {
         }
         let map = &mut |physical, bytes| platform.map(physical, bytes);
         let function = &self.function;
-        let mut transport = PciTransport::find(function, capabilities, &self.bars, map)?;
+        let mut transport = PciTransport::find(capabilities, &self.bars, map)?;
         let table = MsixTable::find(function, capabilities, &self.bars, map);
         let interrupts = match table.filter(|table| table.count() > QUEUES_MESSAGE) {
             Some(table) => connect_msix(table, config, platform, index, source),

@@ -13,9 +13,7 @@ use crate::pci::hot_plug::{HotPlugSlot, SlotEvent};
 use crate::pci::msi::{MsiMessage, MsixTable, enable_msi};
 use crate::pci::{bars, class};
 use crate::virtio::mmio::MmioTransport;
-use crate::virtio::transport::{
-    ProtocolError, STATUS_GONE, STATUS_NEEDS_RESET, StartError, Transport,
-};
+use crate::virtio::transport::{ProtocolError, STATUS_GONE, STATUS_NEEDS_RESET, StartError};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::fmt;
@@ -427,15 +425,12 @@ impl Devices {
         };
         let is_in = |bits: u64| bits & 1 << index != 0;
         let cause = match &link.interrupts {
-            Interrupts::Msix { .. } => {
-                u8::from(is_in(signals.queues)) | u8::from(is_in(signals.configs)) << 1
-            }
+            Interrupts::Msix { .. } => u8::from(is_in(signals.configs)) << 1,
             Interrupts::Line(line) if signals.lines & 1 << line == 0 => 0,
             Interrupts::Edge(..) if !is_in(signals.queues) && !is_check_due => 0,
             _ => link.transport.take_interrupt_cause(),
         };
         let event = DeviceEvent {
-            has_used: cause & 1 != 0,
             has_config_changed: cause & 2 != 0,
         };
         if is_check_due || event.has_config_changed {
@@ -499,7 +494,7 @@ impl Devices {
                 let text = format_args!("no virtio device at {:#x}", region.address);
                 self.setup.platform.log(now, Level::Warn, text);
             });
-            Some(PciFunction::mmio(number, transport.ok()?.kind()))
+            Some(PciFunction::mmio(number, transport.ok()?.kind))
         });
         found.collect()
     }

@@ -70,12 +70,6 @@ impl FakeBar {
         let mut words = self.words.lock().unwrap();
         match self.offset + offset {
             0x00 => words[0] = value,
-            0x08 => words[1] = value,
-            0x0c if words[1] == 0 => words[2] = value,
-            0x0c => {
-                let low = u64::from(words[2]);
-                transport.accept_features(low | u64::from(value) << 32);
-            }
             0x14 => transport.set_status(value as u8),
             0x16 => words[5] = value,
             0x18 => words[4] = value,
@@ -225,7 +219,7 @@ fn rig() -> Rig {
     config.space().slot = Some((at(0, 2, 0), 0x40, 1));
     config.space().plug(card());
     let address = [0x52, 0x54, 0, 0, 0, 1, 1, 0, 1, 0, 0xdc, 5];
-    let device = FakeDevice::new(1, EVENT_INDEX | 1 << 5 | 1 << 16, &address, &[64, 64]);
+    let device = FakeDevice::new(EVENT_INDEX | 1 << 5 | 1 << 16, &address, &[64, 64]);
     let shared = Arc::new(PlatformState::default());
     let platform = FakePlatform {
         card: device.clone(),

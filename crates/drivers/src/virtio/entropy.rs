@@ -8,7 +8,7 @@ use super::transport::{EVENT_INDEX, ProtocolError, StartError, Transport, invali
 use crate::devices::driver::{DeviceEvent, Driver};
 use crate::limits::ENTROPY_BYTES;
 use alloc::boxed::Box;
-use rayos_base::entropy::{EntropySource, EntropyView};
+use rayos_base::entropy::EntropySource;
 use rayos_base::time::Instant;
 use rayos_platform::memory::SharedMemory;
 
@@ -24,7 +24,6 @@ pub(crate) struct EntropyDriver {
     /// The number of valid bytes at the start of `ready`.
     ready_bytes: usize,
     last: [u8; COMPARED_BYTES],
-    view: EntropyView,
 }
 
 struct Session {
@@ -41,7 +40,6 @@ impl EntropyDriver {
             ready: [0; ENTROPY_BYTES],
             ready_bytes: 0,
             last: [0; COMPARED_BYTES],
-            view: EntropyView::default(),
         }
     }
 
@@ -88,7 +86,6 @@ impl EntropyDriver {
             }
         }
         self.ready_bytes = end;
-        self.view.received_bytes += (end - start) as u64;
         Ok(())
     }
 }
@@ -149,7 +146,6 @@ impl Driver for EntropyDriver {
 impl EntropySource for EntropyDriver {
     fn take(&mut self, bytes: &mut [u8]) -> bool {
         let Some(rest) = self.ready_bytes.checked_sub(bytes.len()) else {
-            self.view.refused += 1;
             self.maybe_refill();
             return false;
         };
@@ -157,16 +153,8 @@ impl EntropySource for EntropyDriver {
         bytes.copy_from_slice(given);
         given.fill(0);
         self.ready_bytes = rest;
-        self.view.given_bytes += bytes.len() as u64;
         self.maybe_refill();
         true
-    }
-
-    fn view(&self) -> EntropyView {
-        EntropyView {
-            ready_bytes: self.ready_bytes,
-            ..self.view
-        }
     }
 }
 
@@ -176,7 +164,7 @@ mod tests {
     use crate::virtio::fake::FakeDevice;
 
     fn rig() -> (FakeDevice, EntropyDriver) {
-        let device = FakeDevice::new(4, 0, &[], &[8]);
+        let device = FakeDevice::new(0, &[], &[8]);
         let mut driver = EntropyDriver::new();
         driver.attach(device.transport(), Instant::ZERO).unwrap();
         (device, driver)
@@ -210,8 +198,7 @@ mod tests {
         }
         complete(&device, &noise(2)[..100]);
         poll(&mut driver).unwrap();
-        assert_eq!(driver.view().ready_bytes, 128 + 100);
-        assert_eq!(driver.view().received_bytes, 356);
+        assert_eq!(driver.ready_bytes, 128 + 100);
     }
 
     #[test]

@@ -2,17 +2,15 @@
 
 use super::queue::{DmaRegion, UsedElement};
 use super::transport::*;
-use super::transport::{QueueLayout, StartError, Transport};
 use rayos_platform::memory::{read_as_device, write_as_device};
 use std::boxed::Box;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::vec::Vec;
 
 /// The state of the device; tests may change all of it.
+#[derive(Default)]
 pub(crate) struct FakeState {
-    pub kind: u16,
     pub offered: u64,
-    pub accepted: u64,
     pub status: u8,
     pub config: Vec<u8>,
     pub generation: u8,
@@ -50,22 +48,16 @@ pub(crate) struct FakeDevice(Arc<Mutex<FakeState>>);
 
 impl FakeDevice {
     /// A device that was just reset, with a queue for each size.
-    pub(crate) fn new(kind: u16, features: u64, config: &[u8], sizes: &[u16]) -> Self {
+    pub(crate) fn new(features: u64, config: &[u8], sizes: &[u16]) -> Self {
         let queue = |size: &u16| FakeQueue {
             size_max: *size,
             ..FakeQueue::default()
         };
         Self(Arc::new(Mutex::new(FakeState {
-            kind,
             offered: features | VERSION_1,
-            accepted: 0,
-            status: 0,
             config: config.to_vec(),
-            generation: 0,
-            is_config_unstable: false,
-            refuses_features: false,
-            is_gone: false,
             queues: sizes.iter().map(queue).collect(),
+            ..FakeState::default()
         })))
     }
 
@@ -81,7 +73,6 @@ impl FakeDevice {
     pub(crate) fn reset(&self) {
         let mut state = self.state();
         state.status = 0;
-        state.accepted = 0;
         for queue in &mut state.queues {
             *queue = FakeQueue {
                 size_max: queue.size_max,
@@ -218,12 +209,6 @@ impl FakeTransport {
             .and_then(|bytes| bytes.try_into().ok())
             .unwrap_or([0xff; N])
     }
-
-    fn write_config(&self, offset: usize, bytes: &[u8]) {
-        if let Some(target) = self.0.state().config.get_mut(offset..offset + bytes.len()) {
-            target.copy_from_slice(bytes);
-        }
-    }
 }
 
 impl Transport for FakeTransport {
@@ -231,17 +216,11 @@ impl Transport for FakeTransport {
         self.0.transport()
     }
 
-    fn kind(&self) -> u16 {
-        self.0.state().kind
-    }
-
     fn offered_features(&mut self) -> u64 {
         self.0.state().offered
     }
 
-    fn accept_features(&mut self, features: u64) {
-        self.0.state().accepted = features;
-    }
+    fn accept_features(&mut self, _: u64) {}
 
     fn status(&mut self) -> u8 {
         let state = self.0.state();
@@ -305,7 +284,9 @@ impl Transport for FakeTransport {
     }
 
     fn write_config_u32(&mut self, offset: usize, value: u32) {
-        self.write_config(offset, &value.to_le_bytes());
+        if let Some(target) = self.0.state().config.get_mut(offset..offset + 4) {
+            target.copy_from_slice(&value.to_le_bytes());
+        }
     }
 
     fn config_generation(&mut self) -> u8 {

@@ -1,7 +1,7 @@
 //! Fuzzes every virtio driver with devices that violate the protocol.
 
 use super::fake::FakeDevice;
-use crate::devices::driver::{DeviceEvent, Driver, KINDS, VirtioKind};
+use crate::devices::driver::{DeviceEvent, Driver, KINDS};
 use crate::virtio::network;
 use rayos_base::disk::{DiskOperation, DiskRequest};
 use rayos_base::input::KeyboardLeds;
@@ -12,7 +12,7 @@ use std::boxed::Box;
 use std::vec::Vec;
 
 /// A device with partly valid configuration.
-fn device(kind: &VirtioKind, prng: &mut Prng) -> FakeDevice {
+fn device(prng: &mut Prng) -> FakeDevice {
     let mut config = std::vec![0; prng.below(200) as usize];
     match prng.below(3) {
         0 => prng.fill(&mut config),
@@ -25,7 +25,7 @@ fn device(kind: &VirtioKind, prng: &mut Prng) -> FakeDevice {
             _ => 1 << prng.below(9),
         })
         .collect();
-    let device = FakeDevice::new(kind.number, prng.next_u64(), &config, &sizes);
+    let device = FakeDevice::new(prng.next_u64(), &config, &sizes);
     device.state().is_config_unstable = prng.one_in(20);
     device
 }
@@ -100,20 +100,14 @@ fn act(device: &FakeDevice, prng: &mut Prng) {
 
 #[test]
 fn drivers_survive_arbitrary_device_behaviour() {
-    let rounds = match std::env::var_os("RAYOS_LONG") {
-        Some(_) => 100_000,
-        None => {
-            std::println!("shortened: 2,000 devices of each kind, RAYOS_LONG=1 takes 100,000");
-            2_000
-        }
-    };
+    let rounds = rayos_base::seeds::short_or_long(2_000, 100_000);
     // Network cards have a fuzz test of their own.
     for kind in KINDS.iter().filter(|kind| kind.number != network::KIND) {
         let mut prng = Prng::new(u64::from(kind.number));
         let (mut attached, mut errors) = (0u32, 0u32);
         let mut driver: Box<dyn Driver> = (kind.make)(0).unwrap();
         for _ in 0..rounds {
-            let device = device(kind, &mut prng);
+            let device = device(&mut prng);
             let mut now = Instant::ZERO;
             if driver.attach(device.transport(), now).is_err() {
                 driver.stop();
@@ -125,7 +119,6 @@ fn drivers_survive_arbitrary_device_behaviour() {
                 use_driver(driver.as_mut(), &mut prng);
                 act(&device, &mut prng);
                 let event = DeviceEvent {
-                    has_used: true,
                     has_config_changed: prng.one_in(10),
                 };
                 now = now + Duration::from_millis(prng.below(10_000));

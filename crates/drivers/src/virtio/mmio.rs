@@ -30,7 +30,8 @@ const QUEUES_PROBED: u16 = 64;
 
 #[derive(Clone)]
 pub(crate) struct MmioTransport {
-    kind: u16,
+    /// The virtio device ID.
+    pub kind: u16,
     registers: SharedRegisters,
 }
 
@@ -73,10 +74,6 @@ impl InterruptTransport for MmioTransport {
 }
 
 impl Transport for MmioTransport {
-    fn kind(&self) -> u16 {
-        self.kind
-    }
-
     fn offered_features(&mut self) -> u64 {
         let half = |select: u32| {
             self.registers.write_u32(FEATURES_SELECT, select);

@@ -3,11 +3,10 @@
 use super::transport::{InterruptTransport, QueueLayout, StartError, Transport, invalid};
 use crate::pci::bars::Bars;
 use crate::pci::config::SharedRegisters;
-use crate::pci::function::{Capabilities, PciFunction, VENDOR};
+use crate::pci::function::{Capabilities, Capability, VENDOR};
 use crate::pci::msi::MapFn;
 use alloc::boxed::Box;
 use rayos_base::fixed::Vec;
-use rayos_base::registers::Registers;
 
 const COMMON: u8 = 1;
 const NOTIFY: u8 = 2;
@@ -43,62 +42,38 @@ const NO_MESSAGE: u16 = 0xffff;
 /// The maximum number of queues that any driver uses.
 const QUEUES_MAX: usize = 16;
 
-/// A mapped region of a BAR.
-#[derive(Clone)]
-struct Region {
-    registers: SharedRegisters,
-    bytes: usize,
-}
-
 /// A handle to the device; the device table keeps a clone to reset it with.
 #[derive(Clone)]
 pub struct PciTransport {
-    kind: u16,
-    common: Region,
-    notify: Region,
+    common: SharedRegisters,
+    notify: SharedRegisters,
     notify_multiplier: usize,
-    interrupt: Region,
-    device: Option<Region>,
+    interrupt: SharedRegisters,
+    device: Option<SharedRegisters>,
     has_msix: bool,
     /// The queues that are set up, each with the offset of its register in `notify`.
     notify_offsets: Vec<(u16, usize), QUEUES_MAX>,
 }
 
-/// A virtio capability, not validated yet.
-#[derive(Clone, Copy)]
-struct RegionCapability {
-    bar: u8,
-    offset: u64,
-    bytes: u64,
-    step: u32,
-}
-
 impl PciTransport {
     /// Locates and maps the registers.
     pub fn find(
-        function: &PciFunction,
         capabilities: &Capabilities,
         bars: &Bars,
         map: MapFn<'_>,
     ) -> Result<Self, StartError> {
-        let kind = function
-            .virtio_kind()
-            .ok_or(StartError::Lacks("a virtio device ID"))?;
-        let regions = read_regions(capabilities);
-        let mut region =
-            |capability: RegionCapability, min_bytes: u64| region(bars, capability, min_bytes, map);
+        let find = |kind| find_capability(capabilities, kind);
+        let mut region = |capability, min_bytes| region(bars, capability, min_bytes, map);
         let modern = "virtio 1 support; attach it with disable-legacy=on";
-        let [common, notify, interrupt, device] = regions;
-        let common = region(common.ok_or(StartError::Lacks(modern))?, COMMON_BYTES)?;
-        let notify_capability = notify.ok_or(StartError::Lacks("notification registers"))?;
-        let interrupt = interrupt.ok_or(StartError::Lacks("an interrupt register"))?;
+        let common = region(find(COMMON).ok_or(StartError::Lacks(modern))?, COMMON_BYTES)?;
+        let notify = find(NOTIFY).ok_or(StartError::Lacks("notification registers"))?;
+        let interrupt = find(INTERRUPT).ok_or(StartError::Lacks("an interrupt register"))?;
         Ok(Self {
-            kind,
             common,
-            notify: region(notify_capability, 2)?,
-            notify_multiplier: notify_capability.step as usize,
+            notify: region(notify, 2)?,
+            notify_multiplier: notify.words[3] as usize,
             interrupt: region(interrupt, 1)?,
-            device: device.map(|capability| region(capability, 1)).transpose()?,
+            device: find(DEVICE).map(|it| region(it, 1)).transpose()?,
             has_msix: false,
             notify_offsets: Vec::new(),
         })
@@ -108,112 +83,85 @@ impl PciTransport {
     pub(crate) const fn set_msix(&mut self, has_msix: bool) {
         self.has_msix = has_msix;
     }
-
-    fn common(&self) -> &dyn Registers {
-        self.common.registers.as_ref()
-    }
 }
 
-/// The first capability of each of the four types.
-fn read_regions(capabilities: &Capabilities) -> [Option<RegionCapability>; 4] {
-    let mut regions = [None; 4];
-    for capability in capabilities.iter().filter(|found| found.kind == VENDOR) {
-        // The head holds the length and type. The next words hold the BAR, offset, length and notify multiplier.
-        let (length, kind) = (capability.head as u8, (capability.head >> 8) as u8);
-        let [bar, offset, bytes, step] = capability.words;
-        let min_bytes = if kind == NOTIFY { 20 } else { 16 };
-        let slot = match kind {
-            COMMON => 0,
-            NOTIFY => 1,
-            INTERRUPT => 2,
-            DEVICE => 3,
-            _ => continue,
-        };
-        if length >= min_bytes && regions[slot].is_none() {
-            regions[slot] = Some(RegionCapability {
-                bar: bar as u8,
-                offset: u64::from(offset),
-                bytes: u64::from(bytes),
-                step,
-            });
-        }
-    }
-    regions
+/// Returns the first complete virtio capability of type `kind`.
+fn find_capability(capabilities: &Capabilities, kind: u8) -> Option<&Capability> {
+    let min_length = if kind == NOTIFY { 20 } else { 16 };
+    capabilities.iter().find(|capability| {
+        let [length, found] = capability.head.to_le_bytes();
+        capability.kind == VENDOR && found == kind && length >= min_length
+    })
 }
 
 fn region(
     bars: &Bars,
-    capability: RegionCapability,
+    capability: &Capability,
     min_bytes: u64,
     map: MapFn<'_>,
-) -> Result<Region, StartError> {
-    let Some(bar) = bars.iter().find(|bar| bar.index == capability.bar) else {
-        return invalid("capability's range", u64::from(capability.bar));
+) -> Result<SharedRegisters, StartError> {
+    let [index, offset, length, _] = capability.words.map(u64::from);
+    let Some(bar) = bars.iter().find(|bar| bar.index == index as u8) else {
+        return invalid("capability's range", index as u8);
     };
     if bar.start == 0 {
         return Err(StartError::Lacks("an address from the firmware"));
     }
-    let bytes = capability.bytes.min(REGION_BYTES_MAX);
-    if bytes < min_bytes || !capability.offset.is_multiple_of(4) {
-        return invalid("capability's length", capability.bytes);
+    let bytes = length.min(REGION_BYTES_MAX);
+    if bytes < min_bytes || !offset.is_multiple_of(4) {
+        return invalid("capability's length", length);
     }
-    if capability.offset.saturating_add(bytes) > bar.bytes {
-        return invalid("capability's offset", capability.offset);
+    if offset.saturating_add(bytes) > bar.bytes {
+        return invalid("capability's offset", offset);
     }
-    let bytes = bytes as usize;
-    let registers = map(bar.start + capability.offset, bytes)?;
-    Ok(Region { registers, bytes })
+    Ok(map(bar.start + offset, bytes as usize)?)
 }
 
 impl InterruptTransport for PciTransport {
     fn take_interrupt_cause(&self) -> u8 {
-        self.interrupt.registers.read_u8(0)
+        self.interrupt.read_u8(0)
     }
 }
 
 impl Transport for PciTransport {
-    fn kind(&self) -> u16 {
-        self.kind
-    }
-
     fn offered_features(&mut self) -> u64 {
         let half = |select: u32| {
-            self.common().write_u32(FEATURES_SELECT, select);
-            u64::from(self.common().read_u32(FEATURES))
+            self.common.write_u32(FEATURES_SELECT, select);
+            u64::from(self.common.read_u32(FEATURES))
         };
         half(0) | half(1) << 32
     }
 
     fn accept_features(&mut self, features: u64) {
         for select in [0, 1] {
-            self.common().write_u32(ACCEPTED_SELECT, select);
+            self.common.write_u32(ACCEPTED_SELECT, select);
             let half = (features >> (32 * select)) as u32;
-            self.common().write_u32(ACCEPTED, half);
+            self.common.write_u32(ACCEPTED, half);
         }
     }
 
     fn status(&mut self) -> u8 {
-        self.common().read_u8(STATUS)
+        self.common.read_u8(STATUS)
     }
 
     fn set_status(&mut self, status: u8) {
-        self.common().write_u8(STATUS, status);
+        self.common.write_u8(STATUS, status);
         if status == 0 {
             self.notify_offsets.clear();
         }
     }
 
     fn queues(&mut self) -> u16 {
-        self.common().read_u16(QUEUES)
+        self.common.read_u16(QUEUES)
     }
 
     fn queue_size_max(&mut self, queue: u16) -> u16 {
-        self.common().write_u16(QUEUE_SELECT, queue);
-        self.common().read_u16(QUEUE_SIZE)
+        self.common.write_u16(QUEUE_SELECT, queue);
+        self.common.read_u16(QUEUE_SIZE)
     }
 
     fn start_queue(&mut self, queue: u16, layout: &QueueLayout) -> Result<(), StartError> {
-        let (common, message) = (self.common.registers.clone(), self.message(QUEUES_MESSAGE));
+        let (common, message) = (self.common.clone(), self.message(QUEUES_MESSAGE));
         if self.notify_offsets.is_empty() {
             common.write_u16(CONFIG_VECTOR, self.message(CONFIG_MESSAGE));
         }
@@ -229,7 +177,7 @@ impl Transport for PciTransport {
         common.write_u64(QUEUE_USED, layout.used);
         let step = usize::from(common.read_u16(QUEUE_NOTIFY));
         let offset = step.saturating_mul(self.notify_multiplier);
-        if offset.saturating_add(2) > self.notify.bytes {
+        if offset.saturating_add(2) > self.notify.bytes() {
             return invalid("queue notify offset", step as u64);
         }
         self.notify_offsets.retain(|it| it.0 != queue);
@@ -241,7 +189,7 @@ impl Transport for PciTransport {
 
     fn notify(&mut self, queue: u16) {
         if let Some((_, offset)) = self.notify_offsets.iter().find(|it| it.0 == queue) {
-            self.notify.registers.write_u16(*offset, queue);
+            self.notify.write_u16(*offset, queue);
         }
     }
 
@@ -250,32 +198,32 @@ impl Transport for PciTransport {
     }
 
     fn config_bytes(&self) -> usize {
-        self.device.as_ref().map_or(0, |region| region.bytes)
+        self.device.as_ref().map_or(0, |region| region.bytes())
     }
 
     fn config_u8(&mut self, offset: usize) -> u8 {
         let device = self.device.as_ref();
-        device.map_or(u8::MAX, |region| region.registers.read_u8(offset))
+        device.map_or(u8::MAX, |region| region.read_u8(offset))
     }
 
     fn config_u16(&mut self, offset: usize) -> u16 {
         let device = self.device.as_ref();
-        device.map_or(u16::MAX, |region| region.registers.read_u16(offset))
+        device.map_or(u16::MAX, |region| region.read_u16(offset))
     }
 
     fn config_u32(&mut self, offset: usize) -> u32 {
         let device = self.device.as_ref();
-        device.map_or(u32::MAX, |region| region.registers.read_u32(offset))
+        device.map_or(u32::MAX, |region| region.read_u32(offset))
     }
 
     fn write_config_u32(&mut self, offset: usize, value: u32) {
         if let Some(device) = &self.device {
-            device.registers.write_u32(offset, value);
+            device.write_u32(offset, value);
         }
     }
 
     fn config_generation(&mut self) -> u8 {
-        self.common().read_u8(GENERATION)
+        self.common.read_u8(GENERATION)
     }
 }
 

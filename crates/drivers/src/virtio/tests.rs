@@ -17,7 +17,7 @@ struct Rig {
 }
 
 fn rig(size: u16, has_event_index: bool) -> Rig {
-    let device = FakeDevice::new(9, EVENT_INDEX, &[], &[size]);
+    let device = FakeDevice::new(EVENT_INDEX, &[], &[size]);
     let mut transport = device.transport();
     let queue = Virtqueue::start(transport.as_mut(), 0, 256, has_event_index).unwrap();
     Rig {
@@ -162,7 +162,7 @@ fn a_duplicate_completion_is_a_protocol_error() {
 #[test]
 fn rejects_invalid_queue_sizes() {
     for size in [0, 3, 255, u16::MAX] {
-        let device = FakeDevice::new(9, 0, &[], &[size]);
+        let device = FakeDevice::new(0, &[], &[size]);
         let mut transport = device.transport();
         assert!(Virtqueue::start(transport.as_mut(), 0, 256, false).is_err());
         assert!(Virtqueue::start(transport.as_mut(), 1, 256, false).is_err());

@@ -29,8 +29,6 @@ pub struct QueueLayout {
 
 /// The registers of a virtio device (virtio 1.2, 4.1.4). No call waits.
 pub trait Transport: Send {
-    /// The device ID: 1 is a network card, 2 a disk.
-    fn kind(&self) -> u16;
     fn offered_features(&mut self) -> u64;
     fn accept_features(&mut self, features: u64);
     /// Reads the device status, which is `STATUS_GONE` if the device has been removed.

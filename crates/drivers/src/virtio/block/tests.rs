@@ -56,7 +56,7 @@ impl Fields {
 }
 
 fn attached(features: u64, fields: &Fields) -> Result<(FakeDevice, BlockDriver), StartError> {
-    let device = FakeDevice::new(2, features, &fields.bytes(), &[256]);
+    let device = FakeDevice::new(features, &fields.bytes(), &[256]);
     let mut driver = BlockDriver::new(0).unwrap();
     driver.attach(device.transport(), Instant::ZERO)?;
     Ok((device, driver))
@@ -156,7 +156,7 @@ fn segments_per_request_are_limited_by_the_queue_size() {
         segments_max: 126,
         ..DEFAULT_FIELDS
     };
-    let device = FakeDevice::new(2, SEGMENTS_MAX, &fields.bytes(), &[16]);
+    let device = FakeDevice::new(SEGMENTS_MAX, &fields.bytes(), &[16]);
     let mut driver = BlockDriver::new(0).unwrap();
     driver.attach(device.transport(), Instant::ZERO).unwrap();
     assert_eq!(driver.info().segments_max, 14);
@@ -358,12 +358,12 @@ fn rejects_an_invalid_configuration() {
         };
         assert_eq!(refused(fields), "nothing");
     }
-    let device = FakeDevice::new(2, 0, &[0; 7], &[256]);
+    let device = FakeDevice::new(0, &[0; 7], &[256]);
     let result = BlockDriver::new(0)
         .unwrap()
         .attach(device.transport(), Instant::ZERO);
     assert!(matches!(result, Err(StartError::Protocol(_))));
-    let device = FakeDevice::new(2, 0, &DEFAULT_FIELDS.bytes(), &[2]);
+    let device = FakeDevice::new(0, &DEFAULT_FIELDS.bytes(), &[2]);
     let result = BlockDriver::new(0)
         .unwrap()
         .attach(device.transport(), Instant::ZERO);
@@ -375,7 +375,6 @@ fn a_config_change_rereads_and_validates_the_capacity() {
     let (device, mut driver) = rig(0);
     let changed = DeviceEvent {
         has_config_changed: true,
-        ..DeviceEvent::default()
     };
     device.state().config[..8].copy_from_slice(&2000u64.to_le_bytes());
     driver.poll(Instant::ZERO, changed).unwrap();
@@ -407,7 +406,7 @@ fn a_removed_disk_can_be_reattached() {
     assert!(Driver::disk(&mut driver).is_some());
     assert_eq!(driver.completed().unwrap().result, Err(DiskError::Gone));
     assert!(Driver::disk(&mut driver).is_none());
-    let fresh = FakeDevice::new(2, 0, &DEFAULT_FIELDS.bytes(), &[256]);
+    let fresh = FakeDevice::new(0, &DEFAULT_FIELDS.bytes(), &[256]);
     driver.attach(fresh.transport(), Instant::ZERO).unwrap();
     submit(&mut driver, request(DiskOperation::Read, 0, 1));
     assert!(fresh.take(0).is_some());
@@ -420,7 +419,7 @@ fn a_removed_disk_can_be_reattached() {
 fn a_replaced_disk_is_distinguished_from_a_reset_one() {
     let (_, mut driver) = rig(0);
     let again = |driver: &mut BlockDriver| {
-        let fresh = FakeDevice::new(2, 0, &DEFAULT_FIELDS.bytes(), &[256]);
+        let fresh = FakeDevice::new(0, &DEFAULT_FIELDS.bytes(), &[256]);
         driver.reclaim();
         driver.attach(fresh.transport(), Instant::ZERO).unwrap();
     };

@@ -4,7 +4,7 @@ use super::*;
 use crate::virtio::fake::FakeDevice;
 
 fn rig() -> (FakeDevice, ConsoleDriver) {
-    let device = FakeDevice::new(3, SIZE, &80u32.to_le_bytes(), &[64, 64]);
+    let device = FakeDevice::new(SIZE, &80u32.to_le_bytes(), &[64, 64]);
     let mut driver = ConsoleDriver::new(false);
     driver.attach(device.transport(), Instant::ZERO).unwrap();
     (device, driver)
@@ -102,12 +102,12 @@ fn a_stalled_device_applies_backpressure() {
 #[test]
 fn implausible_widths_are_ignored() {
     for columns in [0u32, 1, 19, 1001, 0xffff] {
-        let device = FakeDevice::new(3, SIZE, &columns.to_le_bytes(), &[8, 8]);
+        let device = FakeDevice::new(SIZE, &columns.to_le_bytes(), &[8, 8]);
         let mut driver = ConsoleDriver::new(false);
         driver.attach(device.transport(), Instant::ZERO).unwrap();
         assert_eq!(Console::columns(&driver), None);
     }
-    let device = FakeDevice::new(3, SIZE, &[80, 0], &[8, 8]);
+    let device = FakeDevice::new(SIZE, &[80, 0], &[8, 8]);
     let mut driver = ConsoleDriver::new(false);
     driver.attach(device.transport(), Instant::ZERO).unwrap();
     assert_eq!(Console::columns(&driver), None);
@@ -116,7 +116,7 @@ fn implausible_widths_are_ignored() {
 #[test]
 fn rejects_missing_queues_and_invalid_completions() {
     for sizes in [&[][..], &[8], &[8, 0], &[3, 8]] {
-        let device = FakeDevice::new(3, 0, &[], sizes);
+        let device = FakeDevice::new(0, &[], sizes);
         let result = ConsoleDriver::new(false).attach(device.transport(), Instant::ZERO);
         assert!(result.is_err(), "{sizes:?}");
     }
@@ -132,7 +132,7 @@ fn rejects_missing_queues_and_invalid_completions() {
 }
 
 fn agent_rig() -> (FakeDevice, ConsoleDriver) {
-    let device = FakeDevice::new(3, MULTIPORT, &[0; 8], &[32; 10]);
+    let device = FakeDevice::new(MULTIPORT, &[0; 8], &[32; 10]);
     let mut driver = ConsoleDriver::new(true);
     driver.attach(device.transport(), Instant::ZERO).unwrap();
     (device, driver)

@@ -30,7 +30,7 @@ impl Host {
         let mut config = std::vec![0; 16];
         config[8] = 1;
         Self {
-            device: FakeDevice::new(16, 0, &config, &[64, 16]),
+            device: FakeDevice::new(0, &config, &[64, 16]),
             width,
             height,
             is_on: true,
@@ -139,10 +139,7 @@ impl Rig {
 
     /// Runs the driver and the device until both are idle.
     fn run_until_idle(&mut self, has_config_changed: bool) -> Result<(), ProtocolError> {
-        let mut event = DeviceEvent {
-            has_config_changed,
-            ..DeviceEvent::default()
-        };
+        let mut event = DeviceEvent { has_config_changed };
         let mut quiet = 0;
         while quiet < 3 {
             self.now = self.now + REFRESH_INTERVAL;

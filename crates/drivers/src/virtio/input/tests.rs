@@ -5,7 +5,7 @@ use crate::virtio::fake::FakeDevice;
 use rayos_base::input::InputClass;
 
 fn device() -> FakeDevice {
-    FakeDevice::new(18, 0, &[0; 136], &[64, 64])
+    FakeDevice::new(0, &[0; 136], &[64, 64])
 }
 
 fn rig() -> (FakeDevice, InputDriver) {
@@ -109,11 +109,11 @@ fn a_wrong_event_length_is_a_protocol_error() {
 
 #[test]
 fn the_status_queue_is_optional_and_the_event_queue_is_required() {
-    let device = FakeDevice::new(18, 0, &[], &[64]);
+    let device = FakeDevice::new(0, &[], &[64]);
     let mut driver = InputDriver::new(0).unwrap();
     driver.attach(device.transport(), Instant::ZERO).unwrap();
     driver.set_leds(KeyboardLeds::default());
     poll(&mut driver);
-    let device = FakeDevice::new(18, 0, &[], &[]);
+    let device = FakeDevice::new(0, &[], &[]);
     assert!(driver.attach(device.transport(), Instant::ZERO).is_err());
 }

@@ -1,7 +1,7 @@
 //! Tests of a network port, with correct and faulty cards.
 
+use super::NetworkCard;
 use super::frames::{BufferPlan, FRAME_START, HEADER_START, buffer_bytes};
-use super::{KIND, NetworkCard};
 use crate::devices::driver::{DeviceEvent, Driver};
 use crate::virtio::fake::FakeDevice;
 use crate::virtio::transport::{EVENT_INDEX, StartError};
@@ -24,7 +24,7 @@ const NOW: Instant = Instant::ZERO;
 const CONFIG: [u8; 12] = [0x52, 0x54, 0, 1, 2, 3, 1, 0, 1, 0, 0xdc, 5];
 
 fn device(features: u64) -> FakeDevice {
-    FakeDevice::new(KIND, features | EVENT_INDEX, &CONFIG, &[256, 256])
+    FakeDevice::new(features | EVENT_INDEX, &CONFIG, &[256, 256])
 }
 
 fn attached(device: &FakeDevice) -> NetworkCard {
@@ -89,7 +89,7 @@ fn steers_flows_to_extra_pairs_once_they_have_buffers_and_after_a_reset() {
     const PAIRS_AND_RSS: u64 = 1 << 17 | 1 << 22 | 1 << 60;
     let mut config = [&CONFIG[..], &[0, 0, 0, 0, 0, 40, 4, 0, 0xff, 1, 0, 0]].concat();
     config[8] = 3;
-    let device = FakeDevice::new(KIND, MAC | PAIRS_AND_RSS, &config, &[256; 7]);
+    let device = FakeDevice::new(MAC | PAIRS_AND_RSS, &config, &[256; 7]);
     let mut card = attached(&device);
     card.poll(NOW, DeviceEvent::default()).unwrap();
     assert!(device.take(6).is_none() && device.take(2).is_none());
@@ -222,7 +222,7 @@ fn a_blocked_sender_is_woken_when_half_of_the_buffers_return() {
 #[test]
 fn rejects_an_invalid_configuration() {
     let refused = |features: u64, config: &[u8], sizes: &[u16]| {
-        let device = FakeDevice::new(KIND, features, config, sizes);
+        let device = FakeDevice::new(features, config, sizes);
         let mut card = NetworkCard::new(0).unwrap();
         match card.attach(device.transport(), NOW) {
             Err(StartError::Protocol(error)) => error.field(),
@@ -264,7 +264,7 @@ fn reports_missing_features_and_queues() {
     let gone = device(ALL);
     gone.state().is_gone = true;
     assert_eq!(attach(&gone), StartError::Gone);
-    let half = FakeDevice::new(KIND, ALL, &CONFIG, &[256]);
+    let half = FakeDevice::new(ALL, &CONFIG, &[256]);
     assert_eq!(attach(&half), StartError::NoQueue(1));
     assert!(NetworkCard::new(99).is_none());
 }
@@ -307,7 +307,6 @@ fn sends_nothing_while_the_link_is_down() {
     device.state().config[6] = 0;
     let changed = DeviceEvent {
         has_config_changed: true,
-        ..DeviceEvent::default()
     };
     card.poll(NOW, changed).unwrap();
     assert!(!card.info().is_link_up);
@@ -340,7 +339,7 @@ fn a_small_machine_gets_fewer_buffers_and_a_tiny_one_small_ones() {
 fn a_jumbo_card_gets_buffers_for_its_frames() {
     let mut config = CONFIG;
     config[10..].copy_from_slice(&9_000u16.to_le_bytes());
-    let device = FakeDevice::new(KIND, MAC | MTU, &config, &[64, 64]);
+    let device = FakeDevice::new(MAC | MTU, &config, &[64, 64]);
     let mut card = attached(&device);
     assert_eq!(card.info().mtu, 9_000);
     let capacity = device.take(0).unwrap().writable[0].bytes as usize;

@@ -66,7 +66,7 @@ pub fn bus(input: &[u8]) -> Option<()> {
         assign::assign(bus, &function, &mut sized, &windows, &|_, _| None);
         for bars in [placed, sized] {
             let table = MsixTable::find(&function, &capabilities, &bars, map);
-            let virtio = PciTransport::find(&function, &capabilities, &bars, map);
+            let virtio = PciTransport::find(&capabilities, &bars, map);
             mapped = mapped
                 .or(table.map(|it| it.set_enabled(bus, true)))
                 .or(accepted(virtio));
