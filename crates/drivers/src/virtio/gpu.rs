@@ -90,22 +90,18 @@ impl GpuDriver {
                 }
             }
             ScanoutStep::Show => {
-                if let Some(picture) = &self.picture {
-                    scanout.send(&[picture.scanout()]);
+                if let Some(Picture { resource, size, .. }) = self.picture {
+                    scanout.send(&[GpuCommand::Scanout { resource, size }]);
                 }
             }
             ScanoutStep::Shrink => {
-                let previous = self
-                    .picture
-                    .as_ref()
-                    .map(|picture| (picture.wanted(), picture.size()));
-                self.release_picture();
-                if let Some((wanted, size)) = previous {
+                if let Some(Picture { wanted, size, .. }) = self.picture {
+                    self.release_picture();
                     self.make_picture(wanted, size.bytes());
                 }
             }
-            ScanoutStep::Off if self.picture.is_some() => scanout.set_shown(),
-            ScanoutStep::Off | ScanoutStep::Blank => scanout.set_blank(),
+            ScanoutStep::Off if self.picture.is_some() => scanout.step = ScanoutStep::Shown,
+            ScanoutStep::Off | ScanoutStep::Blank => scanout.step = ScanoutStep::Blank,
             ScanoutStep::Shown => self.maybe_show(now),
         }
     }
@@ -116,10 +112,11 @@ impl GpuDriver {
             return;
         };
         match &self.picture {
-            Some(picture) if picture.wanted() == wanted => scanout.set_shown(),
+            Some(picture) if picture.wanted == wanted => scanout.step = ScanoutStep::Shown,
             // The device must detach the old picture before its memory is reused.
-            Some(picture) => {
-                scanout.send_and_then(&[picture.unref()], ScanoutStep::Replace(wanted))
+            &Some(Picture { resource, .. }) => {
+                let unref = GpuCommand::Unref { resource };
+                scanout.send_and_then(&[unref], ScanoutStep::Replace(wanted))
             }
             None => self.make_picture(wanted, u64::MAX),
         }
@@ -134,16 +131,19 @@ impl GpuDriver {
         let sizes = [wanted].into_iter().chain(FALLBACK_SIZES);
         let mut fitting = sizes.filter(|size| size.bytes() < below);
         let Some(picture) = fitting.find_map(|size| Picture::new(wanted, size, resource)) else {
-            return scanout.set_blank();
+            scanout.step = ScanoutStep::Blank;
+            return;
         };
-        self.text.resize(picture.columns(), picture.rows());
-        let size = picture.size();
+
+        let size = picture.size;
         self.view.resizes += u64::from(self.view.width > 0);
         self.view.width = size.width as usize;
         self.view.height = size.height as usize;
-        self.view.columns = picture.columns();
-        self.view.rows = picture.rows();
-        scanout.send_and_then(&[picture.create()], ScanoutStep::Attach);
+        self.view.columns = picture.painter.columns();
+        self.view.rows = picture.painter.rows();
+        self.text.resize(self.view.columns, self.view.rows);
+        let create = GpuCommand::Create { resource, size };
+        scanout.send_and_then(&[create], ScanoutStep::Attach);
         self.picture = Some(picture);
     }
 
@@ -158,11 +158,11 @@ impl GpuDriver {
         let (Some(scanout), Some(picture)) = (&mut self.scanout, &mut self.picture) else {
             return;
         };
-        if now < self.show_at || !picture.is_dirty() {
+        if now < self.show_at || !picture.painter.is_dirty() {
             return;
         }
         self.show_at = now + REFRESH_INTERVAL;
-        let parts = picture.take_dirty();
+        let parts = picture.painter.take_dirty();
         for part in parts.rectangles() {
             scanout.send(&picture.show(part));
             self.view.rectangles += 1;
@@ -204,33 +204,27 @@ impl Driver for GpuDriver {
     }
 
     fn poll(&mut self, now: Instant, event: DeviceEvent) -> Result<(), ProtocolError> {
-        let Some(scanout) = self
-            .scanout
-            .as_mut()
-            .filter(|scanout| !scanout.is_stopped())
-        else {
+        let Some(scanout) = self.scanout.as_mut().filter(|it| !it.is_stopped) else {
             return Ok(());
         };
         if event.has_config_changed {
             scanout.on_config_changed();
         }
-        while let Some((command, response)) = scanout.next_response()? {
-            scanout.on_response(command, response);
-        }
+        scanout.poll()?;
         self.advance(now);
         Ok(())
     }
 
     fn next_deadline(&self) -> Option<Instant> {
         let scanout = self.scanout.as_ref()?;
-        let is_waiting = scanout.is_idle() && scanout.is_shown();
-        let is_dirty = self.picture.as_ref().is_some_and(Picture::is_dirty);
+        let is_waiting = scanout.is_idle() && scanout.step == ScanoutStep::Shown;
+        let is_dirty = self.picture.as_ref()?.painter.is_dirty();
         (is_waiting && is_dirty).then_some(self.show_at)
     }
 
     fn stop(&mut self) {
         if let Some(scanout) = &mut self.scanout {
-            scanout.stop();
+            scanout.is_stopped = true;
         }
     }
 
@@ -241,7 +235,7 @@ impl Driver for GpuDriver {
 
     fn visit_queues(&self, visit: &mut dyn FnMut(&QueueView)) {
         if let Some(scanout) = &self.scanout {
-            visit(&scanout.queue_view());
+            visit(&scanout.queue.view());
         }
     }
 
@@ -296,7 +290,7 @@ impl Display for GpuDriver {
 
     fn show_panel(&mut self, items: &PanelItems) {
         if let Some(picture) = self.picture.as_mut().filter(|_| !self.is_lent) {
-            picture.show_panel(items);
+            picture.panel.show(items, &mut picture.painter);
         }
     }
 
@@ -304,7 +298,8 @@ impl Display for GpuDriver {
         let Some(picture) = &mut self.picture else {
             return false;
         };
-        let has_more = !self.is_lent && picture.paint(&mut self.text, cells_max) > 0;
+        let has_more =
+            !self.is_lent && picture.painter.paint(self.text.terminal_mut(), cells_max) > 0;
         self.advance(now);
         has_more
     }

@@ -67,72 +67,42 @@ impl Size {
     pub(crate) const fn bytes(self) -> u64 {
         self.width as u64 * self.height as u64 * 4
     }
-
-    pub(crate) const fn rectangle(self) -> Rectangle {
-        Rectangle {
-            x: 0,
-            y: 0,
-            width: self.width as usize,
-            height: self.height as usize,
-        }
-    }
 }
 
 impl GpuCommand {
-    const fn number(&self) -> u32 {
-        match self {
-            Self::DisplayInfo => 0x0100,
-            Self::Create { .. } => 0x0101,
-            Self::Unref { .. } => 0x0102,
-            Self::Scanout { .. } => 0x0103,
-            Self::Flush { .. } => 0x0104,
-            Self::Transfer { .. } => 0x0105,
-            Self::Attach { .. } => 0x0106,
-        }
-    }
-
     /// Encodes the command; returns its length.
     pub(crate) fn emit(&self, bytes: &mut [u8; COMMAND_BYTES_MAX]) -> usize {
-        let mut writer = WordWriter { bytes, length: 0 };
-        writer.push(self.number());
-        // No flags, no fence, no context.
-        (1..HEADER_BYTES / 4).for_each(|_| writer.push(0));
-        match *self {
-            Self::DisplayInfo => {}
+        let sides = |it: Rectangle| [it.x, it.y, it.width, it.height].map(|side| side as u32);
+        let halves = |value: u64| [value as u32, (value >> 32) as u32];
+        let (kind, body): (u32, &[&[u32]]) = match *self {
+            Self::DisplayInfo => (0x0100, &[]),
             Self::Create { resource, size } => {
-                writer.push_all(&[resource, FORMAT, size.width, size.height]);
+                (0x0101, &[&[resource, FORMAT, size.width, size.height]])
             }
-            Self::Attach {
-                resource,
-                address,
-                bytes,
-            } => {
-                writer.push_all(&[resource, 1]);
-                writer.push_long(address);
-                writer.push_all(&[bytes, 0]);
-            }
+            Self::Unref { resource } => (0x0102, &[&[resource, 0]]),
             Self::Scanout { resource, size } => {
-                writer.push_rectangle(&size.rectangle());
-                writer.push_all(&[0, resource]);
+                (0x0103, &[&[0, 0, size.width, size.height], &[0, resource]])
             }
+            Self::Flush { resource, part } => (0x0104, &[&sides(part), &[resource, 0]]),
             Self::Transfer {
                 resource,
                 part,
                 offset,
-            } => {
-                writer.push_rectangle(&part);
-                writer.push_long(offset);
-                writer.push_all(&[resource, 0]);
-            }
-            Self::Flush { resource, part } => {
-                writer.push_rectangle(&part);
-                writer.push_all(&[resource, 0]);
-            }
-            Self::Unref { resource } => {
-                writer.push_all(&[resource, 0]);
-            }
+            } => (0x0105, &[&sides(part), &halves(offset), &[resource, 0]]),
+            Self::Attach {
+                resource,
+                address,
+                bytes,
+            } => (0x0106, &[&[resource, 1], &halves(address), &[bytes, 0]]),
+        };
+        // No flags, no fence, no context.
+        let header = [kind, 0, 0, 0, 0, 0];
+        let mut length = 0;
+        for word in header.iter().chain(body.iter().copied().flatten()) {
+            bytes[length..length + 4].copy_from_slice(&word.to_le_bytes());
+            length += 4;
         }
-        writer.length
+        length
     }
 
     /// The size of the response buffer.
@@ -176,32 +146,6 @@ impl GpuCommand {
     }
 }
 
-struct WordWriter<'a> {
-    bytes: &'a mut [u8; COMMAND_BYTES_MAX],
-    length: usize,
-}
-
-impl WordWriter<'_> {
-    fn push(&mut self, word: u32) {
-        self.bytes[self.length..self.length + 4].copy_from_slice(&word.to_le_bytes());
-        self.length += 4;
-    }
-
-    fn push_all(&mut self, values: &[u32]) {
-        values.iter().for_each(|word| self.push(*word));
-    }
-
-    fn push_long(&mut self, word: u64) {
-        self.push(word as u32);
-        self.push((word >> 32) as u32);
-    }
-
-    fn push_rectangle(&mut self, part: &Rectangle) {
-        let sides = [part.x, part.y, part.width, part.height];
-        self.push_all(&sides.map(|side| side as u32));
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -222,14 +166,8 @@ mod tests {
         let mut expected = std::vec![0; 40];
         expected[..2].copy_from_slice(&[0x01, 0x01]);
         expected[24..].copy_from_slice(&[7, 0, 0, 0, 2, 0, 0, 0, 0, 5, 0, 0, 0x20, 3, 0, 0]);
-        let resource = 7;
-        assert_eq!(
-            emitted(GpuCommand::Create {
-                resource,
-                size: SIZE
-            }),
-            expected
-        );
+        let (resource, size) = (7, SIZE);
+        assert_eq!(emitted(GpuCommand::Create { resource, size }), expected);
         let part = Rectangle {
             x: 1,
             y: 2,
@@ -251,13 +189,7 @@ mod tests {
             (GpuCommand::DisplayInfo, 24),
             (GpuCommand::Unref { resource }, 32),
             (GpuCommand::Flush { resource, part }, 48),
-            (
-                GpuCommand::Scanout {
-                    resource,
-                    size: SIZE,
-                },
-                48,
-            ),
+            (GpuCommand::Scanout { resource, size }, 48),
             (
                 GpuCommand::Attach {
                     resource,

@@ -2,12 +2,11 @@
 
 use super::command::{COMMAND_BYTES_MAX, GpuCommand, GpuResponse, RESPONSE_BYTES_MAX, Size};
 use crate::limits::{GPU_COMMANDS_MAX, GPU_DISPLAY_BYTES_MAX};
-use crate::virtio::queue::{DmaRegion, QueueView, Virtqueue};
+use crate::virtio::queue::{DmaRegion, Virtqueue};
 use crate::virtio::transport::{self, ProtocolError, StartError, Transport, invalid};
 use alloc::boxed::Box;
 use rayos_base::buffer::Buffer;
-use rayos_base::display::PanelItems;
-use rayos_console::screen::framebuffer::{DirtyRectangles, Rectangle};
+use rayos_console::screen::framebuffer::Rectangle;
 use rayos_console::screen::{
     Framebuffer, Geometry, PANEL_ROWS, Painter, Panel, PixelFormat, TextConsole,
 };
@@ -51,15 +50,15 @@ pub(crate) enum ScanoutStep {
 
 pub(crate) struct Scanout {
     transport: Box<dyn Transport>,
-    queue: Virtqueue,
+    pub queue: Virtqueue,
     memory: SharedMemory,
     /// Pending commands by queue token.
     pending: [Option<GpuCommand>; GPU_COMMANDS_MAX],
-    step: ScanoutStep,
+    pub step: ScanoutStep,
     /// Whether the size of the display may have changed.
     is_size_stale: bool,
     resources: u32,
-    is_stopped: bool,
+    pub is_stopped: bool,
 }
 
 /// Checks that the device has a valid number of scanouts.
@@ -98,22 +97,6 @@ impl Scanout {
         !self.is_stopped && self.pending.iter().all(Option::is_none)
     }
 
-    pub(crate) const fn is_shown(&self) -> bool {
-        matches!(self.step, ScanoutStep::Shown)
-    }
-
-    pub(crate) const fn is_stopped(&self) -> bool {
-        self.is_stopped
-    }
-
-    pub(crate) const fn stop(&mut self) {
-        self.is_stopped = true;
-    }
-
-    pub(crate) const fn queue_view(&self) -> QueueView {
-        self.queue.view()
-    }
-
     /// A new resource ID.
     pub(crate) const fn next_resource(&mut self) -> u32 {
         self.resources = self.resources.wrapping_add(1);
@@ -126,14 +109,6 @@ impl Scanout {
             self.step = ScanoutStep::QuerySize;
         }
         self.step
-    }
-
-    pub(crate) const fn set_shown(&mut self) {
-        self.step = ScanoutStep::Shown;
-    }
-
-    pub(crate) const fn set_blank(&mut self) {
-        self.step = ScanoutStep::Blank;
     }
 
     /// Sends commands; the response to the last one decides on the next step.
@@ -153,13 +128,8 @@ impl Scanout {
             let response = region(RESPONSE_AT, command.response_bytes());
             let readable = region(0, length);
             // The queue has two entries for each slot, so the command fits.
-            if self
-                .queue
-                .add(&[readable], &[response], index as u32)
-                .is_ok()
-            {
-                self.pending[index] = Some(*command);
-            }
+            let added = self.queue.add(&[readable], &[response], index as u32);
+            self.pending[index] = added.is_ok().then_some(*command);
         }
         self.queue.flush(self.transport.as_mut());
     }
@@ -169,28 +139,22 @@ impl Scanout {
         self.send(commands);
     }
 
-    pub(crate) fn next_response(
-        &mut self,
-    ) -> Result<Option<(GpuCommand, GpuResponse)>, ProtocolError> {
-        loop {
-            let Some(used) = self.queue.pop_or_arm()? else {
-                return Ok(None);
-            };
+    /// Handles the responses that have arrived.
+    pub(crate) fn poll(&mut self) -> Result<(), ProtocolError> {
+        while let Some(used) = self.queue.pop_or_arm()? {
             let index = used.token as usize;
-            // The queue only returns tokens that it was given.
-            let Some(command) = self.pending.get_mut(index).and_then(Option::take) else {
-                continue;
-            };
+            let command = invariant!(some self.pending[index].take(), "a token without a command");
             let mut bytes = [0; RESPONSE_BYTES_MAX];
             let length = (used.bytes as usize).min(RESPONSE_BYTES_MAX);
             let bytes = &mut bytes[..length];
             self.memory
                 .read_bytes(index * SLOT_BYTES + RESPONSE_AT, bytes);
-            return Ok(Some((command, command.parse(bytes)?)));
+            self.on_response(command, command.parse(bytes)?);
         }
+        Ok(())
     }
 
-    pub(crate) fn on_response(&mut self, command: GpuCommand, response: GpuResponse) {
+    fn on_response(&mut self, command: GpuCommand, response: GpuResponse) {
         self.step = match (command, response) {
             (_, GpuResponse::Display(Some(size))) => ScanoutStep::Fit(size),
             (_, GpuResponse::Display(None)) => ScanoutStep::Off,
@@ -211,13 +175,13 @@ impl Scanout {
 
 pub(crate) struct Picture {
     /// The size that the display asked for.
-    wanted: Size,
+    pub wanted: Size,
     /// The actual size.
-    size: Size,
-    resource: u32,
+    pub size: Size,
+    pub resource: u32,
     address: u64,
     pub painter: Painter<PictureMemory>,
-    panel: Panel,
+    pub panel: Panel,
 }
 
 pub(crate) struct PictureMemory(Buffer);
@@ -243,13 +207,8 @@ impl Picture {
             bytes_per_pixel: PIXEL_BYTES,
             format: PixelFormat::Bgr,
         };
-        let framebuffer = match Framebuffer::try_new(geometry, PictureMemory(memory)) {
-            Ok(framebuffer) => framebuffer,
-            Err((_, memory)) => {
-                free_memory(memory);
-                return None;
-            }
-        };
+        let framebuffer = Framebuffer::try_new(geometry, PictureMemory(memory));
+        let framebuffer = framebuffer.map_err(|(_, it)| free_memory(it)).ok()?;
         let mut painter = Painter::new(framebuffer, PANEL_ROWS);
         let panel = Panel::new(&mut painter);
         Some(Self {
@@ -267,47 +226,11 @@ impl Picture {
         free_memory(self.painter.into_memory());
     }
 
-    pub(crate) const fn wanted(&self) -> Size {
-        self.wanted
-    }
-
-    pub(crate) const fn size(&self) -> Size {
-        self.size
-    }
-
-    pub(crate) fn columns(&self) -> usize {
-        self.painter.columns()
-    }
-
-    pub(crate) fn rows(&self) -> usize {
-        self.painter.rows()
-    }
-
-    pub(crate) const fn create(&self) -> GpuCommand {
-        GpuCommand::Create {
-            resource: self.resource,
-            size: self.size,
-        }
-    }
-
     pub(crate) const fn attach(&self) -> GpuCommand {
         GpuCommand::Attach {
             resource: self.resource,
             address: self.address,
             bytes: self.size.bytes() as u32,
-        }
-    }
-
-    pub(crate) const fn scanout(&self) -> GpuCommand {
-        GpuCommand::Scanout {
-            resource: self.resource,
-            size: self.size,
-        }
-    }
-
-    pub(crate) const fn unref(&self) -> GpuCommand {
-        GpuCommand::Unref {
-            resource: self.resource,
         }
     }
 
@@ -326,27 +249,10 @@ impl Picture {
         ]
     }
 
-    pub(crate) fn is_dirty(&self) -> bool {
-        self.painter.is_dirty()
-    }
-
-    pub(crate) fn take_dirty(&mut self) -> DirtyRectangles {
-        self.painter.take_dirty()
-    }
-
     /// Forces a repaint of the panel and the text.
     pub(crate) fn invalidate(&mut self, text: &mut TextConsole) {
         self.painter.invalidate(text.terminal_mut());
         self.panel = Panel::new(&mut self.painter);
-    }
-
-    pub(crate) fn show_panel(&mut self, items: &PanelItems) {
-        self.panel.show(items, &mut self.painter);
-    }
-
-    /// Paints up to `cells_max` cells of text; returns an upper bound on the remaining cells.
-    pub(crate) fn paint(&mut self, text: &mut TextConsole, cells_max: usize) -> usize {
-        self.painter.paint(text.terminal_mut(), cells_max)
     }
 }
 

@@ -160,7 +160,7 @@ impl Rig {
     /// Asserts that the display matches the picture's memory.
     fn assert_all_is_shown(&mut self) {
         let picture = self.driver.picture.as_ref().unwrap();
-        let mut memory = std::vec![0; picture.size().bytes() as usize];
+        let mut memory = std::vec![0; picture.size.bytes() as usize];
         let GpuCommand::Attach { address, .. } = picture.attach() else {
             panic!("no address");
         };
