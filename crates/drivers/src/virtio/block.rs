@@ -73,9 +73,10 @@ const DISCARD_SECTORS_AT: usize = 36;
 const DISCARD_ALIGNMENT_AT: usize = 44;
 const ZERO_SECTORS_AT: usize = 48;
 const CAPACITY_BYTES: usize = 8;
-const BLOCK_BYTES_MAX: u32 = 64 << 10;
+const SECTOR: u64 = SECTOR_BYTES as u64;
+const BLOCK_BYTES_MAX: u64 = 64 << 10;
 /// The largest supported capacity in sectors, chosen so that the size in bytes fits in 63 bits.
-const SECTORS_MAX: u64 = i64::MAX as u64 / SECTOR_BYTES as u64;
+const SECTORS_MAX: u64 = i64::MAX as u64 / SECTOR;
 
 pub struct BlockDriver {
     name: &'static str,
@@ -130,28 +131,11 @@ impl BlockDriver {
         })
     }
 
-    /// Handles the completion of the request in slot `used.token`.
-    fn on_used(&mut self, used: UsedElement) -> Result<(), ProtocolError> {
-        let index = used.token as usize;
-        let Some(session) = &self.session else {
-            return Ok(());
-        };
-        // The queue only returns tokens that it was given.
-        let Some(request) = self.slots[index].request.take() else {
-            return Ok(());
-        };
-        let status = session.memory.read_u8(index * SLOT_BYTES + STATUS_AT);
-        match parse_status(&request, used, status) {
-            Ok(result) => {
-                self.in_flight -= 1;
-                self.finish(DiskCompletion { request, result });
-                Ok(())
-            }
-            Err(error) => {
-                // Keep the request until the device can no longer access its memory.
-                self.slots[index].request = Some(request);
-                Err(error)
-            }
+    /// Completes the request in slot `index`, if there is one.
+    fn finish_slot(&mut self, index: usize, result: Result<(), DiskError>) {
+        if let Some(request) = self.slots[index].request.take() {
+            self.in_flight -= 1;
+            self.finish(DiskCompletion { request, result });
         }
     }
 
@@ -263,7 +247,7 @@ fn parse_status(
     match status {
         STATUS_OK => {
             let wanted = match request.operation {
-                DiskOperation::Read => request.sectors * SECTOR_BYTES as u64 + 1,
+                DiskOperation::Read => request.sectors * SECTOR + 1,
                 _ => 1,
             };
             if u64::from(used.bytes) != wanted {
@@ -305,7 +289,8 @@ impl Driver for BlockDriver {
         if usize::from(queue.size()) < REQUEST_DESCRIPTORS {
             return Err(StartError::Lacks("a queue of 4 entries"));
         }
-        config.fit(usize::from(queue.size()));
+        // The segments must fit into the queue together with the header and the status.
+        config.segments_max = config.segments_max.min(usize::from(queue.size()) - 2);
         transport::finish(transport.as_mut());
         // The disk counts as replaced only if the device was absent, not if it was merely reset.
         self.replaced_at = (self.starts > 0 && self.was_absent).then_some(now);
@@ -326,12 +311,21 @@ impl Driver for BlockDriver {
         if event.has_config_changed
             && let Some(session) = self.running()
         {
-            session.config.reread_capacity(session.transport.as_mut())?;
+            // A disk can be resized while it is in use.
+            session.config.sectors = read_capacity(session.transport.as_mut())?;
         }
         while let Some(session) = self.running()
             && let Some(used) = session.queue.pop_or_arm()?
         {
-            self.on_used(used)?;
+            let index = used.token as usize;
+            let status = session.memory.read_u8(index * SLOT_BYTES + STATUS_AT);
+            let request = invariant!(
+                some & self.slots[index].request,
+                "a token without a request"
+            );
+            // After a protocol error, the request stays in its slot until the device can no longer access its memory.
+            let result = parse_status(request, used, status)?;
+            self.finish_slot(index, result);
         }
         match self.oldest().map(|since| now.since(since)) {
             Some(age) if age >= REQUEST_TIMEOUT => {
@@ -356,12 +350,8 @@ impl Driver for BlockDriver {
         if self.replaced_at.is_some() {
             return self.replaced_at;
         }
-        let is_running = self
-            .session
-            .as_ref()
-            .is_some_and(|session| !session.is_stopped);
-        let oldest = self.oldest().filter(|_| is_running);
-        oldest.map(|since| since + REQUEST_TIMEOUT)
+        self.session.as_ref().filter(|it| !it.is_stopped)?;
+        Some(self.oldest()? + REQUEST_TIMEOUT)
     }
 
     fn stop(&mut self) {
@@ -373,11 +363,7 @@ impl Driver for BlockDriver {
     fn reclaim(&mut self) {
         self.was_absent = self.session.take().is_none();
         for index in 0..self.slots.len() {
-            if let Some(request) = self.slots[index].request.take() {
-                self.in_flight -= 1;
-                let result = Err(DiskError::Gone);
-                self.finish(DiskCompletion { request, result });
-            }
+            self.finish_slot(index, Err(DiskError::Gone));
         }
     }
 
@@ -411,7 +397,7 @@ impl Disk for BlockDriver {
             return Err((DiskError::Gone, request));
         };
         // Without a write cache, completed writes are already durable.
-        if request.operation == DiskOperation::Flush && !session.config.has_flush() {
+        if request.operation == DiskOperation::Flush && !session.config.has(FLUSH) {
             let result = Ok(());
             self.finish(DiskCompletion { request, result });
             return Ok(());
@@ -465,85 +451,42 @@ pub(crate) struct Config {
 }
 
 impl Config {
-    pub(crate) fn read(
-        transport: &mut dyn Transport,
-        features: u64,
-    ) -> Result<Self, ProtocolError> {
+    fn read(transport: &mut dyn Transport, features: u64) -> Result<Self, ProtocolError> {
         let sectors = read_capacity(transport)?;
-        let mut config = Self {
+        // Reads a field, or returns `None` if its feature was not negotiated.
+        let mut field = |feature: u64, name, at| match features & feature {
+            0 => Ok(None),
+            _ if at + 4 > transport.config_bytes() => invalid(name, u64::MAX),
+            _ => read_config(transport, |it| Some(u64::from(it.config_u32(at)))),
+        };
+        let block_bytes = field(BLOCK_SIZE, "block size", BLOCK_SIZE_AT)?.unwrap_or(SECTOR);
+        if !block_bytes.is_power_of_two() || !(SECTOR..=BLOCK_BYTES_MAX).contains(&block_bytes) {
+            return invalid("block size", block_bytes);
+        }
+        let segment_bytes = field(SIZE_MAX, "largest segment", SIZE_MAX_AT)?.unwrap_or(u64::MAX);
+        if segment_bytes < SECTOR {
+            return invalid("largest segment", segment_bytes);
+        }
+        let segment_bytes_max = segment_bytes.min(BLOCK_REQUEST_BYTES_MAX as u64);
+        // The default is one segment (5.2.5).
+        let segments = field(SEGMENTS_MAX, "segments", SEGMENTS_MAX_AT)?.unwrap_or(1);
+        Ok(Self {
             features,
             sectors,
-            block_sectors: 1,
-            transfer_sectors_max: (BLOCK_REQUEST_BYTES_MAX / SECTOR_BYTES) as u64,
-            segment_bytes_max: BLOCK_REQUEST_BYTES_MAX as u64,
-            // The default is one segment (5.2.5).
-            segments_max: 1,
-            ..Self::default()
-        };
-        let field = |transport: &mut dyn Transport, feature, name, at| match features & feature {
-            0 => Ok(0),
-            _ if at + 4 > transport.config_bytes() => invalid(name, u64::MAX),
-            _ => read_config(transport, |transport| transport.config_u32(at)),
-        };
-        if features & BLOCK_SIZE != 0 {
-            let bytes = field(transport, BLOCK_SIZE, "block size", BLOCK_SIZE_AT)?;
-            let is_valid =
-                bytes.is_power_of_two() && (SECTOR_BYTES as u32..=BLOCK_BYTES_MAX).contains(&bytes);
-            if !is_valid {
-                return invalid("block size", bytes);
-            }
-            config.block_sectors = u64::from(bytes) / SECTOR_BYTES as u64;
-        }
-        if features & SIZE_MAX != 0 {
-            let bytes = field(transport, SIZE_MAX, "largest segment", SIZE_MAX_AT)?;
-            if (bytes as usize) < SECTOR_BYTES {
-                return invalid("largest segment", bytes);
-            }
-            config.segment_bytes_max = config.segment_bytes_max.min(u64::from(bytes));
-        }
-        let segments = field(transport, SEGMENTS_MAX, "segments", SEGMENTS_MAX_AT)?;
-        config.segments_max = (segments as usize).clamp(1, IO_PIECES_MAX);
-        // Limit a transfer to the segment size, because a request may consist of a single segment.
-        let sectors = config.segment_bytes_max / SECTOR_BYTES as u64;
-        config.transfer_sectors_max = config.transfer_sectors_max.min(sectors);
-        let discard = field(transport, DISCARD, "discard length", DISCARD_SECTORS_AT)?;
-        let alignment = field(
-            transport,
-            DISCARD,
-            "discard alignment",
-            DISCARD_ALIGNMENT_AT,
-        )?;
-        let zero = field(transport, WRITE_ZEROES, "zeroes length", ZERO_SECTORS_AT)?;
-        config.discard_sectors_max = u64::from(discard);
-        config.discard_alignment = u64::from(alignment).max(1);
-        config.zero_sectors_max = u64::from(zero);
-        Ok(config)
-    }
-
-    /// Limits the segments to what fits into the queue together with header and status.
-    pub(crate) fn fit(&mut self, queue_entries: usize) {
-        self.segments_max = self
-            .segments_max
-            .min(queue_entries.saturating_sub(2))
-            .max(1);
-    }
-
-    /// Reads the capacity again: a disk can be resized while it is in use.
-    pub(crate) fn reread_capacity(
-        &mut self,
-        transport: &mut dyn Transport,
-    ) -> Result<(), ProtocolError> {
-        self.sectors = read_capacity(transport)?;
-        Ok(())
+            block_sectors: block_bytes / SECTOR,
+            // Limit a transfer to the segment size, because a request may consist of a single segment.
+            transfer_sectors_max: segment_bytes_max / SECTOR,
+            segment_bytes_max,
+            segments_max: (segments as usize).clamp(1, IO_PIECES_MAX),
+            discard_sectors_max: field(DISCARD, "discard length", DISCARD_SECTORS_AT)?.unwrap_or(0),
+            discard_alignment: field(DISCARD, "discard alignment", DISCARD_ALIGNMENT_AT)?
+                .unwrap_or(1),
+            zero_sectors_max: field(WRITE_ZEROES, "zeroes length", ZERO_SECTORS_AT)?.unwrap_or(0),
+        })
     }
 
     const fn has(&self, feature: u64) -> bool {
         self.features & feature != 0
-    }
-
-    /// Whether the disk has a write cache that can be flushed.
-    pub(crate) const fn has_flush(&self) -> bool {
-        self.has(FLUSH)
     }
 
     pub(crate) fn facts(&self, name: &'static str, requests_max: usize, starts: u32) -> DiskInfo {
@@ -551,7 +494,7 @@ impl Config {
             name,
             sectors: self.sectors,
             is_read_only: self.has(READ_ONLY),
-            has_write_cache: self.has_flush(),
+            has_write_cache: self.has(FLUSH),
             can_discard: self.has(DISCARD) && self.discard_sectors_max > 0,
             can_write_zeroes: self.has(WRITE_ZEROES) && self.zero_sectors_max > 0,
             requests_max,
@@ -585,27 +528,20 @@ impl Config {
         let is_aligned =
             request.sector.is_multiple_of(unit) && request.sectors.is_multiple_of(unit);
         let has_length = (1..=max_sectors).contains(&request.sectors);
-        if !is_on_disk || !is_aligned || !has_length {
-            return Err(DiskError::OutOfRange {
-                sector: request.sector,
-            });
-        }
-        let is_transfer = matches!(
-            request.operation,
-            DiskOperation::Read | DiskOperation::Write
-        );
-        // The length is at most `transfer_sectors_max`, so the product fits.
-        let bytes = request.sectors * SECTOR_BYTES as u64;
-        match is_transfer && !self.is_payload_valid(&request.data, bytes) {
-            true => Err(DiskError::OutOfRange {
-                sector: request.sector,
-            }),
-            false => Ok(()),
-        }
+        let has_payload = || match request.operation {
+            // The length is at most `transfer_sectors_max`, so the product fits.
+            DiskOperation::Read | DiskOperation::Write => {
+                self.is_payload_valid(&request.data, request.sectors * SECTOR)
+            }
+            _ => true,
+        };
+        let is_valid = is_on_disk && is_aligned && has_length && has_payload();
+        let sector = request.sector;
+        is_valid
+            .then_some(())
+            .ok_or(DiskError::OutOfRange { sector })
     }
-}
 
-impl Config {
     /// Whether the buffers match a transfer of `bytes` and are within the device's segment limits.
     fn is_payload_valid(&self, data: &DiskPayload, bytes: u64) -> bool {
         let capacity = data.byte_count() as u64;
