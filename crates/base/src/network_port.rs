@@ -96,7 +96,7 @@ pub const FRAME_START: usize = 128 - 14;
 const DEVICE_HEADER_BYTES: usize = 12;
 
 /// The properties of a NIC; they may change when the device is unplugged.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct NicInfo {
     /// The display name, such as `eth0`.
     pub name: &'static str,

@@ -121,11 +121,9 @@ impl Card {
         Self {
             facts: NicInfo {
                 name,
-                hardware_address: [0; 6],
-                is_link_up: false,
                 mtu: MTU,
                 has_checksum_offload: true,
-                tso_bytes_max: 0,
+                ..NicInfo::default()
             },
             frames: FramePools::default(),
             counters: NicCounters::default(),

@@ -57,15 +57,6 @@ impl FramePool {
         Ok(())
     }
 
-    #[inline]
-    pub(crate) fn take(&mut self) -> Option<Buffer> {
-        self.free.pop()
-    }
-
-    pub(crate) fn free(&self) -> usize {
-        self.free.len()
-    }
-
     /// Whether the buffer belongs to this pool.
     fn owns(&self, buffer: &Buffer) -> bool {
         buffer.capacity() == self.bytes && self.free.len() < self.total
@@ -164,7 +155,7 @@ impl FramePools {
             true => &mut self.large,
             false => &mut self.small,
         };
-        pool.take()
+        pool.free.pop()
     }
 
     /// A frame of `bytes` to fill; never takes a buffer that the receive queue needs.
@@ -176,10 +167,10 @@ impl FramePools {
             false => (&mut self.large, self.receives_large),
         };
         let reserved = if is_shared { self.wanted } else { 0 };
-        if needed > pool.bytes || pool.free() <= reserved {
+        if needed > pool.bytes || pool.free.len() <= reserved {
             return None;
         }
-        let buffer = pool.take()?;
+        let buffer = pool.free.pop()?;
         Some(Frame::new(buffer, FRAME_START..needed))
     }
 

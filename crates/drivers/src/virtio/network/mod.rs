@@ -112,14 +112,13 @@ impl ExtraQueuePairs {
         for (index, queues) in started.into_iter().enumerate() {
             let session = Session::new(device.duplicate(), *settings, queues);
             if index == self.all.len() {
-                // Only the first pair tracks the link state.
-                let facts = NicInfo {
-                    is_link_up: true,
-                    ..facts
+                let card = NetworkCard {
+                    facts,
+                    ..NetworkCard::default()
                 };
-                self.all
-                    .push(Arc::new(IrqLock::new(NetworkCard::with_facts(facts))));
+                self.all.push(Arc::new(IrqLock::new(card)));
             }
+            // Only the first pair tracks the link state.
             self.all[index].with(|it| (it.session, it.facts.is_link_up) = (Some(session), true));
         }
         if count > 0 {
@@ -135,14 +134,6 @@ impl ExtraQueuePairs {
         self.is_changed |= core::mem::replace(&mut self.wanted, pairs) != pairs;
         let used = self.all.iter().take(pairs);
         used.map(|it| it.clone() as QueuePair).collect()
-    }
-
-    pub(crate) const fn count(&self) -> usize {
-        self.all.len()
-    }
-
-    pub(crate) const fn are_used(&self) -> bool {
-        self.steered > 0
     }
 
     /// Whether a command is ready to be sent.
@@ -193,6 +184,7 @@ impl ExtraQueuePairs {
 }
 
 /// One queue pair of a card. The first pair also owns the additional ones.
+#[derive(Default)]
 pub(crate) struct NetworkCard {
     facts: NicInfo,
     frames: FramePools,
@@ -204,25 +196,9 @@ pub(crate) struct NetworkCard {
 impl NetworkCard {
     /// Creates port number `instance`, without a card; `None` if there are too many.
     pub(crate) fn new(instance: usize) -> Option<Self> {
-        let facts = NicInfo {
-            name: NAMES.get(instance)?,
-            hardware_address: [0; 6],
-            is_link_up: false,
-            mtu: 0,
-            has_checksum_offload: false,
-            tso_bytes_max: 0,
-        };
-        Some(Self::with_facts(facts))
-    }
-
-    fn with_facts(facts: NicInfo) -> Self {
-        Self {
-            facts,
-            frames: FramePools::default(),
-            counters: NicCounters::default(),
-            session: None,
-            pairs: ExtraQueuePairs::default(),
-        }
+        let mut card = Self::default();
+        card.facts.name = NAMES.get(instance)?;
+        Some(card)
     }
 
     /// The buffers that suit the offered features.
@@ -348,16 +324,14 @@ impl Driver for NetworkCard {
         if let Some(error) = session.error {
             return Err(error);
         }
-        if event.has_config_changed && !session.is_stopped {
-            let transport = session.transport.as_mut();
+        if session.is_stopped {
+            return Ok(());
+        }
+        let transport = session.transport.as_mut();
+        if event.has_config_changed {
             self.facts.is_link_up = session.settings.read_link(transport);
         }
-        match session.is_stopped {
-            true => Ok(()),
-            false => self
-                .pairs
-                .poll(session.transport.as_mut(), &session.settings),
-        }
+        self.pairs.poll(transport, &session.settings)
     }
 
     fn prepare_sleep(&mut self) -> Result<bool, ProtocolError> {
@@ -394,8 +368,8 @@ impl Driver for NetworkCard {
 
     fn visit_queues(&self, visit: &mut dyn FnMut(&QueueView)) {
         if let Some(session) = &self.session {
-            visit(&session.receiver.view());
-            visit(&session.sender.view());
+            visit(&session.receiver.queue.view());
+            visit(&session.sender.queue.view());
         }
     }
 
@@ -411,16 +385,10 @@ impl NetworkPort for NetworkCard {
 
     fn receive(&mut self) -> Option<Frame> {
         let session = Self::running(&mut self.session)?;
-        match session
+        let received = session
             .receiver
-            .receive(&mut self.frames, &mut self.counters)
-        {
-            Ok(frame) => frame,
-            Err(error) => {
-                session.error = Some(error);
-                None
-            }
-        }
+            .receive(&mut self.frames, &mut self.counters);
+        received.inspect_err(|it| session.error = Some(*it)).ok()?
     }
 
     fn recycle(&mut self, frame: Frame) {
@@ -432,23 +400,14 @@ impl NetworkPort for NetworkCard {
     }
 
     fn take_frame(&mut self, bytes: usize) -> Option<Frame> {
-        let frame = self.frames.take_to_send(bytes);
-        if frame.is_some() {
-            return frame;
-        }
-        // Reclaiming the buffers of sent frames may free a suitable buffer.
-        let session = Self::running(&mut self.session)?;
-        match session.sender.reclaim(&mut self.frames) {
-            Ok(()) => {
-                let frame = self.frames.take_to_send(bytes);
-                session.sender.set_awaited(frame.is_none());
-                frame
-            }
-            Err(error) => {
-                session.error = Some(error);
-                None
-            }
-        }
+        self.frames.take_to_send(bytes).or_else(|| {
+            // Reclaiming the buffers of sent frames may free a suitable buffer.
+            self.reclaim_sent();
+            let session = Self::running(&mut self.session)?;
+            let frame = self.frames.take_to_send(bytes);
+            session.sender.is_awaited = frame.is_none();
+            frame
+        })
     }
 
     fn transmit(&mut self, mut frame: Frame, offload: Offload) {
@@ -468,7 +427,7 @@ impl NetworkPort for NetworkCard {
     }
 
     fn receive_buffers(&self) -> usize {
-        self.session.as_ref().map_or(0, |it| it.receiver.target())
+        self.session.as_ref().map_or(0, |it| it.receiver.target)
     }
 
     fn set_lent(&mut self, frames: usize) {
@@ -504,14 +463,14 @@ impl NetworkPort for NetworkCard {
         if let Some(session) = &self.session {
             session.settings.visit_offloads(
                 self.facts.tso_bytes_max > 0,
-                self.pairs.are_used(),
+                self.pairs.steered > 0,
                 visit,
             );
         }
     }
 
     fn extra_queue_pairs(&self) -> usize {
-        self.pairs.count()
+        self.pairs.all.len()
     }
 
     fn spread_flows(&mut self, pairs: usize) -> Vec<QueuePair> {
@@ -521,7 +480,7 @@ impl NetworkPort for NetworkCard {
     fn flush(&mut self) {
         if let Some(session) = Self::running(&mut self.session) {
             session.receiver.publish(session.transport.as_mut());
-            session.sender.flush(session.transport.as_mut());
+            session.sender.queue.flush(session.transport.as_mut());
         }
     }
 

@@ -4,7 +4,7 @@ use super::frames::{ETHERNET_BYTES, FRAME_START, FramePools, HEADER_START, InFli
 use super::header;
 use super::settings::VirtioNetConfig;
 use crate::limits::{FORWARDING_CORES_MAX, VIRTIO_QUEUE_ENTRIES_MAX};
-use crate::virtio::queue::{DmaRegion, QueueView, Virtqueue};
+use crate::virtio::queue::{DmaRegion, Virtqueue};
 use crate::virtio::transport::{ProtocolError, StartError, Transport};
 use alloc::collections::VecDeque;
 use core::ops::Range;
@@ -23,10 +23,10 @@ const GATHERED: u32 = 1 << 17;
 const OWNER_SHIFT: u32 = 24;
 
 pub(crate) struct VirtioRxQueue {
-    queue: Virtqueue,
+    pub queue: Virtqueue,
     buffers: InFlightBuffers,
     /// The number of buffers that the queue should have.
-    target: usize,
+    pub target: usize,
     /// The number of receive buffers queued elsewhere. They count towards `target`.
     pub lent: usize,
     pub is_polled: bool,
@@ -71,16 +71,11 @@ impl VirtioRxQueue {
         usize::from(self.queue.in_flight()) + self.lent >= self.target
     }
 
-    pub(crate) const fn target(&self) -> usize {
-        self.target
-    }
-
     /// Adds free buffers until the queue has enough.
     pub(crate) fn refill(&mut self, frames: &mut FramePools) {
-        while !self.is_full() {
-            let Some(buffer) = frames.take_to_receive() else {
-                break;
-            };
+        while !self.is_full()
+            && let Some(buffer) = frames.take_to_receive()
+        {
             let region = DmaRegion {
                 device_address: buffer.device_address() + HEADER_START as u64,
                 bytes: (buffer.capacity() - HEADER_START) as u32,
@@ -90,12 +85,8 @@ impl VirtioRxQueue {
                 Ok(token) => token,
                 Err(buffer) => return frames.put(buffer),
             };
-            if self.queue.add(&[], &[region], token).is_err() {
-                if let Some(buffer) = self.buffers.remove(token) {
-                    frames.put(buffer);
-                }
-                break;
-            }
+            let added = self.queue.add(&[], &[region], token);
+            invariant!(added.is_ok(), "a queue below its target size is full");
             self.unpublished += 1;
         }
         let missing = self
@@ -173,19 +164,15 @@ impl VirtioRxQueue {
             }
         }
     }
-
-    pub(crate) const fn view(&self) -> QueueView {
-        self.queue.view()
-    }
 }
 
 pub(crate) struct VirtioTxQueue {
-    queue: Virtqueue,
+    pub queue: Virtqueue,
     buffers: InFlightBuffers,
     /// Scatter-gather fragments in flight: the token of their frame, and their address.
     tails: VecDeque<(u32, usize)>,
     /// Whether the stack is waiting for a free buffer.
-    is_awaited: bool,
+    pub is_awaited: bool,
 }
 
 impl VirtioTxQueue {
@@ -301,22 +288,12 @@ impl VirtioTxQueue {
         }
     }
 
-    /// Publishes all added frames and notifies the device.
-    pub(crate) fn flush(&mut self, transport: &mut dyn Transport) {
-        self.queue.flush(transport);
-    }
-
     /// Reclaims the buffers of sent frames.
     pub(crate) fn reclaim(&mut self, frames: &mut FramePools) -> Result<(), ProtocolError> {
         while let Some(used) = self.queue.pop()? {
             self.release(used.token, frames);
         }
         Ok(())
-    }
-
-    /// Sets whether the stack waits for a free buffer.
-    pub(crate) const fn set_awaited(&mut self, is_awaited: bool) {
-        self.is_awaited = is_awaited;
     }
 
     /// If the stack is waiting for a buffer, requests an interrupt once half of the pending frames are sent. Returns
@@ -336,9 +313,5 @@ impl VirtioTxQueue {
         while let Some(token) = self.queue.drain() {
             self.release(token, frames);
         }
-    }
-
-    pub(crate) const fn view(&self) -> QueueView {
-        self.queue.view()
     }
 }
