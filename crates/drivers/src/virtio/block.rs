@@ -279,13 +279,8 @@ impl Driver for BlockDriver {
         let features = transport::negotiate(transport.as_mut(), WANTED | EVENT_INDEX, &[])?;
         let mut config = Config::read(transport.as_mut(), features)?;
         let memory = SharedMemory::allocate(BLOCK_REQUESTS_MAX * SLOT_BYTES)?;
-        let has_event_index = features & EVENT_INDEX != 0;
-        let queue = Virtqueue::start(
-            transport.as_mut(),
-            0,
-            VIRTIO_QUEUE_ENTRIES_MAX as u16,
-            has_event_index,
-        )?;
+        let size = VIRTIO_QUEUE_ENTRIES_MAX as u16;
+        let queue = Virtqueue::start(transport.as_mut(), 0, size, features)?;
         if usize::from(queue.size()) < REQUEST_DESCRIPTORS {
             return Err(StartError::Lacks("a queue of 4 entries"));
         }

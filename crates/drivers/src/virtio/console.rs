@@ -98,7 +98,9 @@ impl ConsoleDriver {
             session.memory.read_bytes(index * BUFFER_BYTES, bytes);
             self.view.received_bytes += bytes.len() as u64;
             self.input.push_partial(bytes);
-            session.post_buffer(index);
+            session
+                .receive
+                .post_buffer(&session.memory, index, BUFFER_BYTES);
         }
         session.receive.flush(session.transport.as_mut());
         Ok(())
@@ -132,15 +134,8 @@ impl ConsoleDriver {
 }
 
 impl Session {
-    /// Adds a receive buffer to the queue.
-    fn post_buffer(&mut self, index: usize) {
-        let region = DmaRegion::of(&self.memory, index * BUFFER_BYTES, BUFFER_BYTES);
-        // Cannot fail: the queue has an entry for each buffer.
-        let _ = self.receive.add(&[], &[region], index as u32);
-    }
-
     fn post_all_buffers(&mut self) {
-        (0..usize::from(self.receive.size())).for_each(|index| self.post_buffer(index));
+        self.receive.post_all_buffers(&self.memory, BUFFER_BYTES);
         self.receive.flush(self.transport.as_mut());
     }
 
@@ -170,15 +165,14 @@ impl Driver for ConsoleDriver {
         let features =
             transport::negotiate(transport.as_mut(), SIZE | EVENT_INDEX, required.as_slice())?;
         let memory = SharedMemory::allocate(MEMORY_BYTES)?;
-        let has_event_index = features & EVENT_INDEX != 0;
         let mut queue = |index| {
             let size = VIRTIO_CONSOLE_BUFFERS as u16;
-            Virtqueue::start(transport.as_mut(), index, size, has_event_index)
+            Virtqueue::start(transport.as_mut(), index, size, features)
         };
         let (receive, transmit) = (queue(RECEIVE)?, queue(TRANSMIT)?);
         let ports = self
             .is_for_agent
-            .then(|| ConsolePorts::new(transport.as_mut(), has_event_index));
+            .then(|| ConsolePorts::new(transport.as_mut(), features));
         let ports = ports.transpose()?;
         transport::finish(transport.as_mut());
         let mut session = Session {
@@ -229,10 +223,7 @@ impl Driver for ConsoleDriver {
     }
 
     fn next_deadline(&self) -> Option<Instant> {
-        let is_running = self
-            .session
-            .as_ref()
-            .is_some_and(|session| !session.is_stopped);
+        let is_running = !self.session.as_ref()?.is_stopped;
         let has_space = self.input.space() >= BUFFER_BYTES;
         (is_running && self.has_backlog && has_space).then_some(self.now)
     }

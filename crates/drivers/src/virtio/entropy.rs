@@ -98,8 +98,7 @@ impl Driver for EntropyDriver {
     fn attach(&mut self, mut transport: Box<dyn Transport>, _: Instant) -> Result<(), StartError> {
         let features = transport::negotiate(transport.as_mut(), EVENT_INDEX, &[])?;
         let memory = SharedMemory::allocate(ENTROPY_BYTES)?;
-        let has_event_index = features & EVENT_INDEX != 0;
-        let queue = Virtqueue::start(transport.as_mut(), 0, QUEUE_ENTRIES, has_event_index)?;
+        let queue = Virtqueue::start(transport.as_mut(), 0, QUEUE_ENTRIES, features)?;
         transport::finish(transport.as_mut());
         self.session = Some(Session {
             transport,

@@ -187,13 +187,7 @@ impl Driver for GpuDriver {
     ) -> Result<(), StartError> {
         let features = transport::negotiate(transport.as_mut(), EVENT_INDEX, &[])?;
         scanout::check_config(transport.as_mut())?;
-        let has_event_index = features & EVENT_INDEX != 0;
-        let queue = Virtqueue::start(
-            transport.as_mut(),
-            CONTROL_QUEUE,
-            QUEUE_ENTRIES,
-            has_event_index,
-        )?;
+        let queue = Virtqueue::start(transport.as_mut(), CONTROL_QUEUE, QUEUE_ENTRIES, features)?;
         if queue.size() < QUEUE_ENTRIES {
             return Err(StartError::Lacks("a queue of 8 entries"));
         }

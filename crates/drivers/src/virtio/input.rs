@@ -79,7 +79,9 @@ impl InputDriver {
             let event = session.read_event(used.token as usize);
             // The loop condition guarantees space.
             let _ = self.events.push(event);
-            session.post_buffer(used.token as usize);
+            session
+                .queue
+                .post_buffer(&session.memory, used.token as usize, EVENT_BYTES);
         }
         session.queue.flush(session.transport.as_mut());
         Ok(())
@@ -87,12 +89,6 @@ impl InputDriver {
 }
 
 impl Session {
-    fn post_buffer(&mut self, index: usize) {
-        let region = DmaRegion::of(&self.memory, index * EVENT_BYTES, EVENT_BYTES);
-        // Cannot fail: the queue has an entry for each buffer.
-        let _ = self.queue.add(&[], &[region], index as u32);
-    }
-
     fn read_event(&self, index: usize) -> InputEvent {
         let at = index * EVENT_BYTES;
         InputEvent {
@@ -149,20 +145,14 @@ impl Driver for InputDriver {
         self.now = now;
         let features = transport::negotiate(transport.as_mut(), EVENT_INDEX, &[])?;
         let memory = SharedMemory::allocate(MEMORY_BYTES)?;
-        let has_event_index = features & EVENT_INDEX != 0;
         let size = VIRTIO_INPUT_EVENTS_MAX as u16;
-        let queue = Virtqueue::start(transport.as_mut(), EVENTS, size, has_event_index)?;
-        let mut status = match transport.queues() {
-            0..=STATUS => None,
-            _ => Some(Virtqueue::start(
-                transport.as_mut(),
-                STATUS,
-                STATUS_ENTRIES,
-                has_event_index,
-            )?),
-        };
-        // QEMU reports the bytes it read as written. That is harmless, as the length is not used here.
-        status.iter_mut().for_each(Virtqueue::tolerate_lengths);
+        let queue = Virtqueue::start(transport.as_mut(), EVENTS, size, features)?;
+        let mut status = None;
+        if transport.queues() > STATUS {
+            let queue = Virtqueue::start(transport.as_mut(), STATUS, STATUS_ENTRIES, features)?;
+            // QEMU reports the bytes it read as written. That is harmless, as the length is not used here.
+            status.insert(queue).tolerate_lengths();
+        }
         transport::finish(transport.as_mut());
         let mut session = Session {
             transport,
@@ -172,9 +162,7 @@ impl Driver for InputDriver {
             pending_leds: None,
             is_stopped: false,
         };
-        for index in 0..usize::from(session.queue.size()) {
-            session.post_buffer(index);
-        }
+        session.queue.post_all_buffers(&session.memory, EVENT_BYTES);
         session.queue.flush(session.transport.as_mut());
         self.events.clear();
         self.session = Some(session);

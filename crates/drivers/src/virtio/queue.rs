@@ -4,7 +4,7 @@
 //! descriptors in flight, their chains and their lengths.
 //! Invariant: a chain is in flight from `add` until `pop` or `drain` returns its token.
 
-use super::transport::{ProtocolError, QueueLayout, StartError, Transport, invalid};
+use super::transport::{EVENT_INDEX, ProtocolError, QueueLayout, StartError, Transport, invalid};
 use crate::limits::VIRTIO_QUEUE_ENTRIES_MAX;
 use alloc::boxed::Box;
 use core::sync::atomic::{Ordering::SeqCst, fence};
@@ -145,7 +145,7 @@ impl Virtqueue {
         transport: &mut dyn Transport,
         index: u16,
         size_max: u16,
-        has_event_index: bool,
+        features: u64,
     ) -> Result<Self, StartError> {
         if index >= transport.queues() {
             return Err(StartError::NoQueue(index));
@@ -155,7 +155,7 @@ impl Virtqueue {
             offered if !offered.is_power_of_two() => return invalid("queue size", offered),
             offered => offered.min(size_max).min(VIRTIO_QUEUE_ENTRIES_MAX as u16),
         };
-        let queue = Self::new(index, size, has_event_index)?;
+        let queue = Self::new(index, size, features & EVENT_INDEX != 0)?;
         transport.start_queue(index, &queue.layout())?;
         Ok(queue)
     }
@@ -242,6 +242,17 @@ impl Virtqueue {
         self.next_available = self.next_available.wrapping_add(1);
         self.counts.added += 1;
         Ok(())
+    }
+
+    /// Offers receive buffer `index` to the device. `memory` starts with one buffer of `bytes` for each queue entry.
+    pub(crate) fn post_buffer(&mut self, memory: &SharedMemory, index: usize, bytes: usize) {
+        let region = DmaRegion::of(memory, index * bytes, bytes);
+        // Cannot fail: the queue has an entry for each buffer.
+        let _ = self.add(&[], &[region], index as u32);
+    }
+
+    pub(crate) fn post_all_buffers(&mut self, memory: &SharedMemory, bytes: usize) {
+        (0..self.entries()).for_each(|index| self.post_buffer(memory, index, bytes));
     }
 
     #[inline]

@@ -61,10 +61,9 @@ async fn run(host: &Host) -> Result {
     host.wait_for("reset", 1000, || transport.status() == 0)
         .await?;
     host.enable_dma().await;
-    let has_event_index =
-        transport::negotiate(&mut transport, EVENT_INDEX, &[])? & EVENT_INDEX != 0;
+    let features = transport::negotiate(&mut transport, EVENT_INDEX, &[])?;
     let mut start = |index, size: usize| -> Result<Virtqueue> {
-        let queue = Virtqueue::start(&mut transport, index, size as u16, has_event_index)?;
+        let queue = Virtqueue::start(&mut transport, index, size as u16, features)?;
         host.memory.borrow_mut().push(queue.memory().clone());
         Ok(queue)
     };

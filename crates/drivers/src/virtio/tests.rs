@@ -19,7 +19,8 @@ struct Rig {
 fn rig(size: u16, has_event_index: bool) -> Rig {
     let device = FakeDevice::new(EVENT_INDEX, &[], &[size]);
     let mut transport = device.transport();
-    let queue = Virtqueue::start(transport.as_mut(), 0, 256, has_event_index).unwrap();
+    let features = if has_event_index { EVENT_INDEX } else { 0 };
+    let queue = Virtqueue::start(transport.as_mut(), 0, 256, features).unwrap();
     Rig {
         device,
         transport,
@@ -164,8 +165,8 @@ fn rejects_invalid_queue_sizes() {
     for size in [0, 3, 255, u16::MAX] {
         let device = FakeDevice::new(0, &[], &[size]);
         let mut transport = device.transport();
-        assert!(Virtqueue::start(transport.as_mut(), 0, 256, false).is_err());
-        assert!(Virtqueue::start(transport.as_mut(), 1, 256, false).is_err());
+        assert!(Virtqueue::start(transport.as_mut(), 0, 256, 0).is_err());
+        assert!(Virtqueue::start(transport.as_mut(), 1, 256, 0).is_err());
     }
 }
 

@@ -37,14 +37,10 @@ pub(crate) struct ConsolePorts {
 }
 
 impl ConsolePorts {
-    pub(crate) fn new(
-        transport: &mut dyn Transport,
-        has_event_index: bool,
-    ) -> Result<Self, StartError> {
+    pub(crate) fn new(transport: &mut dyn Transport, features: u64) -> Result<Self, StartError> {
         let ports = (transport.queues() / 2).saturating_sub(2).min(PORTS_MAX);
         let mut pair = |[receive, transmit]: [u16; 2], size: usize| {
-            let mut start =
-                |index| Virtqueue::start(transport, index, size as u16, has_event_index);
+            let mut start = |index| Virtqueue::start(transport, index, size as u16, features);
             Ok::<_, StartError>([start(receive)?, start(transmit)?])
         };
         let control = pair([CONTROL_RECEIVE, CONTROL_TRANSMIT], BUFFERS)?;
@@ -61,7 +57,7 @@ impl ConsolePorts {
 
     /// Asks the device for its ports.
     pub(crate) fn begin(&mut self, transport: &mut dyn Transport) {
-        (0..usize::from(self.control[0].size())).for_each(|index| self.post_buffer(index));
+        self.control[0].post_all_buffers(&self.memory, BUFFER_BYTES);
         self.send(0, DEVICE_READY);
         self.flush(transport);
     }
@@ -81,7 +77,7 @@ impl ConsolePorts {
             let message = &mut bytes[..(used.bytes as usize).min(BUFFER_BYTES)];
             self.memory.read_bytes(index * BUFFER_BYTES, message);
             self.on_message(message);
-            self.post_buffer(index);
+            self.control[0].post_buffer(&self.memory, index, BUFFER_BYTES);
         }
         self.flush(transport);
         let found = self.agent.filter(|_| !was_found);
@@ -102,12 +98,6 @@ impl ConsolePorts {
             }
             _ => {}
         }
-    }
-
-    fn post_buffer(&mut self, index: usize) {
-        let region = DmaRegion::of(&self.memory, index * BUFFER_BYTES, BUFFER_BYTES);
-        // Cannot fail: the queue has an entry for each buffer.
-        let _ = self.control[0].add(&[], &[region], index as u32);
     }
 
     /// Sends an event with the value 1. Drops it if all buffers are still in flight.

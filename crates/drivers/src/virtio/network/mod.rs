@@ -122,8 +122,7 @@ impl ExtraQueuePairs {
             self.all[index].with(|it| (it.session, it.facts.is_link_up) = (Some(session), true));
         }
         if count > 0 {
-            let queue =
-                Virtqueue::start(device, 2 * settings.pairs, 4, settings.has_event_index())?;
+            let queue = Virtqueue::start(device, 2 * settings.pairs, 4, settings.features)?;
             self.control = Some((queue, SharedMemory::allocate(ACK_AT + 1)?));
             self.is_changed = true;
         }

@@ -48,7 +48,7 @@ impl VirtioRxQueue {
         target: usize,
     ) -> Result<Self, StartError> {
         let size_max = VIRTIO_QUEUE_ENTRIES_MAX as u16;
-        let queue = Virtqueue::start(transport, 2 * pair, size_max, settings.has_event_index())?;
+        let queue = Virtqueue::start(transport, 2 * pair, size_max, settings.features)?;
         let size = usize::from(queue.size());
         Ok(Self {
             queue,
@@ -182,12 +182,7 @@ impl VirtioTxQueue {
         pair: u16,
     ) -> Result<Self, StartError> {
         let size_max = VIRTIO_QUEUE_ENTRIES_MAX as u16;
-        let mut queue = Virtqueue::start(
-            transport,
-            2 * pair + 1,
-            size_max,
-            settings.has_event_index(),
-        )?;
+        let mut queue = Virtqueue::start(transport, 2 * pair + 1, size_max, settings.features)?;
         // Sent buffers are reclaimed on demand, so interrupts are not needed.
         queue.disable_interrupts();
         Ok(Self {

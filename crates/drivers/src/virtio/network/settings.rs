@@ -49,7 +49,7 @@ const MTU_MAX: usize = 65_535;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct VirtioNetConfig {
     offered: u64,
-    features: u64,
+    pub features: u64,
     pub hardware_address: [u8; 6],
     pub mtu: usize,
     pub is_link_up: bool,
@@ -143,10 +143,6 @@ impl VirtioNetConfig {
 
     const fn has(&self, features: u64) -> bool {
         self.features & features == features
-    }
-
-    pub(crate) const fn has_event_index(&self) -> bool {
-        self.has(EVENT_INDEX)
     }
 
     pub(crate) const fn completes_checksums(&self) -> bool {
