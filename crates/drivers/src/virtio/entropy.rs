@@ -160,26 +160,15 @@ impl EntropySource for EntropyDriver {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::virtio::fake::FakeDevice;
+    use crate::virtio::fake::{FakeDevice, poll};
 
     fn rig() -> (FakeDevice, EntropyDriver) {
         let device = FakeDevice::new(0, &[], &[8]);
-        let mut driver = EntropyDriver::new();
-        driver.attach(device.transport(), Instant::ZERO).unwrap();
-        (device, driver)
-    }
-
-    fn poll(driver: &mut EntropyDriver) -> Result<(), ProtocolError> {
-        driver.poll(Instant::ZERO, DeviceEvent::default())
+        device.drive(EntropyDriver::new()).unwrap()
     }
 
     fn noise(from: u8) -> [u8; ENTROPY_BYTES] {
         core::array::from_fn(|index| (index as u8).wrapping_mul(31).wrapping_add(from))
-    }
-
-    fn complete(device: &FakeDevice, bytes: &[u8]) {
-        let request = device.take(0).expect("a request");
-        device.complete(0, &request, bytes);
     }
 
     #[test]
@@ -187,7 +176,7 @@ mod tests {
         let (device, mut driver) = rig();
         let mut bytes = [0; 32];
         assert!(!driver.take(&mut bytes));
-        complete(&device, &noise(1));
+        device.serve(0, &noise(1)).unwrap();
         poll(&mut driver).unwrap();
         assert!(driver.take(&mut bytes));
         assert_eq!(bytes, noise(1)[ENTROPY_BYTES - 32..]);
@@ -195,7 +184,7 @@ mod tests {
         for _ in 0..3 {
             assert!(driver.take(&mut bytes));
         }
-        complete(&device, &noise(2)[..100]);
+        device.serve(0, &noise(2)[..100]).unwrap();
         poll(&mut driver).unwrap();
         assert_eq!(driver.ready_bytes, 128 + 100);
     }
@@ -205,7 +194,7 @@ mod tests {
         let field = |responses: &[&[u8]]| {
             let (device, mut driver) = rig();
             for (index, bytes) in responses.iter().enumerate() {
-                complete(&device, bytes);
+                device.serve(0, bytes).unwrap();
                 match poll(&mut driver) {
                     Err(error) => return (index, error.field()),
                     Ok(()) => drop(driver.take(&mut [0; ENTROPY_BYTES])),
@@ -224,7 +213,7 @@ mod tests {
     #[test]
     fn buffered_entropy_outlives_the_device() {
         let (device, mut driver) = rig();
-        complete(&device, &noise(1));
+        device.serve(0, &noise(1)).unwrap();
         poll(&mut driver).unwrap();
         driver.stop();
         driver.reclaim();

@@ -2,6 +2,8 @@
 
 use super::queue::{DmaRegion, UsedElement};
 use super::transport::*;
+use crate::devices::driver::{DeviceEvent, Driver};
+use rayos_base::time::Instant;
 use rayos_platform::memory::{read_as_device, write_as_device};
 use std::boxed::Box;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -131,6 +133,18 @@ impl FakeDevice {
         self.push_used(queue, u32::from(request.head), written);
     }
 
+    /// Completes the next request of a queue with `bytes`, and returns it.
+    pub(crate) fn serve(&self, queue: usize, bytes: &[u8]) -> Option<FakeRequest> {
+        self.take(queue)
+            .inspect(|it| self.complete(queue, it, bytes))
+    }
+
+    /// Starts `driver` on this device.
+    pub(crate) fn drive<D: Driver>(self, mut driver: D) -> Result<(Self, D), StartError> {
+        driver.attach(self.transport(), Instant::ZERO)?;
+        Ok((self, driver))
+    }
+
     /// Adds an element to the used ring, valid or not.
     pub(crate) fn push_used(&self, queue: usize, id: u32, bytes: u32) {
         let index = {
@@ -174,6 +188,10 @@ impl FakeDevice {
     pub(crate) fn notifications(&self, queue: usize) -> usize {
         self.state().queues[queue].notifications
     }
+}
+
+pub(crate) fn poll(driver: &mut dyn Driver) -> Result<(), ProtocolError> {
+    driver.poll(Instant::ZERO, DeviceEvent::default())
 }
 
 /// An expected completion.

@@ -69,8 +69,7 @@ fn a_full_queue_rejects_requests_and_recovers_after_completions() {
     assert_eq!(rig.queue.view().refused, 1);
     rig.queue.publish();
     for _ in 0..2 {
-        let request = rig.device.take(0).unwrap();
-        rig.device.complete(0, &request, b"");
+        rig.device.serve(0, b"").unwrap();
     }
     assert_eq!(rig.queue.pop(), Ok(used(1, 0)));
     assert_eq!(rig.queue.pop(), Ok(used(2, 0)));
@@ -105,8 +104,7 @@ fn a_completion_just_before_enabling_the_interrupt_is_not_missed() {
         rig.submit(1).unwrap();
         rig.queue.publish();
         assert_eq!(rig.queue.pop(), Ok(None));
-        let request = rig.device.take(0).unwrap();
-        rig.device.complete(0, &request, b"");
+        rig.device.serve(0, b"").unwrap();
         assert_eq!(rig.queue.enable_interrupt(), Ok(true));
         assert_eq!(rig.queue.pop(), Ok(used(1, 0)));
         assert_eq!(rig.queue.enable_interrupt(), Ok(false));

@@ -1,69 +1,29 @@
 //! Tests of the disk driver, with correct and faulty devices.
 
 use super::*;
-use crate::virtio::fake::{FakeDevice, FakeRequest};
+use crate::virtio::fake::{FakeDevice, poll};
 use rayos_base::disk::{DiskPayload, DiskSegments};
 use rayos_platform::memory::allocate_buffer;
 use std::vec::Vec;
 
 const SECTORS: u64 = 1000;
-const FLUSH: u64 = 1 << 9;
-const READ_ONLY: u64 = 1 << 5;
-const BLOCK_SIZE: u64 = 1 << 6;
-const SIZE_MAX: u64 = 1 << 1;
-const SEGMENTS_MAX: u64 = 1 << 2;
-const DISCARD: u64 = 1 << 13;
-const WRITE_ZEROES: u64 = 1 << 14;
 
-/// The fields of a disk's configuration space.
-struct Fields {
-    capacity: u64,
-    size_max: u32,
-    segments_max: u32,
-    block_size: u32,
-    discard_max: u32,
-    discard_alignment: u32,
-    zeroes_max: u32,
-}
-
-const DEFAULT_FIELDS: Fields = Fields {
-    capacity: SECTORS,
-    size_max: 4096,
-    segments_max: 4,
-    block_size: 512,
-    discard_max: 100,
-    discard_alignment: 8,
-    zeroes_max: 100,
-};
-
-impl Fields {
-    fn bytes(&self) -> Vec<u8> {
-        let mut bytes = std::vec![0; 60];
-        bytes[..8].copy_from_slice(&self.capacity.to_le_bytes());
-        let words = [
-            (8, self.size_max),
-            (12, self.segments_max),
-            (20, self.block_size),
-            (36, self.discard_max),
-            (44, self.discard_alignment),
-            (48, self.zeroes_max),
-        ];
-        for (at, word) in words {
-            bytes[at..at + 4].copy_from_slice(&word.to_le_bytes());
-        }
-        bytes
+/// Creates a disk whose configuration is valid, except for `changes`, each an offset and a 32-bit value.
+fn disk(features: u64, changes: &[(usize, u32)]) -> FakeDevice {
+    let mut config = [0; 60];
+    let limits = [(8, 4096), (12, 4), (20, 512), (36, 100), (44, 8), (48, 100)];
+    for (at, word) in [&[(0, SECTORS as u32)], &limits[..], changes].concat() {
+        config[at..at + 4].copy_from_slice(&word.to_le_bytes());
     }
+    FakeDevice::new(features, &config, &[256])
 }
 
-fn attached(features: u64, fields: &Fields) -> Result<(FakeDevice, BlockDriver), StartError> {
-    let device = FakeDevice::new(features, &fields.bytes(), &[256]);
-    let mut driver = BlockDriver::new(0).unwrap();
-    driver.attach(device.transport(), Instant::ZERO)?;
-    Ok((device, driver))
+fn attached(device: FakeDevice) -> Result<(FakeDevice, BlockDriver), StartError> {
+    device.drive(BlockDriver::new(0).unwrap())
 }
 
 fn rig(features: u64) -> (FakeDevice, BlockDriver) {
-    attached(features, &DEFAULT_FIELDS).unwrap()
+    attached(disk(features, &[])).unwrap()
 }
 
 fn request(operation: DiskOperation, sector: u64, sectors: u64) -> DiskRequest {
@@ -77,10 +37,6 @@ fn request(operation: DiskOperation, sector: u64, sectors: u64) -> DiskRequest {
     }
 }
 
-fn poll(driver: &mut BlockDriver) -> Result<(), ProtocolError> {
-    driver.poll(Instant::ZERO, DeviceEvent::default())
-}
-
 fn submit(driver: &mut BlockDriver, request: DiskRequest) {
     driver.submit(request).unwrap();
     driver.kick();
@@ -88,13 +44,6 @@ fn submit(driver: &mut BlockDriver, request: DiskRequest) {
 
 fn submit_error(driver: &mut BlockDriver, request: DiskRequest) -> Option<DiskError> {
     driver.submit(request).err().map(|(error, _)| error)
-}
-
-/// Completes a request with the data of a read, followed by the status.
-fn complete(device: &FakeDevice, request: &FakeRequest, data: &[u8], status: u8) {
-    let mut bytes = data.to_vec();
-    bytes.push(status);
-    device.complete(0, request, &bytes);
 }
 
 #[test]
@@ -105,7 +54,7 @@ fn a_read_requests_the_right_sector_and_returns_its_data() {
     assert_eq!(taken.readable[..4], [0; 4]);
     assert_eq!(taken.readable[8..], 5u64.to_le_bytes());
     let data: Vec<u8> = (0..1024).map(|index| index as u8).collect();
-    complete(&device, &taken, &data, STATUS_OK);
+    device.complete(0, &taken, &[&data[..], &[STATUS_OK]].concat());
     poll(&mut driver).unwrap();
     let done = driver.completed().unwrap();
     assert_eq!((done.request.tag, &done.result), (7, &Ok(())));
@@ -123,10 +72,9 @@ fn a_write_hands_over_exactly_its_sectors() {
     let mut write = request(DiskOperation::Write, 9, 1);
     write.data.visit_mut(4096, &mut |bytes| bytes.fill(0x5a));
     submit(&mut driver, write);
-    let taken = device.take(0).unwrap();
+    let taken = device.serve(0, &[STATUS_OK]).unwrap();
     assert_eq!(taken.readable[..4], 1u32.to_le_bytes());
     assert_eq!(taken.readable[16..], [0x5a; 512]);
-    complete(&device, &taken, &[], STATUS_OK);
     poll(&mut driver).unwrap();
     assert_eq!(driver.completed().unwrap().result, Ok(()));
 }
@@ -137,9 +85,8 @@ fn a_flush_waits_for_the_device_where_there_is_a_cache() {
     submit(&mut driver, request(DiskOperation::Flush, 0, 0));
     poll(&mut driver).unwrap();
     assert!(driver.completed().is_none());
-    let taken = device.take(0).unwrap();
+    let taken = device.serve(0, &[STATUS_OK]).unwrap();
     assert_eq!(taken.readable[..4], 4u32.to_le_bytes());
-    complete(&device, &taken, &[], STATUS_OK);
     poll(&mut driver).unwrap();
     assert_eq!(driver.completed().unwrap().result, Ok(()));
     let (device, mut driver) = rig(0);
@@ -152,14 +99,9 @@ fn a_flush_waits_for_the_device_where_there_is_a_cache() {
 
 #[test]
 fn segments_per_request_are_limited_by_the_queue_size() {
-    let fields = Fields {
-        segments_max: 126,
-        ..DEFAULT_FIELDS
-    };
-    let device = FakeDevice::new(SEGMENTS_MAX, &fields.bytes(), &[16]);
-    let mut driver = BlockDriver::new(0).unwrap();
-    driver.attach(device.transport(), Instant::ZERO).unwrap();
-    assert_eq!(driver.info().segments_max, 14);
+    let device = disk(SEGMENTS_MAX, &[(SEGMENTS_MAX_AT, 126)]);
+    device.state().queues[0].size_max = 16;
+    assert_eq!(attached(device).unwrap().1.info().segments_max, 14);
 }
 
 #[test]
@@ -170,11 +112,10 @@ fn discards_and_zeroes_name_their_sectors() {
         (DiskOperation::WriteZeroes, 13),
     ] {
         submit(&mut driver, request(operation, 16, 8));
-        let taken = device.take(0).unwrap();
+        let taken = device.serve(0, &[STATUS_OK]).unwrap();
         assert_eq!(taken.readable[..4], number.to_le_bytes());
         assert_eq!(taken.readable[16..24], 16u64.to_le_bytes());
         assert_eq!(taken.readable[24..32], 8u64.to_le_bytes());
-        complete(&device, &taken, &[], STATUS_OK);
     }
     poll(&mut driver).unwrap();
     assert_eq!(driver.view().others, 2);
@@ -227,7 +168,7 @@ fn many_requests_are_in_flight_and_end_in_any_order() {
     taken.reverse();
     for request in &taken {
         let sector = request.readable[8];
-        complete(&device, request, &[sector; 512], STATUS_OK);
+        device.complete(0, request, &[&[sector; 512][..], &[STATUS_OK]].concat());
     }
     poll(&mut driver).unwrap();
     let mut tags = Vec::new();
@@ -245,7 +186,7 @@ fn many_requests_are_in_flight_and_end_in_any_order() {
 
 #[test]
 fn a_scattered_request_is_one_command_and_returns_all_buffers() {
-    let (device, mut driver) = attached(SEGMENTS_MAX, &DEFAULT_FIELDS).unwrap();
+    let (device, mut driver) = rig(SEGMENTS_MAX);
     assert_eq!(driver.info().segments_max, 4);
     let scattered = |count: usize| {
         let mut segments = Box::<DiskSegments>::default();
@@ -261,10 +202,9 @@ fn a_scattered_request_is_one_command_and_returns_all_buffers() {
         }
     };
     submit(&mut driver, scattered(3));
-    let taken = device.take(0).unwrap();
+    let taken = device.serve(0, &[STATUS_OK]).unwrap();
     let wanted = [vec![0; 512], vec![1; 1024], vec![2; 1536]].concat();
     assert_eq!(taken.readable[16..], wanted);
-    complete(&device, &taken, &[], STATUS_OK);
     poll(&mut driver).unwrap();
     assert_eq!(driver.completed().unwrap().request.data.len(), 3);
     // Too many segments, and segments shorter than the sector count.
@@ -280,8 +220,7 @@ fn an_error_status_is_not_a_protocol_error() {
     let (device, mut driver) = rig(0);
     for status in [STATUS_ERROR, STATUS_UNSUPPORTED] {
         submit(&mut driver, request(DiskOperation::Write, 3, 1));
-        let taken = device.take(0).unwrap();
-        complete(&device, &taken, &[], status);
+        device.serve(0, &[status]).unwrap();
     }
     poll(&mut driver).unwrap();
     let error = DiskError::Device { sector: 3 };
@@ -298,8 +237,7 @@ fn invalid_completions_are_reported_and_buffers_are_returned() {
     let error = |bytes: &[u8]| {
         let (device, mut driver) = rig(0);
         submit(&mut driver, request(DiskOperation::Read, 3, 1));
-        let taken = device.take(0).unwrap();
-        device.complete(0, &taken, bytes);
+        device.serve(0, bytes).unwrap();
         let error = poll(&mut driver).unwrap_err();
         driver.stop();
         assert_eq!(poll(&mut driver), Ok(()));
@@ -322,52 +260,31 @@ fn invalid_completions_are_reported_and_buffers_are_returned() {
 #[test]
 fn rejects_an_invalid_configuration() {
     let all = SIZE_MAX | BLOCK_SIZE | DISCARD | WRITE_ZEROES;
-    let refused = |fields: Fields| match attached(all, &fields) {
+    let refused = |changes: &[_]| match attached(disk(all, changes)) {
         Err(StartError::Protocol(error)) => error.field(),
         Err(error) => panic!("{error}"),
         Ok(_) => "nothing",
     };
-    assert_eq!(refused(DEFAULT_FIELDS), "nothing");
+    assert_eq!(refused(&[]), "nothing");
     for capacity in [0, u64::MAX, 1 << 55] {
-        let field = refused(Fields {
-            capacity,
-            ..DEFAULT_FIELDS
-        });
-        assert_eq!(field, "capacity in sectors");
+        let halves = [(0, capacity as u32), (4, (capacity >> 32) as u32)];
+        assert_eq!(refused(&halves), "capacity in sectors");
     }
-    for block_size in [0, 1, 511, 513, 1 << 17, u32::MAX] {
-        let field = refused(Fields {
-            block_size,
-            ..DEFAULT_FIELDS
-        });
-        assert_eq!(field, "block size");
+    for size in [0, 1, 511, 513, 1 << 17, u32::MAX] {
+        assert_eq!(refused(&[(BLOCK_SIZE_AT, size)]), "block size");
     }
-    for size_max in [0, 511] {
-        let field = refused(Fields {
-            size_max,
-            ..DEFAULT_FIELDS
-        });
-        assert_eq!(field, "largest segment");
+    for size in [0, 511] {
+        assert_eq!(refused(&[(SIZE_MAX_AT, size)]), "largest segment");
     }
     for max in [0, u32::MAX] {
-        let fields = Fields {
-            discard_max: max,
-            discard_alignment: max,
-            zeroes_max: max,
-            ..DEFAULT_FIELDS
-        };
-        assert_eq!(refused(fields), "nothing");
+        let fields = [DISCARD_SECTORS_AT, DISCARD_ALIGNMENT_AT, ZERO_SECTORS_AT];
+        assert_eq!(refused(&fields.map(|at| (at, max))), "nothing");
     }
     let device = FakeDevice::new(0, &[0; 7], &[256]);
-    let result = BlockDriver::new(0)
-        .unwrap()
-        .attach(device.transport(), Instant::ZERO);
-    assert!(matches!(result, Err(StartError::Protocol(_))));
-    let device = FakeDevice::new(0, &DEFAULT_FIELDS.bytes(), &[2]);
-    let result = BlockDriver::new(0)
-        .unwrap()
-        .attach(device.transport(), Instant::ZERO);
-    assert!(matches!(result, Err(StartError::Lacks(_))));
+    assert!(matches!(attached(device), Err(StartError::Protocol(_))));
+    let device = disk(0, &[]);
+    device.state().queues[0].size_max = 2;
+    assert!(matches!(attached(device), Err(StartError::Lacks(_))));
 }
 
 #[test]
@@ -406,7 +323,7 @@ fn a_removed_disk_can_be_reattached() {
     assert!(Driver::disk(&mut driver).is_some());
     assert_eq!(driver.completed().unwrap().result, Err(DiskError::Gone));
     assert!(Driver::disk(&mut driver).is_none());
-    let fresh = FakeDevice::new(0, &DEFAULT_FIELDS.bytes(), &[256]);
+    let fresh = disk(0, &[]);
     driver.attach(fresh.transport(), Instant::ZERO).unwrap();
     submit(&mut driver, request(DiskOperation::Read, 0, 1));
     assert!(fresh.take(0).is_some());
@@ -419,7 +336,7 @@ fn a_removed_disk_can_be_reattached() {
 fn a_replaced_disk_is_distinguished_from_a_reset_one() {
     let (_, mut driver) = rig(0);
     let again = |driver: &mut BlockDriver| {
-        let fresh = FakeDevice::new(0, &DEFAULT_FIELDS.bytes(), &[256]);
+        let fresh = disk(0, &[]);
         driver.reclaim();
         driver.attach(fresh.transport(), Instant::ZERO).unwrap();
     };

@@ -1,36 +1,20 @@
 //! Tests of the virtio console driver.
 
 use super::*;
-use crate::virtio::fake::FakeDevice;
+use crate::virtio::fake::{FakeDevice, poll};
 
 fn rig() -> (FakeDevice, ConsoleDriver) {
     let device = FakeDevice::new(SIZE, &80u32.to_le_bytes(), &[64, 64]);
-    let mut driver = ConsoleDriver::new(false);
-    driver.attach(device.transport(), Instant::ZERO).unwrap();
-    (device, driver)
-}
-
-fn poll(driver: &mut ConsoleDriver) {
-    driver.poll(Instant::ZERO, DeviceEvent::default()).unwrap();
-}
-
-fn type_in(device: &FakeDevice, bytes: &[u8]) -> bool {
-    match device.take(0) {
-        Some(request) => {
-            device.complete(0, &request, bytes);
-            true
-        }
-        None => false,
-    }
+    device.drive(ConsoleDriver::new(false)).unwrap()
 }
 
 #[test]
 fn receives_input_and_sends_output() {
     let (device, mut driver) = rig();
     assert_eq!(Console::columns(&driver), Some(80));
-    type_in(&device, b"hel");
-    type_in(&device, b"lo\r");
-    poll(&mut driver);
+    device.serve(0, b"hel");
+    device.serve(0, b"lo\r");
+    poll(&mut driver).unwrap();
     let mut bytes = [0; 4];
     assert_eq!(driver.read(&mut bytes), 4);
     assert_eq!(driver.read(&mut bytes), 2);
@@ -38,10 +22,8 @@ fn receives_input_and_sends_output() {
     assert!(driver.is_drained());
     assert_eq!(driver.write(b"world"), 5);
     assert!(!driver.is_drained());
-    let request = device.take(1).unwrap();
-    assert_eq!(request.readable, b"world");
-    device.complete(1, &request, &[]);
-    poll(&mut driver);
+    assert_eq!(device.serve(1, &[]).unwrap().readable, b"world");
+    poll(&mut driver).unwrap();
     assert!(driver.is_drained());
     let view = Console::view(&driver);
     assert_eq!((view.received_bytes, view.sent_bytes), (6, 5));
@@ -53,10 +35,10 @@ fn unread_input_is_not_lost() {
     let (mut typed, mut seen) = (0usize, 0usize);
     let line = |number: usize| std::vec![number as u8; BUFFER_BYTES];
     for _ in 0..40 {
-        if type_in(&device, &line(typed)) {
+        if device.serve(0, &line(typed)).is_some() {
             typed += 1;
         }
-        poll(&mut driver);
+        poll(&mut driver).unwrap();
     }
     assert_eq!(
         typed * BUFFER_BYTES,
@@ -69,7 +51,7 @@ fn unread_input_is_not_lost() {
         assert_eq!(bytes.to_vec(), line(seen));
         seen += 1;
         assert!(seen + VIRTIO_CONSOLE_BUFFERS > typed || driver.next_deadline().is_some());
-        poll(&mut driver);
+        poll(&mut driver).unwrap();
     }
     assert_eq!(driver.read(&mut bytes), 0);
 }
@@ -79,11 +61,8 @@ fn a_stalled_device_applies_backpressure() {
     let (device, mut driver) = rig();
     let bytes = [b'x'; 1000];
     let mut taken = 0;
-    loop {
-        match driver.write(&bytes) {
-            0 => break,
-            count => taken += count,
-        }
+    while let count @ 1.. = driver.write(&bytes) {
+        taken += count;
     }
     let at_device = VIRTIO_CONSOLE_BUFFERS * BUFFER_BYTES;
     assert!(
@@ -91,10 +70,9 @@ fn a_stalled_device_applies_backpressure() {
         "{taken}"
     );
     let mut sent = 0;
-    while let Some(request) = device.take(1) {
+    while let Some(request) = device.serve(1, &[]) {
         sent += request.readable.len();
-        device.complete(1, &request, &[]);
-        poll(&mut driver);
+        poll(&mut driver).unwrap();
     }
     assert_eq!(sent, taken);
 }
@@ -103,13 +81,11 @@ fn a_stalled_device_applies_backpressure() {
 fn implausible_widths_are_ignored() {
     for columns in [0u32, 1, 19, 1001, 0xffff] {
         let device = FakeDevice::new(SIZE, &columns.to_le_bytes(), &[8, 8]);
-        let mut driver = ConsoleDriver::new(false);
-        driver.attach(device.transport(), Instant::ZERO).unwrap();
+        let (_, driver) = device.drive(ConsoleDriver::new(false)).unwrap();
         assert_eq!(Console::columns(&driver), None);
     }
     let device = FakeDevice::new(SIZE, &[80, 0], &[8, 8]);
-    let mut driver = ConsoleDriver::new(false);
-    driver.attach(device.transport(), Instant::ZERO).unwrap();
+    let (_, driver) = device.drive(ConsoleDriver::new(false)).unwrap();
     assert_eq!(Console::columns(&driver), None);
 }
 
@@ -123,7 +99,7 @@ fn rejects_missing_queues_and_invalid_completions() {
     for (queue, id) in [(0, 99), (1, 0)] {
         let (device, mut driver) = rig();
         device.push_used(queue, id, 0);
-        assert!(driver.poll(Instant::ZERO, DeviceEvent::default()).is_err());
+        assert!(poll(&mut driver).is_err());
         driver.stop();
         driver.reclaim();
         assert!(Driver::console(&mut driver).is_none());
@@ -133,9 +109,7 @@ fn rejects_missing_queues_and_invalid_completions() {
 
 fn agent_rig() -> (FakeDevice, ConsoleDriver) {
     let device = FakeDevice::new(MULTIPORT, &[0; 8], &[32; 10]);
-    let mut driver = ConsoleDriver::new(true);
-    driver.attach(device.transport(), Instant::ZERO).unwrap();
-    (device, driver)
+    device.drive(ConsoleDriver::new(true)).unwrap()
 }
 
 fn send_control(device: &FakeDevice, (port, event): (u32, u16), name: &[u8]) {
@@ -148,10 +122,10 @@ fn the_agent_gets_its_named_port_and_there_is_no_shell() {
     let (device, mut driver) = agent_rig();
     send_control(&device, (1, 7), b"com.redhat.spice.0\0");
     send_control(&device, (2, 7), b"org.qemu.guest_agent.0\0");
-    poll(&mut driver);
+    poll(&mut driver).unwrap();
     assert!(driver.console().is_none() && device.take(0).is_none() && device.take(4).is_none());
     device.complete(6, &device.take(6).unwrap(), b"{}");
-    poll(&mut driver);
+    poll(&mut driver).unwrap();
     assert_eq!(driver.agent_port().unwrap().read(&mut [0; 9]), 2);
     driver.write(b"answer");
     assert_eq!(device.take(7).unwrap().readable, b"answer");
@@ -163,7 +137,7 @@ fn control_messages_about_any_port_do_no_harm() {
     for round in 0..1000_u32 {
         let port = [0, 4, u32::MAX, 3, 1][round as usize % 5];
         send_control(&device, (port, round as u16 % 9), b"org.qemu.guest_agent.0");
-        poll(&mut driver);
+        poll(&mut driver).unwrap();
     }
     let open = [4, 6, 8].map(|queue| device.take(queue).is_some());
     assert_eq!(open.iter().filter(|it| **it).count(), 1);

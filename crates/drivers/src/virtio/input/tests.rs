@@ -1,34 +1,21 @@
 //! Tests of the virtio input driver.
 
 use super::*;
-use crate::virtio::fake::FakeDevice;
+use crate::virtio::fake::{FakeDevice, poll};
 use rayos_base::input::InputClass;
 
-fn device() -> FakeDevice {
-    FakeDevice::new(0, &[0; 136], &[64, 64])
-}
-
 fn rig() -> (FakeDevice, InputDriver) {
-    let device = device();
-    let mut driver = InputDriver::new(0).unwrap();
-    driver.attach(device.transport(), Instant::ZERO).unwrap();
-    (device, driver)
-}
-
-fn poll(driver: &mut InputDriver) {
-    driver.poll(Instant::ZERO, DeviceEvent::default()).unwrap();
+    let device = FakeDevice::new(0, &[0; 136], &[64, 64]);
+    device.drive(InputDriver::new(0).unwrap()).unwrap()
 }
 
 fn send(device: &FakeDevice, kind: u16, code: u16, value: i32) -> bool {
-    let Some(request) = device.take(0) else {
-        return false;
-    };
-    let mut bytes = std::vec::Vec::new();
-    bytes.extend(kind.to_le_bytes());
-    bytes.extend(code.to_le_bytes());
-    bytes.extend(value.to_le_bytes());
-    device.complete(0, &request, &bytes);
-    true
+    let bytes = [
+        &kind.to_le_bytes()[..],
+        &code.to_le_bytes(),
+        &value.to_le_bytes(),
+    ];
+    device.serve(0, &bytes.concat()).is_some()
 }
 
 #[test]
@@ -37,7 +24,7 @@ fn events_come_in_order_with_their_class() {
     send(&device, event::EV_KEY, 30, 1);
     send(&device, event::EV_REL, 0, -5);
     send(&device, event::EV_SYN, 0, 0);
-    poll(&mut driver);
+    poll(&mut driver).unwrap();
     let key = driver.next_event().unwrap();
     assert_eq!(
         (key.class(), key.code, key.value),
@@ -55,12 +42,12 @@ fn unread_events_stay_with_the_device() {
     let mut sent = 0;
     for _ in 0..300 {
         sent += i32::from(send(&device, event::EV_REL, 0, sent));
-        poll(&mut driver);
+        poll(&mut driver).unwrap();
     }
     assert_eq!(sent as usize, 2 * VIRTIO_INPUT_EVENTS_MAX);
     for value in 0..sent {
         assert_eq!(driver.next_event().unwrap().value, value);
-        poll(&mut driver);
+        poll(&mut driver).unwrap();
     }
 }
 
@@ -72,22 +59,18 @@ fn led_updates_are_sent_one_at_a_time() {
         is_caps_lock,
     };
     driver.set_leds(lights(true));
-    poll(&mut driver);
+    poll(&mut driver).unwrap();
     let group: std::vec::Vec<_> = core::iter::from_fn(|| device.take(1)).collect();
-    let bytes: std::vec::Vec<u8> = group
-        .iter()
-        .flat_map(|event| event.readable.clone())
-        .collect();
-    assert_eq!(bytes[..8], [0x11, 0, 0, 0, 1, 0, 0, 0]);
-    assert_eq!(bytes[8..16], [0x11, 0, 1, 0, 1, 0, 0, 0]);
+    assert_eq!(group[0].readable, [0x11, 0, 0, 0, 1, 0, 0, 0]);
+    assert_eq!(group[1].readable, [0x11, 0, 1, 0, 1, 0, 0, 0]);
     driver.set_leds(lights(false));
-    poll(&mut driver);
+    poll(&mut driver).unwrap();
     assert!(device.take(1).is_none());
     // Like QEMU, report the bytes read as written.
     group
         .iter()
         .for_each(|event| device.push_used(1, u32::from(event.head), 8));
-    poll(&mut driver);
+    poll(&mut driver).unwrap();
     assert!(device.take(1).is_some());
 }
 
@@ -95,11 +78,8 @@ fn led_updates_are_sent_one_at_a_time() {
 fn a_wrong_event_length_is_a_protocol_error() {
     for bytes in [&[][..], &[1; 7]] {
         let (device, mut driver) = rig();
-        let request = device.take(0).unwrap();
-        device.complete(0, &request, bytes);
-        let error = driver
-            .poll(Instant::ZERO, DeviceEvent::default())
-            .unwrap_err();
+        device.serve(0, bytes).unwrap();
+        let error = poll(&mut driver).unwrap_err();
         assert_eq!(error.field(), "input event length");
         driver.stop();
         driver.reclaim();
@@ -113,7 +93,7 @@ fn the_status_queue_is_optional_and_the_event_queue_is_required() {
     let mut driver = InputDriver::new(0).unwrap();
     driver.attach(device.transport(), Instant::ZERO).unwrap();
     driver.set_leds(KeyboardLeds::default());
-    poll(&mut driver);
+    poll(&mut driver).unwrap();
     let device = FakeDevice::new(0, &[], &[]);
     assert!(driver.attach(device.transport(), Instant::ZERO).is_err());
 }

@@ -5,6 +5,7 @@ use super::frames::{BufferPlan, FRAME_START, HEADER_START, buffer_bytes};
 use crate::devices::driver::{DeviceEvent, Driver};
 use crate::virtio::fake::FakeDevice;
 use crate::virtio::transport::{EVENT_INDEX, StartError};
+use core::iter::from_fn;
 use rayos_base::limits::NETWORK_RECEIVE_FRAMES_MAX;
 use rayos_base::network_port::{ChecksumStatus, NetworkPort, Offload};
 use rayos_base::prng::Prng;
@@ -35,10 +36,8 @@ fn attached(device: &FakeDevice) -> NetworkCard {
 
 /// Delivers a frame with these header flags.
 fn deliver(device: &FakeDevice, flags: u8, bytes: &[u8]) {
-    let request = device.take(0).unwrap();
-    let mut whole = std::vec![flags, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0];
-    whole.extend(bytes);
-    device.complete(0, &request, &whole);
+    let header = [flags, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0];
+    device.serve(0, &[&header, bytes].concat()).unwrap();
 }
 
 #[test]
@@ -143,8 +142,7 @@ fn runt_frames_are_counted_and_skipped() {
     let device = device(ALL);
     let mut card = attached(&device);
     for length in [0, 5, 12, 12 + 13] {
-        let request = device.take(0).unwrap();
-        device.complete(0, &request, &std::vec![0; length]);
+        device.serve(0, &std::vec![0; length]).unwrap();
     }
     deliver(&device, 0, &[1; 14]);
     assert_eq!(card.receive().unwrap().len(), 14);
@@ -158,10 +156,7 @@ fn sending_never_starves_the_receive_queue() {
     for features in [MAC, ALL] {
         let device = device(features);
         let mut card = attached(&device);
-        let mut taken = std::vec::Vec::new();
-        while let Some(frame) = card.take_frame(60) {
-            taken.push(frame);
-        }
+        let mut taken: Vec<_> = from_fn(|| card.take_frame(60)).collect();
         assert!(taken.len() >= 256, "{}", taken.len());
         // Receive and recycle a full queue repeatedly; no capacity is lost.
         for round in 0..3 {
@@ -191,9 +186,7 @@ fn notifies_once_per_batch_and_reclaims_buffers_on_demand() {
             card.transmit(frame, Offload::None);
         }
         card.flush();
-        while let Some(request) = device.take(1) {
-            device.complete(1, &request, &[]);
-        }
+        while device.serve(1, &[]).is_some() {}
         let next = device.state().queues[1].next_available;
         device.set_available_event(1, next);
         assert_eq!(device.notifications(1), round + 1);
@@ -213,8 +206,7 @@ fn a_blocked_sender_is_woken_when_half_of_the_buffers_return() {
     let wanted = device.used_event(1).unwrap();
     assert!(wanted > 100, "{wanted}");
     for _ in 0..=wanted {
-        let request = device.take(1).unwrap();
-        device.complete(1, &request, &[]);
+        device.serve(1, &[]).unwrap();
     }
     assert!(card.take_frame(60).is_some());
 }
@@ -288,16 +280,9 @@ fn a_protocol_error_stops_the_port_until_reattached_and_leaks_nothing() {
     card.reclaim();
     card.attach(device.transport(), NOW).unwrap();
     assert!(card.info().is_link_up);
-    let mut count = 0;
-    while device.take(0).is_some() {
-        count += 1;
-    }
+    let count = from_fn(|| device.take(0)).count();
     assert_eq!(count, NETWORK_RECEIVE_FRAMES_MAX);
-    let mut frames = std::vec::Vec::new();
-    while let Some(frame) = card.take_frame(60) {
-        frames.push(frame);
-    }
-    assert_eq!(frames.len(), 256);
+    assert_eq!(from_fn(|| card.take_frame(60)).count(), 256);
 }
 
 #[test]
