@@ -10,8 +10,8 @@ use super::entry::{DeviceView, DevicesView};
 use super::platform::{Platform, Signal, Signals};
 use super::{Devices, DevicesSetup, ResetError};
 use crate::pci::assign::BridgeWindows;
-use crate::pci::config::{PciAddress, SharedRegisters};
-use crate::pci::fake::{FakeConfig, FakeFunction};
+use crate::pci::config::SharedRegisters;
+use crate::pci::fake::{FakeConfig, FakeFunction, at, hot_plug_port};
 use crate::pci::msi::MsiMessage;
 use crate::virtio::fake::FakeDevice;
 use crate::virtio::transport::{EVENT_INDEX, QueueLayout};
@@ -26,10 +26,6 @@ use std::string::String;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::vec::Vec;
-
-fn at(bus: u8, device: u8, function: u8) -> PciAddress {
-    PciAddress::new(bus, device, function).unwrap()
-}
 
 const BAR: u64 = 0xfe00_0000;
 const NOW: Instant = Instant::ZERO;
@@ -192,14 +188,16 @@ fn card() -> FakeFunction {
         .capability(0x90, &[0x11 | 2 << 16, 4, 0x1800])
 }
 
-/// A port at 00:02.0 with a slot, and bus 1 behind it.
-fn port() -> FakeFunction {
-    let mut port = FakeFunction::new(0x1b36, 12, 0x0604).bridge(0, 1, 1);
-    port = port.capability(0x40, &[0x10 | 0x0142 << 16]);
-    port.set(0x20, 0xfe00_fe00);
-    port.set(0x54, 1 << 6 | 1 << 1);
-    port.cleared_by_ones.push((0x5a, 0x11f));
-    port
+fn device_table(config: &FakeConfig, platform: Box<dyn Platform>) -> Devices {
+    let setup = DevicesSetup {
+        config: Box::new(config.clone()),
+        access: "test",
+        platform,
+        windows: BridgeWindows::new(),
+        kinds: KINDS,
+        mapped: Default::default(),
+    };
+    Devices::new(setup, NOW)
 }
 
 struct Rig {
@@ -213,10 +211,9 @@ struct Rig {
 fn rig() -> Rig {
     let config = FakeConfig::with([
         (at(0, 0, 0), FakeFunction::new(0x8086, 1, 0x0600)),
-        (at(0, 2, 0), port()),
+        hot_plug_port(),
         (at(0, 31, 0), FakeFunction::new(0x8086, 2, 0x0106)),
     ]);
-    config.space().slot = Some((at(0, 2, 0), 0x40, 1));
     config.space().plug(card());
     let address = [0x52, 0x54, 0, 0, 0, 1, 1, 0, 1, 0, 0xdc, 5];
     let device = FakeDevice::new(EVENT_INDEX | 1 << 5 | 1 << 16, &address, &[64, 64]);
@@ -225,15 +222,7 @@ fn rig() -> Rig {
         card: device.clone(),
         shared: shared.clone(),
     };
-    let setup = DevicesSetup {
-        config: Box::new(config.clone()),
-        access: "test",
-        platform: Box::new(platform),
-        windows: BridgeWindows::new(),
-        kinds: KINDS,
-        mapped: Default::default(),
-    };
-    let mut devices = Devices::new(setup, NOW);
+    let mut devices = device_table(&config, Box::new(platform));
     let steps = (0..20).take_while(|_| {
         devices.poll(NOW);
         !devices.are_started()

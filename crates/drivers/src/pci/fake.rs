@@ -5,6 +5,23 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::vec::Vec;
 
+const PORT: PciAddress = at(0, 2, 0);
+const CARD: PciAddress = at(1, 0, 0);
+
+pub(crate) const fn at(bus: u8, device: u8, function: u8) -> PciAddress {
+    PciAddress::new(bus, device, function).unwrap()
+}
+
+/// Returns a port at 00:02.0 with a hot-plug slot on bus 1, and its Express capability at 0x40.
+pub(crate) fn hot_plug_port() -> (PciAddress, FakeFunction) {
+    let mut port = FakeFunction::new(0x1b36, 12, 0x0604).bridge(0, 1, 1);
+    port = port.capability(0x40, &[0x10 | 0x0142 << 16]);
+    port.set(0x20, 0xfe00_fe00);
+    port.set(0x54, 1 << 6 | 1 << 1);
+    port.cleared_by_ones.push((0x5a, 0x11f));
+    (PORT, port)
+}
+
 /// A function: its bytes, BAR sizes, and write-one-to-clear bits.
 #[derive(Clone)]
 pub(crate) struct FakeFunction {
@@ -101,61 +118,39 @@ impl FakeFunction {
 #[derive(Default)]
 pub(crate) struct FakeSpace {
     pub functions: BTreeMap<usize, FakeFunction>,
-    /// A slot: its bridge, the offset of its Express capability, and its secondary bus.
-    pub slot: Option<(PciAddress, u8, u8)>,
     pub reads: usize,
 }
 
 impl FakeSpace {
-    /// Inserts a card into the slot.
+    /// Inserts a card into the slot of `hot_plug_port`.
     pub(crate) fn plug(&mut self, card: FakeFunction) {
-        let Some((bridge, capability_offset, bus)) = self.slot else {
-            return;
-        };
-        self.functions.insert(usize::from(bus) << 8, card);
-        self.change_status(bridge, capability_offset, 1 << 6 | 1 << 3 | 1);
+        self.functions.insert(CARD.index(), card);
+        *self.slot_status() |= 1 << 6 | 1 << 3 | 1;
     }
 
     /// Presses the slot's attention button.
     pub(crate) fn press(&mut self) {
-        if let Some((bridge, capability_offset, _)) = self.slot {
-            self.change_status(bridge, capability_offset, 1);
-        }
+        *self.slot_status() |= 1;
     }
 
     /// Removes the card without warning.
     pub(crate) fn surprise_remove(&mut self) {
-        if let Some((bridge, capability_offset, bus)) = self.slot {
-            self.functions
-                .retain(|index, _| index >> 8 != usize::from(bus));
-            if let Some(port) = self.functions.get_mut(&bridge.index()) {
-                port.bytes[usize::from(capability_offset) + 0x1a] &= !(1 << 6);
-            }
-            self.change_status(bridge, capability_offset, 1 << 3);
-        }
+        self.functions.remove(&CARD.index());
+        *self.slot_status() = *self.slot_status() & !(1 << 6) | 1 << 3;
     }
 
-    fn change_status(&mut self, bridge: PciAddress, capability_offset: u8, bits: u8) {
-        if let Some(port) = self.functions.get_mut(&bridge.index()) {
-            port.bytes[usize::from(capability_offset) + 0x1a] |= bits;
-        }
+    fn slot_status(&mut self) -> &mut u8 {
+        &mut self.functions.get_mut(&PORT.index()).unwrap().bytes[0x5a]
     }
 
-    /// As in QEMU, the card is removed once its power and indicator are off.
-    fn after_write(&mut self, address: PciAddress, offset: u8) {
-        let Some((bridge, capability_offset, bus)) = self.slot else {
+    fn write(&mut self, address: PciAddress, offset: u8, value: u32, bytes: usize) {
+        let Some(function) = self.functions.get_mut(&address.index()) else {
             return;
         };
-        if address != bridge || offset != capability_offset + 0x18 {
-            return;
-        }
-        let Some(port) = self.functions.get(&bridge.index()) else {
-            return;
-        };
-        let control = port.get(usize::from(capability_offset) + 0x18) as u16;
-        let is_off = control & 1 << 10 != 0 && control >> 8 & 3 == 3;
-        let is_present = self.functions.contains_key(&(usize::from(bus) << 8));
-        if is_off && is_present {
+        function.write(offset, value, bytes);
+        // As in QEMU, the card is removed once its power and indicator are off.
+        let is_off = (address, offset) == (PORT, 0x58) && value >> 8 & 7 == 7;
+        if is_off && self.functions.contains_key(&CARD.index()) {
             self.surprise_remove();
         }
     }
@@ -192,18 +187,10 @@ impl ConfigSpace for FakeConfig {
     }
 
     fn write_u32(&self, address: PciAddress, offset: u8, value: u32) {
-        let mut space = self.space();
-        if let Some(function) = space.functions.get_mut(&address.index()) {
-            function.write(offset & !3, value, 4);
-        }
-        space.after_write(address, offset);
+        self.space().write(address, offset & !3, value, 4);
     }
 
     fn write_u16(&self, address: PciAddress, offset: u8, value: u16) {
-        let mut space = self.space();
-        if let Some(function) = space.functions.get_mut(&address.index()) {
-            function.write(offset & !1, u32::from(value), 2);
-        }
-        space.after_write(address, offset);
+        self.space().write(address, offset & !1, value.into(), 2);
     }
 }

@@ -2,18 +2,14 @@
 
 use super::assign::{BridgeWindow, BridgeWindows, assign, windows_of};
 use super::bars;
-use super::config::{ConfigSpace, PciAddress};
+use super::config::ConfigSpace;
 use super::enumerate::visit_all;
-use super::fake::{FakeConfig, FakeFunction};
-use super::function::{Capabilities, EXPRESS, Header, PciFunction, VENDOR};
+use super::fake::{FakeConfig, FakeFunction, at, hot_plug_port};
+use super::function::{Capabilities, Header, PciFunction, VENDOR};
 use super::hot_plug::{HotPlugSlot, SlotEvent};
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
 use std::vec::Vec;
-
-fn at(bus: u8, device: u8, function: u8) -> PciAddress {
-    PciAddress::new(bus, device, function).unwrap()
-}
 
 fn found(config: &dyn ConfigSpace) -> Vec<PciFunction> {
     let mut found = Vec::new();
@@ -148,18 +144,8 @@ fn a_function_without_addresses_is_placed_in_the_bridges_windows() {
     ));
 }
 
-/// A port with a hot-plug slot and its Express capability at 0x40.
-fn port() -> FakeFunction {
-    let mut port = device().bridge(0, 1, 1);
-    port = port.capability(0x40, &[u32::from(EXPRESS) | 0x0142 << 16]);
-    port.set(0x54, 1 << 6 | 1 << 1);
-    port.cleared_by_ones.push((0x5a, 0x11f));
-    port
-}
-
 fn slot(has_card: bool) -> (FakeConfig, HotPlugSlot) {
-    let config = FakeConfig::with([(at(0, 2, 0), port())]);
-    config.space().slot = Some((at(0, 2, 0), 0x40, 1));
+    let config = FakeConfig::with([hot_plug_port()]);
     if has_card {
         config.space().plug(device());
     }

@@ -61,18 +61,8 @@ fn scsi() -> Pc {
 
 impl Pc {
     fn new(function: FakeFunction, model: impl Model + 'static) -> Self {
-        let (board, config) = (
-            Board::new(Box::new(model)),
-            FakeConfig::with([(at(0, 0, 0), function)]),
-        );
-        let setup = DevicesSetup {
-            config: Box::new(config.clone()),
-            access: "test",
-            platform: Box::new(board.clone()),
-            windows: BridgeWindows::new(),
-            kinds: KINDS,
-            mapped: Default::default(),
-        };
+        let board = Board::new(Box::new(model));
+        let config = FakeConfig::with([(at(0, 0, 0), function)]);
         let buffers: Vec<_> = (0..BUFFERS)
             .map(|_| allocate_buffer(BUFFER_BYTES).unwrap())
             .collect();
@@ -82,9 +72,9 @@ impl Pc {
             .map(|it| it..it + BUFFER_BYTES as u64)
             .collect();
         let mut pc = Self {
+            devices: device_table(&config, Box::new(board.clone())),
             board,
             config,
-            devices: Devices::new(setup, NOW),
             now: NOW,
             buffers,
             ranges,
