@@ -54,8 +54,6 @@ pub struct Acpi {
     pub topology: NumaTopology,
     /// The register of the real-time clock that holds the century.
     pub century: Option<u8>,
-    /// Whether the tables report a keyboard controller.
-    pub has_keyboard_controller: Option<bool>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

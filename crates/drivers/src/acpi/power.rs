@@ -55,7 +55,6 @@ const SLEEP_ENABLE: u16 = 1 << 13;
 const SLEEP_ENABLE_REDUCED: u8 = 1 << 5;
 const HARDWARE_REDUCED: u32 = 1 << 20;
 const HAS_RESET: u32 = 1 << 10;
-const HAS_KEYBOARD_CONTROLLER: u16 = 1 << 1;
 
 pub(crate) fn parse(table: &Table, acpi: &mut Acpi, read: Reader<'_, '_>) {
     let flags = table.u32_at(112).unwrap_or(0);
@@ -67,10 +66,6 @@ pub(crate) fn parse(table: &Table, acpi: &mut Acpi, read: Reader<'_, '_>) {
     }
     acpi.century = table.u8_at(108).filter(|register| *register != 0);
     let is_reduced = flags & HARDWARE_REDUCED != 0;
-    if !is_reduced {
-        let architecture = table.u16_at(109).unwrap_or(0);
-        acpi.has_keyboard_controller = Some(architecture & HAS_KEYBOARD_CONTROLLER != 0);
-    }
     acpi.power_button =
         power_button(table).filter(|_| !is_reduced && flags & BUTTON_NEEDS_AML == 0);
     acpi.power_off = sleep_types(table, read).and_then(|(type_a, type_b)| match is_reduced {

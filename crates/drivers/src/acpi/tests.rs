@@ -69,7 +69,6 @@ fn machine() -> (u64, std::vec::Vec<u8>) {
         |offset: usize, bytes: &[u8]| fadt[offset - 36..][..bytes.len()].copy_from_slice(bytes);
     put(40, &(dsdt as u32).to_le_bytes());
     put(64, &0x604u32.to_le_bytes());
-    put(109, &2u16.to_le_bytes());
     put(112, &(1u32 << 10).to_le_bytes());
     put(116, &[1, 8, 0, 0, 0xf9, 0x0c, 0, 0, 0, 0, 0, 0]);
     put(128, &[0x0f]);
@@ -119,7 +118,6 @@ fn a_machine_is_read_from_its_tables() {
         value_b: 1 << 13,
     };
     assert_eq!(acpi.power_off, Some(off));
-    assert_eq!(acpi.has_keyboard_controller, Some(true));
     let tpm = TpmTable {
         interface: Ok(TpmInterface::Crb),
         control_address: 0xfed4_0040,
