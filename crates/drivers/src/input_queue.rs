@@ -3,18 +3,16 @@
 //! Nothing uses them yet. When the queue is full, the oldest event is dropped and counted.
 
 use crate::limits::INPUT_TENANT_EVENTS_MAX;
-use rayos_base::fixed::Queue;
+use rayos_base::fixed::Ring;
 use rayos_base::input::{InputClass, InputEvent};
 use rayos_base::metric::Usage;
 
 #[derive(Default)]
 pub struct InputQueue {
-    events: Queue<InputEvent, INPUT_TENANT_EVENTS_MAX>,
+    pub events: Ring<InputEvent, INPUT_TENANT_EVENTS_MAX>,
     pub keys: u64,
     pub pointer: u64,
     pub touch: u64,
-    /// Events dropped because the queue was full.
-    pub dropped: u64,
 }
 
 impl InputQueue {
@@ -27,36 +25,11 @@ impl InputQueue {
             InputClass::Touch => self.touch += 1,
             InputClass::Other => return,
         }
-        if self.events.space() == 0 {
-            self.events.pop();
-            self.dropped += 1;
-        }
-        let pushed = self.events.push(event);
-        invariant!(
-            pushed.is_ok(),
-            "no room for an input event after one was dropped"
-        );
-    }
-
-    pub fn pop(&mut self) -> Option<InputEvent> {
-        self.events.pop()
-    }
-
-    /// Oldest first.
-    pub fn iter(&self) -> impl Iterator<Item = &InputEvent> {
-        self.events.iter()
-    }
-
-    pub fn len(&self) -> usize {
-        self.events.len()
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.events.is_empty()
+        self.events.push(event);
     }
 
     pub fn usage(&self) -> Usage {
-        usage!(INPUT_TENANT_EVENTS_MAX, used: self.len()).ring()
+        usage!(INPUT_TENANT_EVENTS_MAX, used: self.events.len()).ring()
     }
 }
 
@@ -77,8 +50,9 @@ mod tests {
             });
             queue.push(InputEvent::default());
         }
-        assert_eq!((queue.pointer, queue.dropped), (capacity as u64 + 3, 3));
-        assert_eq!(queue.len(), INPUT_TENANT_EVENTS_MAX);
-        assert_eq!(queue.pop().unwrap().value, 3);
+        assert_eq!(queue.pointer, capacity as u64 + 3);
+        assert_eq!(queue.events.dropped(), 3);
+        assert_eq!(queue.events.len(), INPUT_TENANT_EVENTS_MAX);
+        assert_eq!(queue.events.iter().next().unwrap().value, 3);
     }
 }

@@ -24,15 +24,15 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         .count("keys_without_console", queue.keys)
         .count("pointer", queue.pointer)
         .count("touch", queue.touch)
-        .count("dropped", queue.dropped)
-        .count("waiting", queue.len() as u64);
+        .count("dropped", queue.events.dropped())
+        .count("waiting", queue.events.len() as u64);
     Ok(())
 }
 
 /// Lists the input events, oldest first.
 fn events(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table("events", columns![device kind code value]);
-    for input in cx.get::<Observer>().pointers.iter() {
+    for input in cx.get::<Observer>().pointers.events.iter() {
         let kind = match input.kind {
             event::EV_KEY => "button",
             event::EV_REL => "move",
