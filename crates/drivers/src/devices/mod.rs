@@ -301,6 +301,7 @@ impl Devices {
         let index = self.find(address).ok_or(ResetError::NoSuchDevice)?;
         match self.entries[index].state {
             DeviceState::Gone => Err(ResetError::Gone),
+            _ if self.entries[index].function.header == Header::Bridge => Err(ResetError::NoDriver),
             DeviceState::Idle
                 if driver::controller_for(&self.entries[index].function).is_none() =>
             {

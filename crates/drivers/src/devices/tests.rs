@@ -381,3 +381,11 @@ fn rejects_registers_outside_their_bar_and_names_the_field() {
     let error = rig.devices.reset(at(9, 0, 0), NOW);
     assert_eq!(error, Err(ResetError::NoSuchDevice));
 }
+
+#[test]
+fn a_bridge_is_not_reset() {
+    let mut rig = rig();
+    let result = rig.devices.reset(at(0, 2, 0), NOW);
+    assert_eq!(result, Err(ResetError::NoDriver));
+    assert_eq!(rig.row(0, 2, 0).state, "driven");
+}
