@@ -1,4 +1,4 @@
-//! Counters and gauges that any thread or interrupt handler may write.
+//! Atomic counters, and the usage of bounded resources.
 
 use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -12,53 +12,11 @@ impl Counter {
     }
 
     pub fn increment(&self) {
-        self.add(1);
-    }
-
-    pub(crate) fn add(&self, amount: u64) {
-        self.0.fetch_add(amount, Relaxed);
+        self.0.fetch_add(1, Relaxed);
     }
 
     pub fn get(&self) -> u64 {
         self.0.load(Relaxed)
-    }
-}
-
-/// A value that can go up and down, with its high-water mark.
-#[derive(Default)]
-pub struct Gauge {
-    level: AtomicU64,
-    high_water: AtomicU64,
-}
-
-impl Gauge {
-    pub const fn new() -> Self {
-        Self {
-            level: AtomicU64::new(0),
-            high_water: AtomicU64::new(0),
-        }
-    }
-
-    pub fn set(&self, level: u64) {
-        self.level.store(level, Relaxed);
-        self.high_water.fetch_max(level, Relaxed);
-    }
-
-    pub fn add(&self, amount: u64) {
-        let level = self.level.fetch_add(amount, Relaxed) + amount;
-        self.high_water.fetch_max(level, Relaxed);
-    }
-
-    pub fn sub(&self, amount: u64) {
-        self.level.fetch_sub(amount, Relaxed);
-    }
-
-    pub fn get(&self) -> u64 {
-        self.level.load(Relaxed)
-    }
-
-    pub fn high_water(&self) -> u64 {
-        self.high_water.load(Relaxed)
     }
 }
 
@@ -175,15 +133,6 @@ impl Usage {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_gauge_remembers_its_highest_level() {
-        let gauge = Gauge::new();
-        gauge.add(7);
-        gauge.sub(5);
-        gauge.add(1);
-        assert_eq!((gauge.get(), gauge.high_water()), (3, 7));
-    }
 
     #[test]
     fn a_table_is_near_its_limit_by_usage_but_a_ring_only_by_rejections() {

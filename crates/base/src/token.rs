@@ -160,18 +160,6 @@ mod tests {
     }
 
     #[test]
-    fn a_fingerprint_is_the_one_that_a_verifier_calculates() {
-        let token = Token::parse("correct-horse").unwrap();
-        let known = "52a3015f1e8f54f4629ba825f206c43a9c7eb0ce6d7945aa892af3dff74a29ba";
-        assert_eq!(
-            format!("{}", crate::digest::Hex(&token.fingerprint())),
-            known
-        );
-        let other = Token::parse("correct-hors3").unwrap();
-        assert_ne!(token.fingerprint(), other.fingerprint());
-    }
-
-    #[test]
     fn rejects_tokens_of_invalid_length_or_characters() {
         for bad in [
             "",
@@ -203,6 +191,7 @@ mod tests {
             "52a3015f1e8f54f4629ba825f206c43a9c7eb0ce6d7945aa892af3dff74a29ba"
         );
         assert_ne!(of("correct-horse"), of("correct-hors"));
+        assert_ne!(of("correct-horse"), of("correct-hors3"));
     }
 
     #[test]

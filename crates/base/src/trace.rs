@@ -142,11 +142,4 @@ mod tests {
         assert_eq!(firsts, [end - 4, end - 3, end - 2, end - 1]);
         assert_eq!(trace.tail(usize::MAX).count(), TRACE_EVENTS_MAX);
     }
-
-    #[test]
-    fn every_kind_is_found_by_its_number() {
-        for (index, kind) in TraceEventKind::ALL.iter().enumerate() {
-            assert_eq!(*kind as usize, index);
-        }
-    }
 }

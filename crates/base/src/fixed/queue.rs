@@ -43,18 +43,6 @@ impl<T, const N: usize> Queue<T, N> {
         self.items.iter()
     }
 
-    /// Keeps the items for which `keep` is true, in their order.
-    pub fn retain(&mut self, mut keep: impl FnMut(&T) -> bool) {
-        for _ in 0..self.items.len() {
-            if let Some(item) = self.items.pop_front()
-                && keep(&item)
-            {
-                let pushed = self.items.push_back(item);
-                crate::invariant!(pushed.is_ok(), "a queue is full after a removal");
-            }
-        }
-    }
-
     pub fn len(&self) -> usize {
         self.items.len()
     }
@@ -140,13 +128,5 @@ mod tests {
             queue.skip(queue.front_slice().len());
         }
         assert_eq!(seen, b"def");
-    }
-
-    #[test]
-    fn retain_preserves_order() {
-        let mut queue: Queue<u8, 4> = Queue::new();
-        queue.push_partial(&[1, 2, 3, 4]);
-        queue.retain(|item| item % 2 == 0);
-        assert_eq!(queue.iter().copied().collect::<std::vec::Vec<_>>(), [2, 4]);
     }
 }

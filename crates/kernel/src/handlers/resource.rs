@@ -67,17 +67,6 @@ pub enum QuotaKind {
 }
 
 impl Resource {
-    pub const fn device(self) -> DeviceClass {
-        match self {
-            Self::GpuMemory | Self::GpuQueue => DeviceClass::Gpu,
-            Self::NetworkIn | Self::NetworkOut => DeviceClass::Network,
-            Self::BlockSpace | Self::BlockReads | Self::BlockWrites | Self::BlockRequests => {
-                DeviceClass::Block
-            }
-            Self::InputQueue => DeviceClass::Input,
-        }
-    }
-
     pub const fn kind(self) -> QuotaKind {
         match self {
             Self::GpuMemory | Self::GpuQueue | Self::BlockRequests | Self::InputQueue => {

@@ -40,7 +40,6 @@ pub struct FrameAllocator {
     heap_share: u64,
     /// Number of frames left free for the heap even beyond its share.
     heap_margin: u64,
-    refused: u64,
     topology: NumaTopology,
     /// NUMA node of each core.
     nodes: [Option<u32>; CORES_MAX],
@@ -64,7 +63,6 @@ impl FrameAllocator {
             allocated: [0; PURPOSES],
             heap_share: 0,
             heap_margin: 0,
-            refused: 0,
             topology: NumaTopology::default(),
             nodes: [None; CORES_MAX],
             local: 0,
@@ -127,7 +125,6 @@ impl FrameAllocator {
     ) -> Result<u64, MemoryError> {
         let wanted_bytes = count * FRAME_BYTES;
         let Some(first) = first.filter(|_| count <= self.available(purpose)) else {
-            self.refused += 1;
             return Err(MemoryError::NoFrames { wanted_bytes });
         };
         let start = first as u64 * FRAME_BYTES;
@@ -284,10 +281,6 @@ impl FrameAllocator {
     pub fn total_bytes(&self) -> u64 {
         (self.free + self.allocated.iter().sum::<u64>()) * FRAME_BYTES
     }
-
-    pub const fn refused(&self) -> u64 {
-        self.refused
-    }
 }
 
 #[cfg(test)]
@@ -310,13 +303,13 @@ mod tests {
     }
 
     #[test]
-    fn out_of_memory_is_reported_and_counted() {
+    fn out_of_memory_is_reported() {
         let mut frames = frames(2);
         assert_eq!(frames.allocate(FramePurpose::Heap), Ok(0));
         assert_eq!(frames.allocate(FramePurpose::Heap), Ok(FRAME_BYTES));
         assert!(frames.allocate(FramePurpose::Heap).is_err());
         assert!(frames.allocate_run(1, 0, FramePurpose::Dma).is_err());
-        assert_eq!((frames.refused(), frames.free_bytes()), (2, 0));
+        assert_eq!(frames.free_bytes(), 0);
     }
 
     #[test]
