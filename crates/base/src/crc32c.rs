@@ -1,18 +1,17 @@
 //! CRC-32C (Castagnoli), as used by iSCSI and ext4 to detect corruption.
 
-/// The reversed polynomial.
-const POLYNOMIAL: u32 = 0x82f6_3b78;
 /// Lookup tables for processing eight bytes at a time.
-static TABLES: [[u32; 256]; 8] = tables();
+static TABLES: [[u32; 256]; 8] = tables(0x82f6_3b78);
 
-const fn tables() -> [[u32; 256]; 8] {
+/// Builds the lookup tables for a reversed polynomial. The first one processes a single byte.
+pub(crate) const fn tables(polynomial: u32) -> [[u32; 256]; 8] {
     let mut tables = [[0; 256]; 8];
     let mut byte = 0;
     while byte < 256 {
         let mut value = byte as u32;
         let mut bit = 0;
         while bit < 8 {
-            value = (value >> 1) ^ (POLYNOMIAL & (value & 1).wrapping_neg());
+            value = (value >> 1) ^ (polynomial & (value & 1).wrapping_neg());
             bit += 1;
         }
         tables[0][byte] = value;
