@@ -3,7 +3,7 @@
 use crate::fixed::Text;
 use crate::verdict::Verdict;
 use alloc::string::String;
-use core::fmt::{self, Write};
+use core::fmt;
 
 #[derive(PartialEq, Eq, Debug)]
 pub struct Failure {
@@ -31,13 +31,8 @@ impl Failure {
     }
 
     pub fn of(verdict: Verdict, text: fmt::Arguments<'_>) -> Self {
-        let mut failure = Self {
-            verdict,
-            text: String::new(),
-        };
-        // Writing to a string cannot fail.
-        let _ = failure.text.write_fmt(text);
-        failure
+        let text = alloc::fmt::format(text);
+        Self { verdict, text }
     }
 }
 

@@ -1,7 +1,5 @@
 //! Keyboard, mouse and touch screen events, with Linux evdev codes.
 
-use core::fmt;
-
 /// Codes from <linux/input-event-codes.h>, which virtio also uses.
 pub mod event {
     pub const EV_SYN: u16 = 0;
@@ -22,14 +20,16 @@ pub struct InputEvent {
     pub value: i32,
 }
 
-/// The kind of device that an event belongs to.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum InputClass {
-    Keyboard,
-    Pointer,
-    Touch,
-    /// Synchronisation events and unhandled event types.
-    Other,
+crate::named_enum! {
+    /// The kind of device that an event belongs to.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum InputClass {
+        Keyboard => "keyboard",
+        Pointer => "pointer",
+        Touch => "touch",
+        /// Synchronisation events and unhandled event types.
+        Other => "other",
+    }
 }
 
 impl InputEvent {
@@ -56,17 +56,6 @@ pub trait InputDevice {
     fn next_event(&mut self) -> Option<InputEvent>;
 
     fn set_leds(&mut self, leds: KeyboardLeds);
-}
-
-impl fmt::Display for InputClass {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Keyboard => "keyboard",
-            Self::Pointer => "pointer",
-            Self::Touch => "touch",
-            Self::Other => "other",
-        })
-    }
 }
 
 /// The keyboard's layout.

@@ -5,7 +5,6 @@
 
 use alloc::rc::Rc;
 use core::cell::RefCell;
-use core::fmt;
 use core::pin::Pin;
 use core::task::{Context, Poll, Waker};
 
@@ -16,7 +15,8 @@ pub struct Sender<T>(Rc<Slot<T>>);
 pub struct Receiver<T>(Rc<Slot<T>>);
 
 /// The sender was dropped, so no further value will arrive.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("the operation was cancelled")]
 pub struct Cancelled;
 
 struct Slot<T>(RefCell<(Option<T>, Option<Waker>)>);
@@ -93,12 +93,6 @@ impl<T> Future for Receiver<T> {
                 Poll::Pending
             }
         }
-    }
-}
-
-impl fmt::Display for Cancelled {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the operation was cancelled")
     }
 }
 

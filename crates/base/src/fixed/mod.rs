@@ -18,14 +18,7 @@ pub use table::Table;
 pub use text::Text;
 pub use vec::Vec;
 
-use core::fmt;
-
 /// The error returned when a container is at capacity.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("full")]
 pub struct Full;
-
-impl fmt::Display for Full {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("full")
-    }
-}

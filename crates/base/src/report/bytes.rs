@@ -1,6 +1,6 @@
 //! Byte counts and hex dumps in reports.
 
-use super::{Report, Value};
+use super::Report;
 use core::fmt;
 
 /// Bytes in one row of a dump.
@@ -23,34 +23,16 @@ pub fn hex_dump_from(first: u64, bytes: &[u8], report: &mut Report) {
     let mut table = report.table("bytes", &["offset_address", "bytes", "text"]);
     for (row, bytes) in bytes.chunks(ROW_BYTES).enumerate() {
         let offset = first.saturating_add((row * ROW_BYTES) as u64);
-        table.row(crate::cells! {
-            offset, Value::Format(format_args!("{}", Hex(bytes))),
-            Value::Format(format_args!("{}", Printable(bytes)))
+        let hex = fmt::from_fn(|f| {
+            write!(f, "{:02x}", bytes[0])?;
+            bytes[1..].iter().try_for_each(|it| write!(f, " {it:02x}"))
         });
-    }
-}
-
-struct Hex<'a>(&'a [u8]);
-
-impl fmt::Display for Hex<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, byte) in self.0.iter().enumerate() {
-            let blank = if index == 0 { "" } else { " " };
-            write!(f, "{blank}{byte:02x}")?;
-        }
-        Ok(())
-    }
-}
-
-struct Printable<'a>(&'a [u8]);
-
-impl fmt::Display for Printable<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for byte in self.0 {
-            let is_printable = byte.is_ascii_graphic() || *byte == b' ';
-            let character = if is_printable { char::from(*byte) } else { '.' };
-            write!(f, "{character}")?;
-        }
-        Ok(())
+        let text = fmt::from_fn(|f| {
+            bytes.iter().try_for_each(|byte| match byte {
+                b' '..=b'~' => write!(f, "{}", char::from(*byte)),
+                _ => f.write_str("."),
+            })
+        });
+        table.row(crate::cells! { offset, format_args!("{hex}"), format_args!("{text}") });
     }
 }

@@ -78,7 +78,7 @@ pub enum StartError {
     #[error("the device has no queue {0}")]
     NoQueue(u16),
     #[error("{0}")]
-    Memory(MemoryError),
+    Memory(#[from] MemoryError),
     /// The limit on devices of this type is reached.
     #[error("too many devices of this type; see {0} in limits")]
     TooMany(&'static str),
@@ -87,12 +87,6 @@ pub enum StartError {
     /// The device was removed.
     #[error("the device is gone")]
     Gone,
-}
-
-impl From<MemoryError> for StartError {
-    fn from(error: MemoryError) -> Self {
-        Self::Memory(error)
-    }
 }
 
 /// Number of inconsistent configuration reads after which a protocol error is reported.

@@ -69,8 +69,6 @@ pub use backing::host::{free_bytes, read_as_device, write_as_device};
 pub use buffers::{allocate_buffer, device_address_of, release_buffer};
 pub use shared::SharedMemory;
 
-use core::fmt;
-
 named_enum! {
     /// The type of a memory range, from the boot loader's map.
     #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -115,42 +113,25 @@ pub fn unmanaged_bytes(ranges: &[MemoryRange], start: u64, length_max: usize) ->
     next.map_or(length_max, |bytes| bytes.min(length_max as u64) as usize)
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum MemoryError {
     /// Not enough free frames, or not enough contiguous ones.
-    NoFrames {
-        wanted_bytes: u64,
-    },
+    #[error("out of memory: {} KiB not available; give the machine more memory", .wanted_bytes / 1024)]
+    NoFrames { wanted_bytes: u64 },
     /// The table of this area is full.
+    #[error("the table of {0} is full; see limits")]
     TableFull(&'static str),
     /// The address is already mapped.
+    #[error("{0:#x} is already mapped")]
     AlreadyMapped(u64),
+    #[error("{0:#x} is not mapped")]
     NotMapped(u64),
     /// The given register address is in RAM, or out of range.
+    #[error("{0:#x} is not the address of a device register")]
     NoRegisters(u64),
     /// The boot loader's map has no usable memory.
+    #[error("the memory map has no usable memory")]
     NoUsableMemory,
-}
-
-impl fmt::Display for MemoryError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NoFrames { wanted_bytes } => {
-                write!(
-                    f,
-                    "out of memory: {} KiB not available; give the machine more memory",
-                    wanted_bytes / 1024
-                )
-            }
-            Self::TableFull(area) => write!(f, "the table of {area} is full; see limits"),
-            Self::AlreadyMapped(address) => write!(f, "{address:#x} is already mapped"),
-            Self::NotMapped(address) => write!(f, "{address:#x} is not mapped"),
-            Self::NoRegisters(address) => {
-                write!(f, "{address:#x} is not the address of a device register")
-            }
-            Self::NoUsableMemory => f.write_str("the memory map has no usable memory"),
-        }
-    }
 }
 
 #[cfg(test)]
