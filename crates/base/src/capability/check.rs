@@ -9,7 +9,6 @@
 //! that is given the time, and `next_deadline` schedules a tick for the next expiry. Only the first eight capabilities
 //! are cached; ADMIN always needs a full check.
 
-use super::constraint::ResourceDemand;
 use super::grants::{Grants, Right};
 use super::{Capability, CapabilitySet};
 use crate::fixed::{Handle, Vec};
@@ -42,14 +41,6 @@ impl CapabilityRequest {
             capability,
             port: None,
             bytes: 0,
-        }
-    }
-
-    fn demand(&self) -> ResourceDemand {
-        ResourceDemand {
-            is_net: self.capability == Capability::Net,
-            port: self.port,
-            bytes: self.bytes,
         }
     }
 }
@@ -204,10 +195,9 @@ impl Grants {
         right: &Right,
         request: &CapabilityRequest,
     ) -> Result<(), CapabilityDenial> {
-        let demand = request.demand();
         for right in self.rights.chain(right.number) {
             for condition in &right.conditions {
-                self.conditions.check(now, *condition, demand)?;
+                self.conditions.check(now, *condition, request)?;
             }
         }
         Ok(())
@@ -219,11 +209,10 @@ impl Grants {
         number: u64,
         request: &CapabilityRequest,
     ) -> Option<ConcurrencyTicket> {
-        let demand = request.demand();
         let mut slots = Vec::new();
         for right in self.rights.chain(number) {
             for condition in &right.conditions {
-                if self.conditions.charge(now, *condition, demand) {
+                if self.conditions.charge(now, *condition, request) {
                     let pushed = slots.push(*condition);
                     crate::invariant!(pushed.is_ok(), "a chain is longer than it can be");
                 }
@@ -253,10 +242,7 @@ impl CapabilityDenial {
     pub(crate) fn nearer(self, other: Self) -> Self {
         match (self, other) {
             (Self::Bandwidth { ready_at: own }, Self::Bandwidth { ready_at: others }) => {
-                let ready_at = match (own, others) {
-                    (Some(own), Some(others)) => Some(own.min(others)),
-                    (own, others) => own.or(others),
-                };
+                let ready_at = own.into_iter().chain(others).min();
                 Self::Bandwidth { ready_at }
             }
             _ if self.rank() >= other.rank() => self,
@@ -326,13 +312,11 @@ impl CapabilityCache {
         unconstrained: CapabilitySet,
         constrained: CapabilitySet,
     ) {
-        self.words[index].store(Self::word(unconstrained, constrained), Ordering::Release);
-    }
-
-    pub(super) fn word(unconstrained: CapabilitySet, constrained: CapabilitySet) -> u64 {
         let unconstrained = unconstrained.intersection(CACHED);
         let constrained = constrained.intersection(CACHED).without(unconstrained);
-        u64::from(unconstrained.bits()) | u64::from(constrained.bits()) << CONSTRAINED_SHIFT
+        let word =
+            u64::from(unconstrained.bits()) | u64::from(constrained.bits()) << CONSTRAINED_SHIFT;
+        self.words[index].store(word, Ordering::Release);
     }
 
     #[cfg(test)]

@@ -4,7 +4,7 @@
 //! Invariant: the handle of a removed constraint finds nothing, even if its slot is reused.
 
 use super::check::CapabilityDenial;
-use super::{Capability, CapabilitySet};
+use super::{Capability, CapabilityRequest, CapabilitySet};
 use crate::fixed::{Full, Handle, Pool, Vec};
 use crate::limits::CONSTRAINTS_MAX;
 use crate::metric::Usage;
@@ -139,14 +139,6 @@ pub(crate) enum ActiveConstraint {
 /// The constraints of one right.
 pub(crate) type ConstraintHandles = Vec<Handle, KINDS>;
 
-/// The properties of an operation that constraints are checked against.
-#[derive(Clone, Copy)]
-pub(crate) struct ResourceDemand {
-    pub is_net: bool,
-    pub port: Option<u16>,
-    pub bytes: u64,
-}
-
 #[derive(Default)]
 pub(crate) struct ActiveConstraints(Pool<ActiveConstraint, CONSTRAINTS_MAX>);
 
@@ -183,15 +175,17 @@ impl ActiveConstraints {
         &self,
         now: Instant,
         handle: Handle,
-        demand: ResourceDemand,
+        request: &CapabilityRequest,
     ) -> Result<(), CapabilityDenial> {
         match self.0.get(handle) {
-            Some(ActiveConstraint::Ports(range)) => match demand.port {
-                Some(port) if demand.is_net && !range.contains(port) => Err(CapabilityDenial::Port),
+            Some(ActiveConstraint::Ports(range)) => match request.port {
+                Some(port) if request.capability == Capability::Net && !range.contains(port) => {
+                    Err(CapabilityDenial::Port)
+                }
                 _ => Ok(()),
             },
             Some(ActiveConstraint::Bandwidth(bucket)) => {
-                let taken = bucket.clone().take(now, demand.bytes);
+                let taken = bucket.clone().take(now, request.bytes);
                 taken.map_err(|ready_at| CapabilityDenial::Bandwidth { ready_at })
             }
             Some(ActiveConstraint::Concurrency { max, used }) if used >= max => {
@@ -202,10 +196,15 @@ impl ActiveConstraints {
     }
 
     /// Charges an operation that `check` allowed. Returns true if the operation takes a slot that must be released.
-    pub(crate) fn charge(&mut self, now: Instant, handle: Handle, demand: ResourceDemand) -> bool {
+    pub(crate) fn charge(
+        &mut self,
+        now: Instant,
+        handle: Handle,
+        request: &CapabilityRequest,
+    ) -> bool {
         match self.0.get_mut(handle) {
             Some(ActiveConstraint::Bandwidth(bucket)) => {
-                let taken = bucket.take(now, demand.bytes);
+                let taken = bucket.take(now, request.bytes);
                 crate::invariant!(taken.is_ok(), "a condition that was checked does not hold");
                 false
             }

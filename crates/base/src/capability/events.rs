@@ -46,11 +46,12 @@ pub struct CapabilityEvent {
 }
 
 pub(crate) struct CapabilityEventLog {
-    ring: VecDeque<CapabilityEvent>,
-    dropped: u64,
+    pub ring: VecDeque<CapabilityEvent>,
+    pub dropped: u64,
     /// For each subject, capability and result: the sequence number of the latest check event, plus one.
     newest: SparseTable<[[u64; RESULTS]; Capability::ALL.len()]>,
-    counts: [u64; CapabilityEventKind::ALL.len()],
+    /// The number of events of each kind since boot, including merged ones.
+    pub counts: [u64; CapabilityEventKind::ALL.len()],
 }
 
 impl CapabilityEventLog {
@@ -108,20 +109,6 @@ impl CapabilityEventLog {
         });
         let number = self.dropped + self.ring.len() as u64;
         self.newest[key.0][key.1][key.2] = number;
-    }
-
-    /// Oldest first.
-    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = &CapabilityEvent> {
-        self.ring.iter()
-    }
-
-    pub(crate) const fn dropped(&self) -> u64 {
-        self.dropped
-    }
-
-    /// Events of a kind since boot, including merged ones.
-    pub(crate) const fn count(&self, kind: CapabilityEventKind) -> u64 {
-        self.counts[kind as usize]
     }
 
     pub(crate) fn usage(&self) -> Usage {

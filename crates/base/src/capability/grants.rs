@@ -248,16 +248,16 @@ impl Grants {
 
     /// Oldest first.
     pub fn events(&self) -> impl ExactSizeIterator<Item = &CapabilityEvent> {
-        self.events.iter()
+        self.events.ring.iter()
     }
 
     pub const fn events_dropped(&self) -> u64 {
-        self.events.dropped()
+        self.events.dropped
     }
 
     /// Events of a kind since boot, including merged ones.
     pub const fn event_count(&self, kind: CapabilityEventKind) -> u64 {
-        self.events.count(kind)
+        self.events.counts[kind as usize]
     }
 
     /// Returns the number of changes that were refused.
@@ -266,7 +266,8 @@ impl Grants {
     }
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
-        self.rights.usages().iter().for_each(&mut *visit);
+        visit(&self.rights.grants.usage("GRANTS_MAX"));
+        visit(&self.rights.delegations.usage("DELEGATIONS_MAX"));
         visit(&self.conditions.usage());
         visit(&self.events.usage());
     }
@@ -501,23 +502,6 @@ pub enum GrantError {
 }
 
 impl GrantError {
-    pub const ALL: [Self; 14] = [
-        Self::NoCapabilities,
-        Self::InvalidTimeToLive,
-        Self::PortsWithoutNet,
-        Self::NoSuchRight,
-        Self::NotTheHolder,
-        Self::NotInSource,
-        Self::TooManyHops,
-        Self::Cycle,
-        Self::OutlivesSource,
-        Self::LooserConstraint,
-        Self::LastAdministrator,
-        Self::GrantsFull,
-        Self::DelegationsFull,
-        Self::ConstraintsFull,
-    ];
-
     pub const fn reason(self) -> &'static str {
         match self {
             Self::NoCapabilities => "no capability given; name at least one, such as NET",
@@ -674,12 +658,5 @@ impl Rights {
 
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.iter().map(|right| right.expires_at).min()
-    }
-
-    pub(crate) fn usages(&self) -> [Usage; 2] {
-        [
-            self.grants.usage("GRANTS_MAX"),
-            self.delegations.usage("DELEGATIONS_MAX"),
-        ]
     }
 }

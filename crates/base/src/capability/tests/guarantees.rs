@@ -33,6 +33,19 @@ fn grant_to(to: usize, seconds: u64) -> GrantRequest {
     }
 }
 
+/// Adds constraints to `request`. A constraint of zero is left out.
+fn constrain(
+    mut request: GrantRequest,
+    ports: [u16; 2],
+    bytes_per_s: u64,
+    concurrency: u32,
+) -> GrantRequest {
+    request.constraints.ports = PortRange::new(ports[0], ports[1]);
+    request.constraints.bandwidth_bytes_per_s = NonZeroU64::new(bytes_per_s);
+    request.constraints.concurrency = NonZeroU32::new(concurrency);
+    request
+}
+
 fn check(
     grants: &mut Grants,
     seconds: u64,
@@ -112,39 +125,19 @@ fn revoking_a_right_ends_exactly_its_delegation_tree() {
 #[test]
 fn a_delegation_cannot_exceed_or_outlive_its_source_or_form_a_cycle() {
     let mut grants = Grants::new();
-    let web = Constraints {
-        ports: PortRange::new(80, 443),
-        bandwidth_bytes_per_s: NonZeroU64::new(1_000),
-        concurrency: NonZeroU32::new(4),
-    };
-    let first = GrantRequest {
-        constraints: web,
-        ..grant_to(1, 100)
-    };
+    let web = |request| constrain(request, [80, 443], 1_000, 4);
+    let first = web(grant_to(1, 100));
     let root = grants.grant(at(0), BY, &first).unwrap();
     let second = grants.delegate(at(0), tenant(1), root, &grant_to(2, 50));
     let second = second.unwrap();
-    let with = |constraints| GrantRequest {
-        constraints,
-        ..grant_to(3, 10)
-    };
     let looser = [
-        Constraints {
-            ports: PortRange::new(79, 100),
-            ..Constraints::NONE
-        },
-        Constraints {
-            bandwidth_bytes_per_s: NonZeroU64::new(1_001),
-            ..Constraints::NONE
-        },
-        Constraints {
-            concurrency: NonZeroU32::new(5),
-            ..Constraints::NONE
-        },
+        constrain(grant_to(3, 10), [79, 100], 0, 0),
+        constrain(grant_to(3, 10), [0, 0], 1_001, 0),
+        constrain(grant_to(3, 10), [0, 0], 0, 5),
     ];
     // The constraints of the root grant also bind indirect delegations.
-    for constraints in looser {
-        let result = grants.delegate(at(0), tenant(2), second, &with(constraints));
+    for request in looser {
+        let result = grants.delegate(at(0), tenant(2), second, &request);
         assert_eq!(result, Err(GrantError::LooserConstraint));
     }
     let more = GrantRequest {
@@ -173,24 +166,14 @@ fn a_delegation_cannot_exceed_or_outlive_its_source_or_form_a_cycle() {
     let missing = grants.delegate(at(0), BY, 99, &grant_to(3, 10));
     assert_eq!(missing, Err(GrantError::NoSuchRight));
     assert_eq!(grants.refused_count(), 11);
-    assert!(
-        grants
-            .delegate(at(0), tenant(2), second, &with(web))
-            .is_ok()
-    );
+    let equal = web(grant_to(3, 10));
+    assert!(grants.delegate(at(0), tenant(2), second, &equal).is_ok());
 }
 
 #[test]
 fn a_delegation_is_charged_against_its_source() {
     let mut grants = Grants::new();
-    let one = Constraints {
-        concurrency: NonZeroU32::new(1),
-        ..Constraints::NONE
-    };
-    let first = GrantRequest {
-        constraints: one,
-        ..grant_to(1, 100)
-    };
+    let first = constrain(grant_to(1, 100), [0, 0], 0, 1);
     let root = grants.grant(at(0), BY, &first).unwrap();
     let delegation = grants.delegate(at(0), BY, root, &grant_to(2, 50)).unwrap();
     let request = |number| CapabilityRequest::of(tenant(number), Capability::Net);
@@ -215,14 +198,7 @@ fn a_delegation_is_charged_against_its_source() {
 #[test]
 fn bandwidth_allows_a_one_second_burst_and_reports_when_to_retry() {
     let mut grants = Grants::new();
-    let slow = Constraints {
-        bandwidth_bytes_per_s: NonZeroU64::new(200_000),
-        ..Constraints::NONE
-    };
-    let slow = GrantRequest {
-        constraints: slow,
-        ..grant_to(1, 100)
-    };
+    let slow = constrain(grant_to(1, 100), [0, 0], 200_000, 0);
     grants.grant(at(0), BY, &slow).unwrap();
     let transfer = |bytes| CapabilityRequest {
         bytes,
@@ -280,15 +256,7 @@ fn the_last_administrator_cannot_be_removed() {
 #[test]
 fn full_tables_report_distinct_errors_and_leak_nothing() {
     let mut grants = Grants::new();
-    let three = Constraints {
-        ports: PortRange::new(1, 9),
-        bandwidth_bytes_per_s: NonZeroU64::new(9),
-        concurrency: NonZeroU32::new(9),
-    };
-    let limited = GrantRequest {
-        constraints: three,
-        ..grant_to(1, 100)
-    };
+    let limited = constrain(grant_to(1, 100), [1, 9], 9, 9);
     for _ in 0..CONSTRAINTS_MAX / 3 {
         grants.grant(at(0), BY, &limited).unwrap();
     }

@@ -34,6 +34,7 @@ struct Rig {
     constraint_odds: u64,
     revoked: BTreeSet<u64>,
     seen: BTreeMap<String, u64>,
+    errors: BTreeMap<GrantError, u64>,
 }
 
 impl Rig {
@@ -53,6 +54,7 @@ impl Rig {
             constraint_odds: 1,
             revoked: BTreeSet::new(),
             seen: BTreeMap::new(),
+            errors: BTreeMap::new(),
         }
     }
 
@@ -61,10 +63,6 @@ impl Rig {
             Some(times) => *times += 1,
             None => drop(self.seen.insert(what.to_string(), 1)),
         }
-    }
-
-    fn one_in(&mut self, n: u64) -> bool {
-        self.prng.below(n) == 0
     }
 
     fn subject(&mut self) -> Subject {
@@ -91,13 +89,13 @@ impl Rig {
 
     fn constraints(&mut self) -> Constraints {
         let mut constraints = Constraints::NONE;
-        if self.one_in(self.constraint_odds) {
+        if self.prng.one_in(self.constraint_odds) {
             constraints.ports = self.ports();
         }
-        if self.one_in(self.constraint_odds) {
+        if self.prng.one_in(self.constraint_odds) {
             constraints.bandwidth_bytes_per_s = NonZeroU64::new(self.prng.below(300_000));
         }
-        if self.one_in(self.constraint_odds) {
+        if self.prng.one_in(self.constraint_odds) {
             constraints.concurrency = NonZeroU32::new(self.prng.below(4) as u32);
         }
         constraints
@@ -111,7 +109,7 @@ impl Rig {
             _ => 1_000_000_000 + self.prng.below(20_000_000_000),
         };
         let (mut capabilities, constraints) = (self.capabilities(), self.constraints());
-        if constraints.ports.is_some() && !self.one_in(8) {
+        if constraints.ports.is_some() && !self.prng.one_in(8) {
             capabilities = capabilities.with(Capability::Net);
         }
         GrantRequest {
@@ -125,7 +123,7 @@ impl Rig {
     /// The number of a random right; occasionally an invalid one.
     fn number(&mut self) -> u64 {
         match self.model.rights.len() as u64 {
-            count if count > 0 && !self.one_in(20) => {
+            count if count > 0 && !self.prng.one_in(20) => {
                 self.model.rights[self.prng.below(count) as usize].number
             }
             _ => self.prng.below(self.model.next_number + 2),
@@ -133,7 +131,7 @@ impl Rig {
     }
 
     fn holder(&mut self, number: u64) -> Subject {
-        let is_any = self.one_in(4);
+        let is_any = self.prng.one_in(4);
         match self.model.find(number) {
             Some(right) if !is_any => right.to,
             _ => self.subject(),
@@ -149,7 +147,7 @@ impl Rig {
         assert_eq!(actual, model, "{what} at {:?}", self.now);
         self.record(what);
         if let Err(error) = actual {
-            self.record(&std::format!("{error:?}"));
+            *self.errors.entry(*error).or_default() += 1;
         }
     }
 
@@ -167,7 +165,7 @@ impl Rig {
         let by = self.holder(source);
         let held = self.grants.find(source).cloned();
         if let Some(right) = held
-            && !self.one_in(3)
+            && !self.prng.one_in(3)
         {
             grant_request.capabilities =
                 grant_request.capabilities.intersection(right.capabilities);
@@ -177,7 +175,7 @@ impl Rig {
             let left = right.expires_at.since(self.now).as_nanos();
             let nanos = grant_request.time_to_live.as_nanos().min(left);
             grant_request.time_to_live = Duration::from_nanos(nanos);
-            if self.one_in(2) {
+            if self.prng.one_in(2) {
                 grant_request.constraints = right.effective;
             }
         }
@@ -223,13 +221,13 @@ impl Rig {
         let mut request = CapabilityRequest::of(self.subject(), self.capability());
         // Usually pick a capability that the subject holds.
         let count = self.model.rights.len() as u64;
-        if count > 0 && !self.one_in(4) {
+        if count > 0 && !self.prng.one_in(4) {
             let right = &self.model.rights[self.prng.below(count) as usize];
             let nth = self.prng.below(9) as usize % right.capabilities.iter().count();
             request.subject = right.to;
             request.capability = right.capabilities.iter().nth(nth).unwrap();
         }
-        request.port = (!self.one_in(4)).then(|| self.prng.below(13) as u16);
+        request.port = (!self.prng.one_in(4)).then(|| self.prng.below(13) as u16);
         request.bytes = match self.prng.below(4) {
             0 => 0,
             1 => self.prng.below(400_000),
@@ -324,7 +322,7 @@ impl Rig {
 
     fn set_mandatory(&mut self) {
         let subject = self.subject();
-        let allowed = match self.one_in(3) {
+        let allowed = match self.prng.one_in(3) {
             true => CapabilitySet::from_bits(self.prng.below(1 << 9) as u16),
             false => CapabilitySet::ALL,
         };
@@ -341,13 +339,13 @@ impl Rig {
         };
         self.now = self.now + Duration::from_nanos(nanos);
         // Occasionally jump exactly to the next expiry.
-        if self.one_in(8)
+        if self.prng.one_in(8)
             && let Some(due) = self.grants.next_deadline()
         {
             self.now = self.now.max(due);
         }
         self.record("time");
-        if self.one_in(2) {
+        if self.prng.one_in(2) {
             let expired = self.model.expired;
             self.grants.on_time(self.now);
             self.model.on_time(self.now);
@@ -446,7 +444,8 @@ fn random_operations_match_the_model_and_revoked_rights_never_pass() {
         ("time", 80_000),
         ("expire", 1_000),
     ];
-    let errors = GrantError::ALL.map(|error| (std::format!("{error:?}"), 200));
+    let frequent = rig.errors.values().filter(|times| *times * divisor >= 200);
+    assert_eq!(frequent.count(), 14, "every GrantError: {:?}", rig.errors);
     let denials = [
         "NotHeld",
         "Policy",
@@ -455,10 +454,8 @@ fn random_operations_match_the_model_and_revoked_rights_never_pass() {
         "Bandwidth later",
         "Bandwidth never",
     ];
-    let denials = denials.map(|name| (name.to_string(), 500));
-    let each = each.map(|(name, min)| (name.to_string(), min));
-    for (name, min) in each.into_iter().chain(errors).chain(denials) {
-        let times = rig.seen.get(&name).copied().unwrap_or_default();
+    for (name, min) in each.into_iter().chain(denials.map(|name| (name, 500))) {
+        let times = rig.seen.get(name).copied().unwrap_or_default();
         assert!(times * divisor >= min, "{name}: only {times} times");
     }
 }
