@@ -57,11 +57,11 @@ pub enum AuditEvent {
     },
 }
 
+#[derive(Default)]
 pub struct Audit {
     /// The audit records. The queue never grows beyond its initial capacity.
-    records: VecDeque<AuditRecord>,
-    next: u64,
-    overwritten: u64,
+    pub records: VecDeque<AuditRecord>,
+    pub overwritten: u64,
     /// Record number of the latest denial, per tenant and quota.
     quota_denials: SparseTable<[Option<u64>; Resource::ALL.len()]>,
     /// Record number of the latest denial, per tenant and capability.
@@ -74,11 +74,7 @@ impl Audit {
     pub fn new() -> Self {
         Self {
             records: VecDeque::with_capacity(DEVICE_AUDIT_MAX),
-            next: 0,
-            overwritten: 0,
-            quota_denials: SparseTable::default(),
-            capability_denials: SparseTable::default(),
-            uses: SparseTable::default(),
+            ..Self::default()
         }
     }
 
@@ -91,11 +87,8 @@ impl Audit {
 
     fn on_forbidden(&mut self, now: Instant, error: &CapabilityError) {
         let key = (error.tenant.index(), error.capability.index());
-        let newest = self.capability_denials[key.0][key.1];
-        if let Some(record) = newest.and_then(|number| self.find(number))
-            && now.since(record.at) < MERGE_WINDOW
-            && let AuditEvent::Forbidden { reason, times, .. } = &mut record.event
-        {
+        let newest = self.mergeable(now, self.capability_denials[key.0][key.1]);
+        if let Some(AuditEvent::Forbidden { reason, times, .. }) = newest {
             *reason = error.reason;
             *times += 1;
             return;
@@ -105,17 +98,12 @@ impl Audit {
             reason: error.reason,
             times: 1,
         };
-        let number = self.push(now, error.tenant, event);
-        self.capability_denials[key.0][key.1] = Some(number);
+        self.capability_denials[key.0][key.1] = Some(self.push(now, error.tenant, event));
     }
 
     pub fn on_used(&mut self, now: Instant, tenant: Tenant, capability: Capability) {
         let key = (tenant.index(), capability.index());
-        let newest = self.uses[key.0][key.1];
-        if let Some(record) = newest.and_then(|number| self.find(number))
-            && now.since(record.at) < MERGE_WINDOW
-            && let AuditEvent::Used { times, .. } = &mut record.event
-        {
+        if let Some(AuditEvent::Used { times, .. }) = self.mergeable(now, self.uses[key.0][key.1]) {
             *times += 1;
             return;
         }
@@ -127,28 +115,22 @@ impl Audit {
     }
 
     fn on_denied(&mut self, now: Instant, error: &QuotaError) {
-        let newest = self.quota_denials[error.tenant.index()][error.resource.index()];
-        if let Some(record) = newest.and_then(|number| self.find(number))
-            && now.since(record.at) < MERGE_WINDOW
-            && let AuditEvent::Denied {
-                requested, times, ..
-            } = &mut record.event
+        let key = (error.tenant.index(), error.resource.index());
+        if let Some(AuditEvent::Denied {
+            requested, times, ..
+        }) = self.mergeable(now, self.quota_denials[key.0][key.1])
         {
             *requested = (*requested).max(error.requested);
             *times += 1;
             return;
         }
-        let number = self.push(
-            now,
-            error.tenant,
-            AuditEvent::Denied {
-                resource: error.resource,
-                limit: error.limit,
-                requested: error.requested,
-                times: 1,
-            },
-        );
-        self.quota_denials[error.tenant.index()][error.resource.index()] = Some(number);
+        let event = AuditEvent::Denied {
+            resource: error.resource,
+            limit: error.limit,
+            requested: error.requested,
+            times: 1,
+        };
+        self.quota_denials[key.0][key.1] = Some(self.push(now, error.tenant, event));
     }
 
     /// Adds a record; returns its number.
@@ -157,8 +139,7 @@ impl Audit {
             self.records.pop_front();
             self.overwritten += 1;
         }
-        let number = self.next;
-        self.next += 1;
+        let number = self.overwritten + self.records.len() as u64;
         self.records.push_back(AuditRecord {
             number,
             at,
@@ -168,19 +149,11 @@ impl Audit {
         number
     }
 
-    fn find(&mut self, number: u64) -> Option<&mut AuditRecord> {
-        let index = usize::try_from(number.checked_sub(self.overwritten)?).ok()?;
-        self.records.get_mut(index)
-    }
-
-    /// Returns the records, oldest first.
-    pub fn records(&self) -> impl ExactSizeIterator<Item = &AuditRecord> {
-        self.records.iter()
-    }
-
-    /// Number of overwritten records.
-    pub const fn overwritten(&self) -> u64 {
-        self.overwritten
+    /// Returns the event of record `number`, if it is still stored and younger than `MERGE_WINDOW`.
+    fn mergeable(&mut self, now: Instant, number: Option<u64>) -> Option<&mut AuditEvent> {
+        let index = number?.checked_sub(self.overwritten)?;
+        let record = self.records.get_mut(index as usize)?;
+        (now.since(record.at) < MERGE_WINDOW).then_some(&mut record.event)
     }
 
     pub fn usage(&self) -> Usage {

@@ -294,44 +294,27 @@ impl DeviceHandlers {
 
     /// The audit records, oldest first.
     pub fn audit(&self) -> impl ExactSizeIterator<Item = &AuditRecord> {
-        self.audit.records()
+        self.audit.records.iter()
     }
 
     pub const fn audit_overwritten(&self) -> u64 {
-        self.audit.overwritten()
+        self.audit.overwritten
     }
 
     /// Reports the tenant with the highest usage of each quota.
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
-        const HELD: [(Resource, &str, usize); 4] = [
-            (Resource::GpuMemory, "GPU_TENANT_BYTES", GPU_TENANT_BYTES),
-            (
-                Resource::GpuQueue,
-                "GPU_TENANT_COMMANDS_MAX",
-                GPU_TENANT_COMMANDS_MAX,
-            ),
-            (
-                Resource::BlockRequests,
-                "BLOCK_TENANT_REQUESTS_MAX",
-                BLOCK_TENANT_REQUESTS_MAX,
-            ),
-            (
-                Resource::InputQueue,
-                "INPUT_TENANT_EVENTS_MAX",
-                INPUT_TENANT_EVENTS_MAX,
-            ),
-        ];
-        for (resource, name, capacity) in HELD {
-            visit(&Usage::of(name, capacity).used(0).high_water(0).ring());
+        use Resource::{BlockRequests, GpuMemory, GpuQueue, InputQueue};
+        for (resource, usage) in [
+            (GpuMemory, usage!(GPU_TENANT_BYTES, used: 0u64)),
+            (GpuQueue, usage!(GPU_TENANT_COMMANDS_MAX, used: 0u64)),
+            (BlockRequests, usage!(BLOCK_TENANT_REQUESTS_MAX, used: 0u64)),
+            (InputQueue, usage!(INPUT_TENANT_EVENTS_MAX, used: 0u64)),
+        ] {
+            visit(&usage.high_water(0).ring());
             for state in self.tenants.entries().iter().skip(1) {
                 let quota = &state.quotas[resource.index()];
                 // Denials are not reported as overload: they are the purpose of a quota.
-                visit(
-                    &Usage::of(name, capacity)
-                        .used(quota.used)
-                        .high_water(quota.high_water)
-                        .ring(),
-                );
+                visit(&usage.used(quota.used).high_water(quota.high_water).ring());
             }
         }
         visit(&self.audit.usage());
@@ -415,14 +398,8 @@ impl QuotaState {
 impl Cost {
     fn of(operation: Operation) -> Self {
         match operation {
-            Operation::GpuAllocate { bytes } => Self {
-                held: Some((Resource::GpuMemory, bytes)),
-                ..Self::default()
-            },
-            Operation::GpuRender => Self {
-                held: Some((Resource::GpuQueue, 1)),
-                ..Self::default()
-            },
+            Operation::GpuAllocate { bytes } => Self::held(Resource::GpuMemory, bytes),
+            Operation::GpuRender => Self::held(Resource::GpuQueue, 1),
             Operation::NetworkReceive { bytes } => Self::frame(Resource::NetworkIn, bytes),
             Operation::NetworkSend { bytes } => Self::frame(Resource::NetworkOut, bytes),
             Operation::BlockRead { sector, sectors } => {
@@ -436,11 +413,15 @@ impl Cost {
                 rate: Some((Resource::BlockWrites, 1)),
                 ..Self::default()
             },
-            Operation::Input(_) => Self {
-                held: Some((Resource::InputQueue, 1)),
-                ..Self::default()
-            },
+            Operation::Input(_) => Self::held(Resource::InputQueue, 1),
             Operation::ConsoleWrite { .. } => Self::default(),
+        }
+    }
+
+    fn held(resource: Resource, amount: u64) -> Self {
+        Self {
+            held: Some((resource, amount)),
+            ..Self::default()
         }
     }
 
