@@ -10,6 +10,7 @@ use crate::sched::{self, ThreadId};
 use core::fmt::{self, Write};
 use core::panic::PanicInfo;
 use core::sync::atomic::{AtomicBool, AtomicUsize, Ordering::*};
+use rayos_base::fixed::Ring;
 use rayos_base::last_panic;
 use rayos_base::log::Level;
 use rayos_base::machine::DebugAction;
@@ -49,6 +50,16 @@ struct FaultContext<'a> {
     registers: Option<&'a TrapFrame>,
 }
 
+impl<'a> FaultContext<'a> {
+    fn of(frame: &'a TrapFrame) -> Self {
+        Self {
+            at: Some(frame.rip),
+            frame: frame.rbp,
+            registers: Some(frame),
+        }
+    }
+}
+
 /// Called by the panic handler of the binary.
 pub fn on_panic(info: &PanicInfo<'_>) -> ! {
     if sched::jobs::is_job_running() {
@@ -70,11 +81,7 @@ pub fn on_panic(info: &PanicInfo<'_>) -> ! {
 
 /// Reports a CPU exception that no self-test expected.
 pub fn on_exception(frame: &TrapFrame) -> ! {
-    let fault = FaultContext {
-        at: Some(frame.rip),
-        frame: frame.rbp,
-        registers: Some(frame),
-    };
+    let fault = FaultContext::of(frame);
     let core = core_local::index() as u8;
     boot::TRACE.push(
         clock::now(),
@@ -112,15 +119,8 @@ pub fn on_exception(frame: &TrapFrame) -> ! {
 pub fn on_non_maskable(frame: &TrapFrame) {
     let reporter = REPORTER.load(Acquire);
     if reporter == NONE {
-        let fault = FaultContext {
-            at: Some(frame.rip),
-            frame: frame.rbp,
-            registers: Some(frame),
-        };
-        report_and_end(
-            format_args!("non-maskable interrupt: hardware failure"),
-            &fault,
-        );
+        let reason = format_args!("non-maskable interrupt: hardware failure");
+        report_and_end(reason, &FaultContext::of(frame));
     }
     if reporter != core_local::index() {
         let cells = core_local::current();
@@ -135,24 +135,16 @@ pub fn on_hang(thread: ThreadId, ran: Duration) -> ! {
     let reason = format_args!("the control loop hangs: one tick has been running for {ran}");
     let location = sched::locate(thread);
     become_reporter();
-    let fault = match location.saved_stack {
-        Some(stack) => {
-            let (at, frame) = backtrace::saved_frame(stack);
-            FaultContext {
-                at: Some(at),
-                frame,
-                registers: None,
-            }
-        }
-        None => {
-            let cells = core_local::of(location.core);
-            let cell = |read: fn(&core_local::CoreLocal) -> u64| cells.map_or(0, read);
-            FaultContext {
-                at: Some(cell(|cells| cells.stopped_at.load(Acquire))),
-                frame: cell(|cells| cells.stopped_frame.load(Relaxed)),
-                registers: None,
-            }
-        }
+    let (at, frame) = match location.saved_stack {
+        Some(stack) => backtrace::saved_frame(stack),
+        None => core_local::of(location.core).map_or((0, 0), |it| {
+            (it.stopped_at.load(Acquire), it.stopped_frame.load(Relaxed))
+        }),
+    };
+    let fault = FaultContext {
+        at: Some(at),
+        frame,
+        registers: None,
     };
     report_and_end(reason, &fault)
 }
@@ -246,40 +238,30 @@ fn report(
 }
 
 fn write_registers(out: &mut dyn Write, frame: &TrapFrame) -> fmt::Result {
-    let rows = [
-        [
-            ("rax", frame.rax),
-            ("rbx", frame.rbx),
-            ("rcx", frame.rcx),
-            ("rdx", frame.rdx),
-        ],
-        [
-            ("rsi", frame.rsi),
-            ("rdi", frame.rdi),
-            ("rbp", frame.rbp),
-            ("rsp", frame.rsp),
-        ],
-        [
-            ("r8 ", frame.r8),
-            ("r9 ", frame.r9),
-            ("r10", frame.r10),
-            ("r11", frame.r11),
-        ],
-        [
-            ("r12", frame.r12),
-            ("r13", frame.r13),
-            ("r14", frame.r14),
-            ("r15", frame.r15),
-        ],
-        [
-            ("rip", frame.rip),
-            ("flg", frame.rflags),
-            ("cr2", cpu::fault_address()),
-            ("err", frame.error),
-        ],
+    let registers = [
+        ("rax", frame.rax),
+        ("rbx", frame.rbx),
+        ("rcx", frame.rcx),
+        ("rdx", frame.rdx),
+        ("rsi", frame.rsi),
+        ("rdi", frame.rdi),
+        ("rbp", frame.rbp),
+        ("rsp", frame.rsp),
+        ("r8 ", frame.r8),
+        ("r9 ", frame.r9),
+        ("r10", frame.r10),
+        ("r11", frame.r11),
+        ("r12", frame.r12),
+        ("r13", frame.r13),
+        ("r14", frame.r14),
+        ("r15", frame.r15),
+        ("rip", frame.rip),
+        ("flg", frame.rflags),
+        ("cr2", cpu::fault_address()),
+        ("err", frame.error),
     ];
     writeln!(out, "registers:")?;
-    for row in rows {
+    for row in registers.chunks(4) {
         for (name, value) in row {
             write!(out, "  {name} {value:016x}")?;
         }
@@ -352,20 +334,14 @@ fn write_recent_events(out: &mut dyn Write, now: Instant) -> fmt::Result {
             event.core, event.first, event.second
         )?;
     }
-    let mut records = [const { None }; LOG_TAIL];
-    let mut count = 0;
-    boot::LOG.try_visit_from(0, |record| {
-        records[count % records.len()] =
-            Some((record.at, record.level, record.source, record.text.clone()));
-        count += 1;
+    let mut records = Ring::<_, LOG_TAIL>::new();
+    boot::LOG.try_visit_from(0, |it| {
+        records.push((it.at, it.level, it.source, it.text.clone()))
     });
-    if count > 0 {
+    if !records.is_empty() {
         writeln!(out, "log:")?;
     }
-    let oldest = count.saturating_sub(records.len());
-    for (at, level, source, text) in
-        (oldest..count).filter_map(|index| records[index % records.len()].as_ref())
-    {
+    for (at, level, source, text) in records.iter() {
         writeln!(out, "  {at} {} {source}: {text}", level.name())?;
     }
     Ok(())
