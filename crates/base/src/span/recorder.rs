@@ -153,7 +153,7 @@ impl SpanRecorder {
             is_sampled,
         };
         let parent = from.map(|from| from.span);
-        self.open(now, name, SpanKind::Server, (context, parent), true)
+        self.open(now, name, SpanKind::Server, context, parent, true)
     }
 
     /// Begins a child of a local or remote span.
@@ -168,7 +168,7 @@ impl SpanRecorder {
             span: self.new_span(),
             ..of
         };
-        self.open(now, name, kind, (context, Some(of.span)), false)
+        self.open(now, name, kind, context, Some(of.span), false)
     }
 
     fn open(
@@ -176,7 +176,8 @@ impl SpanRecorder {
         now: Instant,
         name: &'static str,
         kind: SpanKind,
-        (context, parent): (TraceContext, Option<SpanId>),
+        context: TraceContext,
+        parent: Option<SpanId>,
         is_request: bool,
     ) -> OpenSpan {
         let mut open = OpenSpan {

@@ -14,7 +14,7 @@ mod metal {
     use crate::memory::MemoryError;
     use crate::memory::frames::{FRAME_BYTES, FramePurpose};
     use crate::memory::layout::to_direct;
-    use crate::memory::owner::with;
+    use crate::memory::owner::{try_with, with};
     use crate::memory::physical;
 
     /// Whole frames, freed on drop.
@@ -27,8 +27,7 @@ mod metal {
         /// Allocates at least `bytes`. The memory keeps its old contents unless `is_zeroed` is set.
         pub fn allocate(bytes: usize, is_zeroed: bool) -> Result<Self, MemoryError> {
             let count = (bytes as u64).div_ceil(FRAME_BYTES).max(1);
-            let run = with(|memory| memory.frames.allocate_run(count, 0, FramePurpose::Dma));
-            let physical = run.unwrap_or(Err(MemoryError::NoUsableMemory))?;
+            let physical = try_with(|it| it.frames.allocate_run(count, 0, FramePurpose::Dma))?;
             let bytes = count * FRAME_BYTES;
             if is_zeroed {
                 physical::zero(physical, bytes);

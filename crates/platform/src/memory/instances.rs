@@ -41,7 +41,9 @@ struct Lease(Area, &'static Spares);
 impl Lease {
     fn new(
         spares: &'static Spares,
-        (bytes, capacity, guard): (u64, u64, u64),
+        bytes: u64,
+        capacity: u64,
+        guard: u64,
         is_cleared: bool,
     ) -> Result<Self, MemoryError> {
         let spare = spares.with(|spares| {
@@ -119,8 +121,9 @@ impl Drop for Lease {
 
 /// Allocates a stack in its own area, with a guard below.
 pub fn stack(bytes: usize) -> Result<Box<dyn AsMut<[u8]> + Send>, MemoryError> {
-    let sizes = (bytes as u64, bytes as u64, STACK_GUARD_BYTES);
-    Ok(Box::new(Lease::new(&STACKS, sizes, false)?))
+    let bytes = bytes as u64;
+    let lease = Lease::new(&STACKS, bytes, bytes, STACK_GUARD_BYTES, false)?;
+    Ok(Box::new(lease))
 }
 
 impl AsMut<[u8]> for Lease {
@@ -142,9 +145,9 @@ unsafe impl MemoryCreator for LinearMemoryCreator {
         reserved: Option<usize>,
         guard: usize,
     ) -> Result<Box<dyn LinearMemory>, String> {
-        let sizes = (bytes as u64, reserved.unwrap_or(bytes) as u64, guard as u64);
-        let lease = Lease::new(&MEMORIES, sizes, true).map_err(|error| error.to_string())?;
-        Ok(Box::new(lease))
+        let capacity = reserved.unwrap_or(bytes) as u64;
+        let lease = Lease::new(&MEMORIES, bytes as u64, capacity, guard as u64, true);
+        Ok(Box::new(lease.map_err(|error| error.to_string())?))
     }
 }
 

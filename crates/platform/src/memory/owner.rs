@@ -34,6 +34,13 @@ pub(super) fn with<R>(body: impl FnOnce(&mut Memory) -> R) -> Option<R> {
     })
 }
 
+/// Like `with`, for a `body` that can fail. Also fails if memory is not set up yet.
+pub(super) fn try_with<R>(
+    body: impl FnOnce(&mut Memory) -> Result<R, MemoryError>,
+) -> Result<R, MemoryError> {
+    with(body).unwrap_or(Err(MemoryError::NoUsableMemory))
+}
+
 /// Bytes of frames available to the heap. Takes no lock.
 pub(super) fn unused_bytes() -> u64 {
     UNUSED_BYTES.load(Relaxed)
@@ -42,8 +49,8 @@ pub(super) fn unused_bytes() -> u64 {
 /// Allocates uninitialised words for the heap's metadata. They are never freed.
 pub(super) fn allocate_table(words: usize) -> Result<&'static mut [u64], MemoryError> {
     let count = (8 * words as u64).div_ceil(FRAME_BYTES);
-    let run = with(|memory| memory.frames.allocate_run(count, 0, FramePurpose::Other));
-    let start = to_direct(run.unwrap_or(Err(MemoryError::NoUsableMemory))?);
+    let run = try_with(|memory| memory.frames.allocate_run(count, 0, FramePurpose::Other));
+    let start = to_direct(run?);
     // SAFETY: the frames are mapped and permanently owned by the caller.
     Ok(unsafe { core::slice::from_raw_parts_mut(start as *mut u64, words) })
 }
@@ -54,24 +61,17 @@ pub fn allocate_stack(owner: &str, bytes: u64) -> Result<Stack, MemoryError> {
         bytes < STACK_SLOT_BYTES,
         "a stack of {bytes} bytes leaves no guard"
     );
-    let result = with(|memory| {
-        let Memory {
-            frames,
-            space,
-            slots,
-            ..
-        } = memory;
-        let stack = slots
-            .take(owner, bytes)
-            .ok_or(MemoryError::TableFull("stacks"))?;
+    try_with(|memory| {
+        let Memory { frames, space, .. } = memory;
+        let stack = memory.slots.take(owner, bytes);
+        let stack = stack.ok_or(MemoryError::TableFull("stacks"))?;
         for page in (stack.bottom()..stack.top()).step_by(PAGE_BYTES as usize) {
             let frame = frames.allocate(FramePurpose::Stacks)?;
             physical::zero(frame, FRAME_BYTES);
             space.map(frames, page, frame, PageProtection::Write)?;
         }
         Ok(stack)
-    });
-    result.unwrap_or(Err(MemoryError::NoUsableMemory))
+    })
 }
 
 /// Sets the owner of a reused stack.
@@ -89,16 +89,10 @@ fn map_range(
     name: &'static str,
     protection: PageProtection,
 ) -> Result<u64, MemoryError> {
-    let result = with(|memory| {
-        let Memory {
-            frames,
-            space,
-            devices,
-            ..
-        } = memory;
-        devices.map(space, frames, range, name, protection)
-    });
-    result.unwrap_or(Err(MemoryError::NoUsableMemory))
+    try_with(|memory| {
+        let Memory { frames, space, .. } = memory;
+        memory.devices.map(space, frames, range, name, protection)
+    })
 }
 
 /// A single one-byte device register.
@@ -161,7 +155,7 @@ pub struct TrampolinePage {
 
 impl TrampolinePage {
     pub fn install(content: &[u8; PAGE_BYTES as usize]) -> Result<Self, MemoryError> {
-        let result = with(|memory| {
+        try_with(|memory| {
             let usable = memory.ranges.iter().filter(|range| range.is_memory());
             let physical = usable
                 .map(|range| {
@@ -184,8 +178,7 @@ impl TrampolinePage {
                 PageProtection::Execute,
             )?;
             Ok(Self { physical })
-        });
-        result.unwrap_or(Err(MemoryError::NoUsableMemory))
+        })
     }
 
     pub const fn physical(&self) -> u64 {

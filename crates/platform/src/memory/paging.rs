@@ -11,7 +11,7 @@ use super::address_space::{FRAME_MASK, next_entry, translate};
 use super::compression::{self, CompressedPage, Compressor, PageBytes};
 use super::frames::FramePurpose;
 use super::layout::{PAGE_BYTES, PROGRAMS_BASE, STACKS_BASE, to_direct};
-use super::owner::{free_bytes, with};
+use super::owner::{free_bytes, try_with, with};
 use super::sweep::{
     ACCESSED, BATCH_MAX, INCOMPRESSIBLE, SCANNED_MAX, SweepMode, SweepProgress, aged,
 };
@@ -59,14 +59,10 @@ pub fn is_compressing() -> bool {
 
 /// Maps a zeroed page that sweeps may move or compress.
 pub(super) fn map_movable(address: u64) -> Result<(), MemoryError> {
-    let taken = with(|memory| {
-        let entry = memory.space.prepare(&mut memory.frames, address)?;
-        Ok((
-            entry,
-            memory.frames.allocate_movable(super::cores::index())?,
-        ))
-    });
-    let (entry, frame) = taken.unwrap_or(Err(MemoryError::NoUsableMemory))?;
+    let (entry, frame) = try_with(|it| {
+        let entry = it.space.prepare(&mut it.frames, address)?;
+        Ok((entry, it.frames.allocate_movable(cores::index())?))
+    })?;
     physical::zero(frame, PAGE_BYTES);
     entry.store(frame | DATA | MOVABLE | ACCESSED, SeqCst);
     Ok(())

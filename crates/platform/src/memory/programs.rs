@@ -7,7 +7,7 @@
 
 use super::address_space::{PageProtection, next_entry};
 use super::layout::{PAGE_BYTES, PROGRAMS_BASE, STACKS_BASE};
-use super::owner::{Memory, with};
+use super::owner::{Memory, try_with};
 use super::{MemoryError, cores, paging};
 use crate::limits::PROGRAM_AREAS_MAX;
 use core::ops::Range;
@@ -96,8 +96,7 @@ pub(super) fn extend(start: u64, bytes: u64, is_movable: bool) -> Result<(), Mem
 }
 
 fn map_fixed(page: u64, protection: PageProtection) -> Result<(), MemoryError> {
-    let result = with(|Memory { frames, space, .. }| space.populate(frames, page, protection));
-    result.unwrap_or(Err(MemoryError::NoUsableMemory))
+    try_with(|Memory { frames, space, .. }| space.populate(frames, page, protection))
 }
 
 fn map(

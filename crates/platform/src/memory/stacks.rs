@@ -4,7 +4,7 @@
 
 use super::layout::{PAGE_BYTES, STACK_SLOT_BYTES, STACKS_BASE};
 use crate::limits::{STACK_SLOTS_MAX, THREAD_NAME_MAX};
-use rayos_base::fixed::Text;
+use rayos_base::fixed::{Text, Vec};
 
 /// Bytes that are scanned together.
 const STRIDE: usize = 256;
@@ -34,10 +34,6 @@ impl Stack {
 
     pub const fn bytes(&self) -> u64 {
         self.bytes
-    }
-
-    pub(super) const fn slot(&self) -> usize {
-        self.slot
     }
 
     /// The deepest use so far: bytes from the top to the lowest non-zero word.
@@ -74,39 +70,32 @@ pub fn end_of(address: u64) -> Option<u64> {
 
 /// The slots and their owners.
 pub(super) struct StackSlots {
-    owners: [Option<(StackOwner, u64)>; STACK_SLOTS_MAX],
-    used: usize,
+    owners: Vec<(StackOwner, u64), STACK_SLOTS_MAX>,
 }
 
 impl StackSlots {
     pub const fn new() -> Self {
-        Self {
-            owners: [const { None }; STACK_SLOTS_MAX],
-            used: 0,
-        }
+        Self { owners: Vec::new() }
     }
 
     pub fn take(&mut self, owner: &str, bytes: u64) -> Option<Stack> {
-        let slot = self.owners.iter().position(Option::is_none)?;
-        self.owners[slot] = Some((StackOwner::truncated(owner), bytes));
-        self.used += 1;
-        Some(Stack::new(slot, bytes))
+        let owner = StackOwner::truncated(owner);
+        self.owners.push((owner, bytes)).ok()?;
+        Some(Stack::new(self.used() - 1, bytes))
     }
 
     pub fn rename(&mut self, stack: Stack, owner: &str) {
-        if let Some((name, _)) = &mut self.owners[stack.slot()] {
-            *name = StackOwner::truncated(owner);
-        }
+        self.owners[stack.slot].0 = StackOwner::truncated(owner);
     }
 
-    pub const fn used(&self) -> usize {
-        self.used
+    pub fn used(&self) -> usize {
+        self.owners.len()
     }
 
     /// The owner of the stack at an address, and whether the address is in the guard.
     pub fn find(&self, address: u64) -> Option<(&StackOwner, bool)> {
         let slot = (address.checked_sub(STACKS_BASE)? / STACK_SLOT_BYTES) as usize;
-        let (owner, bytes) = self.owners.get(slot)?.as_ref()?;
+        let (owner, bytes) = self.owners.get(slot)?;
         let is_guard = address < Stack::new(slot, *bytes).bottom();
         Some((owner, is_guard))
     }

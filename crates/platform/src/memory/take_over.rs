@@ -37,11 +37,9 @@ pub fn init(ranges: &[MemoryRange], settings: &MemorySettings) -> Result<(), Mem
     space.activate();
     physical::set_mapped_end(direct_bytes);
     let mut memory_map = Vec::new();
-    for range in ranges {
-        memory_map
-            .push(*range)
-            .map_err(|_| MemoryError::TableFull("memory ranges"))?;
-    }
+    memory_map
+        .extend_from_slice(ranges)
+        .map_err(|_| MemoryError::TableFull("memory ranges"))?;
     let memory = Memory {
         frames,
         space,
@@ -74,10 +72,8 @@ fn start_frames(ranges: &[MemoryRange]) -> Result<FrameAllocator, MemoryError> {
     let count = FrameAllocator::words_for(memory_end(ranges));
     let bytes = (count * size_of::<u64>()) as u64;
     let image = image_frames();
-    let usable = ranges
-        .iter()
-        .filter(|range| range.kind == RangeKind::Usable);
-    let bitmap = usable
+    let usable = || ranges.iter().filter(|it| it.kind == RangeKind::Usable);
+    let bitmap = usable()
         .map(|range| {
             let start = range.start.max(LOW_MEMORY_END).next_multiple_of(PAGE_BYTES);
             // If this range overlaps the kernel image, use only the part after the image.
@@ -93,19 +89,13 @@ fn start_frames(ranges: &[MemoryRange]) -> Result<FrameAllocator, MemoryError> {
     // the image; it is marked as taken below, before anything else is handed out.
     let words = unsafe { core::slice::from_raw_parts_mut(to_direct(bitmap.0) as *mut u64, count) };
     let mut frames = FrameAllocator::new(words);
-    for range in ranges
-        .iter()
-        .filter(|range| range.kind == RangeKind::Usable)
-    {
+    for range in usable() {
         frames.add(range.start, range.end);
     }
     // A memory map may contradict itself; ranges that are also listed as reserved are not used.
     let overlaps_usable = |reserved: &&MemoryRange| {
-        let mut usable = ranges
-            .iter()
-            .filter(|range| range.kind == RangeKind::Usable);
         !reserved.is_memory()
-            && usable.any(|range| range.start < reserved.end && reserved.start < range.end)
+            && usable().any(|range| range.start < reserved.end && reserved.start < range.end)
     };
     for range in ranges.iter().filter(overlaps_usable) {
         frames.remove(range.start, range.end);
