@@ -10,47 +10,45 @@ use x86_64::instructions::random::RdRand;
 use x86_64::registers::control::{Cr0, Cr0Flags, Cr4, Cr4Flags};
 use x86_64::registers::model_specific::{Efer, EferFlags};
 
-/// The protections that the kernel enables if available.
-#[derive(Clone, Copy)]
-struct SupportedFeatures {
-    smep: bool,
-    smap: bool,
-    umip: bool,
-    no_execute: bool,
-    global_pages: bool,
+/// Returns the CR4 features that the kernel wants: the name, the bit, and whether the processor supports it.
+fn cr4_features() -> [(&'static str, Cr4Flags, bool); 4] {
+    const SMEP: Cr4Flags = Cr4Flags::SUPERVISOR_MODE_EXECUTION_PROTECTION;
+    const SMAP: Cr4Flags = Cr4Flags::SUPERVISOR_MODE_ACCESS_PREVENTION;
+    const UMIP: Cr4Flags = Cr4Flags::USER_MODE_INSTRUCTION_PREVENTION;
+    let extended = CpuId::new().get_extended_feature_info();
+    let extended = extended.as_ref();
+    [
+        ("smep", SMEP, extended.is_some_and(|it| it.has_smep())),
+        ("smap", SMAP, extended.is_some_and(|it| it.has_smap())),
+        ("umip", UMIP, extended.is_some_and(|it| it.has_umip())),
+        (
+            "global-pages",
+            Cr4Flags::PAGE_GLOBAL,
+            has(|it| it.has_pge()),
+        ),
+    ]
 }
 
-impl SupportedFeatures {
-    fn read() -> Self {
-        let cpuid = CpuId::new();
-        let extended = cpuid.get_extended_feature_info();
-        Self {
-            smep: extended.as_ref().is_some_and(|info| info.has_smep()),
-            smap: extended.as_ref().is_some_and(|info| info.has_smap()),
-            umip: extended.as_ref().is_some_and(|info| info.has_umip()),
-            no_execute: cpuid
-                .get_extended_processor_and_feature_identifiers()
-                .is_some_and(|info| info.has_execute_disable()),
-            global_pages: cpuid.get_feature_info().is_some_and(|info| info.has_pge()),
-        }
-    }
+/// Tests a feature of CPUID leaf 1.
+fn has(feature: fn(raw_cpuid::FeatureInfo) -> bool) -> bool {
+    CpuId::new().get_feature_info().is_some_and(feature)
+}
+
+fn has_no_execute() -> bool {
+    let features = CpuId::new().get_extended_processor_and_feature_identifiers();
+    features.is_some_and(|it| it.has_execute_disable())
 }
 
 /// Enables the protection features of the running core.
 pub fn enable_protections() {
-    let supported = SupportedFeatures::read();
     let mut wanted = Cr4::read() | Cr4Flags::PAGE_SIZE_EXTENSION;
-    wanted.set(
-        Cr4Flags::SUPERVISOR_MODE_EXECUTION_PROTECTION,
-        supported.smep,
-    );
-    wanted.set(Cr4Flags::SUPERVISOR_MODE_ACCESS_PREVENTION, supported.smap);
-    wanted.set(Cr4Flags::USER_MODE_INSTRUCTION_PREVENTION, supported.umip);
-    wanted.set(Cr4Flags::PAGE_GLOBAL, supported.global_pages);
+    for (_, flag, is_supported) in cr4_features() {
+        wanted.set(flag, is_supported);
+    }
     // SAFETY: only bits that CPUID offers are set, and none that paging or the
     // running code relies on is cleared; no user pages exist.
     unsafe {
-        if supported.no_execute {
+        if has_no_execute() {
             Efer::update(|flags| flags.insert(EferFlags::NO_EXECUTE_ENABLE));
         }
         Cr4::write(wanted);
@@ -70,9 +68,7 @@ pub fn brand() -> Text<48> {
 }
 
 pub fn has_tsc_deadline() -> bool {
-    CpuId::new()
-        .get_feature_info()
-        .is_some_and(|info| info.has_tsc_deadline())
+    has(|info| info.has_tsc_deadline())
 }
 
 pub fn is_in_x2apic_mode() -> bool {
@@ -83,59 +79,24 @@ pub fn is_in_x2apic_mode() -> bool {
 
 /// The features for the `cpu` command.
 pub fn features() -> Vec<FeatureView, 16> {
-    let supported = SupportedFeatures::read();
-    let (cr4, efer) = (Cr4::read(), Efer::read());
-    let is_on = |flag| cr4.contains(flag);
-    let cpuid = CpuId::new();
-    let basic = cpuid.get_feature_info();
-    let has = |test: fn(&raw_cpuid::FeatureInfo) -> bool| basic.as_ref().is_some_and(test);
-    let rows = [
-        (
-            "nx",
-            supported.no_execute,
-            efer.contains(EferFlags::NO_EXECUTE_ENABLE),
-        ),
-        (
-            "smep",
-            supported.smep,
-            is_on(Cr4Flags::SUPERVISOR_MODE_EXECUTION_PROTECTION),
-        ),
-        (
-            "smap",
-            supported.smap,
-            is_on(Cr4Flags::SUPERVISOR_MODE_ACCESS_PREVENTION),
-        ),
-        (
-            "umip",
-            supported.umip,
-            is_on(Cr4Flags::USER_MODE_INSTRUCTION_PREVENTION),
-        ),
-        (
-            "global-pages",
-            supported.global_pages,
-            is_on(Cr4Flags::PAGE_GLOBAL),
-        ),
-        (
-            "tsc-deadline",
-            has(|info| info.has_tsc_deadline()),
-            has_tsc_deadline(),
-        ),
-        ("x2apic", has(|info| info.has_x2apic()), is_in_x2apic_mode()),
-        (
-            "rdrand",
-            has(|info| info.has_rdrand()),
-            has(|info| info.has_rdrand()),
-        ),
-    ];
     let mut features = Vec::new();
-    for (name, is_offered, is_enabled) in rows {
+    let mut add = |name, is_offered, is_enabled| {
         // Cannot fail: the list has room for every row.
         let _ = features.push(FeatureView {
             name,
             is_offered,
             is_enabled,
         });
+    };
+    let is_nx_enabled = Efer::read().contains(EferFlags::NO_EXECUTE_ENABLE);
+    add("nx", has_no_execute(), is_nx_enabled);
+    for (name, flag, is_supported) in cr4_features() {
+        add(name, is_supported, Cr4::read().contains(flag));
     }
+    let (has_deadline, has_rdrand) = (has_tsc_deadline(), has(|it| it.has_rdrand()));
+    add("tsc-deadline", has_deadline, has_deadline);
+    add("x2apic", has(|it| it.has_x2apic()), is_in_x2apic_mode());
+    add("rdrand", has_rdrand, has_rdrand);
     features
 }
 
@@ -186,9 +147,7 @@ pub fn write_back_caches() {
 
 /// Whether CPUID reports a hypervisor.
 pub fn is_virtual() -> bool {
-    CpuId::new()
-        .get_feature_info()
-        .is_some_and(|info| info.has_hypervisor())
+    has(|info| info.has_hypervisor())
 }
 
 /// Resets the machine by a triple fault.

@@ -41,16 +41,12 @@ static EARLY_STACK: EarlyStack = EarlyStack {
 pub fn load_early() {
     let bottom = VirtAddr::from_ptr(&raw const EARLY_STACK);
     let top = (bottom + size_of::<EarlyStack>() as u64).as_u64();
-    load_slot(CORES_MAX, [top; EXCEPTION_STACK_COUNT]);
+    load(CORES_MAX, [top; EXCEPTION_STACK_COUNT]);
 }
 
 /// Loads the running core's own tables; `tops` are the ends of its exception stacks.
 pub fn load(core: usize, tops: [u64; EXCEPTION_STACK_COUNT]) {
-    load_slot(core, tops);
-}
-
-fn load_slot(slot: usize, tops: [u64; EXCEPTION_STACK_COUNT]) {
-    let tables = TABLES[slot].call_once(|| {
+    let tables = TABLES[core].call_once(|| {
         let mut task = TaskStateSegment::new();
         let mut stacks = task.interrupt_stack_table;
         for (entry, top) in stacks.iter_mut().zip(tops) {
