@@ -161,7 +161,7 @@ unsafe extern "C" fn swap_stacks(from_pointer: *mut u64, to: u64, from_state: *m
 ///
 /// # Safety
 ///
-/// Must only be reached by the `ret` of `swap_stacks` or `jump_to_stack`.
+/// Must only be reached by the `ret` of `swap_stacks`.
 #[unsafe(naked)]
 unsafe extern "C" fn start() -> ! {
     naked_asm!(
@@ -179,26 +179,7 @@ pub fn continue_on(stack_top: u64, entry: ThreadEntry, argument: usize) -> ! {
     let context = ThreadContext::new();
     context.prepare(stack_top, entry, argument);
     x86_64::instructions::interrupts::disable();
-    // SAFETY: `prepare` has laid out the frame that is restored here; the current stack is never used again. `start`
-    // enables interrupts.
-    unsafe { jump_to_stack(context.stack_pointer.load(Relaxed)) }
-}
-
-/// Like `swap_stacks`, but does not save the current context.
-///
-/// # Safety
-///
-/// `to` must have been laid out by `prepare`, and the current stack must never be used again.
-#[unsafe(naked)]
-unsafe extern "C" fn jump_to_stack(to: u64) -> ! {
-    naked_asm!(
-        "mov rsp, rdi",
-        "pop r15",
-        "pop r14",
-        "pop r13",
-        "pop r12",
-        "pop rbx",
-        "pop rbp",
-        "ret",
-    );
+    // `start` enables interrupts again.
+    swap(&ThreadContext::new(), &context);
+    panic!("an abandoned stack was resumed")
 }
