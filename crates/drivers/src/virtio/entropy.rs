@@ -4,11 +4,11 @@
 
 use super::queue::{DmaRegion, QueueView, Virtqueue};
 use super::transport;
-use super::transport::{EVENT_INDEX, ProtocolError, StartError, Transport};
+use super::transport::{EVENT_INDEX, ProtocolError, StartError, Transport, invalid};
 use crate::devices::driver::{DeviceEvent, Driver};
 use crate::limits::ENTROPY_BYTES;
 use alloc::boxed::Box;
-use rayos_base::entropy::{EntropySource, EntropyView};
+use rayos_base::entropy::EntropySource;
 use rayos_base::time::Instant;
 use rayos_platform::memory::SharedMemory;
 
@@ -24,7 +24,6 @@ pub(crate) struct EntropyDriver {
     /// The number of valid bytes at the start of `ready`.
     ready_bytes: usize,
     last: [u8; COMPARED_BYTES],
-    view: EntropyView,
 }
 
 struct Session {
@@ -41,7 +40,6 @@ impl EntropyDriver {
             ready: [0; ENTROPY_BYTES],
             ready_bytes: 0,
             last: [0; COMPARED_BYTES],
-            view: EntropyView::default(),
         }
     }
 
@@ -69,9 +67,8 @@ impl EntropyDriver {
         let Some(session) = &self.session else {
             return Ok(());
         };
-        let error = |name, value| Err(ProtocolError::Field { name, value });
         if bytes == 0 {
-            return error("entropy length", 0);
+            return invalid("entropy length", 0u8);
         }
         let start = self.ready_bytes;
         // The queue has checked the length.
@@ -85,11 +82,10 @@ impl EntropyDriver {
             self.last = *first;
             if is_constant || is_repeated {
                 fresh.fill(0);
-                return error("repeated entropy byte", u64::from(self.last[0]));
+                return invalid("repeated entropy byte", self.last[0]);
             }
         }
         self.ready_bytes = end;
-        self.view.received_bytes += (end - start) as u64;
         Ok(())
     }
 }
@@ -102,8 +98,7 @@ impl Driver for EntropyDriver {
     fn attach(&mut self, mut transport: Box<dyn Transport>, _: Instant) -> Result<(), StartError> {
         let features = transport::negotiate(transport.as_mut(), EVENT_INDEX, &[])?;
         let memory = SharedMemory::allocate(ENTROPY_BYTES)?;
-        let has_event_index = features & EVENT_INDEX != 0;
-        let queue = Virtqueue::start(transport.as_mut(), 0, QUEUE_ENTRIES, has_event_index)?;
+        let queue = Virtqueue::start(transport.as_mut(), 0, QUEUE_ENTRIES, features)?;
         transport::finish(transport.as_mut());
         self.session = Some(Session {
             transport,
@@ -150,7 +145,6 @@ impl Driver for EntropyDriver {
 impl EntropySource for EntropyDriver {
     fn take(&mut self, bytes: &mut [u8]) -> bool {
         let Some(rest) = self.ready_bytes.checked_sub(bytes.len()) else {
-            self.view.refused += 1;
             self.maybe_refill();
             return false;
         };
@@ -158,42 +152,23 @@ impl EntropySource for EntropyDriver {
         bytes.copy_from_slice(given);
         given.fill(0);
         self.ready_bytes = rest;
-        self.view.given_bytes += bytes.len() as u64;
         self.maybe_refill();
         true
-    }
-
-    fn view(&self) -> EntropyView {
-        EntropyView {
-            ready_bytes: self.ready_bytes,
-            ..self.view
-        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::virtio::fake::FakeDevice;
+    use crate::virtio::fake::{FakeDevice, poll};
 
     fn rig() -> (FakeDevice, EntropyDriver) {
-        let device = FakeDevice::new(4, 0, &[], &[8]);
-        let mut driver = EntropyDriver::new();
-        driver.attach(device.transport(), Instant::ZERO).unwrap();
-        (device, driver)
-    }
-
-    fn poll(driver: &mut EntropyDriver) -> Result<(), ProtocolError> {
-        driver.poll(Instant::ZERO, DeviceEvent::default())
+        let device = FakeDevice::new(0, &[], &[8]);
+        device.drive(EntropyDriver::new()).unwrap()
     }
 
     fn noise(from: u8) -> [u8; ENTROPY_BYTES] {
         core::array::from_fn(|index| (index as u8).wrapping_mul(31).wrapping_add(from))
-    }
-
-    fn complete(device: &FakeDevice, bytes: &[u8]) {
-        let request = device.take(0).expect("a request");
-        device.complete(0, &request, bytes);
     }
 
     #[test]
@@ -201,7 +176,7 @@ mod tests {
         let (device, mut driver) = rig();
         let mut bytes = [0; 32];
         assert!(!driver.take(&mut bytes));
-        complete(&device, &noise(1));
+        device.serve(0, &noise(1)).unwrap();
         poll(&mut driver).unwrap();
         assert!(driver.take(&mut bytes));
         assert_eq!(bytes, noise(1)[ENTROPY_BYTES - 32..]);
@@ -209,10 +184,9 @@ mod tests {
         for _ in 0..3 {
             assert!(driver.take(&mut bytes));
         }
-        complete(&device, &noise(2)[..100]);
+        device.serve(0, &noise(2)[..100]).unwrap();
         poll(&mut driver).unwrap();
-        assert_eq!(driver.view().ready_bytes, 128 + 100);
-        assert_eq!(driver.view().received_bytes, 356);
+        assert_eq!(driver.ready_bytes, 128 + 100);
     }
 
     #[test]
@@ -220,7 +194,7 @@ mod tests {
         let field = |responses: &[&[u8]]| {
             let (device, mut driver) = rig();
             for (index, bytes) in responses.iter().enumerate() {
-                complete(&device, bytes);
+                device.serve(0, bytes).unwrap();
                 match poll(&mut driver) {
                     Err(error) => return (index, error.field()),
                     Ok(()) => drop(driver.take(&mut [0; ENTROPY_BYTES])),
@@ -239,7 +213,7 @@ mod tests {
     #[test]
     fn buffered_entropy_outlives_the_device() {
         let (device, mut driver) = rig();
-        complete(&device, &noise(1));
+        device.serve(0, &noise(1)).unwrap();
         poll(&mut driver).unwrap();
         driver.stop();
         driver.reclaim();

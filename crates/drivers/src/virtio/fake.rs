@@ -2,17 +2,17 @@
 
 use super::queue::{DmaRegion, UsedElement};
 use super::transport::*;
-use super::transport::{QueueLayout, StartError, Transport};
+use crate::devices::driver::{DeviceEvent, Driver};
+use rayos_base::time::Instant;
 use rayos_platform::memory::{read_as_device, write_as_device};
 use std::boxed::Box;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::vec::Vec;
 
 /// The state of the device; tests may change all of it.
+#[derive(Default)]
 pub(crate) struct FakeState {
-    pub kind: u16,
     pub offered: u64,
-    pub accepted: u64,
     pub status: u8,
     pub config: Vec<u8>,
     pub generation: u8,
@@ -50,22 +50,16 @@ pub(crate) struct FakeDevice(Arc<Mutex<FakeState>>);
 
 impl FakeDevice {
     /// A device that was just reset, with a queue for each size.
-    pub(crate) fn new(kind: u16, features: u64, config: &[u8], sizes: &[u16]) -> Self {
+    pub(crate) fn new(features: u64, config: &[u8], sizes: &[u16]) -> Self {
         let queue = |size: &u16| FakeQueue {
             size_max: *size,
             ..FakeQueue::default()
         };
         Self(Arc::new(Mutex::new(FakeState {
-            kind,
             offered: features | VERSION_1,
-            accepted: 0,
-            status: 0,
             config: config.to_vec(),
-            generation: 0,
-            is_config_unstable: false,
-            refuses_features: false,
-            is_gone: false,
             queues: sizes.iter().map(queue).collect(),
+            ..FakeState::default()
         })))
     }
 
@@ -81,7 +75,6 @@ impl FakeDevice {
     pub(crate) fn reset(&self) {
         let mut state = self.state();
         state.status = 0;
-        state.accepted = 0;
         for queue in &mut state.queues {
             *queue = FakeQueue {
                 size_max: queue.size_max,
@@ -140,6 +133,18 @@ impl FakeDevice {
         self.push_used(queue, u32::from(request.head), written);
     }
 
+    /// Completes the next request of a queue with `bytes`, and returns it.
+    pub(crate) fn serve(&self, queue: usize, bytes: &[u8]) -> Option<FakeRequest> {
+        self.take(queue)
+            .inspect(|it| self.complete(queue, it, bytes))
+    }
+
+    /// Starts `driver` on this device.
+    pub(crate) fn drive<D: Driver>(self, mut driver: D) -> Result<(Self, D), StartError> {
+        driver.attach(self.transport(), Instant::ZERO)?;
+        Ok((self, driver))
+    }
+
     /// Adds an element to the used ring, valid or not.
     pub(crate) fn push_used(&self, queue: usize, id: u32, bytes: u32) {
         let index = {
@@ -185,6 +190,10 @@ impl FakeDevice {
     }
 }
 
+pub(crate) fn poll(driver: &mut dyn Driver) -> Result<(), ProtocolError> {
+    driver.poll(Instant::ZERO, DeviceEvent::default())
+}
+
 /// An expected completion.
 pub(crate) const fn used(token: u32, bytes: u32) -> Option<UsedElement> {
     Some(UsedElement { token, bytes })
@@ -218,12 +227,6 @@ impl FakeTransport {
             .and_then(|bytes| bytes.try_into().ok())
             .unwrap_or([0xff; N])
     }
-
-    fn write_config(&self, offset: usize, bytes: &[u8]) {
-        if let Some(target) = self.0.state().config.get_mut(offset..offset + bytes.len()) {
-            target.copy_from_slice(bytes);
-        }
-    }
 }
 
 impl Transport for FakeTransport {
@@ -231,17 +234,11 @@ impl Transport for FakeTransport {
         self.0.transport()
     }
 
-    fn kind(&self) -> u16 {
-        self.0.state().kind
-    }
-
     fn offered_features(&mut self) -> u64 {
         self.0.state().offered
     }
 
-    fn accept_features(&mut self, features: u64) {
-        self.0.state().accepted = features;
-    }
+    fn accept_features(&mut self, _: u64) {}
 
     fn status(&mut self) -> u8 {
         let state = self.0.state();
@@ -305,7 +302,9 @@ impl Transport for FakeTransport {
     }
 
     fn write_config_u32(&mut self, offset: usize, value: u32) {
-        self.write_config(offset, &value.to_le_bytes());
+        if let Some(target) = self.0.state().config.get_mut(offset..offset + 4) {
+            target.copy_from_slice(&value.to_le_bytes());
+        }
     }
 
     fn config_generation(&mut self) -> u8 {

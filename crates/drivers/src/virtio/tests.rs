@@ -17,9 +17,10 @@ struct Rig {
 }
 
 fn rig(size: u16, has_event_index: bool) -> Rig {
-    let device = FakeDevice::new(9, EVENT_INDEX, &[], &[size]);
+    let device = FakeDevice::new(EVENT_INDEX, &[], &[size]);
     let mut transport = device.transport();
-    let queue = Virtqueue::start(transport.as_mut(), 0, 256, has_event_index).unwrap();
+    let features = if has_event_index { EVENT_INDEX } else { 0 };
+    let queue = Virtqueue::start(transport.as_mut(), 0, 256, features).unwrap();
     Rig {
         device,
         transport,
@@ -68,8 +69,7 @@ fn a_full_queue_rejects_requests_and_recovers_after_completions() {
     assert_eq!(rig.queue.view().refused, 1);
     rig.queue.publish();
     for _ in 0..2 {
-        let request = rig.device.take(0).unwrap();
-        rig.device.complete(0, &request, b"");
+        rig.device.serve(0, b"").unwrap();
     }
     assert_eq!(rig.queue.pop(), Ok(used(1, 0)));
     assert_eq!(rig.queue.pop(), Ok(used(2, 0)));
@@ -104,8 +104,7 @@ fn a_completion_just_before_enabling_the_interrupt_is_not_missed() {
         rig.submit(1).unwrap();
         rig.queue.publish();
         assert_eq!(rig.queue.pop(), Ok(None));
-        let request = rig.device.take(0).unwrap();
-        rig.device.complete(0, &request, b"");
+        rig.device.serve(0, b"").unwrap();
         assert_eq!(rig.queue.enable_interrupt(), Ok(true));
         assert_eq!(rig.queue.pop(), Ok(used(1, 0)));
         assert_eq!(rig.queue.enable_interrupt(), Ok(false));
@@ -162,10 +161,10 @@ fn a_duplicate_completion_is_a_protocol_error() {
 #[test]
 fn rejects_invalid_queue_sizes() {
     for size in [0, 3, 255, u16::MAX] {
-        let device = FakeDevice::new(9, 0, &[], &[size]);
+        let device = FakeDevice::new(0, &[], &[size]);
         let mut transport = device.transport();
-        assert!(Virtqueue::start(transport.as_mut(), 0, 256, false).is_err());
-        assert!(Virtqueue::start(transport.as_mut(), 1, 256, false).is_err());
+        assert!(Virtqueue::start(transport.as_mut(), 0, 256, 0).is_err());
+        assert!(Virtqueue::start(transport.as_mut(), 1, 256, 0).is_err());
     }
 }
 

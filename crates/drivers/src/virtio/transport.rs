@@ -29,8 +29,6 @@ pub struct QueueLayout {
 
 /// The registers of a virtio device (virtio 1.2, 4.1.4). No call waits.
 pub trait Transport: Send {
-    /// The device ID: 1 is a network card, 2 a disk.
-    fn kind(&self) -> u16;
     fn offered_features(&mut self) -> u64;
     fn accept_features(&mut self, features: u64);
     /// Reads the device status, which is `STATUS_GONE` if the device has been removed.
@@ -80,7 +78,7 @@ pub enum StartError {
     #[error("the device has no queue {0}")]
     NoQueue(u16),
     #[error("{0}")]
-    Memory(MemoryError),
+    Memory(#[from] MemoryError),
     /// The limit on devices of this type is reached.
     #[error("too many devices of this type; see {0} in limits")]
     TooMany(&'static str),
@@ -89,12 +87,6 @@ pub enum StartError {
     /// The device was removed.
     #[error("the device is gone")]
     Gone,
-}
-
-impl From<MemoryError> for StartError {
-    fn from(error: MemoryError) -> Self {
-        Self::Memory(error)
-    }
 }
 
 /// Number of inconsistent configuration reads after which a protocol error is reported.
@@ -112,10 +104,7 @@ pub(crate) fn read_config<T>(
             return Ok(value);
         }
     }
-    Err(ProtocolError::Field {
-        name: "config generation",
-        value: TORN_READS_MAX as u64,
-    })
+    invalid("config generation", TORN_READS_MAX as u64)
 }
 
 /// A protocol violation by a device. Every violation causes the device to be reset.
@@ -160,6 +149,15 @@ impl ProtocolError {
             Self::Field { name, .. } | Self::Timeout { name } => name,
         }
     }
+}
+
+/// Returns the error for a field to which the device gave an invalid value.
+pub(crate) fn invalid<T, E: From<ProtocolError>>(
+    name: &'static str,
+    value: impl Into<u64>,
+) -> Result<T, E> {
+    let value = value.into();
+    Err(ProtocolError::Field { name, value }.into())
 }
 
 /// Negotiates the features of a device that has just been reset.

@@ -1,10 +1,11 @@
 //! Tests of a network port, with correct and faulty cards.
 
+use super::NetworkCard;
 use super::frames::{BufferPlan, FRAME_START, HEADER_START, buffer_bytes};
-use super::{KIND, NetworkCard};
 use crate::devices::driver::{DeviceEvent, Driver};
 use crate::virtio::fake::FakeDevice;
 use crate::virtio::transport::{EVENT_INDEX, StartError};
+use core::iter::from_fn;
 use rayos_base::limits::NETWORK_RECEIVE_FRAMES_MAX;
 use rayos_base::network_port::{ChecksumStatus, NetworkPort, Offload};
 use rayos_base::prng::Prng;
@@ -24,7 +25,7 @@ const NOW: Instant = Instant::ZERO;
 const CONFIG: [u8; 12] = [0x52, 0x54, 0, 1, 2, 3, 1, 0, 1, 0, 0xdc, 5];
 
 fn device(features: u64) -> FakeDevice {
-    FakeDevice::new(KIND, features | EVENT_INDEX, &CONFIG, &[256, 256])
+    FakeDevice::new(features | EVENT_INDEX, &CONFIG, &[256, 256])
 }
 
 fn attached(device: &FakeDevice) -> NetworkCard {
@@ -35,10 +36,8 @@ fn attached(device: &FakeDevice) -> NetworkCard {
 
 /// Delivers a frame with these header flags.
 fn deliver(device: &FakeDevice, flags: u8, bytes: &[u8]) {
-    let request = device.take(0).unwrap();
-    let mut whole = std::vec![flags, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0];
-    whole.extend(bytes);
-    device.complete(0, &request, &whole);
+    let header = [flags, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0];
+    device.serve(0, &[&header, bytes].concat()).unwrap();
 }
 
 #[test]
@@ -89,7 +88,7 @@ fn steers_flows_to_extra_pairs_once_they_have_buffers_and_after_a_reset() {
     const PAIRS_AND_RSS: u64 = 1 << 17 | 1 << 22 | 1 << 60;
     let mut config = [&CONFIG[..], &[0, 0, 0, 0, 0, 40, 4, 0, 0xff, 1, 0, 0]].concat();
     config[8] = 3;
-    let device = FakeDevice::new(KIND, MAC | PAIRS_AND_RSS, &config, &[256; 7]);
+    let device = FakeDevice::new(MAC | PAIRS_AND_RSS, &config, &[256; 7]);
     let mut card = attached(&device);
     card.poll(NOW, DeviceEvent::default()).unwrap();
     assert!(device.take(6).is_none() && device.take(2).is_none());
@@ -143,8 +142,7 @@ fn runt_frames_are_counted_and_skipped() {
     let device = device(ALL);
     let mut card = attached(&device);
     for length in [0, 5, 12, 12 + 13] {
-        let request = device.take(0).unwrap();
-        device.complete(0, &request, &std::vec![0; length]);
+        device.serve(0, &std::vec![0; length]).unwrap();
     }
     deliver(&device, 0, &[1; 14]);
     assert_eq!(card.receive().unwrap().len(), 14);
@@ -158,10 +156,7 @@ fn sending_never_starves_the_receive_queue() {
     for features in [MAC, ALL] {
         let device = device(features);
         let mut card = attached(&device);
-        let mut taken = std::vec::Vec::new();
-        while let Some(frame) = card.take_frame(60) {
-            taken.push(frame);
-        }
+        let mut taken: Vec<_> = from_fn(|| card.take_frame(60)).collect();
         assert!(taken.len() >= 256, "{}", taken.len());
         // Receive and recycle a full queue repeatedly; no capacity is lost.
         for round in 0..3 {
@@ -191,9 +186,7 @@ fn notifies_once_per_batch_and_reclaims_buffers_on_demand() {
             card.transmit(frame, Offload::None);
         }
         card.flush();
-        while let Some(request) = device.take(1) {
-            device.complete(1, &request, &[]);
-        }
+        while device.serve(1, &[]).is_some() {}
         let next = device.state().queues[1].next_available;
         device.set_available_event(1, next);
         assert_eq!(device.notifications(1), round + 1);
@@ -213,8 +206,7 @@ fn a_blocked_sender_is_woken_when_half_of_the_buffers_return() {
     let wanted = device.used_event(1).unwrap();
     assert!(wanted > 100, "{wanted}");
     for _ in 0..=wanted {
-        let request = device.take(1).unwrap();
-        device.complete(1, &request, &[]);
+        device.serve(1, &[]).unwrap();
     }
     assert!(card.take_frame(60).is_some());
 }
@@ -222,7 +214,7 @@ fn a_blocked_sender_is_woken_when_half_of_the_buffers_return() {
 #[test]
 fn rejects_an_invalid_configuration() {
     let refused = |features: u64, config: &[u8], sizes: &[u16]| {
-        let device = FakeDevice::new(KIND, features, config, sizes);
+        let device = FakeDevice::new(features, config, sizes);
         let mut card = NetworkCard::new(0).unwrap();
         match card.attach(device.transport(), NOW) {
             Err(StartError::Protocol(error)) => error.field(),
@@ -264,7 +256,7 @@ fn reports_missing_features_and_queues() {
     let gone = device(ALL);
     gone.state().is_gone = true;
     assert_eq!(attach(&gone), StartError::Gone);
-    let half = FakeDevice::new(KIND, ALL, &CONFIG, &[256]);
+    let half = FakeDevice::new(ALL, &CONFIG, &[256]);
     assert_eq!(attach(&half), StartError::NoQueue(1));
     assert!(NetworkCard::new(99).is_none());
 }
@@ -288,16 +280,9 @@ fn a_protocol_error_stops_the_port_until_reattached_and_leaks_nothing() {
     card.reclaim();
     card.attach(device.transport(), NOW).unwrap();
     assert!(card.info().is_link_up);
-    let mut count = 0;
-    while device.take(0).is_some() {
-        count += 1;
-    }
+    let count = from_fn(|| device.take(0)).count();
     assert_eq!(count, NETWORK_RECEIVE_FRAMES_MAX);
-    let mut frames = std::vec::Vec::new();
-    while let Some(frame) = card.take_frame(60) {
-        frames.push(frame);
-    }
-    assert_eq!(frames.len(), 256);
+    assert_eq!(from_fn(|| card.take_frame(60)).count(), 256);
 }
 
 #[test]
@@ -307,7 +292,6 @@ fn sends_nothing_while_the_link_is_down() {
     device.state().config[6] = 0;
     let changed = DeviceEvent {
         has_config_changed: true,
-        ..DeviceEvent::default()
     };
     card.poll(NOW, changed).unwrap();
     assert!(!card.info().is_link_up);
@@ -340,7 +324,7 @@ fn a_small_machine_gets_fewer_buffers_and_a_tiny_one_small_ones() {
 fn a_jumbo_card_gets_buffers_for_its_frames() {
     let mut config = CONFIG;
     config[10..].copy_from_slice(&9_000u16.to_le_bytes());
-    let device = FakeDevice::new(KIND, MAC | MTU, &config, &[64, 64]);
+    let device = FakeDevice::new(MAC | MTU, &config, &[64, 64]);
     let mut card = attached(&device);
     assert_eq!(card.info().mtu, 9_000);
     let capacity = device.take(0).unwrap().writable[0].bytes as usize;
