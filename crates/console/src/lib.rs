@@ -1,8 +1,8 @@
 //! The text console: terminal emulation, fonts and keyboards.
 //!
 //! [`screen::TextConsole`] combines a terminal emulator (a subset of the VT100) with a keyboard, and
-//! [`screen::ScreenConsole`] also paints it into a [`screen::Framebuffer`]. Both implement
-//! [`Console`](rayos_base::console::Console), so the shell uses them like a serial port. [`ps2::Ps2Controller`] drives
+//! [`screen::ScreenConsole`] also paints it into a [`screen::Framebuffer`]. The former implements
+//! [`Console`](rayos_base::console::Console), so the shell uses it like a serial port. [`ps2::Ps2Controller`] drives
 //! the PS/2 keyboard controller.
 //!
 //! # Example

@@ -15,7 +15,7 @@ use rayos_base::input::{InputEvent, KeyboardLeds, Keymap};
 ///
 /// All memory is allocated in `new`; most of it is for scroll-back.
 pub struct ScreenConsole<M = &'static mut [u8]> {
-    pub(super) text: TextConsole,
+    pub text: TextConsole,
     pub(super) painter: Painter<M>,
 }
 
@@ -29,26 +29,6 @@ impl<M: AsMut<[u8]>> ScreenConsole<M> {
         }
     }
 
-    /// Sets the scan code set that the controller reported.
-    pub fn set_scancode_set(&mut self, set: ScancodeSet) {
-        self.text.set_scancode_set(set);
-    }
-
-    /// Handles a byte from the keyboard.
-    pub fn feed_scancode(&mut self, byte: u8) {
-        self.text.feed_scancode(byte);
-    }
-
-    /// Handles a key event with a Linux key code.
-    pub fn feed_key(&mut self, event: &InputEvent) {
-        self.text.feed_key(event);
-    }
-
-    /// The next byte to send to the keyboard, when the controller accepts one.
-    pub fn take_keyboard_command(&mut self) -> Option<u8> {
-        self.text.take_keyboard_command()
-    }
-
     /// Paints at most `cells_max` changed cells. Returns an upper bound on the number of cells still to paint.
     pub fn draw(&mut self, cells_max: usize) -> usize {
         self.painter.paint(&mut self.text.terminal, cells_max)
@@ -60,62 +40,29 @@ impl<M: AsMut<[u8]>> ScreenConsole<M> {
     }
 }
 
-impl<M: AsMut<[u8]>> Console for ScreenConsole<M> {
-    fn name(&self) -> &'static str {
-        self.text.name()
-    }
-
-    fn read(&mut self, buffer: &mut [u8]) -> usize {
-        self.text.read(buffer)
-    }
-
-    fn write_space(&self) -> usize {
-        self.text.write_space()
-    }
-
-    fn write(&mut self, bytes: &[u8]) -> usize {
-        self.text.write(bytes)
-    }
-
-    fn columns(&self) -> Option<u16> {
-        self.text.columns()
-    }
-
-    fn rows(&self) -> Option<u16> {
-        self.text.rows()
-    }
-
-    fn view(&self) -> ConsoleView {
-        self.text.view()
-    }
-}
-
 /// The part of a console that is independent of the display.
 pub struct TextConsole {
-    name: &'static str,
     pub(super) terminal: Terminal,
     keyboard: Keyboard,
     input: Queue<u8, KEYBOARD_INPUT_BYTES>,
-    received_bytes: u64,
-    received_dropped_bytes: u64,
-    sent_bytes: u64,
+    view: ConsoleView,
 }
 
 impl TextConsole {
     /// Creates a console that initially assumes scan code set 1.
     pub fn new(name: &'static str, columns: usize, rows: usize, keymap: Keymap) -> Self {
         Self {
-            name,
             terminal: Terminal::new(columns, rows),
             keyboard: Keyboard::new(ScancodeSet::One, keymap),
             input: Queue::new(),
-            received_bytes: 0,
-            received_dropped_bytes: 0,
-            sent_bytes: 0,
+            view: ConsoleView {
+                name,
+                ..ConsoleView::default()
+            },
         }
     }
 
-    pub(crate) fn set_scancode_set(&mut self, set: ScancodeSet) {
+    pub fn set_scancode_set(&mut self, set: ScancodeSet) {
         self.keyboard.set_scancode_set(set);
     }
 
@@ -133,16 +80,16 @@ impl TextConsole {
     }
 
     /// Handles a byte from the keyboard.
-    pub(crate) fn feed_scancode(&mut self, byte: u8) {
+    pub fn feed_scancode(&mut self, byte: u8) {
         match self.keyboard.feed(byte) {
             Some(Key::Bytes(bytes)) => {
                 self.terminal.grid_mut().view_to_bottom();
                 // Queue a key's whole sequence or none of it, because a partial sequence would be read as another key.
                 if bytes.len() <= self.input.space() {
                     self.input.push_partial(&bytes);
-                    self.received_bytes += bytes.len() as u64;
+                    self.view.received_bytes += bytes.len() as u64;
                 } else {
-                    self.received_dropped_bytes += bytes.len() as u64;
+                    self.view.receive_dropped_bytes += bytes.len() as u64;
                 }
             }
             Some(Key::ScrollBack) => self.move_view(1),
@@ -169,14 +116,14 @@ impl TextConsole {
     }
 
     /// The next byte to send to a PS/2 keyboard, when the controller accepts one.
-    pub(crate) fn take_keyboard_command(&mut self) -> Option<u8> {
+    pub fn take_keyboard_command(&mut self) -> Option<u8> {
         self.keyboard.take_command()
     }
 }
 
 impl Console for TextConsole {
     fn name(&self) -> &'static str {
-        self.name
+        self.view.name
     }
 
     fn read(&mut self, buffer: &mut [u8]) -> usize {
@@ -197,7 +144,7 @@ impl Console for TextConsole {
     fn write(&mut self, bytes: &[u8]) -> usize {
         let count = bytes.len().min(SCREEN_WRITE_BYTES);
         self.terminal.write(&bytes[..count]);
-        self.sent_bytes += count as u64;
+        self.view.sent_bytes += count as u64;
         count
     }
 
@@ -210,12 +157,6 @@ impl Console for TextConsole {
     }
 
     fn view(&self) -> ConsoleView {
-        ConsoleView {
-            name: self.name,
-            received_bytes: self.received_bytes,
-            sent_bytes: self.sent_bytes,
-            receive_dropped_bytes: self.received_dropped_bytes,
-            line_errors: 0,
-        }
+        self.view
     }
 }

@@ -48,11 +48,6 @@ impl Grid {
         self.history
     }
 
-    #[cfg(test)]
-    pub(crate) fn view_back(&self) -> usize {
-        self.view_back
-    }
-
     fn lines(&self) -> usize {
         self.rows + SCREEN_SCROLL_BACK_LINES
     }

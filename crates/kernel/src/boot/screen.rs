@@ -13,7 +13,7 @@ use rayos_base::metric::Usage;
 use rayos_base::sync::IrqLock;
 use rayos_console::limits::KEYBOARD_SCANCODES_MAX;
 use rayos_console::ps2::{Ps2Controller, Ps2Ports};
-use rayos_console::screen::{Framebuffer, ScreenConsole};
+use rayos_console::screen::{Framebuffer, ScreenConsole, TextConsole};
 use rayos_drivers::acpi::Acpi;
 use rayos_platform::arch::port;
 use rayos_platform::memory;
@@ -66,7 +66,7 @@ pub fn start(
 fn start_keyboard(console: &mut ScreenConsole, acpi: &Acpi, missing: &mut Missing) {
     match Ps2Controller::new(I8042).start() {
         Ok(started) => {
-            console.set_scancode_set(started.scancodes);
+            console.text.set_scancode_set(started.scancodes);
             if !started.has_keyboard {
                 note_missing(missing, "keyboard", "no PS/2 keyboard found; plug one in");
             }
@@ -115,10 +115,10 @@ pub fn poll() -> bool {
         return false;
     };
     while let Some(code) = SCANCODES.with(Queue::pop) {
-        console.feed_scancode(code);
+        console.text.feed_scancode(code);
     }
     let can_take = port::read_u8(STATUS) & INPUT_FULL == 0;
-    if can_take && let Some(command) = console.take_keyboard_command() {
+    if can_take && let Some(command) = console.text.take_keyboard_command() {
         port::write_u8(DATA, command);
     }
     console.draw(PAINT_BUDGET) > 0
@@ -147,8 +147,11 @@ impl ScreenHandle {
         Self::with(|console| console.feed_key(event));
     }
 
-    fn with<R: Default>(body: impl FnOnce(&mut ScreenConsole) -> R) -> R {
-        CONSOLE.lock().as_mut().map(body).unwrap_or_default()
+    fn with<R: Default>(body: impl FnOnce(&mut TextConsole) -> R) -> R {
+        let mut screen = CONSOLE.lock();
+        screen
+            .as_mut()
+            .map_or_else(R::default, |it| body(&mut it.text))
     }
 }
 

@@ -13,6 +13,12 @@ const LEFT_SHIFT: u8 = 0x2a;
 const PAGE_UP: [u8; 2] = [0xe0, 0x49];
 const PAGE_DOWN: [u8; 2] = [0xe0, 0x51];
 
+fn press(console: &mut super::TestConsole, scancodes: &[u8]) {
+    for &code in scancodes {
+        console.text.feed_scancode(code);
+    }
+}
+
 fn numbered_lines(count: usize) -> String {
     (0..count).map(|line| format!("line {line}\n")).collect()
 }
@@ -20,27 +26,23 @@ fn numbered_lines(count: usize) -> String {
 #[test]
 fn typed_keys_are_read_as_from_a_serial_line() {
     let mut console = small_console();
-    [0x23, 0xa3, 0x17, 0x97, 0x1c, 0xe0, 0x48]
-        .into_iter()
-        .for_each(|code| console.feed_scancode(code));
+    press(&mut console, &[0x23, 0xa3, 0x17, 0x97, 0x1c, 0xe0, 0x48]);
     let mut buffer = [0; 4];
-    assert_eq!(console.read(&mut buffer), 4);
+    assert_eq!(console.text.read(&mut buffer), 4);
     assert_eq!(&buffer, b"hi\r\x1b");
-    assert_eq!(console.read(&mut buffer), 2);
+    assert_eq!(console.text.read(&mut buffer), 2);
     assert_eq!(&buffer[..2], b"[A");
-    assert_eq!(console.read(&mut buffer), 0);
-    assert_eq!(console.view().received_bytes, 6);
+    assert_eq!(console.text.read(&mut buffer), 0);
+    assert_eq!(console.text.view().received_bytes, 6);
 }
 
 #[test]
 fn keys_that_nobody_reads_are_dropped_whole_and_counted() {
     let mut console = small_console();
     for _ in 0..KEYBOARD_INPUT_BYTES {
-        [0xe0, 0x48]
-            .into_iter()
-            .for_each(|code| console.feed_scancode(code));
+        press(&mut console, &[0xe0, 0x48]);
     }
-    let view = console.view();
+    let view = console.text.view();
     assert_eq!(view.received_bytes % 3, 0);
     assert_eq!(
         view.received_bytes + view.receive_dropped_bytes,
@@ -55,21 +57,14 @@ fn a_page_back_shows_old_lines_and_typing_returns() {
     write_all(&mut console, numbered_lines(100).as_bytes());
     let bottom = text(&console);
     assert!(bottom.ends_with("line 99"));
-    console.feed_scancode(LEFT_SHIFT);
-    for code in PAGE_UP.repeat(6) {
-        console.feed_scancode(code);
-    }
+    console.text.feed_scancode(LEFT_SHIFT);
+    press(&mut console, &PAGE_UP.repeat(6));
     assert!(!text(&console).contains("line 99"));
-    assert!(console.text.terminal.grid().view_back() > 0);
-    for code in PAGE_DOWN.repeat(6) {
-        console.feed_scancode(code);
-    }
+    press(&mut console, &PAGE_DOWN.repeat(6));
     assert_eq!(text(&console), bottom);
-    for code in PAGE_UP.repeat(200) {
-        console.feed_scancode(code);
-    }
+    press(&mut console, &PAGE_UP.repeat(200));
     assert!(text(&console).starts_with("line 0\n"));
-    console.feed_scancode(0x1e);
+    console.text.feed_scancode(0x1e);
     assert_eq!(text(&console), bottom);
 }
 
@@ -120,10 +115,8 @@ fn a_panic_is_shown_at_once_in_any_terminal_state() {
     let mut console = small_console();
     write_all(&mut console, numbered_lines(50).as_bytes());
     write_all(&mut console, b"prompt> \x1b]2;an endless title");
-    console.feed_scancode(LEFT_SHIFT);
-    PAGE_UP
-        .into_iter()
-        .for_each(|code| console.feed_scancode(code));
+    console.text.feed_scancode(LEFT_SHIFT);
+    press(&mut console, &PAGE_UP);
     let mut writer = console.panic_writer();
     writeln!(writer, "panic: the reason").unwrap();
     write!(writer, "the end").unwrap();

@@ -41,7 +41,7 @@ fn small_console() -> TestConsole {
 
 fn write_all(console: &mut TestConsole, mut bytes: &[u8]) {
     while !bytes.is_empty() {
-        let count = console.write(bytes);
+        let count = console.text.write(bytes);
         bytes = &bytes[count..];
     }
 }
