@@ -23,7 +23,7 @@ pub(crate) enum Action {
     Sequence(Sequence),
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Sequence {
     /// The private marker (one of `<=>?`); 0 if there is none.
     pub marker: u8,
@@ -33,13 +33,6 @@ pub(crate) struct Sequence {
 }
 
 impl Sequence {
-    const EMPTY: Self = Self {
-        marker: 0,
-        letter: 0,
-        numbers: [0; ESCAPE_NUMBERS_MAX],
-        count: 0,
-    };
-
     /// Returns the parameters. There is always at least one, and an omitted parameter is 0.
     pub(crate) fn numbers(&self) -> &[u16] {
         &self.numbers[..self.count.max(1)]
@@ -72,8 +65,9 @@ impl Sequence {
     }
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 enum State {
+    #[default]
     Ground,
     Escape,
     /// ESC with an intermediate byte, as in a character set selection.
@@ -85,34 +79,16 @@ enum State {
     Text(usize),
 }
 
-#[derive(Clone, Debug)]
+#[derive(Default)]
 pub(crate) struct Parser {
     state: State,
-    utf8: Utf8Decoder,
+    /// The first `partial_len` bytes of an incomplete UTF-8 character.
+    partial: [u8; 4],
+    partial_len: usize,
     sequence: Sequence,
-    ignored: u64,
 }
 
 impl Parser {
-    pub(crate) const fn new() -> Self {
-        Self {
-            state: State::Ground,
-            utf8: Utf8Decoder::new(),
-            sequence: Sequence::EMPTY,
-            ignored: 0,
-        }
-    }
-
-    /// The number of skipped sequences.
-    #[cfg(test)]
-    pub(crate) fn ignored(&self) -> u64 {
-        self.ignored
-    }
-
-    pub(crate) fn count_ignored(&mut self) {
-        self.ignored += 1;
-    }
-
     pub(crate) fn feed(&mut self, byte: u8, mut act: impl FnMut(Action)) {
         if matches!(self.state, State::Ground) {
             return self.on_ground(byte, act);
@@ -123,28 +99,32 @@ impl Parser {
             _ if matches!(self.state, State::Text(_)) => self.on_text(byte),
             // Control characters inside of a sequence are executed immediately, as on a VT100.
             0x00..=0x1f => act(Action::Control(byte)),
-            _ => {
-                if let Some(action) = self.on_sequence(byte) {
-                    act(action);
-                }
-            }
+            _ => self.on_sequence(byte, act),
         }
     }
 
     fn on_ground(&mut self, byte: u8, mut act: impl FnMut(Action)) {
-        let mut step = self.utf8.feed(byte);
-        if step == Utf8Step::Truncated {
-            act(Action::Print(char::REPLACEMENT_CHARACTER));
-            step = self.utf8.feed(byte);
-        }
-        match step {
-            Utf8Step::Character('\x1b') => self.state = State::Escape,
-            Utf8Step::Character(character @ '\0'..='\x1f') => act(Action::Control(character as u8)),
-            Utf8Step::Character('\x7f'..='\u{9f}') | Utf8Step::Unfinished => {}
-            Utf8Step::Character(character) => act(Action::Print(character)),
-            Utf8Step::Invalid | Utf8Step::Truncated => {
-                act(Action::Print(char::REPLACEMENT_CHARACTER));
+        let length = core::mem::take(&mut self.partial_len);
+        let character = if length == 0 && byte.is_ascii() {
+            char::from(byte)
+        } else {
+            self.partial[length] = byte;
+            match core::str::from_utf8(&self.partial[..=length]) {
+                Ok(text) => text.chars().next().unwrap_or_default(),
+                Err(error) if error.error_len().is_none() => return self.partial_len = length + 1,
+                // The earlier bytes are invalid, but this one may start something valid.
+                Err(_) if length > 0 => {
+                    act(Action::Print(char::REPLACEMENT_CHARACTER));
+                    return self.on_ground(byte, act);
+                }
+                Err(_) => char::REPLACEMENT_CHARACTER,
             }
+        };
+        match character {
+            '\x1b' => self.state = State::Escape,
+            '\0'..='\x1f' => act(Action::Control(byte)),
+            '\x7f'..='\u{9f}' => {}
+            _ => act(Action::Print(character)),
         }
     }
 
@@ -157,125 +137,37 @@ impl Parser {
         };
     }
 
-    fn on_sequence(&mut self, byte: u8) -> Option<Action> {
+    fn on_sequence(&mut self, byte: u8, mut act: impl FnMut(Action)) {
         match (self.state, byte) {
             (State::Escape, b'[') => {
-                self.sequence = Sequence::EMPTY;
+                self.sequence = Sequence::default();
                 self.state = State::Sequence;
-                None
             }
-            (State::Escape, b']' | b'P' | b'X' | b'^' | b'_') => {
-                self.ignored += 1;
-                self.state = State::Text(0);
-                None
-            }
+            (State::Escape, b']' | b'P' | b'X' | b'^' | b'_') => self.state = State::Text(0),
             (State::Escape | State::EscapeIntermediate, 0x20..=0x2f) => {
-                self.state = State::EscapeIntermediate;
-                None
+                self.state = State::EscapeIntermediate
             }
             (State::Escape, 0x30..=0x7e) => {
                 self.state = State::Ground;
-                Some(Action::Escape(byte))
+                act(Action::Escape(byte));
             }
-            (State::Sequence, b'0'..=b'9') => {
-                self.sequence.add_digit(byte - b'0');
-                None
-            }
-            (State::Sequence, b';' | b':') => {
-                self.sequence.next_number();
-                None
-            }
+            (State::Sequence, b'0'..=b'9') => self.sequence.add_digit(byte - b'0'),
+            (State::Sequence, b';' | b':') => self.sequence.next_number(),
             (State::Sequence, b'<'..=b'?') if self.sequence.count == 0 => {
-                self.sequence.marker = byte;
-                None
+                self.sequence.marker = byte
             }
             (State::Sequence, 0x40..=0x7e) => {
                 self.state = State::Ground;
-                Some(Action::Sequence(self.sequence.finish(byte)))
+                act(Action::Sequence(self.sequence.finish(byte)));
             }
             (State::Sequence | State::SequenceIgnored, 0x20..=0x3f) => {
-                self.state = State::SequenceIgnored;
-                None
+                self.state = State::SequenceIgnored
             }
             _ => {
                 // The end of an unsupported sequence, or an invalid byte.
-                self.ignored += 1;
                 self.state = State::Ground;
-                None
             }
         }
-    }
-}
-
-/// The state of an incomplete character.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Utf8Decoder {
-    value: u32,
-    bytes_left: u8,
-    /// The valid range of the next byte, which excludes overlong forms, surrogates and values
-    /// beyond U+10FFFF (Unicode, table 3-7).
-    next_min: u8,
-    next_max: u8,
-}
-
-/// The result of one byte.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Utf8Step {
-    Character(char),
-    /// The character is incomplete.
-    Unfinished,
-    /// The byte is invalid here, and was consumed.
-    Invalid,
-    /// The previous character was truncated; feed the byte again.
-    Truncated,
-}
-
-impl Utf8Decoder {
-    pub(crate) const fn new() -> Self {
-        Self {
-            value: 0,
-            bytes_left: 0,
-            next_min: 0x80,
-            next_max: 0xbf,
-        }
-    }
-
-    pub(crate) fn feed(&mut self, byte: u8) -> Utf8Step {
-        if self.bytes_left == 0 {
-            return self.begin(byte);
-        }
-        if !(self.next_min..=self.next_max).contains(&byte) {
-            *self = Self::new();
-            return Utf8Step::Truncated;
-        }
-        self.value = self.value << 6 | u32::from(byte & 0x3f);
-        self.bytes_left -= 1;
-        (self.next_min, self.next_max) = (0x80, 0xbf);
-        if self.bytes_left > 0 {
-            return Utf8Step::Unfinished;
-        }
-        char::from_u32(self.value).map_or(Utf8Step::Invalid, Utf8Step::Character)
-    }
-
-    fn begin(&mut self, byte: u8) -> Utf8Step {
-        let (bytes_left, next_min, next_max) = match byte {
-            0x00..=0x7f => return Utf8Step::Character(char::from(byte)),
-            0xc2..=0xdf => (1, 0x80, 0xbf),
-            0xe0 => (2, 0xa0, 0xbf),
-            0xed => (2, 0x80, 0x9f),
-            0xe1..=0xef => (2, 0x80, 0xbf),
-            0xf0 => (3, 0x90, 0xbf),
-            0xf4 => (3, 0x80, 0x8f),
-            0xf1..=0xf3 => (3, 0x80, 0xbf),
-            _ => return Utf8Step::Invalid,
-        };
-        *self = Self {
-            value: u32::from(byte) & (0x3f >> bytes_left),
-            bytes_left,
-            next_min,
-            next_max,
-        };
-        Utf8Step::Unfinished
     }
 }
 
@@ -288,7 +180,7 @@ mod tests {
 
     /// Describes the parsed actions, one word each.
     fn meaning(bytes: &[u8]) -> String {
-        let mut parser = Parser::new();
+        let mut parser = Parser::default();
         let mut words = String::new();
         for &byte in bytes {
             parser.feed(byte, |action| {
@@ -351,24 +243,15 @@ mod tests {
         assert_eq!(meaning(b"\xe2\x82\x1b[0ma"), "\u{fffd} [0]m a");
     }
 
+    /// Returns the characters that `bytes` print.
     fn decode(bytes: &[u8]) -> String {
-        let mut decoder = Utf8Decoder::new();
-        let mut text = String::new();
+        let (mut parser, mut text) = (Parser::default(), String::new());
         for &byte in bytes {
-            let mut step = decoder.feed(byte);
-            if step == Utf8Step::Truncated {
-                text.push(char::REPLACEMENT_CHARACTER);
-                step = decoder.feed(byte);
-            }
-            match step {
-                Utf8Step::Character(character) => text.push(character),
-                Utf8Step::Invalid => text.push(char::REPLACEMENT_CHARACTER),
-                Utf8Step::Unfinished => {}
-                Utf8Step::Truncated => panic!("a byte was cut short twice"),
-            }
-        }
-        if decoder.bytes_left > 0 {
-            text.push(char::REPLACEMENT_CHARACTER);
+            parser.feed(byte, |action| {
+                if let Action::Print(character) = action {
+                    text.push(character);
+                }
+            });
         }
         text
     }
@@ -381,15 +264,14 @@ mod tests {
             prng.fill(&mut bytes);
             for byte in &mut bytes {
                 // Favour UTF-8 lead and continuation bytes, so that multi-byte sequences occur.
-                if prng.one_in(2) {
+                if prng.one_in(2) || *byte == ESCAPE {
                     *byte |= 0x80;
                 }
             }
-            assert_eq!(
-                decode(&bytes),
-                String::from_utf8_lossy(&bytes),
-                "{bytes:02x?}"
-            );
+            // A final ASCII byte ends any incomplete character.
+            bytes[11] = b'.';
+            let expected = String::from_utf8_lossy(&bytes).replace(char::is_control, "");
+            assert_eq!(decode(&bytes), expected, "{bytes:02x?}");
         }
     }
 

@@ -45,7 +45,7 @@ struct Page {
 impl Terminal {
     pub(crate) fn new(columns: usize, rows: usize) -> Self {
         Self {
-            parser: Parser::new(),
+            parser: Parser::default(),
             page: Page {
                 grid: Grid::new(columns, rows, Cell::blank(Style::PLAIN)),
                 cursor: HOME,
@@ -58,13 +58,7 @@ impl Terminal {
 
     pub fn write(&mut self, bytes: &[u8]) {
         for &byte in bytes {
-            let page = &mut self.page;
-            let mut is_understood = true;
-            self.parser
-                .feed(byte, |action| is_understood &= page.apply(action));
-            if !is_understood {
-                self.parser.count_ignored();
-            }
+            self.parser.feed(byte, |action| self.page.apply(action));
         }
     }
 
@@ -75,18 +69,9 @@ impl Terminal {
         if (page.grid.columns(), page.grid.rows()) == (columns, rows) {
             return page.grid.mark_all();
         }
-        let (grid, (row, column)) = reflow(
-            &page.grid,
-            (page.cursor.row, page.cursor.column),
-            columns,
-            rows,
-        );
+        let (grid, (row, column)) = reflow(&self.page.grid, self.cursor(), columns, rows);
         self.page.grid = grid;
-        self.page.cursor = Cursor {
-            row,
-            column,
-            is_past_end: false,
-        };
+        self.page.move_to(row, column);
         self.page.saved = (HOME, Style::PLAIN);
     }
 
@@ -111,23 +96,17 @@ impl Terminal {
     pub(crate) fn cursor(&self) -> (usize, usize) {
         (self.page.cursor.row, self.page.cursor.column)
     }
-
-    #[cfg(test)]
-    pub(crate) fn sequences_ignored(&self) -> u64 {
-        self.parser.ignored()
-    }
 }
 
 impl Page {
-    /// Applies an action; false if it is not supported.
-    fn apply(&mut self, action: Action) -> bool {
+    /// Applies an action. Unsupported actions are ignored.
+    fn apply(&mut self, action: Action) {
         match action {
             Action::Print(character) => self.print(character),
             Action::Control(control) => self.control(control),
-            Action::Escape(letter) => return self.escape(letter),
-            Action::Sequence(sequence) => return self.sequence(&sequence),
+            Action::Escape(letter) => self.escape(letter),
+            Action::Sequence(sequence) => self.sequence(&sequence),
         }
-        true
     }
 
     fn print(&mut self, character: char) {
@@ -166,7 +145,7 @@ impl Page {
         }
     }
 
-    fn escape(&mut self, letter: u8) -> bool {
+    fn escape(&mut self, letter: u8) {
         match letter {
             b'7' => self.saved = (self.cursor, self.style),
             b'8' => self.restore(),
@@ -177,14 +156,11 @@ impl Page {
             }
             b'E' => self.line_feed(),
             b'c' => self.reset(),
-            // The end of a string sequence, which has been counted already.
-            b'\\' => {}
-            _ => return false,
+            _ => {}
         }
-        true
     }
 
-    fn sequence(&mut self, sequence: &Sequence) -> bool {
+    fn sequence(&mut self, sequence: &Sequence) {
         let Cursor { row, column, .. } = self.cursor;
         let count = sequence.count_at(0);
         match (sequence.marker, sequence.letter) {
@@ -197,16 +173,15 @@ impl Page {
             (0, b'G') => self.move_to(row, count - 1),
             (0, b'd') => self.move_to(count - 1, column),
             (0, b'H' | b'f') => self.move_to(count - 1, sequence.count_at(1) - 1),
-            (0, b'J') => return self.erase_display(sequence.numbers()[0]),
-            (0, b'K') => return self.erase_line(sequence.numbers()[0]),
+            (0, b'J') => self.erase_display(sequence.numbers()[0]),
+            (0, b'K') => self.erase_line(sequence.numbers()[0]),
             (0, b'm') => self.restyle(sequence.numbers()),
             (0, b's') => self.saved = (self.cursor, self.style),
             (0, b'u') => self.restore(),
             (b'?', b'h') if sequence.numbers() == [25] => self.show_cursor(true),
             (b'?', b'l') if sequence.numbers() == [25] => self.show_cursor(false),
-            _ => return false,
+            _ => {}
         }
-        true
     }
 
     /// Moves the cursor, limited to the grid.
@@ -259,7 +234,7 @@ impl Page {
         self.grid.clear(row, columns, Cell::blank(self.style));
     }
 
-    fn erase_display(&mut self, mode: u16) -> bool {
+    fn erase_display(&mut self, mode: u16) {
         let (row, rows) = (self.cursor.row, self.grid.rows());
         match mode {
             0 => {
@@ -272,21 +247,19 @@ impl Page {
             }
             2 => self.clear_rows(0..rows),
             3 => self.grid.clear_history(),
-            _ => return false,
+            _ => {}
         }
-        true
     }
 
-    fn erase_line(&mut self, mode: u16) -> bool {
+    fn erase_line(&mut self, mode: u16) {
         let Cursor { row, column, .. } = self.cursor;
         let columns = match mode {
             0 => column..self.grid.columns(),
             1 => 0..column + 1,
             2 => 0..self.grid.columns(),
-            _ => return false,
+            _ => return,
         };
         self.clear_columns(row, columns);
-        true
     }
 
     /// Select graphic rendition (ECMA-48, 8.3.117, and the colours of xterm).

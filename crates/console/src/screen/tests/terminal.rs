@@ -107,9 +107,6 @@ fn a_wide_character_keeps_its_two_columns() {
 fn unknown_sequences_leave_no_trace() {
     let strange = b"a\x1b[5n\x1b[?1049h\x1b]2;title\x07\x1bPq\x1b\\\x1b(0\x1b[>c\x05\x02\x03\x7fb";
     assert_eq!(screen(strange), "ab_");
-    let mut terminal = Terminal::new(10, 4);
-    terminal.write(b"\x1b[5n\x1b[?1049h\x1b]2;title\x07\x1b[m");
-    assert_eq!(terminal.sequences_ignored(), 3);
 }
 
 #[test]
