@@ -6,7 +6,6 @@
 
 use super::keyboard::ScancodeSet;
 use crate::limits::PS2_STATUS_READS_MAX;
-use core::fmt;
 
 /// The controller's two ports. Reading the status takes about a microsecond.
 pub trait Ps2Ports {
@@ -98,17 +97,6 @@ impl Ps2Error {
             Self::PortTest(_) => {
                 "the PS/2 keyboard port failed its test; check the plug or use the serial console"
             }
-        }
-    }
-}
-
-impl fmt::Display for Ps2Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::SelfTest(answer) | Self::PortTest(answer) => {
-                write!(f, "{} (answer {answer:#04x})", self.reason())
-            }
-            _ => f.write_str(self.reason()),
         }
     }
 }

@@ -30,7 +30,7 @@ pub enum ScancodeSet {
 }
 
 /// The bytes that one key press produces; at most an escape followed by two characters.
-pub type KeyBytes = fixed::Vec<u8, 12>;
+pub type KeyBytes = fixed::Text<12>;
 
 /// The effect of a key press.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -72,13 +72,12 @@ pub struct Keyboard {
     is_num_lock: bool,
     dead: Option<char>,
     lights: Lights,
-    scancodes_ignored: u64,
 }
 
 impl Keyboard {
     /// Creates a keyboard with Num Lock on, as PC firmware leaves it.
     pub(crate) fn new(set: ScancodeSet, keymap: Keymap) -> Self {
-        let mut lights = Lights::new();
+        let mut lights = Lights::default();
         lights.set(false, true);
         Self {
             decoder: Decoder::new(set),
@@ -88,7 +87,6 @@ impl Keyboard {
             is_num_lock: true,
             dead: None,
             lights,
-            scancodes_ignored: 0,
         }
     }
 
@@ -98,11 +96,6 @@ impl Keyboard {
 
     pub(crate) fn set_keymap(&mut self, keymap: Keymap) {
         self.layout = Layout::of(keymap);
-    }
-
-    #[cfg(test)]
-    pub(crate) fn scancodes_ignored(&self) -> u64 {
-        self.scancodes_ignored
     }
 
     /// The next byte to send to the keyboard.
@@ -135,7 +128,6 @@ impl Keyboard {
             Decoder::Two(decoder) => decoder.advance_state(byte),
         };
         let Ok(event) = event else {
-            self.scancodes_ignored += 1;
             self.decoder.restart();
             return None;
         };
@@ -195,12 +187,12 @@ impl Keyboard {
     }
 
     fn on_press(&mut self, key: KeyCode) -> Option<Key> {
-        if let Some(character) = keypad_character(key, self.layout.keypad_decimal) {
+        if let Some((character, movement)) = keypad_key(key, self.layout.keypad_decimal) {
             // Shift switches the keypad to its other function.
             if self.is_num_lock && !self.is_shift() {
                 return self.typed(character);
             }
-            return keypad_movement(key).and_then(|movement| self.on_movement(movement, false));
+            return self.on_movement(movement?, false);
         }
         if let Some(movement) = self.on_movement(key, self.is_shift()) {
             self.dead = None;
@@ -208,7 +200,9 @@ impl Keyboard {
         }
         let character = match key {
             KeyCode::Return | KeyCode::NumpadEnter => '\r',
-            KeyCode::Tab if self.is_shift() => return Some(bytes("\x1b[Z")),
+            KeyCode::Tab if self.is_shift() => {
+                return Some(Key::Bytes(KeyBytes::truncated("\x1b[Z")));
+            }
             KeyCode::Tab => '\t',
             KeyCode::Escape => ESCAPE,
             KeyCode::Backspace => DELETE,
@@ -232,7 +226,8 @@ impl Keyboard {
         // xterm encodes the modifiers as a bit mask, plus 1.
         let modifiers =
             1 + u8::from(is_shift) + 2 * u8::from(self.is_alt()) + 4 * u8::from(self.is_control());
-        Some(bytes(&match (form, modifiers) {
+        let sequence = |rest: fmt::Arguments<'_>| KeyBytes::format(format_args!("{ESCAPE}{rest}"));
+        Some(Key::Bytes(match (form, modifiers) {
             (EscapeForm::Letter(letter), 1) => sequence(format_args!("[{letter}")),
             (EscapeForm::Function(letter), 1) => sequence(format_args!("O{letter}")),
             (EscapeForm::Letter(letter) | EscapeForm::Function(letter), _) => {
@@ -265,7 +260,7 @@ impl Keyboard {
         } else {
             character
         };
-        let mut text = fixed::Text::<12>::new();
+        let mut text = KeyBytes::new();
         if self.is_alt() && character != ESCAPE {
             push(&mut text, ESCAPE);
         }
@@ -283,7 +278,7 @@ impl Keyboard {
                 }
             },
         }
-        Some(bytes(&text))
+        Some(Key::Bytes(text))
     }
 }
 
@@ -316,19 +311,8 @@ fn control(character: char) -> char {
     }
 }
 
-fn sequence(rest: fmt::Arguments<'_>) -> fixed::Text<12> {
-    fixed::Text::format(format_args!("{ESCAPE}{rest}"))
-}
-
-fn push(text: &mut fixed::Text<12>, character: char) {
+fn push(text: &mut KeyBytes, character: char) {
     text.push_truncated(character.encode_utf8(&mut [0; 4]));
-}
-
-fn bytes(text: &str) -> Key {
-    let mut bytes = KeyBytes::new();
-    let taken = bytes.extend_from_slice(text.as_bytes());
-    invariant!(taken.is_ok(), "a key of {} bytes", text.len());
-    Key::Bytes(bytes)
 }
 
 /// The form of an escape sequence.
@@ -371,37 +355,20 @@ pub(crate) fn escape_form(key: KeyCode) -> Option<EscapeForm> {
     })
 }
 
-/// Returns the movement key that a keypad key acts as when Num Lock is off.
-pub(crate) fn keypad_movement(key: KeyCode) -> Option<KeyCode> {
+/// Returns the character that a keypad key types with Num Lock on, and the key that it acts as otherwise.
+fn keypad_key(key: KeyCode, decimal: char) -> Option<(char, Option<KeyCode>)> {
     Some(match key {
-        KeyCode::Numpad0 => KeyCode::Insert,
-        KeyCode::Numpad1 => KeyCode::End,
-        KeyCode::Numpad2 => KeyCode::ArrowDown,
-        KeyCode::Numpad3 => KeyCode::PageDown,
-        KeyCode::Numpad4 => KeyCode::ArrowLeft,
-        KeyCode::Numpad6 => KeyCode::ArrowRight,
-        KeyCode::Numpad7 => KeyCode::Home,
-        KeyCode::Numpad8 => KeyCode::ArrowUp,
-        KeyCode::Numpad9 => KeyCode::PageUp,
-        KeyCode::NumpadPeriod => KeyCode::Delete,
-        _ => return None,
-    })
-}
-
-/// Returns the character that a keypad key types when Num Lock is on.
-pub(crate) fn keypad_character(key: KeyCode, decimal: char) -> Option<char> {
-    Some(match key {
-        KeyCode::Numpad0 => '0',
-        KeyCode::Numpad1 => '1',
-        KeyCode::Numpad2 => '2',
-        KeyCode::Numpad3 => '3',
-        KeyCode::Numpad4 => '4',
-        KeyCode::Numpad5 => '5',
-        KeyCode::Numpad6 => '6',
-        KeyCode::Numpad7 => '7',
-        KeyCode::Numpad8 => '8',
-        KeyCode::Numpad9 => '9',
-        KeyCode::NumpadPeriod => decimal,
+        KeyCode::Numpad0 => ('0', Some(KeyCode::Insert)),
+        KeyCode::Numpad1 => ('1', Some(KeyCode::End)),
+        KeyCode::Numpad2 => ('2', Some(KeyCode::ArrowDown)),
+        KeyCode::Numpad3 => ('3', Some(KeyCode::PageDown)),
+        KeyCode::Numpad4 => ('4', Some(KeyCode::ArrowLeft)),
+        KeyCode::Numpad5 => ('5', None),
+        KeyCode::Numpad6 => ('6', Some(KeyCode::ArrowRight)),
+        KeyCode::Numpad7 => ('7', Some(KeyCode::Home)),
+        KeyCode::Numpad8 => ('8', Some(KeyCode::ArrowUp)),
+        KeyCode::Numpad9 => ('9', Some(KeyCode::PageUp)),
+        KeyCode::NumpadPeriod => (decimal, Some(KeyCode::Delete)),
         _ => return None,
     })
 }
@@ -460,15 +427,15 @@ mod tests {
 
     fn typed(keys: &[(u16, bool)]) -> std::string::String {
         let mut keyboard = Keyboard::new(ScancodeSet::One, Keymap::Us);
-        let mut text = std::vec::Vec::new();
+        let mut text = String::new();
         for &(key, is_down) in keys {
             for &code in &scancodes(key, is_down) {
                 if let Some(Key::Bytes(bytes)) = keyboard.feed(code) {
-                    text.extend_from_slice(&bytes);
+                    text.push_str(&bytes);
                 }
             }
         }
-        std::string::String::from_utf8(text).unwrap()
+        text
     }
 
     #[test]
@@ -491,15 +458,14 @@ mod tests {
     }
 
     #[test]
-    fn no_key_code_disturbs_the_keyboard() {
-        let mut keyboard = Keyboard::new(ScancodeSet::One, Keymap::Us);
+    fn every_key_code_yields_valid_scan_codes() {
+        let mut decoder = ScancodeSet1::new();
         for key in 0..=u16::MAX {
             for is_down in [true, false] {
                 for &code in &scancodes(key, is_down) {
-                    keyboard.feed(code);
+                    assert!(decoder.advance_state(code).is_ok(), "{key}");
                 }
             }
         }
-        assert_eq!(keyboard.scancodes_ignored(), 0);
     }
 }

@@ -9,14 +9,16 @@ const CAPS_LOCK: u8 = 1 << 2;
 /// The number of attempts to set the LEDs before giving up.
 const ATTEMPTS_MAX: u8 = 3;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum State {
+    #[default]
     Idle,
     CommandSent,
     CommandAcknowledged,
     ValueSent(u8),
 }
 
+#[derive(Default)]
 pub(crate) struct Lights {
     state: State,
     wanted: u8,
@@ -26,15 +28,6 @@ pub(crate) struct Lights {
 }
 
 impl Lights {
-    pub(crate) const fn new() -> Self {
-        Self {
-            state: State::Idle,
-            wanted: 0,
-            lit: None,
-            attempts: 0,
-        }
-    }
-
     pub(crate) fn set(&mut self, is_caps_lock: bool, is_num_lock: bool) {
         let caps = if is_caps_lock { CAPS_LOCK } else { 0 };
         let num = if is_num_lock { NUM_LOCK } else { 0 };
@@ -104,7 +97,7 @@ mod tests {
 
     #[test]
     fn the_lights_follow_the_locks() {
-        let mut lights = Lights::new();
+        let mut lights = Lights::default();
         lights.set(true, false);
         assert_eq!(lights.take_command(), Some(SET_LIGHTS));
         assert_eq!(lights.take_command(), None);
@@ -118,7 +111,7 @@ mod tests {
 
     #[test]
     fn a_keyboard_that_always_refuses_is_left_alone() {
-        let mut lights = Lights::new();
+        let mut lights = Lights::default();
         let mut commands = 0;
         for _ in 0..100 {
             commands += usize::from(lights.take_command().is_some());
@@ -129,7 +122,7 @@ mod tests {
 
     #[test]
     fn a_lost_answer_delays_the_lights_only_until_the_next_change() {
-        let mut lights = Lights::new();
+        let mut lights = Lights::default();
         assert_eq!(lights.take_command(), Some(SET_LIGHTS));
         assert_eq!(lights.take_command(), None);
         lights.set(true, true);

@@ -86,7 +86,7 @@ impl TextConsole {
                 self.terminal.grid_mut().view_to_bottom();
                 // Queue a key's whole sequence or none of it, because a partial sequence would be read as another key.
                 if bytes.len() <= self.input.space() {
-                    self.input.push_partial(&bytes);
+                    self.input.push_partial(bytes.as_bytes());
                     self.view.received_bytes += bytes.len() as u64;
                 } else {
                     self.view.receive_dropped_bytes += bytes.len() as u64;

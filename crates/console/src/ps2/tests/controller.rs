@@ -2,9 +2,7 @@
 
 use crate::limits::PS2_STATUS_READS_MAX;
 use crate::ps2::{Ps2Controller, Ps2Error, Ps2Info, Ps2Ports, ScancodeSet};
-use std::cell::RefCell;
 use std::collections::VecDeque;
-use std::rc::Rc;
 use std::vec::Vec;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -29,7 +27,7 @@ enum Fault {
     KeyPressed,
 }
 
-struct Machine {
+struct Simulated {
     fault: Fault,
     configuration: u8,
     output: VecDeque<u8>,
@@ -39,12 +37,9 @@ struct Machine {
     status_reads: usize,
 }
 
-#[derive(Clone)]
-struct Simulated(Rc<RefCell<Machine>>);
-
 impl Simulated {
     fn new(fault: Fault) -> Self {
-        Self(Rc::new(RefCell::new(Machine {
+        Self {
             fault,
             configuration: 0x01,
             output: VecDeque::from([0x1c]),
@@ -52,25 +47,23 @@ impl Simulated {
             is_keyboard_awake: fault != Fault::KeyboardAsleep,
             keyboard_received: Vec::new(),
             status_reads: 0,
-        })))
+        }
     }
 
-    fn start(&self) -> Result<Ps2Info, Ps2Error> {
-        Ps2Controller::new(self.clone()).start()
+    fn start(&mut self) -> Result<Ps2Info, Ps2Error> {
+        Ps2Controller::new(self).start()
     }
 }
 
-impl Ps2Ports for Simulated {
+impl Ps2Ports for &mut Simulated {
     fn read_data(&mut self) -> u8 {
-        let mut machine = self.0.borrow_mut();
-        machine.output.pop_front().unwrap_or(0x5a)
+        self.output.pop_front().unwrap_or(0x5a)
     }
 
     fn read_status(&mut self) -> u8 {
-        let mut machine = self.0.borrow_mut();
-        machine.status_reads += 1;
-        let is_full = !machine.output.is_empty() || machine.fault == Fault::Babbling;
-        match machine.fault {
+        self.status_reads += 1;
+        let is_full = !self.output.is_empty() || self.fault == Fault::Babbling;
+        match self.fault {
             Fault::NoBus => 0xff,
             Fault::Deaf => 0x02,
             _ => u8::from(is_full),
@@ -78,35 +71,33 @@ impl Ps2Ports for Simulated {
     }
 
     fn write_data(&mut self, byte: u8) {
-        let mut machine = self.0.borrow_mut();
-        if machine.expects_configuration {
-            machine.expects_configuration = false;
-            machine.configuration = match machine.fault {
+        if self.expects_configuration {
+            self.expects_configuration = false;
+            self.configuration = match self.fault {
                 Fault::CannotTranslate => byte & !0x40,
                 _ => byte,
             };
             return;
         }
-        machine.keyboard_received.push(byte);
-        let answers: &[u8] = match (machine.fault, byte) {
+        self.keyboard_received.push(byte);
+        let answers: &[u8] = match (self.fault, byte) {
             (Fault::NoKeyboard, _) => &[],
             (Fault::AlwaysResend, _) => &[0xfe],
             (_, 0xff) => &[0xfa, 0xaa],
-            _ if !machine.is_keyboard_awake => &[],
+            _ if !self.is_keyboard_awake => &[],
             (Fault::KeyPressed, 0xf4) => &[0x1e, 0xfa],
             _ => &[0xfa],
         };
-        machine.is_keyboard_awake |= byte == 0xff;
-        machine.output.extend(answers);
+        self.is_keyboard_awake |= byte == 0xff;
+        self.output.extend(answers);
     }
 
     fn write_command(&mut self, command: u8) {
-        let mut machine = self.0.borrow_mut();
-        let answer = match (command, machine.fault) {
+        let answer = match (command, self.fault) {
             (_, Fault::Mute) => return,
-            (0x20, _) => machine.configuration,
+            (0x20, _) => self.configuration,
             (0x60, _) => {
-                machine.expects_configuration = true;
+                self.expects_configuration = true;
                 return;
             }
             (0xaa, Fault::SelfTest) => 0xfc,
@@ -115,19 +106,18 @@ impl Ps2Ports for Simulated {
             (0xab, _) => 0x00,
             _ => return,
         };
-        machine.output.push_back(answer);
+        self.output.push_back(answer);
     }
 }
 
 #[test]
 fn a_healthy_controller_ends_up_translating_with_its_interrupt_on() {
-    let machine = Simulated::new(Fault::None);
+    let mut machine = Simulated::new(Fault::None);
     let expected = Ps2Info {
         scancodes: ScancodeSet::One,
         has_keyboard: true,
     };
     assert_eq!(machine.start(), Ok(expected));
-    let machine = machine.0.borrow();
     assert_eq!(machine.configuration & 0b0111_0011, 0b0110_0001);
     assert_eq!(machine.keyboard_received, [0xf0, 0x02, 0xf4]);
     assert!(machine.output.is_empty());
@@ -143,9 +133,9 @@ fn every_fault_has_its_reason_and_a_bounded_cost() {
         (Fault::SelfTest, Ps2Error::SelfTest(0xfc)),
         (Fault::PortTest, Ps2Error::PortTest(0x01)),
     ] {
-        let machine = Simulated::new(fault);
+        let mut machine = Simulated::new(fault);
         assert_eq!(machine.start(), Err(error), "{fault:?}");
-        assert!(machine.0.borrow().status_reads <= PS2_STATUS_READS_MAX + 1);
+        assert!(machine.status_reads <= PS2_STATUS_READS_MAX + 1);
         assert!(!error.reason().is_empty());
     }
 }
@@ -159,18 +149,18 @@ fn a_controller_that_cannot_translate_gives_set_2() {
 #[test]
 fn without_a_keyboard_the_controller_waits_for_one() {
     for fault in [Fault::NoKeyboard, Fault::AlwaysResend] {
-        let machine = Simulated::new(fault);
+        let mut machine = Simulated::new(fault);
         let started = machine.start();
         assert_eq!(started.map(|it| it.has_keyboard), Ok(false), "{fault:?}");
-        assert_eq!(machine.0.borrow().configuration & 1, 1);
+        assert_eq!(machine.configuration & 1, 1);
     }
 }
 
 #[test]
 fn a_keyboard_that_is_asleep_is_reset() {
-    let machine = Simulated::new(Fault::KeyboardAsleep);
+    let mut machine = Simulated::new(Fault::KeyboardAsleep);
     assert_eq!(machine.start().map(|it| it.has_keyboard), Ok(true));
-    let received = &machine.0.borrow().keyboard_received;
+    let received = &machine.keyboard_received;
     assert_eq!(received[..], [0xf0, 0xff, 0xf0, 0x02, 0xf4]);
 }
 

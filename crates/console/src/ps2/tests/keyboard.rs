@@ -12,7 +12,7 @@ fn typed(set: ScancodeSet, keymap: Keymap, codes: &[u8]) -> String {
     let mut bytes = Vec::new();
     for &code in codes {
         match keyboard.feed(code) {
-            Some(Key::Bytes(key)) => bytes.extend_from_slice(&key),
+            Some(Key::Bytes(key)) => bytes.extend_from_slice(key.as_bytes()),
             Some(Key::ScrollBack) => bytes.extend_from_slice(b"<back>"),
             Some(Key::ScrollForward) => bytes.extend_from_slice(b"<forward>"),
             None => {}
@@ -251,10 +251,8 @@ fn no_stream_of_bytes_breaks_the_keyboard() {
             let mut keyboard = Keyboard::new(set, keymap);
             let mut keys = 0;
             for _ in 0..300_000 {
-                if let Some(Key::Bytes(bytes)) = keyboard.feed(prng.next_u64() as u8) {
-                    assert!(core::str::from_utf8(&bytes).is_ok());
-                    keys += 1;
-                }
+                let key = keyboard.feed(prng.next_u64() as u8);
+                keys += usize::from(matches!(key, Some(Key::Bytes(_))));
                 keyboard.take_command();
             }
             assert!(keys > 10_000);
@@ -262,14 +260,8 @@ fn no_stream_of_bytes_breaks_the_keyboard() {
             keyboard.feed(0xff);
             let backspace = if set == ScancodeSet::One { 0x0e } else { 0x66 };
             keyboard.feed(backspace);
-            let (space, expected) = match set {
-                ScancodeSet::One => (0x39, b" "),
-                ScancodeSet::Two => (0x29, b" "),
-            };
-            match keyboard.feed(space) {
-                Some(Key::Bytes(bytes)) => assert_eq!(&bytes[..], expected),
-                other => panic!("a blank gave {other:?}"),
-            }
+            let space = if set == ScancodeSet::One { 0x39 } else { 0x29 };
+            assert!(matches!(keyboard.feed(space), Some(Key::Bytes(text)) if text == *" "));
         }
     }
 }
