@@ -2,7 +2,7 @@
 //!
 //! These characters must join their neighbours without a gap, and the glyphs of a font do not.
 
-/// A glyph bitmap: one coverage byte per pixel.
+/// A glyph bitmap: one coverage byte per pixel. It must be blank before a glyph is drawn.
 pub(crate) struct Canvas<'a> {
     pub width: usize,
     pub height: usize,
@@ -20,18 +20,13 @@ impl Canvas<'_> {
             }
         }
     }
-
-    fn clear(&mut self) {
-        self.pixels.fill(0);
-    }
 }
 
-/// The strokes from the middle of the cell: left, right, up, down.
-type Arms = [Stroke; 4];
+/// Whether a line leads from the middle of the cell to the left, right, top and bottom.
+type Arms = [bool; 4];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stroke {
-    None,
     Light,
     Heavy,
     Double,
@@ -39,9 +34,8 @@ enum Stroke {
 
 /// Draws the character; returns false if it is not a supported box-drawing or block character.
 pub(crate) fn draw(character: char, canvas: &mut Canvas<'_>) -> bool {
-    if let Some(arms) = arms(character) {
-        canvas.clear();
-        draw_arms(arms, canvas);
+    if let Some((arms, stroke)) = arms(character) {
+        draw_arms(arms, stroke, canvas);
         return true;
     }
     draw_block(character, canvas)
@@ -49,7 +43,6 @@ pub(crate) fn draw(character: char, canvas: &mut Canvas<'_>) -> bool {
 
 /// A hollow box for missing characters.
 pub(crate) fn draw_missing(canvas: &mut Canvas<'_>) {
-    canvas.clear();
     let (left, top) = (1, canvas.height / 5);
     let width = canvas.width.saturating_sub(2);
     let height = canvas.height - 2 * top;
@@ -57,7 +50,7 @@ pub(crate) fn draw_missing(canvas: &mut Canvas<'_>) {
     canvas.fill(left + 1, top + 1, width.saturating_sub(2), height - 2, 0);
 }
 
-fn arms(character: char) -> Option<Arms> {
+fn arms(character: char) -> Option<(Arms, Stroke)> {
     const SHAPES: [([bool; 4], &str, &str, &str); 15] = [
         ([true, true, false, false], "─╌┄┈", "━╍┅┉", "═"),
         ([false, false, true, true], "│╎┆┊", "┃╏┇┋", "║"),
@@ -82,36 +75,33 @@ fn arms(character: char) -> Option<Arms> {
     for (arms, light, heavy, double) in &SHAPES {
         for (characters, stroke) in [light, heavy, double].into_iter().zip(STROKES) {
             if characters.chars().any(|other| other == character) {
-                return Some(arms.map(|has_arm| if has_arm { stroke } else { Stroke::None }));
+                return Some((*arms, stroke));
             }
         }
     }
     None
 }
 
-fn draw_arms(arms: Arms, canvas: &mut Canvas<'_>) {
+fn draw_arms(arms: Arms, stroke: Stroke, canvas: &mut Canvas<'_>) {
     let [left, right, up, down] = arms;
     let light = (canvas.width / 8).max(1);
-    if arms.contains(&Stroke::Double) {
-        return draw_double(arms.map(|arm| arm != Stroke::None), light, canvas);
-    }
-    let thickness = if arms.contains(&Stroke::Heavy) {
-        light * 2 + 1
-    } else {
-        light
+    let thickness = match stroke {
+        Stroke::Light => light,
+        Stroke::Heavy => light * 2 + 1,
+        Stroke::Double => return draw_double(arms, light, canvas),
     };
     let (x, y) = middle(canvas, thickness);
     let (width, height) = (canvas.width, canvas.height);
-    if left != Stroke::None {
+    if left {
         canvas.fill(0, y, x + thickness, thickness, 255);
     }
-    if right != Stroke::None {
+    if right {
         canvas.fill(x, y, width - x, thickness, 255);
     }
-    if up != Stroke::None {
+    if up {
         canvas.fill(x, 0, thickness, y + thickness, 255);
     }
-    if down != Stroke::None {
+    if down {
         canvas.fill(x, y, thickness, height - y, 255);
     }
 }
@@ -168,7 +158,6 @@ fn draw_block(character: char, canvas: &mut Canvas<'_>) -> bool {
         0x2591..=0x2593 => (0, 0, width, height, (code - 0x2590) as u8 * 64),
         _ => return draw_arrow(character, canvas) || draw_dots(character, canvas),
     };
-    canvas.clear();
     canvas.fill(x, y, fill_width, fill_height, coverage);
     true
 }
@@ -181,7 +170,6 @@ fn draw_arrow(character: char, canvas: &mut Canvas<'_>) -> bool {
         '↑' => (false, true),
         _ => return false,
     };
-    canvas.clear();
     let thickness = (canvas.width / 8).max(1);
     let (middle_x, middle_y) = middle(canvas, thickness);
     let length = canvas.width - 1;
@@ -210,7 +198,6 @@ fn draw_dots(character: char, canvas: &mut Canvas<'_>) -> bool {
     let dot = (canvas.width / 6).max(1);
     match character {
         '…' => {
-            canvas.clear();
             let y = canvas.height * 3 / 4 - dot;
             for third in 0..3 {
                 let x = (canvas.width * (2 * third + 1) / 6).saturating_sub(dot / 2);
@@ -218,7 +205,6 @@ fn draw_dots(character: char, canvas: &mut Canvas<'_>) -> bool {
             }
         }
         '•' => {
-            canvas.clear();
             let size = canvas.width / 2;
             let (x, y) = middle(canvas, size);
             canvas.fill(x, y, size, size, 255);

@@ -74,6 +74,7 @@ impl Font {
         let (width, height) = (self.glyph_width(), self.glyph_height());
         let pixels = &mut buffer[..width * height];
         if !self.draw_letter(character, pixels) {
+            pixels.fill(0);
             let mut canvas = Canvas {
                 width,
                 height,
@@ -106,7 +107,6 @@ impl Font {
         let Some((_, letters)) = COMPOSED.iter().find(|(sign, _)| *sign == character) else {
             return false;
         };
-        pixels.fill(0);
         for letter in letters.chars() {
             if let Some(raster) = get_raster(letter, FontWeight::Regular, self.raster) {
                 for (pixel, &coverage) in pixels.iter_mut().zip(raster.pixels()) {

@@ -1,7 +1,6 @@
 //! The frame buffer. Write-only: reading it is very slow on real hardware.
 
 use super::painter::Rgb;
-use core::fmt;
 
 /// The smallest usable size.
 const WIDTH_MIN: usize = 160;
@@ -45,12 +44,6 @@ impl FramebufferError {
                 "the frame buffer is smaller than the resolution needs; choose another video mode in the firmware"
             }
         }
-    }
-}
-
-impl fmt::Display for FramebufferError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.reason())
     }
 }
 
@@ -174,31 +167,22 @@ pub(crate) type Pixel = [u8; PIXEL_BYTES_MAX];
 
 impl PixelFormat {
     pub(crate) fn encode(self, bytes_per_pixel: usize, colour: Rgb) -> Pixel {
-        match (self, bytes_per_pixel) {
-            (Self::U8, _) | (_, 1) => [colour.grey(); PIXEL_BYTES_MAX],
-            (Self::Rgb, 2) => sixteen_bits(colour, 0, 5, 11),
-            (Self::Bgr, 2) => sixteen_bits(colour, 11, 5, 0),
-            (Self::Rgb, _) => [colour.0, colour.1, colour.2, 0],
-            (Self::Bgr, _) => [colour.2, colour.1, colour.0, 0],
-            (
-                Self::Unknown {
-                    red_position,
-                    green_position,
-                    blue_position,
-                },
-                2,
-            ) => sixteen_bits(colour, red_position, green_position, blue_position),
-            (
-                Self::Unknown {
-                    red_position,
-                    green_position,
-                    blue_position,
-                },
-                _,
-            ) => (at(colour.0, red_position)
-                | at(colour.1, green_position)
-                | at(colour.2, blue_position))
-            .to_le_bytes(),
+        let (red, green, blue) = match self {
+            Self::U8 => return [colour.grey(); PIXEL_BYTES_MAX],
+            Self::Rgb if bytes_per_pixel == 2 => (0, 5, 11),
+            Self::Bgr if bytes_per_pixel == 2 => (11, 5, 0),
+            Self::Rgb => (0, 8, 16),
+            Self::Bgr => (16, 8, 0),
+            Self::Unknown {
+                red_position,
+                green_position,
+                blue_position,
+            } => (red_position, green_position, blue_position),
+        };
+        match bytes_per_pixel {
+            1 => [colour.grey(); PIXEL_BYTES_MAX],
+            2 => sixteen_bits(colour, red, green, blue),
+            _ => (at(colour.0, red) | at(colour.1, green) | at(colour.2, blue)).to_le_bytes(),
         }
     }
 }
@@ -242,17 +226,21 @@ pub struct DirtyRectangles {
 }
 
 impl Rectangle {
+    pub(crate) const fn new(x: usize, y: usize, width: usize, height: usize) -> Self {
+        Self {
+            x,
+            y,
+            width,
+            height,
+        }
+    }
+
     /// The bounding box of both.
     fn joined(self, other: Self) -> Self {
         let (x, y) = (self.x.min(other.x), self.y.min(other.y));
         let right = (self.x + self.width).max(other.x + other.width);
         let bottom = (self.y + self.height).max(other.y + other.height);
-        Self {
-            x,
-            y,
-            width: right - x,
-            height: bottom - y,
-        }
+        Self::new(x, y, right - x, bottom - y)
     }
 }
 
@@ -265,20 +253,11 @@ impl DirtyRectangles {
             true => &mut self.panel,
             false => &mut self.text,
         };
-        *bounds = Some(match *bounds {
-            Some(before) => before.joined(rectangle),
-            None => rectangle,
-        });
+        *bounds = Some(bounds.map_or(rectangle, |before| before.joined(rectangle)));
     }
 
     pub(crate) fn add_all(&mut self, width: usize, height: usize) {
-        let all = Rectangle {
-            x: 0,
-            y: 0,
-            width,
-            height,
-        };
-        self.add(false, all);
+        self.add(false, Rectangle::new(0, 0, width, height));
     }
 
     pub const fn is_empty(&self) -> bool {
@@ -321,33 +300,17 @@ mod tests {
 
     #[test]
     fn an_impossible_display_is_refused_with_its_reason() {
-        let refused = |geometry| error(geometry, 1 << 20);
-        assert_eq!(
-            refused(Geometry {
-                bytes_per_pixel: 0,
-                ..SMALL
-            }),
-            Some(FramebufferError::PixelSize)
-        );
-        assert_eq!(
-            refused(Geometry {
-                stride: 159,
-                ..SMALL
-            }),
-            Some(FramebufferError::Stride)
-        );
-        assert_eq!(
-            refused(Geometry { width: 8, ..SMALL }),
-            Some(FramebufferError::TooSmall)
-        );
-        assert_eq!(
-            refused(Geometry {
-                stride: usize::MAX,
-                height: usize::MAX,
-                ..SMALL
-            }),
-            Some(FramebufferError::MemoryTooShort)
-        );
+        use FramebufferError::*;
+        let refused = |change: fn(&mut Geometry)| {
+            let mut geometry = SMALL;
+            change(&mut geometry);
+            error(geometry, 1 << 20)
+        };
+        assert_eq!(refused(|it| it.bytes_per_pixel = 0), Some(PixelSize));
+        assert_eq!(refused(|it| it.stride = 159), Some(Stride));
+        assert_eq!(refused(|it| it.width = 8), Some(TooSmall));
+        let overflowing = refused(|it| (it.stride, it.height) = (usize::MAX, usize::MAX));
+        assert_eq!(overflowing, Some(MemoryTooShort));
     }
 
     #[test]
@@ -404,24 +367,18 @@ mod tests {
         }
     }
 
-    const fn rectangle(x: usize, y: usize, width: usize, height: usize) -> Rectangle {
-        Rectangle {
-            x,
-            y,
-            width,
-            height,
-        }
-    }
-
     #[test]
     fn the_panel_and_the_text_are_tracked_separately() {
         let mut dirty = DirtyRectangles::default();
         assert!(dirty.is_empty());
-        dirty.add(true, rectangle(0, 0, 10, 5));
-        dirty.add(false, rectangle(5, 50, 10, 10));
-        dirty.add(false, rectangle(1, 70, 2, 10));
-        dirty.add(false, rectangle(1, 900, 0, 10));
+        dirty.add(true, Rectangle::new(0, 0, 10, 5));
+        dirty.add(false, Rectangle::new(5, 50, 10, 10));
+        dirty.add(false, Rectangle::new(1, 70, 2, 10));
+        dirty.add(false, Rectangle::new(1, 900, 0, 10));
         let all: std::vec::Vec<_> = dirty.rectangles().collect();
-        assert_eq!(all, [rectangle(0, 0, 10, 5), rectangle(1, 50, 14, 30)]);
+        assert_eq!(
+            all,
+            [Rectangle::new(0, 0, 10, 5), Rectangle::new(1, 50, 14, 30)]
+        );
     }
 }

@@ -215,16 +215,11 @@ impl Cell {
 
     /// An erased cell: a blank with the current background.
     pub(crate) fn blank(style: Style) -> Self {
-        Self::new(
-            ' ',
-            Style {
-                foreground: FOREGROUND,
-                is_bold: false,
-                is_underlined: false,
-                is_inverse: false,
-                ..style
-            },
-        )
+        let style = Style {
+            background: style.background,
+            ..Style::PLAIN
+        };
+        Self::new(' ', style)
     }
 
     /// Whether the cell is invisible.
@@ -307,12 +302,9 @@ pub(crate) fn reflow(
     (pen.grid, (row, new_column))
 }
 
-const fn used_length(cells: &[Cell]) -> usize {
-    let mut length = cells.len();
-    while length > 0 && cells[length - 1].is_blank() {
-        length -= 1;
-    }
-    length
+fn used_length(cells: &[Cell]) -> usize {
+    let last = cells.iter().rposition(|cell| !cell.is_blank());
+    last.map_or(0, |last| last + 1)
 }
 
 /// The last row with text or the cursor.

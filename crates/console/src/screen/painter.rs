@@ -16,13 +16,13 @@ const GLYPH_WIDTH_MAX: usize = 16;
 
 pub struct Painter<M> {
     framebuffer: Framebuffer<M>,
-    font: Font,
+    pub(super) font: Font,
     columns: usize,
     rows: usize,
     /// The margin at the left, and between panel and text.
-    margin: usize,
+    pub(super) margin: usize,
     /// The height of the strip reserved for the status panel.
-    band: usize,
+    pub(super) band: usize,
     shown: Vec<Cell>,
     /// The row at which painting last stopped. It resumes there, so that every row gets its turn.
     next_row: usize,
@@ -33,6 +33,7 @@ pub struct Painter<M> {
 }
 
 /// The shades between two colours, cached for the next cell.
+#[derive(Default)]
 struct Shades {
     between: Option<(Rgb, Rgb)>,
     pixels: [Pixel; SHADES],
@@ -64,10 +65,7 @@ impl<M: AsMut<[u8]>> Painter<M> {
             band,
             shown: vec![Cell::UNPAINTED; columns * rows],
             next_row: 0,
-            shades: Shades {
-                between: None,
-                pixels: [[0; PIXEL_BYTES_MAX]; SHADES],
-            },
+            shades: Shades::default(),
             cells_painted: 0,
             dirty: DirtyRectangles::default(),
         };
@@ -246,16 +244,10 @@ impl<M: AsMut<[u8]>> Painter<M> {
 
     fn mark_dirty(&mut self, x: usize, y: usize, width: usize, height: usize) {
         let display = self.framebuffer.geometry();
-        let right = (x + width).min(display.width);
-        let bottom = (y + height).min(display.height);
-        let is_panel = y < self.band;
-        let rectangle = Rectangle {
-            x,
-            y,
-            width: right.saturating_sub(x),
-            height: bottom.saturating_sub(y),
-        };
-        self.dirty.add(is_panel, rectangle);
+        let width = width.min(display.width.saturating_sub(x));
+        let height = height.min(display.height.saturating_sub(y));
+        let rectangle = Rectangle::new(x, y, width, height);
+        self.dirty.add(y < self.band, rectangle);
     }
 
     /// The area painted since the last call.
@@ -265,18 +257,6 @@ impl<M: AsMut<[u8]>> Painter<M> {
 
     pub const fn is_dirty(&self) -> bool {
         !self.dirty.is_empty()
-    }
-
-    pub(super) const fn font(&self) -> &Font {
-        &self.font
-    }
-
-    pub(super) const fn margin(&self) -> usize {
-        self.margin
-    }
-
-    pub(super) const fn band(&self) -> usize {
-        self.band
     }
 
     /// Returns the frame buffer's memory.

@@ -24,7 +24,7 @@ pub struct Panel {
 impl Panel {
     /// Paints the empty panel.
     pub fn new<M: AsMut<[u8]>>(painter: &mut Painter<M>) -> Self {
-        let edge = painter.band().saturating_sub(EDGE_PIXELS);
+        let edge = painter.band.saturating_sub(EDGE_PIXELS);
         painter.fill_band(0, edge, PANEL_BACKGROUND);
         painter.fill_band(edge, EDGE_PIXELS, EDGE);
         Self {
@@ -64,30 +64,20 @@ impl Panel {
                 Some(character) => character,
                 None => ' ',
             };
-            self.put(row, column + index, character, colour, painter);
+            let column = column + index;
+            let Some(shown) = self.shown.get_mut(row * painter.columns() + column) else {
+                continue;
+            };
+            let is_same_blank = character == ' ' && shown.0 == ' ';
+            if is_same_blank || *shown == (character, colour) {
+                continue;
+            }
+            *shown = (character, colour);
+            let (width, height) = (painter.font.cell_width(), painter.font.cell_height());
+            let x = painter.margin + column * width;
+            let y = painter.margin + row * height;
+            let cell = Cell::new(character, Style::PLAIN);
+            painter.draw_at(x, y, cell, colour, PANEL_BACKGROUND);
         }
-    }
-
-    fn put<M: AsMut<[u8]>>(
-        &mut self,
-        row: usize,
-        column: usize,
-        character: char,
-        colour: Rgb,
-        painter: &mut Painter<M>,
-    ) {
-        let Some(shown) = self.shown.get_mut(row * painter.columns() + column) else {
-            return;
-        };
-        let is_same_blank = character == ' ' && shown.0 == ' ';
-        if is_same_blank || *shown == (character, colour) {
-            return;
-        }
-        *shown = (character, colour);
-        let (width, height) = (painter.font().cell_width(), painter.font().cell_height());
-        let x = painter.margin() + column * width;
-        let y = painter.margin() + row * height;
-        let cell = Cell::new(character, Style::PLAIN);
-        painter.draw_at(x, y, cell, colour, PANEL_BACKGROUND);
     }
 }
