@@ -12,6 +12,8 @@ pub(crate) const ESCAPE_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// The maximum length of a key's sequence. A longer sequence is consumed in full but produces no key.
 const SEQUENCE_BYTES_MAX: usize = 32;
+/// The key that stands for an invalid UTF-8 sequence.
+const REPLACEMENT: Key = Key::Char(char::REPLACEMENT_CHARACTER);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Key {
@@ -45,16 +47,6 @@ pub enum Key {
     },
 }
 
-/// Counts of input that could not be decoded.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct KeysView {
-    /// Invalid UTF-8 sequences, each of which was replaced with one U+FFFD.
-    pub bad_utf8: u64,
-    pub unknown_sequences: u64,
-    pub overlong_sequences: u64,
-    pub ignored_controls: u64,
-}
-
 #[derive(Clone, Copy, Debug, Default)]
 enum State {
     #[default]
@@ -68,7 +60,7 @@ enum State {
     /// ESC `[[` was read. One more letter completes a function key of the Linux console.
     LinuxFunction,
     /// A control string (OSC, DCS, ...) up to BEL or ESC `\`.
-    ControlString { length: usize, is_ending: bool },
+    ControlString { is_ending: bool },
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -95,7 +87,6 @@ pub struct KeyDecoder {
     deadline: Option<Instant>,
     /// Whether the last byte was a CR. An LF that follows is then not a second Enter, however late it arrives.
     was_carriage_return: bool,
-    view: KeysView,
 }
 
 impl KeyDecoder {
@@ -127,17 +118,10 @@ impl KeyDecoder {
         self.deadline = None;
         match core::mem::replace(&mut self.state, State::Ground) {
             State::Ground => None,
-            State::Character { .. } => Some(self.bad_character()),
+            State::Character { .. } => Some(REPLACEMENT),
             State::Escape { .. } => Some(Key::Escape),
-            State::Sequence(_) | State::LinuxFunction | State::ControlString { .. } => {
-                self.view.unknown_sequences += 1;
-                None
-            }
+            State::Sequence(_) | State::LinuxFunction | State::ControlString { .. } => None,
         }
-    }
-
-    pub(crate) const fn view(&self) -> KeysView {
-        self.view
     }
 
     fn advance(&mut self, byte: u8) -> (Option<Key>, Disposition) {
@@ -147,9 +131,7 @@ impl KeyDecoder {
             State::Escape { is_alt } => self.on_escape(is_alt, byte),
             State::Sequence(sequence) => self.on_sequence(sequence, byte),
             State::LinuxFunction => (None, self.abandon(byte)),
-            State::ControlString { length, is_ending } => {
-                (None, self.on_control_string(length, is_ending, byte))
-            }
+            State::ControlString { is_ending } => (None, self.on_control_string(is_ending, byte)),
         }
     }
 
@@ -171,10 +153,7 @@ impl KeyDecoder {
             }
             b' '..=b'~' => Some(Key::Char(char::from(byte))),
             0x80.. => self.on_character([0; 4], 0, byte).0,
-            0x00 | 0x1c..=0x1f => {
-                self.view.ignored_controls += 1;
-                None
-            }
+            0x00 | 0x1c..=0x1f => None,
         }
     }
 
@@ -189,7 +168,10 @@ impl KeyDecoder {
         let seen = &bytes[..=length];
         self.state = State::Ground;
         match core::str::from_utf8(seen) {
-            Ok(text) => (self.printable(text), Disposition::Consumed),
+            Ok(text) => {
+                let printable = text.chars().find(|c| !c.is_control());
+                (printable.map(Key::Char), Disposition::Consumed)
+            }
             Err(error) if error.error_len().is_none() => {
                 self.state = State::Character {
                     bytes,
@@ -198,22 +180,9 @@ impl KeyDecoder {
                 (None, Disposition::Consumed)
             }
             // The earlier bytes are invalid, but this one may start something valid.
-            Err(_) if length > 0 => (Some(self.bad_character()), Disposition::Reprocess),
-            Err(_) => (Some(self.bad_character()), Disposition::Consumed),
+            Err(_) if length > 0 => (Some(REPLACEMENT), Disposition::Reprocess),
+            Err(_) => (Some(REPLACEMENT), Disposition::Consumed),
         }
-    }
-
-    fn printable(&mut self, text: &str) -> Option<Key> {
-        let printable = text.chars().next().filter(|c| !c.is_control());
-        if printable.is_none() {
-            self.view.ignored_controls += 1;
-        }
-        printable.map(Key::Char)
-    }
-
-    fn bad_character(&mut self) -> Key {
-        self.view.bad_utf8 += 1;
-        Key::Char(char::REPLACEMENT_CHARACTER)
     }
 
     fn on_escape(&mut self, is_alt: bool, byte: u8) -> (Option<Key>, Disposition) {
@@ -232,18 +201,12 @@ impl KeyDecoder {
                 (None, Disposition::Consumed)
             }
             b']' | b'P' | b'_' | b'^' | b'X' => {
-                self.state = State::ControlString {
-                    length: 0,
-                    is_ending: false,
-                };
+                self.state = State::ControlString { is_ending: false };
                 (None, Disposition::Consumed)
             }
             b' '..=0x7f => (Some(Key::Alt(char::from(byte))), Disposition::Consumed),
             0x08 => (Some(Key::Alt('\x7f')), Disposition::Consumed),
-            _ => {
-                self.view.unknown_sequences += 1;
-                (None, Disposition::Reprocess)
-            }
+            _ => (None, Disposition::Reprocess),
         }
     }
 
@@ -258,67 +221,37 @@ impl KeyDecoder {
             b'0'..=b'9' => sequence.add_digit(byte - b'0'),
             b';' => sequence.numbers_seen = (sequence.numbers_seen + 1).max(2),
             b' '..=b'?' => sequence.is_unsupported = true,
-            b'@'..=b'~' => return (self.end_sequence(&sequence, byte), Disposition::Consumed),
+            b'@'..=b'~' => {
+                self.state = State::Ground;
+                return (sequence.key(byte), Disposition::Consumed);
+            }
             _ => return (None, self.abandon(byte)),
         }
         self.state = State::Sequence(sequence);
         (None, Disposition::Consumed)
     }
 
-    fn end_sequence(&mut self, sequence: &Sequence, last: u8) -> Option<Key> {
-        self.state = State::Ground;
-        if sequence.length > SEQUENCE_BYTES_MAX {
-            self.view.overlong_sequences += 1;
-            return None;
-        }
-        let key = sequence.key(last);
-        if key.is_none() {
-            self.view.unknown_sequences += 1;
-        }
-        key
-    }
-
     /// Ends an unknown sequence. A byte that is not valid in a sequence is reprocessed.
     fn abandon(&mut self, byte: u8) -> Disposition {
         self.state = State::Ground;
-        self.view.unknown_sequences += 1;
         match byte {
             b' '..=b'~' => Disposition::Consumed,
             _ => Disposition::Reprocess,
         }
     }
 
-    fn on_control_string(&mut self, length: usize, is_ending: bool, byte: u8) -> Disposition {
-        let length = length.saturating_add(1);
-        self.state = State::Ground;
+    fn on_control_string(&mut self, is_ending: bool, byte: u8) -> Disposition {
         match byte {
-            b'\\' if is_ending => {}
-            0x07 => {}
-            0x1b => {
-                self.state = State::ControlString {
-                    length,
-                    is_ending: true,
-                };
-                return Disposition::Consumed;
-            }
+            b'\\' if is_ending => self.state = State::Ground,
+            0x07 => self.state = State::Ground,
+            0x1b => self.state = State::ControlString { is_ending: true },
             // The ESC started a new sequence instead of terminating this one.
             _ if is_ending => {
-                self.view.unknown_sequences += 1;
                 self.state = State::Escape { is_alt: false };
                 return Disposition::Reprocess;
             }
             0x00..=0x1f => return self.abandon(byte),
-            _ => {
-                self.state = State::ControlString {
-                    length,
-                    is_ending: false,
-                };
-                return Disposition::Consumed;
-            }
-        }
-        match length > SEQUENCE_BYTES_MAX {
-            true => self.view.overlong_sequences += 1,
-            false => self.view.unknown_sequences += 1,
+            _ => {}
         }
         Disposition::Consumed
     }
@@ -334,7 +267,7 @@ impl Sequence {
 
     /// Returns the key for the sequence that ends with `last`, as sent by xterm, rxvt, the Linux console or PuTTY.
     fn key(&self, last: u8) -> Option<Key> {
-        if self.is_unsupported || self.numbers_seen > 2 {
+        if self.is_unsupported || self.numbers_seen > 2 || self.length > SEQUENCE_BYTES_MAX {
             return None;
         }
         let [first, second] = self.numbers;

@@ -66,83 +66,58 @@ fn common_sequences_decode_to_their_keys() {
 #[test]
 fn cr_lf_and_crlf_each_yield_one_enter() {
     use Key::{Char, Enter};
-    assert_eq!(
-        keys(b"a\nb\rc\r\nd\n\ne\r\rf\r\n\n"),
-        [
-            Char('a'),
-            Enter,
-            Char('b'),
-            Enter,
-            Char('c'),
-            Enter,
-            Char('d'),
-            Enter,
-            Enter,
-            Char('e'),
-            Enter,
-            Enter,
-            Char('f'),
-            Enter,
-            Enter
-        ]
-    );
+    let expected = "a$b$c$d$$e$$f$$".chars();
+    let expected = expected.map(|it| if it == '$' { Enter } else { Char(it) });
+    assert!(expected.eq(keys(b"a\nb\rc\r\nd\n\ne\r\rf\r\n\n")));
 }
 
 #[test]
 fn invalid_utf8_is_replaced_without_losing_later_bytes() {
     let bad = Key::Char('\u{fffd}');
-    let cases: [(&[u8], &[Key], u64); 8] = [
+    let cases: [(&[u8], &[Key]); 8] = [
         (
             "é日😀".as_bytes(),
             &[Key::Char('é'), Key::Char('日'), Key::Char('😀')],
-            0,
         ),
-        (b"\xffa", &[bad, Key::Char('a')], 1),
-        (b"\xe6\x97a", &[bad, Key::Char('a')], 1),
-        (b"\xe6\x97\r", &[bad, Key::Enter], 1),
-        (b"\xf0\x9f\x98\xc3\xa9", &[bad, Key::Char('é')], 1),
-        (b"\xc0\xaf", &[bad, bad], 2),
-        (b"\xed\xa0\x80", &[bad, bad, bad], 3),
-        (b"\xc3\x03", &[bad, Key::Control('c')], 1),
+        (b"\xffa", &[bad, Key::Char('a')]),
+        (b"\xe6\x97a", &[bad, Key::Char('a')]),
+        (b"\xe6\x97\r", &[bad, Key::Enter]),
+        (b"\xf0\x9f\x98\xc3\xa9", &[bad, Key::Char('é')]),
+        (b"\xc0\xaf", &[bad, bad]),
+        (b"\xed\xa0\x80", &[bad, bad, bad]),
+        (b"\xc3\x03", &[bad, Key::Control('c')]),
     ];
-    for (bytes, expected, count) in cases {
-        let (keys, decoder) = decode(bytes);
-        assert_eq!(keys, expected, "{bytes:x?}");
-        assert_eq!(decoder.view().bad_utf8, count, "{bytes:x?}");
+    for (bytes, expected) in cases {
+        assert_eq!(keys(bytes), expected, "{bytes:x?}");
     }
 }
 
 #[test]
-fn unknown_sequences_are_swallowed_whole_and_counted() {
+fn unknown_sequences_are_swallowed_whole() {
     let overlong = std::format!("\x1b[{}m", "1;".repeat(10_000));
     let title = std::format!("\x1b]0;{}\x07", "x".repeat(10_000));
-    let cases: [(&str, u64, u64); 14] = [
-        ("\x1b[15~", 1, 0),
-        ("\x1bOP", 1, 0),
-        ("\x1b[[A", 1, 0),
-        ("\x1b[?1;2c", 1, 0),
-        ("\x1b[1;2;3A", 1, 0),
-        ("\x1b[ A", 1, 0),
-        ("\x1b[Z", 1, 0),
-        ("\x1b]0;title\x07", 1, 0),
-        ("\x1b]0;title\x1b\\", 1, 0),
-        ("\x1bP1$r0m\x1b\\", 1, 0),
-        ("\x1b_x\x1b[15~", 2, 0),
-        ("\x1b[\u{e9}\x1b[99~", 2, 0),
-        (&overlong, 0, 1),
-        (&title, 0, 1),
+    let overlong_key = std::format!("\x1b[{}A", "0".repeat(SEQUENCE_BYTES_MAX));
+    let cases: [&str; 15] = [
+        "\x1b[15~",
+        "\x1bOP",
+        "\x1b[[A",
+        "\x1b[?1;2c",
+        "\x1b[1;2;3A",
+        "\x1b[ A",
+        "\x1b[Z",
+        "\x1b]0;title\x07",
+        "\x1b]0;title\x1b\\",
+        "\x1bP1$r0m\x1b\\",
+        "\x1b_x\x1b[15~",
+        "\x1b[\u{e9}\x1b[99~",
+        &overlong,
+        &overlong_key,
+        &title,
     ];
-    for (text, unknown, overlong) in cases {
+    for text in cases {
         let (mut keys, mut decoder) = decode(text.as_bytes());
         keys.retain(|key| *key != Key::Char('é'));
         assert_eq!(keys, [], "{:?}", &text[..text.len().min(20)]);
-        let view = decoder.view();
-        assert_eq!(
-            (view.unknown_sequences, view.overlong_sequences),
-            (unknown, overlong),
-            "{:?}",
-            &text[..text.len().min(20)]
-        );
         assert_eq!(&decoder.step(Instant::ZERO, b'x')[..], [Key::Char('x')]);
     }
 }
@@ -185,7 +160,6 @@ fn incomplete_sequences_time_out() {
     for (begun, key) in [("\x1b[1;", None), ("\x1b]0;ti", None), ("\x1bO", None)] {
         let (_, mut decoder) = decode(begun.as_bytes());
         assert_eq!(decoder.on_time(LATER), key);
-        assert_eq!(decoder.view().unknown_sequences, 1);
         assert_eq!(&decoder.step(LATER, b'x')[..], [Key::Char('x')]);
     }
     let (_, mut decoder) = decode(b"\xe6\x97");

@@ -63,7 +63,7 @@ pub(crate) fn extend(buffer: &mut LineBuffer, complete: &dyn Complete) -> Comple
     let mut candidates = Candidates::new(target.prefix);
     target.collect_candidates(complete, &mut candidates);
     let common = candidates.common_prefix();
-    if candidates.is_waiting() {
+    if candidates.is_waiting {
         return Completion::Waiting;
     }
     if candidates.is_empty() {
@@ -203,10 +203,6 @@ impl<'p> Candidates<'p> {
         self.is_waiting = true;
     }
 
-    pub(crate) const fn is_waiting(&self) -> bool {
-        self.is_waiting
-    }
-
     /// The part of the word typed so far.
     pub const fn prefix(&self) -> &'p str {
         self.prefix
@@ -273,13 +269,12 @@ impl<'p> Candidates<'p> {
             if rest == 0 || (index + 1) % per_row == 0 {
                 writer.new_row();
             } else {
-                writer.blanks(widest + LIST_GAP - text_cells(candidate));
+                let padding = widest + LIST_GAP - text_cells(candidate);
+                writer.format(format_args!("{:padding$}", ""));
             }
         }
         if self.unlisted > 0 {
-            writer.text("... and ");
-            writer.number(self.unlisted);
-            writer.text(" more");
+            writer.format(format_args!("... and {} more", self.unlisted));
             writer.new_row();
         }
     }

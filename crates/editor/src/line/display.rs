@@ -245,10 +245,10 @@ fn common_prefix_len(old: &str, new: &str) -> usize {
 /// A session's output that its console has not yet consumed.
 pub type Output = Queue<u8, SESSION_OUTPUT_BYTES>;
 
-/// Writes to an output queue and counts the bytes that do not fit.
+/// Writes to an output queue and notes whether any bytes did not fit.
 pub struct TerminalWriter<'a> {
     out: &'a mut Output,
-    lost: u64,
+    pub(crate) has_overflowed: bool,
 }
 
 /// Bytes of the longest cursor movement.
@@ -258,7 +258,10 @@ pub(crate) const ERASE_BYTES: usize = "\x1b[K".len();
 
 impl<'a> TerminalWriter<'a> {
     pub const fn new(out: &'a mut Output) -> Self {
-        Self { out, lost: 0 }
+        Self {
+            out,
+            has_overflowed: false,
+        }
     }
 
     pub fn text(&mut self, text: &str) {
@@ -266,8 +269,7 @@ impl<'a> TerminalWriter<'a> {
     }
 
     fn bytes(&mut self, bytes: &[u8]) {
-        let taken = self.out.push_partial(bytes);
-        self.lost += (bytes.len() - taken) as u64;
+        self.has_overflowed |= self.out.push_partial(bytes) < bytes.len();
     }
 
     /// Writes text, converting LF to CR LF.
@@ -280,15 +282,9 @@ impl<'a> TerminalWriter<'a> {
         }
     }
 
-    pub(crate) fn blanks(&mut self, count: usize) {
-        for _ in 0..count {
-            self.text(" ");
-        }
-    }
-
-    pub fn number(&mut self, number: u64) {
-        // Never fails; overflow is only counted.
-        let _ = write!(self, "{number}");
+    pub(crate) fn format(&mut self, text: fmt::Arguments<'_>) {
+        // Never fails; an overflow is only noted.
+        let _ = self.write_fmt(text);
     }
 
     pub(crate) fn bell(&mut self) {
@@ -312,17 +308,8 @@ impl<'a> TerminalWriter<'a> {
             (0, _) => self.text("\r"),
             (_, 1) => self.text("\x08"),
             // An absolute position corrects for terminals that measure character widths differently.
-            _ => {
-                self.text("\x1b[");
-                self.number(to as u64 + 1);
-                self.text("G");
-            }
+            _ => self.format(format_args!("\x1b[{}G", to + 1)),
         }
-    }
-
-    /// How many bytes did not fit.
-    pub(crate) const fn lost(&self) -> u64 {
-        self.lost
     }
 }
 

@@ -21,7 +21,7 @@ pub use display::{Output, TerminalWriter};
 pub use size::TerminalSize;
 
 use crate::history::History;
-use crate::keys::{Key, KeyDecoder, KeysView};
+use crate::keys::{Key, KeyDecoder};
 use crate::limits::{PASTE_BYTES_MAX, PROMPT_MAX, SESSION_OUTPUT_BYTES};
 use alloc::string::String;
 use buffer::{EditDirection, EditUnit, LineBuffer};
@@ -81,22 +81,6 @@ pub enum LineError {
     Damaged,
 }
 
-/// Input statistics since boot.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct EditorView {
-    pub keys: KeysView,
-    pub lines: u64,
-    /// Characters that did not fit into a line.
-    pub refused_characters: u64,
-    pub refused_lines: u64,
-    /// Keys without a binding.
-    pub ignored_keys: u64,
-    /// Bytes dropped because the output queue was full.
-    pub lost_output_bytes: u64,
-    pub history_lines: usize,
-    pub history_evicted: u64,
-}
-
 #[derive(Debug)]
 struct Paste {
     /// A pasted line has ended, and will be queued if more text follows.
@@ -126,7 +110,7 @@ pub struct LineEditor {
     is_list_next: bool,
     /// The last key rang the bell; a run of rejected keys rings only once.
     has_rung: bool,
-    view: EditorView,
+    refused_characters: u64,
 }
 
 /// A completer with no candidates, used for keys produced by a timeout.
@@ -161,7 +145,7 @@ impl LineEditor {
                 .set_columns(self.size().map(|size| size.columns));
             self.size.enable_bracketed_paste(&mut writer);
         }
-        self.record_lost_output(&writer);
+        self.redraw_after_overflow(&writer);
     }
 
     /// Whether a pasted line is ready to run.
@@ -175,7 +159,7 @@ impl LineEditor {
         self.buffer.set(line);
         let mut writer = TerminalWriter::new(out);
         let event = self.end_line(&mut writer);
-        self.record_lost_output(&writer);
+        self.redraw_after_overflow(&writer);
         Some(event)
     }
 
@@ -200,7 +184,7 @@ impl LineEditor {
         if let Some(paste) = &mut self.paste {
             paste.deadline = now + PASTE_TIMEOUT;
         }
-        self.record_lost_output(&writer);
+        self.redraw_after_overflow(&writer);
         event
     }
 
@@ -226,15 +210,11 @@ impl LineEditor {
     /// Decodes a byte into keys, consuming cursor position reports.
     fn decode(&mut self, now: Instant, byte: u8, writer: &mut TerminalWriter<'_>) -> Vec<Key, 2> {
         self.size.on_byte(byte);
-        let mut keys = Vec::new();
-        for key in &self.decoder.step(now, byte) {
-            if let Key::CursorAt { row, column } = *key {
-                let (columns, rows) = (column, row);
-                self.on_size(TerminalSize { columns, rows }, writer);
-            } else {
-                let pushed = keys.push(*key);
-                invariant!(pushed.is_ok(), "a byte became more keys than it had");
-            }
+        let mut keys = self.decoder.step(now, byte);
+        if let Some(&Key::CursorAt { row, column }) = keys.last() {
+            keys.pop();
+            let (columns, rows) = (column, row);
+            self.on_size(TerminalSize { columns, rows }, writer);
         }
         keys
     }
@@ -269,7 +249,7 @@ impl LineEditor {
             invariant!(event.is_none(), "a silence ended a line");
         }
         self.paste.take_if(|paste| now >= paste.deadline);
-        self.record_lost_output(&writer);
+        self.redraw_after_overflow(&writer);
     }
 
     /// Erases the prompt and line to make way for other output.
@@ -278,7 +258,7 @@ impl LineEditor {
         if self.is_editing {
             self.display.hide(&mut writer);
         }
-        self.record_lost_output(&writer);
+        self.redraw_after_overflow(&writer);
     }
 
     /// Draws the prompt and line again after `hide` and any other output.
@@ -288,7 +268,7 @@ impl LineEditor {
             self.display.invalidate();
             self.show(&mut writer);
         }
-        self.record_lost_output(&writer);
+        self.redraw_after_overflow(&writer);
     }
 
     /// Returns the current line. Between `EditorEvent::Line` and the next `start`, this is the line to run.
@@ -305,13 +285,9 @@ impl LineEditor {
         &self.history
     }
 
-    pub fn view(&self) -> EditorView {
-        EditorView {
-            keys: self.decoder.view(),
-            history_lines: self.history.len(),
-            history_evicted: self.history.evicted_count(),
-            ..self.view
-        }
+    /// Returns the number of characters that did not fit into a line or search.
+    pub const fn refused_characters(&self) -> u64 {
+        self.refused_characters
     }
 
     fn begin_line(&mut self) {
@@ -338,9 +314,8 @@ impl LineEditor {
         }
     }
 
-    fn record_lost_output(&mut self, writer: &TerminalWriter<'_>) {
-        if writer.lost() > 0 {
-            self.view.lost_output_bytes += writer.lost();
+    fn redraw_after_overflow(&mut self, writer: &TerminalWriter<'_>) {
+        if writer.has_overflowed {
             self.display.invalidate();
         }
     }
@@ -356,7 +331,7 @@ impl LineEditor {
         }
         let had_rung = core::mem::take(&mut self.has_rung);
         let old_len = self.buffer.text().len();
-        let old_refused = self.view.refused_characters;
+        let old_refused = self.refused_characters;
         let event = match key {
             Key::Control('c') => Some(self.interrupt(writer)),
             _ if self.paste.is_some() => self.on_pasted_key(key, writer),
@@ -370,7 +345,7 @@ impl LineEditor {
         }
         // Skip the redraw for a dropped character, so that a megabyte of excess input is not redrawn byte by byte.
         let is_unchanged =
-            self.view.refused_characters > old_refused && self.buffer.text().len() == old_len;
+            self.refused_characters > old_refused && self.buffer.text().len() == old_len;
         if event.is_none() && !is_unchanged {
             self.show(writer);
         }
@@ -431,10 +406,7 @@ impl LineEditor {
             Key::Alt('d') => buffer.cut(End, Word),
             Key::Control('y') => buffer.paste().is_ok(),
             Key::Control('t') => buffer.swap(),
-            _ => {
-                self.view.ignored_keys += 1;
-                return;
-            }
+            _ => return,
         };
         if has_changed {
             self.recall = None;
@@ -455,7 +427,7 @@ impl LineEditor {
         if !self.is_overlong && self.buffer.insert_char(character).is_ok() {
             self.recall = None;
         } else {
-            self.view.refused_characters += 1;
+            self.refused_characters += 1;
             self.has_rung = true;
         }
     }
@@ -483,10 +455,7 @@ impl LineEditor {
                 self.paste = None;
                 return None;
             }
-            _ => {
-                self.view.ignored_keys += 1;
-                return None;
-            }
+            _ => return None,
         };
         let paste = self.paste.as_mut();
         if paste.is_some_and(|paste| core::mem::take(&mut paste.has_line_end)) {
@@ -546,7 +515,6 @@ impl LineEditor {
         self.leave_row(writer);
         if let Some(line_error) = self.line_error() {
             self.is_overlong = false;
-            self.view.refused_lines += 1;
             if line_error == LineError::Damaged {
                 // Add the line to the history, so that the user can recall and correct it.
                 self.history.add(self.buffer.text());
@@ -560,7 +528,6 @@ impl LineEditor {
             self.pasted.run();
             return EditorEvent::Pasted;
         }
-        self.view.lines += 1;
         self.history.add(self.buffer.text());
         EditorEvent::Line
     }
@@ -568,11 +535,11 @@ impl LineEditor {
     fn line_error(&self) -> Option<LineError> {
         let is_damaged = |text: &str| text.contains(char::REPLACEMENT_CHARACTER);
         let is_paste = self.pasted.held() > 0;
-        if is_paste && (self.pasted.is_overlong() || self.is_overlong) {
+        if is_paste && (self.pasted.is_overlong || self.is_overlong) {
             Some(LineError::PasteTooLong)
         } else if self.is_overlong {
             Some(LineError::TooLong)
-        } else if is_damaged(self.buffer.text()) || is_paste && is_damaged(self.pasted.text()) {
+        } else if is_damaged(self.buffer.text()) || is_paste && is_damaged(&self.pasted.text) {
             Some(LineError::Damaged)
         } else {
             None
@@ -608,14 +575,6 @@ impl PasteQueue {
     /// Whether a line is ready to run.
     pub(crate) const fn has_next(&self) -> bool {
         self.is_running && self.at < self.text.len()
-    }
-
-    pub(crate) const fn is_overlong(&self) -> bool {
-        self.is_overlong
-    }
-
-    pub(crate) fn text(&self) -> &str {
-        &self.text
     }
 
     /// Queues a line; `is_whole` is false if it was truncated.

@@ -49,7 +49,7 @@ impl LineEditor {
                 let mut bytes = [0; 4];
                 let text = character.encode_utf8(&mut bytes);
                 if search.query.push_str(text).is_err() {
-                    self.view.refused_characters += 1;
+                    self.refused_characters += 1;
                     self.has_rung = true;
                     return false;
                 }

@@ -171,8 +171,7 @@ impl Pager {
             writer.text(&self.pattern);
         } else {
             let (line, count) = (self.lines.number, self.count);
-            let position = Text::<64>::format(format_args!("line {line} of {count}"));
-            writer.text(&position);
+            writer.format(format_args!("line {line} of {count}"));
             writer.text(match line == count {
                 true => " (end; space or q quits)",
                 false => " (q quits, space goes on)",

@@ -333,11 +333,7 @@ impl TextEditor {
 }
 
 fn move_cursor(row: usize, cell: usize, writer: &mut TerminalWriter<'_>) {
-    writer.text("\x1b[");
-    writer.number(row as u64 + 1);
-    writer.text(";");
-    writer.number(cell as u64 + 1);
-    writer.text("H");
+    writer.format(format_args!("\x1b[{};{}H", row + 1, cell + 1));
 }
 
 #[cfg(test)]

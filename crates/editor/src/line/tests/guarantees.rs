@@ -28,20 +28,17 @@ fn a_megabyte_without_a_line_end_is_one_line_refused_with_one_bell() {
         rig.type_byte(b'\r'),
         Some(EditorEvent::Rejected(LineError::TooLong))
     );
-    let view = rig.editor.view();
-    assert_eq!(view.refused_characters, 1_000_000 - LINE_MAX as u64);
-    assert_eq!((view.refused_lines, view.lines), (1, 0));
+    assert_eq!(rig.editor.refused_characters(), 1_000_000 - LINE_MAX as u64);
     rig.type_bytes(b"help\r");
     assert_eq!((rig.lines_run, rig.last_line.as_str()), (1, "help"));
     assert!(rig.editor.history().oldest_first().eq(["help"]));
 }
 
 #[test]
-fn lost_output_is_counted_and_redrawn_on_the_next_key() {
+fn lost_output_is_redrawn_on_the_next_key() {
     let mut rig = Rig::new(None);
     rig.type_bytes(b"ab");
     rig.type_with_output_space(b'\x01', 2);
-    assert!(rig.editor.view().lost_output_bytes > 0);
     rig.type_bytes(b"c");
     rig.check();
     assert_eq!(rig.editor.line(), "cab");

@@ -180,7 +180,7 @@ impl Rig {
 
     fn drain(&mut self) {
         self.max_output = self.max_output.max(self.out.len());
-        assert!(self.out.len() <= STEP_OUTPUT_MAX);
+        assert!(self.out.len() <= STEP_OUTPUT_MAX && self.out.space() > 0);
         while !self.out.is_empty() {
             let bytes = self.out.front_slice();
             self.terminal.write(bytes);

@@ -160,7 +160,7 @@ fn run_storm(seed: u64, generate: Generator) {
     let mut prng = Prng::new(seed);
     let mut bytes = Vec::new();
     let round_bytes = short_or_long(STORM_BYTES / 5, STORM_BYTES) / COLUMNS.len();
-    for (round, columns) in COLUMNS.iter().enumerate() {
+    for columns in COLUMNS {
         let mut rig = Rig::new(*columns);
         let mut typed = 0;
         while typed < round_bytes {
@@ -174,8 +174,6 @@ fn run_storm(seed: u64, generate: Generator) {
             }
         }
         check_valid_line(&mut rig);
-        let view = rig.editor.view();
-        assert_eq!(view.lost_output_bytes, 0, "round {round}");
         assert!(rig.max_output > PROMPT.len());
     }
 }

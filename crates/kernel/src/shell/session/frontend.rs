@@ -207,11 +207,9 @@ impl ShellFrontend {
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
         match self {
             Self::Editor(editor) => {
-                let view = editor.view();
-                visit(&usage!(
-                    LINE_MAX, used: editor.line().len(), refused: view.refused_characters
-                ));
-                visit(&usage!(HISTORY_MAX, used: view.history_lines).ring());
+                let refused = editor.refused_characters();
+                visit(&usage!(LINE_MAX, used: editor.line().len(), refused: refused));
+                visit(&usage!(HISTORY_MAX, used: editor.history().len()).ring());
             }
             Self::Framed(line) => visit(&line.usage()),
         }
