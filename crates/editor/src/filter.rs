@@ -3,11 +3,11 @@
 use crate::parse::{ParseError, ParsedLine, TokenBuffer, excerpt};
 use crate::render::{HumanValue, name_of_key};
 use alloc::boxed::Box;
+use alloc::{format, string::String, vec::Vec};
 use core::cmp::Ordering;
-use core::fmt::Write;
 use rayos_base::closest::closest_match;
 use rayos_base::fixed::Text;
-use rayos_base::limits::{LINE_MAX, REPORT_ERROR_MAX};
+use rayos_base::limits::LINE_MAX;
 use rayos_base::quantity::Quantity;
 use rayos_base::report::{BlockKind, BlockView, Report, Value};
 use rayos_base::unit::Unit;
@@ -152,27 +152,19 @@ fn split_relation(text: &str) -> Option<(&str, Relation, &str)> {
 
 /// A non-text value, formatted for `match`.
 type Formatted = Text<64>;
-type Reason = Text<REPORT_ERROR_MAX>;
 
 /// Applies the filters in order; an invalid one fails the report.
 pub fn apply(filters: &[Filter<'_>], report: &mut Report) {
-    for filter in filters {
-        match *filter {
-            Filter::Where {
-                column,
-                relation,
-                value,
-            } => keep_where(column, relation, value, report),
-            Filter::Sort {
-                column,
-                is_descending,
-            } => sort(column, is_descending, report),
-            Filter::Limit(count) => limit(count, report),
-            Filter::Match(text) => keep_matching(text, report),
+    for &filter in filters {
+        if let Err(reason) = check(filter, report) {
+            return report.fail(format_args!("{reason}"));
         }
-        if report.error().is_some() {
-            return;
-        }
+        filter_rows(filter, report);
+        report.retain_blocks(|block| match filter {
+            Filter::Where { column, .. } => column_index(block, column).is_some(),
+            Filter::Match(_) => block.row_count() > 0,
+            Filter::Sort { .. } | Filter::Limit(_) => true,
+        });
     }
 }
 
@@ -193,105 +185,46 @@ pub(crate) fn prefilter(report: &mut Report) {
         return;
     };
     let filters = line.commands().next().map(|command| command.filters);
-    for filter in filters.unwrap_or_default() {
-        match *filter {
+    for &filter in filters.unwrap_or_default() {
+        filter_rows(filter, report);
+        if let Filter::Limit(_) = filter {
+            return;
+        }
+    }
+}
+
+/// Applies a filter to the rows of each block. No block is removed, and `limit` leaves fields alone.
+fn filter_rows(filter: Filter<'_>, report: &mut Report) {
+    for index in 0..report.block_count() {
+        let block = invariant!(some report.block(index), "filtering rows removes no block");
+        match filter {
             Filter::Where {
                 column,
                 relation,
                 value,
-            } => prefilter_where(column, relation, value, report),
+            } => match column_index(&block, column) {
+                None => report.limit_rows(index, 0),
+                Some(position) if !is_comparable(&block, position, value) => {}
+                Some(position) => report.retain_rows(index, |block, row| {
+                    let unit = Unit::of_key(block.key(row, position));
+                    let order = compare(block.value(row, position), unit, value);
+                    order.map_or(relation == Relation::NotEqual, |it| relation.matches(it))
+                }),
+            },
             Filter::Sort {
                 column,
                 is_descending,
-            } => sort_blocks(column, is_descending, report),
-            Filter::Limit(count) => return limit(count, report),
-            Filter::Match(text) => drop_unmatched(text, report),
+            } => {
+                if let Some(position) = column_index(&block, column) {
+                    report.sort_rows(index, position, is_descending);
+                }
+            }
+            Filter::Limit(_) if block.kind() == BlockKind::Fields => {}
+            Filter::Limit(count) => report.limit_rows(index, count),
+            Filter::Match(text) => report.retain_rows(index, |block, row| {
+                (0..block.columns().len()).any(|column| cell_contains(text, block, row, column))
+            }),
         }
-    }
-}
-
-fn prefilter_where(column: &str, relation: Relation, value: &str, report: &mut Report) {
-    for index in 0..report.block_count() {
-        let block = report.block(index);
-        let Some(position) = block.and_then(|block| column_index(&block, column)) else {
-            // `apply` will drop the whole block.
-            report.limit_rows(index, 0);
-            continue;
-        };
-        if report
-            .block(index)
-            .is_some_and(|block| is_comparable(&block, position, value))
-        {
-            retain(index, position, relation, value, report);
-        }
-    }
-}
-
-/// Keeps only the blocks that have the column, and only those of their rows that satisfy the relation.
-fn keep_where(column: &str, relation: Relation, value: &str, report: &mut Report) {
-    if !has_column(column, report) {
-        return;
-    }
-    report.retain_blocks(|block| column_index(block, column).is_some());
-    for index in 0..report.block_count() {
-        let block = report.block(index);
-        let Some(position) = block.and_then(|block| column_index(&block, column)) else {
-            continue;
-        };
-        if !check_comparable(index, position, value, report) {
-            return;
-        }
-        retain(index, position, relation, value, report);
-    }
-}
-
-fn retain(index: usize, position: usize, relation: Relation, value: &str, report: &mut Report) {
-    report.retain_rows(index, |block, row| {
-        let cell = block.value(row, position);
-        let unit = Unit::of_key(block.key(row, position));
-        match compare(cell, unit, value) {
-            Some(order) => relation.matches(order),
-            None => relation == Relation::NotEqual,
-        }
-    });
-}
-
-fn sort(column: &str, is_descending: bool, report: &mut Report) {
-    if has_column(column, report) {
-        sort_blocks(column, is_descending, report);
-    }
-}
-
-fn sort_blocks(column: &str, is_descending: bool, report: &mut Report) {
-    for index in 0..report.block_count() {
-        let block = report.block(index);
-        if let Some(position) = block.and_then(|block| column_index(&block, column)) {
-            report.sort_rows(index, position, is_descending);
-        }
-    }
-}
-
-/// Keeps the first `count` rows of each table and lines of each text. Fields are unaffected.
-fn limit(count: usize, report: &mut Report) {
-    for index in 0..report.block_count() {
-        let kind = report.block(index).map(|block| block.kind());
-        if kind != Some(BlockKind::Fields) {
-            report.limit_rows(index, count);
-        }
-    }
-}
-
-/// Keeps the rows that contain `text`, and the blocks with such rows.
-fn keep_matching(text: &str, report: &mut Report) {
-    drop_unmatched(text, report);
-    report.retain_blocks(|block| block.row_count() > 0);
-}
-
-fn drop_unmatched(text: &str, report: &mut Report) {
-    for index in 0..report.block_count() {
-        report.retain_rows(index, |block, row| {
-            (0..block.columns().len()).any(|column| cell_contains(text, block, row, column))
-        });
     }
 }
 
@@ -337,34 +270,38 @@ fn column_index(block: &BlockView<'_>, column: &str) -> Option<usize> {
     exact.or_else(|| keys.position(|key| is_same(name_of_key(key))))
 }
 
-/// Whether any block has the column. If not, fails the report with a hint.
-fn has_column(column: &str, report: &mut Report) -> bool {
-    let mut blocks = report.blocks();
-    if blocks.any(|block| column_index(&block, column).is_some()) {
-        return true;
-    }
-    drop(blocks);
-    let columns = || {
-        let blocks = report.blocks();
-        blocks.flat_map(|block| block.columns().iter().copied())
+/// Checks that some block has the filter's column, and that a `where` value can be compared with it.
+fn check(filter: Filter<'_>, report: &Report) -> Result<(), String> {
+    let (Filter::Where { column, .. } | Filter::Sort { column, .. }) = filter else {
+        return Ok(());
     };
-    let mut reason = Reason::format(format_args!("unknown column \"{column}\"; "));
-    if let Some(suggestion) = closest_match(column, columns()) {
-        // Writing to a `Text` truncates and never fails.
-        let _ = write!(reason, "did you mean \"{suggestion}\"?");
-        report.fail(format_args!("{reason}"));
-        return false;
-    }
-    reason.push_truncated("expected one of ");
-    for (index, name) in columns().enumerate() {
-        let is_known = columns().take(index).any(|earlier| earlier == name);
-        if !is_known {
-            reason.push_truncated(if index == 0 { "" } else { ", " });
-            reason.push_truncated(name);
+    let mut is_known = false;
+    for block in report.blocks() {
+        let position = column_index(&block, column);
+        is_known |= position.is_some();
+        if let (Filter::Where { value, .. }, Some(position)) = (filter, position)
+            && !is_comparable(&block, position, value)
+        {
+            return Err(invalid_number(value, block.key(0, position)));
         }
     }
-    report.fail(format_args!("{reason}"));
-    false
+    is_known
+        .then_some(())
+        .ok_or_else(|| unknown_column(column, report))
+}
+
+fn unknown_column(column: &str, report: &Report) -> String {
+    let mut names = Vec::new();
+    for &name in report.blocks().flat_map(|block| block.columns()) {
+        if !names.contains(&name) {
+            names.push(name);
+        }
+    }
+    let hint = match closest_match(column, names.iter().copied()) {
+        Some(suggestion) => format!("did you mean \"{suggestion}\"?"),
+        None => format!("expected one of {}", names.join(", ")),
+    };
+    format!("unknown column \"{column}\"; {hint}")
 }
 
 /// Whether the column can be compared with `typed`. A numeric column requires a number or `unknown`.
@@ -376,27 +313,15 @@ fn is_comparable(block: &BlockView<'_>, position: usize, typed: &str) -> bool {
     block.row_count() == 0 || !is_numbers || is_number
 }
 
-/// Whether the column can be compared with `typed`. If not, fails the report.
-fn check_comparable(index: usize, position: usize, typed: &str, report: &mut Report) -> bool {
-    let Some(block) = report.block(index) else {
-        return true;
-    };
-    if is_comparable(&block, position, typed) {
-        return true;
-    }
-    let key = block.key(0, position);
-    let unit = Unit::of_key(key);
-    let example = match unit {
+fn invalid_number(typed: &str, key: &str) -> String {
+    let example = match Unit::of_key(key) {
         Unit::Bytes | Unit::BytesPerSecond => ", for example 1.5MiB",
         Unit::Instant | Unit::Duration(_) => ", for example 20ms",
         Unit::Hertz => ", for example 2.4GHz",
         Unit::Ratio => ", for example 80%",
         Unit::Plain | Unit::PerSecond | Unit::Address => "",
     };
-    report.fail(format_args!(
-        "invalid value \"{typed}\" for {key}; expected a number{example}, or unknown"
-    ));
-    false
+    format!("invalid value \"{typed}\" for {key}; expected a number{example}, or unknown")
 }
 
 #[cfg(test)]
@@ -441,9 +366,9 @@ mod tests {
         }
     }
 
-    fn sample() -> Report {
+    fn sample(filters: &str) -> Report {
         let mut report = Report::new();
-        report.begin("x");
+        report.begin(&format!("x {filters}"));
         report.fields("sum").count("total_bytes", 9 << 20);
         let mut table = report.table("pools", &["name", "used_bytes", "full_ratio", "is_ok"]);
         for (name, used, of) in [("b", 3u64 << 20, 1), ("a", 1 << 20, 3), ("c", 512, 2)] {
@@ -454,27 +379,15 @@ mod tests {
         report
     }
 
-    /// The names left after applying the filters of the report's command.
-    fn names(report: &mut Report) -> Vec<String> {
-        let command = report.command().to_string();
-        let mut scratch = TokenBuffer::default();
-        let line = ParsedLine::parse(&command, &mut scratch).unwrap();
-        apply(line.commands().next().unwrap().filters, report);
-        let table = report.block(0).unwrap();
-        let name = |row| match table.value(row, 0) {
-            Value::Text(name) => name.to_string(),
-            _ => "?".to_string(),
-        };
-        (0..table.row_count()).map(name).collect()
+    fn run(filters: &str) -> Result<Vec<String>, String> {
+        names(&mut sample(filters))
     }
 
-    /// The names that are left in the table, or the error.
-    fn run(filters: &str) -> Result<Vec<String>, String> {
-        let mut report = sample();
-        let mut scratch = TokenBuffer::default();
-        let text = std::format!("x {filters}");
+    /// Applies the filters of the report's command. Returns the names that are left in the table, or the error.
+    fn names(report: &mut Report) -> Result<Vec<String>, String> {
+        let (text, mut scratch) = (report.command().to_string(), TokenBuffer::default());
         let line = ParsedLine::parse(&text, &mut scratch).unwrap();
-        apply(line.commands().next().unwrap().filters, &mut report);
+        apply(line.commands().next().unwrap().filters, report);
         if let Some(error) = report.error() {
             return Err(error.to_string());
         }
@@ -544,27 +457,16 @@ mod tests {
                 let name = Value::Format(format_args!("file {size}"));
                 table.row(&[name, size.into(), "file".into(), "".into()]);
             }
-            assert_eq!(names(&mut report), expected, "{filters}");
+            assert_eq!(names(&mut report).unwrap(), expected, "{filters}");
         }
     }
 
     #[test]
     fn where_drops_blocks_without_the_column_and_sort_does_not() {
-        let blocks = |filters: &[Filter<'_>]| {
-            let mut report = sample();
-            apply(filters, &mut report);
-            report.block_count()
-        };
-        let sort = Filter::Sort {
-            column: "used",
-            is_descending: false,
-        };
-        let keep = Filter::Where {
-            column: "used",
-            relation: Relation::Greater,
-            value: "0",
-        };
-        assert_eq!((blocks(&[sort]), blocks(&[keep])), (2, 1));
-        assert_eq!(blocks(&[Filter::Match("nowhere")]), 0);
+        for (filter, blocks) in [("sort used", 2), ("where used>0", 1), ("match nowhere", 0)] {
+            let mut report = sample(&format!("| {filter}"));
+            names(&mut report).unwrap();
+            assert_eq!(report.block_count(), blocks, "{filter}");
+        }
     }
 }
