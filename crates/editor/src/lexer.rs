@@ -79,25 +79,17 @@ impl TokenBuffer {
         let mut at = 0;
         while let Some(character) = line[at..].chars().next() {
             match character {
-                ' ' | '\t' => at += 1,
-                '|' => at = self.add_separator(Token::Bar { at }, at)?,
-                ';' => at = self.add_separator(Token::Semicolon { at }, at)?,
-                _ => {
-                    let ending = self.add_word(line, &mut at)?;
-                    if ending != LexerState::Normal {
-                        return Ok(ending);
-                    }
-                }
+                ' ' | '\t' => {}
+                '|' => self.push_token(Token::Bar { at })?,
+                ';' => self.push_token(Token::Semicolon { at })?,
+                _ => match self.add_word(line, &mut at)? {
+                    LexerState::Normal => continue,
+                    ending => return Ok(ending),
+                },
             }
+            at += 1;
         }
         Ok(LexerState::Normal)
-    }
-
-    fn add_separator(&mut self, token: Token, at: usize) -> Result<usize, ParseError> {
-        self.tokens
-            .push(token)
-            .map_err(|_| ParseError::TooManyTokens)?;
-        Ok(at + 1)
     }
 
     /// Adds the word that starts at `at` and advances `at` past it.
@@ -105,7 +97,7 @@ impl TokenBuffer {
         let raw_start = *at;
         let text_start = self.text.len();
         let mut state = LexerState::Normal;
-        let mut characters = line[raw_start..].char_indices();
+        let mut characters = line[raw_start..].char_indices().peekable();
         let mut raw_end = line.len();
         while let Some((offset, character)) = characters.next() {
             let here = raw_start + offset;
@@ -118,22 +110,17 @@ impl TokenBuffer {
                     state = LexerState::InQuote { quote, at: here };
                 }
                 (LexerState::Normal, '\\') => match characters.next() {
-                    Some((_, escaped)) => self.push_char(escaped)?,
+                    Some((_, escaped)) => self.push_char(escaped),
                     None => state = LexerState::InBackslash { at: here },
                 },
                 (LexerState::InQuote { quote, .. }, _) if character == quote => {
                     state = LexerState::Normal
                 }
                 (LexerState::InQuote { quote: '"', .. }, '\\') => {
-                    let escaped = characters.clone().next().map(|(_, escaped)| escaped);
-                    if let Some(escaped @ ('"' | '\\')) = escaped {
-                        characters.next();
-                        self.push_char(escaped)?;
-                    } else {
-                        self.push_char(character)?;
-                    }
+                    let escaped = characters.next_if(|(_, next)| matches!(next, '"' | '\\'));
+                    self.push_char(escaped.map_or(character, |(_, escaped)| escaped));
                 }
-                _ => self.push_char(character)?,
+                _ => self.push_char(character),
             }
         }
         *at = raw_end;
@@ -143,22 +130,22 @@ impl TokenBuffer {
             self.text.remove_range(text);
             Token::JsonFlag { raw }
         } else {
-            self.push_char(' ')?;
+            self.push_char(' ');
             Token::Word { text, raw }
         };
-        self.tokens
-            .push(token)
-            .map_err(|_| ParseError::TooManyTokens)?;
+        self.push_token(token)?;
         Ok(state)
     }
 
-    fn push_char(&mut self, character: char) -> Result<(), ParseError> {
+    fn push_token(&mut self, token: Token) -> Result<(), ParseError> {
+        self.tokens
+            .push(token)
+            .map_err(|_| ParseError::TooManyTokens)
+    }
+
+    fn push_char(&mut self, character: char) {
         // Unquoting only shortens the line, so the words always fit with one space each.
-        self.text
-            .push_str(character.encode_utf8(&mut [0; 4]))
-            .map_err(|_| ParseError::TooLong {
-                bytes: self.text.len(),
-            })
+        self.text.push_truncated(character.encode_utf8(&mut [0; 4]));
     }
 }
 

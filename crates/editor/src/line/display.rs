@@ -25,9 +25,9 @@ const ROW_BYTES_MAX: usize = PROMPT_MAX + LINE_MAX + "<>".len();
 pub(crate) const SHOW_BYTES_MAX: usize =
     "\r".len() + ERASE_BYTES + MOVE_BYTES_MAX + ROW_BYTES_MAX + ERASE_BYTES + MOVE_BYTES_MAX;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct LineDisplay {
-    columns: u16,
+    columns: Option<u16>,
     /// The row as the editor last drew it.
     shown: Row,
     /// Whether other output may have changed the row.
@@ -43,24 +43,13 @@ struct Row {
     cursor: usize,
 }
 
-impl Default for LineDisplay {
-    fn default() -> Self {
-        Self {
-            columns: COLUMNS_ASSUMED,
-            shown: Row::default(),
-            is_dirty: false,
-            window_start: 0,
-        }
-    }
-}
-
 impl LineDisplay {
     pub(crate) fn set_columns(&mut self, columns: Option<u16>) {
-        self.columns = columns.unwrap_or(COLUMNS_ASSUMED).max(COLUMNS_MIN);
+        self.columns = columns;
     }
 
     pub(crate) fn columns(&self) -> usize {
-        self.columns.into()
+        usize::from(self.columns.unwrap_or(COLUMNS_ASSUMED).max(COLUMNS_MIN))
     }
 
     /// Records that the cursor is on a new, empty row.

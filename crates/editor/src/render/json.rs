@@ -8,13 +8,16 @@ use rayos_base::json::{JsonEscaper, JsonString};
 use rayos_base::report::{BlockKind, BlockView, Report, Value};
 
 pub(crate) fn write_part(report: &Report, part: ReportPart, out: &mut dyn Write) -> fmt::Result {
-    match part {
-        ReportPart::Start => write_start(report, out),
-        ReportPart::Open(index) => write_open(report, index, out),
-        ReportPart::Row(index, row) => write_row(report, index, row, out),
-        ReportPart::Close(index) => write_close(report, index, out),
-        ReportPart::End => write_end(report, out),
-        ReportPart::Done => Ok(()),
+    match (part, part.block(report)) {
+        (ReportPart::Start, _) => write_start(report, out),
+        (ReportPart::Open(index), Some(block)) => write_open(&block, index, out),
+        (ReportPart::Row(_, row), Some(block)) => write_row(&block, row, out),
+        (ReportPart::Close(_), Some(block)) => match block.kind() {
+            BlockKind::Fields => out.write_str("}}"),
+            _ => out.write_str("]}"),
+        },
+        (ReportPart::End, _) => write_end(report, out),
+        _ => Ok(()),
     }
 }
 
@@ -26,10 +29,7 @@ fn write_start(report: &Report, out: &mut dyn Write) -> fmt::Result {
     }
 }
 
-fn write_open(report: &Report, index: usize, out: &mut dyn Write) -> fmt::Result {
-    let Some(block) = report.block(index) else {
-        return Ok(());
-    };
+fn write_open(block: &BlockView<'_>, index: usize, out: &mut dyn Write) -> fmt::Result {
     let comma = if index > 0 { "," } else { "" };
     let kind = block.kind();
     write!(
@@ -52,10 +52,7 @@ fn write_open(report: &Report, index: usize, out: &mut dyn Write) -> fmt::Result
     }
 }
 
-fn write_row(report: &Report, index: usize, row: usize, out: &mut dyn Write) -> fmt::Result {
-    let Some(block) = report.block(index) else {
-        return Ok(());
-    };
+fn write_row(block: &BlockView<'_>, row: usize, out: &mut dyn Write) -> fmt::Result {
     if row > 0 {
         out.write_char(',')?;
     }
@@ -65,7 +62,7 @@ fn write_row(report: &Report, index: usize, row: usize, out: &mut dyn Write) -> 
             write_value(block.value(row, 1), out)
         }
         BlockKind::Text => write_value(block.value(row, 0), out),
-        BlockKind::Table | BlockKind::Data => write_table_row(&block, row, out),
+        BlockKind::Table | BlockKind::Data => write_table_row(block, row, out),
     }
 }
 
@@ -75,14 +72,6 @@ fn write_table_row(block: &BlockView<'_>, row: usize, out: &mut dyn Write) -> fm
         write_value(block.value(row, column), out)?;
     }
     out.write_char(']')
-}
-
-fn write_close(report: &Report, index: usize, out: &mut dyn Write) -> fmt::Result {
-    match report.block(index).map(|block| block.kind()) {
-        Some(BlockKind::Fields) => out.write_str("}}"),
-        Some(_) => out.write_str("]}"),
-        None => Ok(()),
-    }
 }
 
 fn write_end(report: &Report, out: &mut dyn Write) -> fmt::Result {

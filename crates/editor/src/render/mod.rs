@@ -10,7 +10,7 @@ pub(crate) use text::name_of_key;
 pub use text::{EscapedText, HumanValue};
 
 use core::fmt;
-use rayos_base::report::{BlockKind, Report};
+use rayos_base::report::{BlockKind, BlockView, Report};
 use rayos_base::width::text_cells;
 use text::ColumnLayout;
 
@@ -57,11 +57,16 @@ impl ReportPart {
     }
 
     fn is_json_only(self, report: &Report) -> bool {
-        let (Self::Open(index) | Self::Row(index, _) | Self::Close(index)) = self else {
-            return false;
-        };
-        let block = report.block(index);
-        block.is_some_and(|block| block.kind() == BlockKind::Data)
+        self.block(report)
+            .is_some_and(|block| block.kind() == BlockKind::Data)
+    }
+
+    /// Returns the block that this part belongs to, if any.
+    fn block(self, report: &Report) -> Option<BlockView<'_>> {
+        match self {
+            Self::Open(index) | Self::Row(index, _) | Self::Close(index) => report.block(index),
+            Self::Start | Self::End | Self::Done => None,
+        }
     }
 }
 
@@ -94,7 +99,11 @@ impl ReportRenderer {
     pub fn render(&mut self, report: &Report, out: &mut [u8]) -> usize {
         let mut filled = 0;
         while filled < out.len() && !self.is_done() {
-            let mut window = Window::new(&mut out[filled..], self.emitted);
+            let mut window = Window {
+                skip: self.emitted,
+                out: &mut out[filled..],
+                filled: 0,
+            };
             let result = match self.mode {
                 RenderMode::Json => json::write_part(report, self.part, &mut window),
                 RenderMode::Text { .. } if self.part.is_json_only(report) => Ok(()),
@@ -104,12 +113,12 @@ impl ReportRenderer {
                     text::TextWriter { layout, out }.write_part(report, self.part)
                 }
             };
-            filled += window.filled();
+            filled += window.filled;
             if result.is_ok() {
                 self.emitted = 0;
                 self.part = self.part.next(report);
             } else {
-                self.emitted += window.filled();
+                self.emitted += window.filled;
             }
         }
         filled
@@ -123,20 +132,6 @@ pub(crate) struct Window<'a> {
     skip: usize,
     out: &'a mut [u8],
     filled: usize,
-}
-
-impl<'a> Window<'a> {
-    pub(crate) fn new(out: &'a mut [u8], skip: usize) -> Self {
-        Self {
-            skip,
-            out,
-            filled: 0,
-        }
-    }
-
-    pub(crate) const fn filled(&self) -> usize {
-        self.filled
-    }
 }
 
 impl fmt::Write for Window<'_> {

@@ -32,6 +32,7 @@ impl Complete for TestCompleter {
     }
 }
 
+#[derive(Default)]
 pub(crate) struct Rig {
     pub editor: Box<LineEditor>,
     pub terminal: Terminal,
@@ -49,15 +50,9 @@ impl Rig {
     pub(crate) fn new(columns: Option<u16>) -> Self {
         let cells = columns.unwrap_or(80).into();
         let mut rig = Self {
-            editor: Box::default(),
             terminal: Terminal::new(cells),
-            now: Instant::ZERO,
-            lines_run: 0,
-            last_line: String::new(),
-            max_output: 0,
             columns: cells,
-            out: Box::default(),
-            scratch: Box::default(),
+            ..Self::default()
         };
         if let Some(columns) = columns {
             rig.editor.set_size(TerminalSize { columns, rows: 24 });

@@ -21,6 +21,7 @@ enum Cell {
     Half,
 }
 
+#[derive(Default)]
 pub(crate) struct Terminal {
     columns: usize,
     rows: VecDeque<Vec<Cell>>,
@@ -42,14 +43,7 @@ impl Terminal {
         Self {
             columns,
             rows: VecDeque::from([vec![Cell::Blank; columns]]),
-            row: 0,
-            column: 0,
-            is_past_end: false,
-            pending: Vec::new(),
-            is_in_corner: false,
-            bells: 0,
-            responses: Vec::new(),
-            has_bracketed_paste: false,
+            ..Self::default()
         }
     }
 
