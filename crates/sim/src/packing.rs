@@ -6,10 +6,11 @@
 use rayos_base::prng::Prng;
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Duration;
+use rayos_base::{cells, columns};
 use rayos_kernel::workloads::schedule::REPLICAS_MAX;
 use rayos_kernel::workloads::schedule::placement::PlacementRequest;
 use rayos_kernel::workloads::schedule::state::{
-    NodeReport, PlacementStrategy, Replica, Requirements, Resources, ScheduleState,
+    PlacementStrategy, Replica, Requirements, Resources, ScheduleState,
 };
 use std::time::Instant;
 
@@ -79,15 +80,8 @@ pub fn replay(text: &str) -> Result<Report, String> {
 
 fn pack(workloads: &[(&str, Vec<Run>)]) -> Report {
     let mut report = Report::new();
-    let columns = &[
-        "requests",
-        "strategy",
-        "nodes",
-        "bound",
-        "packing_ratio",
-        "decision_p50_ns",
-        "decision_p99_ns",
-    ];
+    let columns =
+        columns![requests strategy nodes bound packing_ratio decision_p50_ns decision_p99_ns];
     let mut table = report.table("packing", columns);
     for &(name, ref runs) in workloads {
         for strategy in PlacementStrategy::ALL {
@@ -103,24 +97,16 @@ fn pack(workloads: &[(&str, Vec<Run>)]) -> Report {
                     .max(sum.memory_bytes.div_ceil(NODE.memory_bytes));
                 let enough = (min_nodes as u8..u8::MAX)
                     .find(|nodes| fits(&requests, *nodes, strategy, &mut times));
-                (nodes, bound) = (
-                    nodes + u64::from(enough.unwrap_or(u8::MAX)),
-                    bound + min_nodes,
-                );
+                nodes += u64::from(enough.unwrap_or(u8::MAX));
+                bound += min_nodes;
             }
             times.sort();
-            table.row(&[
-                name.into(),
-                strategy.name().into(),
-                nodes.into(),
-                bound.into(),
-                Value::Ratio {
-                    of: bound,
-                    to: nodes,
-                },
-                times[times.len() / 2].into(),
-                times[times.len() * 99 / 100].into(),
-            ]);
+            let [p50, p99] = [50, 99].map(|percent| times[times.len() * percent / 100]);
+            let packing = Value::Ratio {
+                of: bound,
+                to: nodes,
+            };
+            table.row(cells! { name, strategy.name(), nodes, bound, packing, p50, p99 });
         }
     }
     report
@@ -148,17 +134,9 @@ fn fits(
 ) -> bool {
     let mut state = ScheduleState::default();
     state.desired.policy.strategy = strategy;
-    state.reports = (1..=nodes)
-        .map(|node| {
-            (
-                node,
-                NodeReport {
-                    capacity: NODE,
-                    ..NodeReport::default()
-                },
-            )
-        })
-        .collect();
+    for node in 1..=nodes {
+        state.reports.entry(node).or_default().capacity = NODE;
+    }
     for (id, needs) in (0..).zip(requests) {
         let (service, began) = (&needs.group, Instant::now());
         let Some(node) = PlacementRequest { service, needs }.choose(&state, &|_| true) else {

@@ -3,6 +3,7 @@
 use super::rig::{self, CurveShape, DrillFault, Plan, Record};
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Duration;
+use rayos_base::{cells, columns};
 use rayos_kernel::foresight::health::signals::Family;
 use rayos_kernel::foresight::health::watch::{FEATURE_COUNT, Features, MEANINGS, ONE, Weights};
 use std::fmt::Write;
@@ -106,15 +107,8 @@ pub fn measure(report: &mut Report, runs: u64) -> Result<(), String> {
                 .for_each(|it| it.add(fault, &record));
         }
     }
-    let columns = &[
-        "signal",
-        "failures",
-        "recall_ratio",
-        "precision_ratio",
-        "median_lead_ns",
-        "false_alarms",
-        "goal",
-    ];
+    let columns =
+        columns![signal failures recall_ratio precision_ratio median_lead_ns false_alarms goal];
     let mut table = report.table(
         "failures predicted 30 s ahead; the goal is 80% at a precision of 80%",
         columns,
@@ -123,35 +117,19 @@ pub fn measure(report: &mut Report, runs: u64) -> Result<(), String> {
         it.leads.sort_unstable();
         let (warned, lead) = (it.leads.len() as u64, it.leads.get(it.leads.len() / 2));
         let is_met = 5 * it.in_time() >= 4 * it.failures && warned >= 4 * it.false_alarms;
-        table.row(&[
-            name.into(),
-            it.failures.into(),
-            Value::Ratio {
-                of: it.in_time(),
-                to: it.failures,
-            },
-            Value::Ratio {
-                of: warned,
-                to: warned + it.false_alarms,
-            },
-            lead.map(|it| Duration::from_secs(*it)).into(),
-            it.false_alarms.into(),
-            super::verdict(is_met),
-        ]);
+        let ratio = |of, to| Value::Ratio { of, to };
+        table.row(cells! {
+            name, it.failures, ratio(it.in_time(), it.failures), ratio(warned, warned + it.false_alarms),
+            lead.map(|it| Duration::from_secs(*it)), it.false_alarms, super::verdict(is_met)
+        });
     }
     let mut table = report.table(
         "benign runs",
-        &["curve", "runs", "time_ns", "false_alarms", "a_day"],
+        columns![curve runs time_ns false_alarms a_day],
     );
     for (form, it) in forms {
         let time = Duration::from_secs(it.benign_seconds);
-        table.row(&[
-            form.name().into(),
-            it.benign.into(),
-            time.into(),
-            it.benign_alarms.into(),
-            it.alarms_a_day().into(),
-        ]);
+        table.row(cells! { form.name(), it.benign, time, it.benign_alarms, it.alarms_a_day() });
     }
     Ok(())
 }

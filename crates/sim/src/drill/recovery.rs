@@ -6,6 +6,7 @@ use super::rig::{self, DrillFault, Plan};
 use rayos_base::prng::Prng;
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Duration;
+use rayos_base::{cells, columns};
 
 /// Each case's name, its fault, and whether a recovery strategy can help.
 pub const CASES: [(&str, DrillFault, bool); 7] = [
@@ -27,23 +28,12 @@ type Sums = [u64; 4];
 
 pub fn compare(plans: impl Iterator<Item = Plan>) -> Result<Sums, String> {
     let mut sums = [0; 4];
-    for plan in plans {
-        let (without, with) = (
-            rig::run(plan)?,
-            rig::run(Plan {
-                recover: "all",
-                ..plan
-            })?,
-        );
-        add(
-            &mut sums,
-            [
-                1,
-                without.has_failed.into(),
-                with.has_failed.into(),
-                with.attempts,
-            ],
-        );
+    for mut plan in plans {
+        let failed_without = rig::run(plan)?.has_failed.into();
+        plan.recover = "all";
+        let with = rig::run(plan)?;
+        let counts = [1, failed_without, with.has_failed.into(), with.attempts];
+        add(&mut sums, counts);
     }
     Ok(sums)
 }
@@ -73,33 +63,14 @@ pub fn measure(report: &mut Report, runs: u64) -> Result<(), String> {
         ("all", all),
         ("benign runs", compare(benign)?),
     ]);
-    let columns = &[
-        "trouble",
-        "runs",
-        "failed_without",
-        "failed_with",
-        "attempts",
-        "averted_ratio",
-        "goal",
-    ];
+    let columns = columns![trouble runs failed_without failed_with attempts averted_ratio goal];
     let mut table = report.table(
         "recovery with recover=all; the goal is 90% averted",
         columns,
     );
     for (name, [runs, without, with, attempts]) in rows {
-        let averted = without.saturating_sub(with);
-        table.row(&[
-            name.into(),
-            runs.into(),
-            without.into(),
-            with.into(),
-            attempts.into(),
-            Value::Ratio {
-                of: averted,
-                to: without,
-            },
-            super::verdict(10 * with <= without),
-        ]);
+        let goal = super::verdict(10 * with <= without);
+        table.row(cells! { name, runs, without, with, attempts, averted(without, with), goal });
     }
     Ok(())
 }
@@ -140,13 +111,15 @@ pub fn measure_long_run(report: &mut Report, days: u64) -> Result<(), String> {
         .count("crashes_without_recovery", without)
         .count("crashes_with_recovery", with)
         .count("planned_restarts", restarts)
-        .value(
-            "averted_ratio",
-            Value::Ratio {
-                of: without.saturating_sub(with),
-                to: without,
-            },
-        )
+        .value("averted_ratio", averted(without, with))
         .value("goal", super::verdict(100 * with <= 15 * without));
     Ok(())
+}
+
+/// Returns the share of failures that recovery prevented.
+const fn averted(without: u64, with: u64) -> Value<'static> {
+    Value::Ratio {
+        of: without.saturating_sub(with),
+        to: without,
+    }
 }

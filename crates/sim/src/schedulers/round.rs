@@ -5,7 +5,6 @@ use super::workload::{AccessPattern, Pace, SHARES, Stream, Workload};
 use crate::disk::ModelKind;
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::{DiskOperation, SECTOR_BYTES};
-use rayos_base::fixed::Vec;
 use rayos_base::histogram::Histogram;
 use rayos_base::prng::Prng;
 use rayos_base::tenant::Tenant;
@@ -32,7 +31,7 @@ pub struct Round {
     prng: Prng,
     /// Simulated time since the round began.
     now: Instant,
-    states: Vec<State, STREAMS_MAX>,
+    states: Vec<State>,
     /// Latencies of timed streams; `others` has the rest.
     latencies: Histogram,
     others: Histogram,
@@ -49,9 +48,8 @@ struct State {
 }
 
 /// The results of a round, in model time.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Outcome {
-    pub setting: RoundConfig,
     pub requests: u64,
     pub bytes: u64,
     pub took: Duration,
@@ -73,15 +71,11 @@ impl Round {
     #[inline(never)]
     pub fn boxed(setting: RoundConfig) -> Box<Self> {
         let streams = setting.workload.streams();
-        let mut states = Vec::new();
-        for index in 0..streams.len().min(STREAMS_MAX) {
-            // Cannot fail: the loop stays within the list's capacity.
-            let _ = states.push(State {
-                in_flight: 0,
-                next_sector: SECTORS / STREAMS_MAX as u64 * index as u64,
-                next_at: Instant::ZERO,
-            });
-        }
+        let states = (0..streams.len().min(STREAMS_MAX)).map(|index| State {
+            in_flight: 0,
+            next_sector: SECTORS / STREAMS_MAX as u64 * index as u64,
+            next_at: Instant::ZERO,
+        });
         Box::new(Self {
             setting,
             queue: BlockQueue::new(setting.policy.scheduler()),
@@ -89,23 +83,10 @@ impl Round {
             // A fixed seed, so that all schedulers get the same requests.
             prng: Prng::new(1),
             now: Instant::ZERO,
-            states,
+            states: states.collect(),
             latencies: Histogram::default(),
             others: Histogram::default(),
-            outcome: Outcome {
-                setting,
-                requests: 0,
-                bytes: 0,
-                took: Duration::ZERO,
-                p50: None,
-                p99: None,
-                others_p99: None,
-                merged: 0,
-                deadlines: 0,
-                missed: 0,
-                shares: [0; SHARES.len()],
-                cpu_time: std::time::Duration::ZERO,
-            },
+            outcome: Outcome::default(),
         })
     }
 
