@@ -14,10 +14,8 @@ use rayos_base::invariant;
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
 use rayos_kernel::threats::{ThreatEvent, ThreatResponse, Threats};
-use rayos_socket::checksum::InternetChecksum;
 use smoltcp::iface::SocketHandle;
 use smoltcp::socket::tcp::{Socket, SocketBuffer};
-use smoltcp::wire::Ipv4Packet;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -252,38 +250,17 @@ impl Stage {
     pub fn forge(&mut self, source: Ipv4Addr, (protocol, port): (u8, u16), flags: u8) {
         let from = self.pick(1024..65_536) as u16;
         let mut segment = [from.to_be_bytes(), port.to_be_bytes()].concat();
-        let sum_at = if protocol == TCP {
+        if protocol == TCP {
             segment.extend((self.prng.next_u64() as u32).to_be_bytes());
             segment.extend([0, 0, 0, 0, 5 << 4, flags, 0xff, 0xff, 0, 0, 0, 0]);
-            16
         } else {
             segment.extend([0, 8, 0, 0]);
-            6
-        };
-        let mut sum =
-            InternetChecksum::pseudo_header(source.into(), host(2).into(), protocol, segment.len());
-        sum.add(&segment);
-        segment[sum_at..][..2].copy_from_slice(&sum.checksum().to_be_bytes());
-        let mut header = vec![
-            0x45,
-            0,
-            0,
-            20 + segment.len() as u8,
-            0,
-            0,
-            0,
-            0,
-            64,
-            protocol,
-            0,
-            0,
-        ];
-        header.extend(source.octets().into_iter().chain(host(2).octets()));
-        Ipv4Packet::new_unchecked(&mut header).fill_checksum();
+        }
+        let packet = crate::dhcp::ipv4_packet(source, host(2), protocol, &segment);
         let own = self.forger.hardware_address();
         self.forger.advance(self.world.now());
         self.forger
-            .send(&[&NODE_MAC[..], &own, &[8, 0], &header, &segment].concat());
+            .send(&[&NODE_MAC[..], &own, &[8, 0], &packet].concat());
     }
 
     /// Begins a real connection from a host.

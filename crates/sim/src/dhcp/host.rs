@@ -6,6 +6,7 @@ use crate::world::{Host, World};
 use rayos_base::time::{Duration, Instant};
 use rayos_base::wall_time::WallTime;
 use rayos_dhcp::{CLIENT_PORT, SERVER_PORT};
+use rayos_socket::checksum::{InternetChecksum, checksum};
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
@@ -116,7 +117,7 @@ impl DhcpHost {
         let Some(packet) = bytes.get(14..14 + length.max(28)) else {
             return;
         };
-        if sum(0, &packet[..20]) != 0 || udp_sum(packet) != 0 {
+        if checksum(&packet[..20]) != 0 || transport_checksum(packet) != 0 {
             return;
         }
         let is_broadcast = destination.is_broadcast();
@@ -160,22 +161,15 @@ impl DhcpHost {
 
     fn send_udp(&mut self, to: [u8; 6], destination: Ipv4Addr, ports: (u16, u16), payload: &[u8]) {
         let udp_bytes = (8 + payload.len()) as u16;
-        let mut packet = vec![0x45, 0];
-        packet.extend((20 + udp_bytes).to_be_bytes());
-        packet.extend([0, 0, 0, 0, 64, UDP, 0, 0]);
-        packet.extend(self.server.address.octets());
-        packet.extend(destination.octets());
-        let checksum = sum(0, &packet);
-        packet[10..12].copy_from_slice(&checksum.to_be_bytes());
-        packet.extend(ports.0.to_be_bytes());
-        packet.extend(ports.1.to_be_bytes());
-        packet.extend(udp_bytes.to_be_bytes());
-        packet.extend([0, 0]);
-        packet.extend(payload);
-        let checksum = udp_sum(&packet);
-        packet[26..28].copy_from_slice(&checksum.to_be_bytes());
+        let header = [ports.0, ports.1, udp_bytes, 0].map(u16::to_be_bytes);
+        let datagram = [header.as_flattened(), payload].concat();
         let mut frame = ethernet(to, self.port.hardware_address(), IPV4);
-        frame.extend(packet);
+        frame.extend(ipv4_packet(
+            self.server.address,
+            destination,
+            UDP,
+            &datagram,
+        ));
         self.port.send(&frame);
     }
 }
@@ -218,23 +212,25 @@ fn hardware_at(bytes: &[u8], at: usize) -> [u8; 6] {
     address
 }
 
-/// The Internet checksum; 0 for data that includes a correct checksum.
-fn sum(start: u32, bytes: &[u8]) -> u16 {
-    let words = bytes.chunks(2).map(|pair| {
-        let low = pair.get(1).copied().unwrap_or_default();
-        u32::from(u16::from_be_bytes([pair[0], low]))
-    });
-    let mut total = start + words.sum::<u32>();
-    while total > 0xffff {
-        total = (total & 0xffff) + (total >> 16);
+/// Wraps a UDP datagram or TCP segment in an IPv4 header, and fills in both checksums.
+pub(crate) fn ipv4_packet(from: Ipv4Addr, to: Ipv4Addr, protocol: u8, payload: &[u8]) -> Vec<u8> {
+    let [high, low] = (20 + payload.len() as u16).to_be_bytes();
+    let header = [0x45, 0, high, low, 0, 0, 0, 0, 64, protocol, 0, 0];
+    let mut packet = [&header[..], &from.octets(), &to.octets(), payload].concat();
+    let transport_at = if protocol == UDP { 26 } else { 36 };
+    for (at, sum) in [
+        (10, checksum(&packet[..20])),
+        (transport_at, transport_checksum(&packet)),
+    ] {
+        packet[at..at + 2].copy_from_slice(&sum.to_be_bytes());
     }
-    !(total as u16)
+    packet
 }
 
-/// The checksum of UDP in an IP packet, its pseudo header included.
-fn udp_sum(packet: &[u8]) -> u16 {
-    let payload = &packet[20..];
-    let pseudo = u32::from(UDP) + payload.len() as u32;
-    let addresses = u32::from(!sum(0, &packet[12..20]));
-    sum(pseudo + addresses, payload)
+/// The UDP or TCP checksum of an IPv4 packet; 0 if the packet already holds the correct one.
+fn transport_checksum(packet: &[u8]) -> u16 {
+    let [from, to] = [12, 16].map(|at| address_at(packet, at).into());
+    let mut sum = InternetChecksum::pseudo_header(from, to, packet[9], packet.len() - 20);
+    sum.add(&packet[20..]);
+    sum.checksum()
 }

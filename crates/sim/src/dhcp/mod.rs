@@ -5,6 +5,7 @@ mod link;
 mod server;
 
 pub use host::DhcpHost;
+pub(crate) use host::ipv4_packet;
 pub use link::Checker;
 pub use link::Link;
 pub use server::Fault;
