@@ -48,15 +48,14 @@ pub const ATTACKS: &[Case] = &[
     case("holding connections", &[Sign::Hoarding], |s| {
         hold(s, 600..1000, 30)
     }),
-    case("SYN scan", &[Sign::PortScan], |s| {
-        scan(s, (TCP, SYN), 1..20)
-    }),
+    case("SYN scan", &[Sign::PortScan], |s| scan(s, TCP, SYN, 1..20)),
     case("FIN, Xmas, ACK or UDP scan", &[Sign::PortScan], |s| {
-        let kind = [(TCP, 0x01), (TCP, 0x29), (TCP, 0x10), (UDP, 0)][s.pick(0..4) as usize];
-        scan(s, kind, 1..1000);
+        let (protocol, flags) =
+            [(TCP, 0x01), (TCP, 0x29), (TCP, 0x10), (UDP, 0)][s.pick(0..4) as usize];
+        scan(s, protocol, flags, 1..1000);
     }),
     case("scan, 15 s to 5 min a port", &[Sign::PortScan], |s| {
-        scan(s, (TCP, SYN), 15_000..300_000)
+        scan(s, TCP, SYN, 15_000..300_000)
     }),
     case("scan from 20 to 200 addresses", &[Sign::SpreadScan], |s| {
         let sources = s.pick(20..200);
@@ -339,7 +338,7 @@ fn hold(stage: &mut Stage, connections: Range<u64>, seconds: u64) {
 }
 
 /// Probes 40 of the first 1024 ports, about `gap_ms` apart.
-fn scan(stage: &mut Stage, (protocol, flags): (u8, u8), gap_ms: Range<u64>) {
+fn scan(stage: &mut Stage, protocol: u8, flags: u8, gap_ms: Range<u64>) {
     let gap_ms = stage.pick(gap_ms);
     stage.repeat(40, |stage, _| {
         let port = stage.pick(1..1024) as u16;

@@ -17,7 +17,6 @@ use rayos_kernel::threats::{ThreatEvent, ThreatResponse, Threats};
 use smoltcp::iface::SocketHandle;
 use smoltcp::socket::tcp::{Socket, SocketBuffer};
 use std::collections::BTreeMap;
-use std::fmt::Write;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::Range;
 
@@ -87,10 +86,7 @@ fn score(training: Range<u64>, scored: Range<u64>) -> String {
         ("honest use", "flagged", BENIGN_CASES),
     ];
     let [detected, false_positives] = tables.map(|(title, verb, cases)| {
-        row(
-            &mut text,
-            [title, "training", verb, "after", "response", ""],
-        );
+        text += &row([title, "training", verb, "after", "response", ""]);
         let mut sum = 0;
         for case in cases {
             let trained = match tried {
@@ -117,10 +113,7 @@ fn score(training: Range<u64>, scored: Range<u64>) -> String {
                 format!("{}/{runs}", flagged.len()),
                 median.map_or("-", |it| it.response.name()),
             );
-            row(
-                &mut text,
-                [case.name, &trained, &count, &after, response, &note],
-            );
+            text += &row([case.name, &trained, &count, &after, response, &note]);
         }
         text.push('\n');
         (sum, cases.len() * runs)
@@ -131,18 +124,17 @@ fn score(training: Range<u64>, scored: Range<u64>) -> String {
         (_, true) => "met",
         (_, false) => "MISSED",
     };
-    text += &total(
-        "attacks detected",
-        detected,
-        ("at least", DETECTION_GOAL_PERCENT),
-        verdict(is_met),
-    );
+    let share = |(count, all): (usize, usize)| {
+        let percent = count as f64 * 100.0 / all as f64;
+        format!("{count} of {all}, {percent:.1} %")
+    };
+    let goal = format!("at least {DETECTION_GOAL_PERCENT} %: {}", verdict(is_met));
+    text += &format!("attacks detected: {} (goal {goal})\n", share(detected));
     let is_met = false_positives.0 * 100 < false_positives.1 * FALSE_GOAL_PERCENT;
-    text += &total(
-        "false positives",
-        false_positives,
-        ("below", FALSE_GOAL_PERCENT),
-        verdict(is_met),
+    let goal = format!("below {FALSE_GOAL_PERCENT} %: {}", verdict(is_met));
+    text += &format!(
+        "false positives: {} (goal {goal})\n",
+        share(false_positives)
     );
     let micros = slowest.as_micros();
     text + &format!(
@@ -150,20 +142,9 @@ fn score(training: Range<u64>, scored: Range<u64>) -> String {
     )
 }
 
-fn row(text: &mut String, [name, training, scored, after, response, note]: [&str; 6]) {
+fn row([name, training, scored, after, response, note]: [&str; 6]) -> String {
     let line = format!("{name:36}{training:>8}{scored:>10}{after:>10}  {response:12}{note}");
-    // Writing to a string cannot fail.
-    let _ = writeln!(text, "{}", line.trim_end());
-}
-
-fn total(
-    what: &str,
-    (count, all): (usize, usize),
-    (side, goal): (&str, usize),
-    verdict: &str,
-) -> String {
-    let percent = count as f64 * 100.0 / all as f64;
-    format!("{what}: {count} of {all}, {percent:.1} % (goal {side} {goal} %: {verdict})\n")
+    format!("{}\n", line.trim_end())
 }
 
 /// A host's address. Host 1 is the gateway, 2 is the node, and 3 is the machine that its containers talk to.
