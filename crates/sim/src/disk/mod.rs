@@ -28,7 +28,10 @@ pub struct SimDisk {
     name: &'static str,
     settings: DiskSettings,
     store: Store,
-    faults: Faults,
+    faults: DiskFaults,
+    prng: Prng,
+    /// The number of requests executed since `faults` was set.
+    requests: u64,
     model: DiskModel,
     mode: DiskMode,
     now: Instant,
@@ -56,7 +59,9 @@ impl SimDisk {
         Self {
             name: names[index],
             store: Store::new(settings.sectors),
-            faults: Faults::new(settings.faults.clone(), seed),
+            faults: settings.faults.clone(),
+            prng: Prng::new(seed),
+            requests: 0,
             model: settings.model.clone(),
             mode: DiskMode::Healthy,
             now: Instant::ZERO,
@@ -73,22 +78,24 @@ impl SimDisk {
     }
 
     pub fn set_faults(&mut self, faults: DiskFaults) {
-        self.faults.set(faults);
+        self.faults = faults;
+        self.requests = 0;
     }
 
     /// The contents as the kernel sees them, including the cache.
     pub fn sectors_mut(&mut self) -> &mut [u8] {
-        self.store.visible_mut()
+        &mut self.store.visible
     }
 
     /// The contents that are certain to survive a power cut.
     pub fn durable(&self) -> &[u8] {
-        self.store.durable()
+        &self.store.durable
     }
 
     /// Durably changes a sector without the kernel's knowledge.
     pub fn tamper(&mut self, sector: u64, change: impl Fn(&mut [u8])) {
-        self.store.change(sector, change);
+        change(&mut self.store.visible[sectors(sector, 1)]);
+        change(&mut self.store.durable[sectors(sector, 1)]);
     }
 
     /// Returns the number of write, zero, discard and flush requests carried out.
@@ -113,7 +120,7 @@ impl SimDisk {
             }
         }
         let is_torn = self.settings.tears_writes;
-        self.store.cut_power(self.faults.prng(), is_torn);
+        self.store.cut_power(&mut self.prng, is_torn);
         self.cut_at = None;
     }
 
@@ -164,29 +171,44 @@ impl SimDisk {
             return Err(DiskError::OutOfRange { sector });
         }
         self.boundaries += u64::from(request.operation != DiskOperation::Read);
-        let sectors = sector..sector + request.sectors;
-        match self
-            .faults
-            .effect(request.operation, sectors, self.settings.sectors)
-        {
-            FaultEffect::Normal => self.apply(request),
-            // A lost request is still reported as successful.
-            FaultEffect::Lost => self.count(request),
-            FaultEffect::Misdirected { sector } => {
-                let right = std::mem::replace(&mut request.sector, sector);
-                self.apply(request);
-                request.sector = right;
-            }
-            FaultEffect::BitFlip { bit } => {
-                self.apply(request);
-                self.store.flip_bit(request, bit);
-            }
-            FaultEffect::Fails { sector } => {
-                self.view.failed += 1;
-                return Err(DiskError::Device { sector });
-            }
+        self.requests += 1;
+        if let Some(sector) = self.failing_sector(request) {
+            self.view.failed += 1;
+            return Err(DiskError::Device { sector });
+        }
+        let is_write = request.operation == DiskOperation::Write;
+        let mut happens = |one_in: u64| is_write && one_in > 0 && self.prng.one_in(one_in);
+        if happens(self.faults.lost_one_in) {
+            // A lost write is still reported as successful.
+            self.count(request);
+        } else if happens(self.faults.misdirected_one_in) {
+            request.sector = self.prng.below(self.settings.sectors - request.sectors + 1);
+            self.apply(request);
+            request.sector = sector;
+        } else if happens(self.faults.rotten_write_one_in) {
+            let bit = self.prng.below(request.sectors * SECTOR_BYTES as u64 * 8);
+            self.apply(request);
+            self.store.flip_bit(request, bit);
+        } else {
+            self.apply(request);
         }
         Ok(())
+    }
+
+    /// Decides whether a request fails, and returns the sector to blame.
+    fn failing_sector(&mut self, request: &DiskRequest) -> Option<u64> {
+        let (faults, sectors) = (
+            &self.faults,
+            request.sector..request.sector + request.sectors,
+        );
+        let bad = faults.bad_sectors.iter().find(|bad| sectors.contains(bad));
+        if bad.is_some() && request.operation != DiskOperation::Flush {
+            return bad.copied();
+        }
+        let (dying, failing) = (faults.dying_after, faults.failing_per_mille);
+        let fails = dying > 0 && self.prng.below(2 * dying) < self.requests.min(dying)
+            || failing > 0 && self.prng.below(1000) < failing;
+        fails.then_some(request.sector)
     }
 
     fn apply(&mut self, request: &mut DiskRequest) {
@@ -242,10 +264,14 @@ impl Disk for SimDisk {
         } else if !self.is_in_range(&request) {
             DiskError::OutOfRange { sector }
         } else {
-            let slow = self.faults.extra_delay(sector..sector + request.sectors);
-            let jitter = self.faults.jitter(self.settings.jitter);
-            let at = self.model.service(self.now, &request);
-            self.in_flight.push((at + slow + jitter, request));
+            let jitter = Duration::from_nanos(self.prng.below(self.settings.jitter.as_nanos()));
+            let mut at = self.model.service(self.now, &request) + jitter;
+            let touches =
+                |slow: &Range<u64>| slow.start < sector + request.sectors && sector < slow.end;
+            if self.faults.slow_sectors.iter().any(touches) {
+                at = at + self.faults.slower_by;
+            }
+            self.in_flight.push((at, request));
             let in_flight = self.in_flight.len();
             self.view.in_flight_high_water = self.view.in_flight_high_water.max(in_flight);
             return Ok(());
@@ -295,95 +321,6 @@ pub struct DiskFaults {
     pub failing_per_mille: u64,
 }
 
-pub enum FaultEffect {
-    Normal,
-    Lost,
-    Misdirected { sector: u64 },
-    BitFlip { bit: u64 },
-    Fails { sector: u64 },
-}
-
-pub struct Faults {
-    faults: DiskFaults,
-    prng: Prng,
-    requests: u64,
-}
-
-impl Faults {
-    pub fn new(faults: DiskFaults, seed: u64) -> Self {
-        Self {
-            faults,
-            prng: Prng::new(seed),
-            requests: 0,
-        }
-    }
-
-    pub fn set(&mut self, faults: DiskFaults) {
-        self.faults = faults;
-        self.requests = 0;
-    }
-
-    pub const fn prng(&mut self) -> &mut Prng {
-        &mut self.prng
-    }
-
-    /// Chooses the fault, if any, for a request executed now.
-    pub fn effect(
-        &mut self,
-        operation: DiskOperation,
-        sectors: Range<u64>,
-        sectors_max: u64,
-    ) -> FaultEffect {
-        self.requests += 1;
-        let faults = &self.faults;
-        if operation != DiskOperation::Flush {
-            let mut bad = faults.bad_sectors.iter();
-            if let Some(sector) = bad.find(|bad| sectors.contains(bad)) {
-                return FaultEffect::Fails { sector: *sector };
-            }
-        }
-        let dying = faults.dying_after;
-        let failing = faults.failing_per_mille;
-        if dying > 0 && self.prng.below(2 * dying) < self.requests.min(dying)
-            || failing > 0 && self.prng.below(1000) < failing
-        {
-            return FaultEffect::Fails {
-                sector: sectors.start,
-            };
-        }
-        let count = sectors.end - sectors.start;
-        let bits = count * SECTOR_BYTES as u64 * 8;
-        let mut happens = |one_in: u64| one_in > 0 && self.prng.one_in(one_in);
-        match operation {
-            DiskOperation::Write if happens(faults.lost_one_in) => FaultEffect::Lost,
-            DiskOperation::Write if happens(faults.misdirected_one_in) => {
-                let sector = self.prng.below(sectors_max - count + 1);
-                FaultEffect::Misdirected { sector }
-            }
-            DiskOperation::Write if happens(faults.rotten_write_one_in) => {
-                let bit = self.prng.below(bits);
-                FaultEffect::BitFlip { bit }
-            }
-            _ => FaultEffect::Normal,
-        }
-    }
-
-    pub fn extra_delay(&self, sectors: Range<u64>) -> Duration {
-        let touches = |slow: &Range<u64>| slow.start < sectors.end && sectors.start < slow.end;
-        match self.faults.slow_sectors.iter().any(touches) {
-            true => self.faults.slower_by,
-            false => Duration::ZERO,
-        }
-    }
-
-    pub fn jitter(&mut self, max: Duration) -> Duration {
-        match max {
-            Duration::ZERO => Duration::ZERO,
-            max => Duration::from_nanos(self.prng.below(max.as_nanos())),
-        }
-    }
-}
-
 #[derive(Clone)]
 pub struct Store {
     /// The contents that reads return.
@@ -402,20 +339,6 @@ impl Store {
             durable: vec![0; bytes],
             cached: Vec::new(),
         }
-    }
-
-    pub fn visible_mut(&mut self) -> &mut [u8] {
-        &mut self.visible
-    }
-
-    pub fn durable(&self) -> &[u8] {
-        &self.durable
-    }
-
-    pub fn change(&mut self, sector: u64, change: impl Fn(&mut [u8])) {
-        let range = sectors(sector, 1);
-        change(&mut self.visible[range.clone()]);
-        change(&mut self.durable[range]);
     }
 
     pub fn read(&self, request: &mut DiskRequest) {

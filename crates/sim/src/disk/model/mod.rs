@@ -234,11 +234,7 @@ mod tests {
     const SECTORS: u64 = 1 << 28;
 
     fn read(sector: u64, sectors: u64) -> Access {
-        Access {
-            operation: DiskOperation::Read,
-            sector,
-            sectors,
-        }
+        access(DiskOperation::Read, sector, sectors)
     }
 
     fn average(requests: u64, mut next: impl FnMut(&mut HardDisk, Instant) -> Instant) -> Duration {
@@ -290,10 +286,7 @@ mod tests {
             "{took}"
         );
         // A slightly late write must wait for the next rotation.
-        let write = |sector| Access {
-            operation: DiskOperation::Write,
-            ..read(sector, 64)
-        };
+        let write = |sector| access(DiskOperation::Write, sector, 64);
         let first = disk.service(all, &write(0));
         let second = disk.service(first + Duration::from_micros(100), &write(64));
         assert!(second.since(first).as_nanos() > ROTATION_NANOS / 2);
