@@ -3,7 +3,7 @@
 pub use rayos_testkit::scenario::*;
 
 use crate::disk::{DiskMode, DiskSettings, SimDisk};
-use crate::framed::{Answer, Decoder, Event};
+use crate::framed::Answer;
 use crate::machine::Settings;
 use crate::programs;
 use crate::segment::{Faults, Segment};
@@ -21,7 +21,7 @@ pub struct SimTarget {
     lan: Segment,
     /// Index of the machine whose console is in use.
     at: usize,
-    decoders: Vec<Decoder>,
+    nodes: usize,
     unplugged: Vec<SimDisk>,
 }
 
@@ -47,27 +47,10 @@ impl SimTarget {
         Self {
             lan,
             at: 0,
-            decoders: machines.iter().map(|_| Decoder::default()).collect(),
+            nodes: machines.len(),
             world: World::new(machines),
             unplugged: Vec::new(),
         }
-    }
-
-    /// Waits for an event that `wanted` accepts, skipping others.
-    fn wait_for<T>(&mut self, mut wanted: impl FnMut(Event) -> Option<T>) -> Option<T> {
-        let mut found = None;
-        let (at, decoder) = (self.at, &mut self.decoders[self.at]);
-        self.world.run_until(ANSWER_LIMIT, |world| {
-            for byte in world.serial(at).take_arrived() {
-                if let Some(event) = decoder.push(byte)
-                    && found.is_none()
-                {
-                    found = wanted(event);
-                }
-            }
-            found.is_some()
-        });
-        found
     }
 
     /// Parses a node number into a machine index.
@@ -76,7 +59,7 @@ impl SimTarget {
             .parse::<usize>()
             .ok()
             .and_then(|node| node.checked_sub(1));
-        let index = index.filter(|index| *index < self.decoders.len());
+        let index = index.filter(|index| *index < self.nodes);
         index.ok_or_else(|| format!("there is no node {word}"))
     }
 }
@@ -93,12 +76,7 @@ fn member(alone: &Settings, node: u8, lan: &Segment) -> Settings {
 
 impl Target for SimTarget {
     fn run(&mut self, line: &str) -> Result<Answer, String> {
-        self.world.feed(self.at, line.as_bytes());
-        self.world.feed(self.at, b"\n");
-        let answer = self.wait_for(|event| match event {
-            Event::Answer(answer) => Some(answer),
-            _ => None,
-        });
+        let answer = self.world.try_ask(self.at, line, ANSWER_LIMIT);
         answer.ok_or_else(|| "no answer came in 60 s of simulated time".to_string())
     }
 

@@ -12,7 +12,6 @@ pub struct TextScreen {
     rows: Vec<Vec<char>>,
     row: usize,
     column: usize,
-    bells: usize,
     /// The sequence that is being received, without its ESC.
     sequence: Option<String>,
     /// Bytes of a character that is not complete.
@@ -53,10 +52,6 @@ impl TextScreen {
         self.rows[self.row].iter().collect()
     }
 
-    pub fn bell_count(&self) -> usize {
-        self.bells
-    }
-
     fn put(&mut self, character: char) {
         if let Some(mut sequence) = self.sequence.take() {
             sequence.push(character);
@@ -73,7 +68,7 @@ impl TextScreen {
             '\r' => self.column = 0,
             '\n' => self.go_to_row(self.row + 1),
             '\x08' => self.column = self.column.saturating_sub(1),
-            '\x07' => self.bells += 1,
+            '\x07' => {}
             _ => self.print(character),
         }
     }
@@ -151,10 +146,7 @@ mod tests {
         let mut screen = TextScreen::new(10);
         screen.feed(b"hello\rHE\x1b[K\x08\x1b[5Gx\r\n\x07end");
         assert_eq!(screen.text(), "HE  x\nend");
-        assert_eq!(
-            (screen.cursor_row().as_str(), screen.bell_count()),
-            ("end", 1)
-        );
+        assert_eq!(screen.cursor_row(), "end");
         screen.feed(b"\x1b[H\x1b[2J0123456789ab");
         assert_eq!(screen.text(), "0123456789\nab");
     }

@@ -55,34 +55,27 @@ impl Decoder {
             self.state = State::Panic(Vec::new());
             return None;
         }
-        let (state, event) = match core::mem::take(&mut self.state) {
-            State::Outside => match byte {
-                ENQ => (State::Outside, Some(Event::Ready)),
-                STX => (State::Answer(Vec::new()), None),
-                _ => (State::Outside, None),
-            },
-            State::Answer(text) if byte == ETX => (State::Status(text), None),
-            State::Answer(mut text) => {
-                text.push(byte);
-                (State::Answer(text), None)
-            }
-            State::Status(text) => {
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        match (&mut self.state, byte) {
+            (State::Outside, ENQ) => return Some(Event::Ready),
+            (State::Outside, STX) => self.state = State::Answer(Vec::new()),
+            (State::Outside, _) => {}
+            (State::Answer(bytes), ETX) => self.state = State::Status(core::mem::take(bytes)),
+            (State::Status(bytes), _) => {
                 let answer = Answer {
-                    text: String::from_utf8_lossy(&text).into_owned(),
+                    text: text(bytes),
                     has_succeeded: byte == b'0',
                 };
-                (State::Outside, Some(Event::Answer(answer)))
+                self.state = State::Outside;
+                return Some(Event::Answer(answer));
             }
-            State::Panic(text) if byte == EOT => {
-                let text = String::from_utf8_lossy(&text).into_owned();
-                (State::Outside, Some(Event::Panic(text)))
+            (State::Panic(bytes), EOT) => {
+                let report = text(bytes);
+                self.state = State::Outside;
+                return Some(Event::Panic(report));
             }
-            State::Panic(mut text) => {
-                text.push(byte);
-                (State::Panic(text), None)
-            }
-        };
-        self.state = state;
-        event
+            (State::Answer(bytes) | State::Panic(bytes), _) => bytes.push(byte),
+        }
+        None
     }
 }
