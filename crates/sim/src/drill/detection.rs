@@ -137,8 +137,8 @@ pub fn measure(report: &mut Report, runs: u64) -> Result<(), String> {
 /// Trains the models, and returns the text of the kernel's `weights.rs`.
 pub fn train() -> Result<String, String> {
     let mut text = String::from(
-        "//! The parameters of the models; `cargo xtask train` writes this file.\n//!\n\
-         //! Each is what a feature at its highest adds to the log-odds of a failure, in hundredths.\n\n\
+        "//! Weights of the failure prediction models, written by `cargo xtask train`.\n//!\n\
+         //! A feature at its maximum adds its weight, divided by 100, to the log-odds of a failure.\n\n\
          use super::watch::Weights;\n",
     );
     for (name, family) in [
@@ -165,7 +165,7 @@ pub fn train() -> Result<String, String> {
         // Writing to a string cannot fail.
         let _ = writeln!(
             text,
-            "\n/// From {count} samples, {failing} of them before a failure."
+            "\n/// Weights fitted to {count} samples, of which {failing} preceded a failure."
         );
         let _ = writeln!(text, "#[rustfmt::skip]\npub const {name}: Weights = [");
         for (weight, (feature, meaning)) in fit(&examples)

@@ -1,10 +1,10 @@
-//! The parameters of the models; `cargo xtask train` writes this file.
+//! Weights of the failure prediction models, written by `cargo xtask train`.
 //!
-//! Each is what a feature at its highest adds to the log-odds of a failure, in hundredths.
+//! A feature at its maximum adds its weight, divided by 100, to the log-odds of a failure.
 
 use super::watch::Weights;
 
-/// From 14592 samples, 2143 of them before a failure.
+/// Weights fitted to 14592 samples, of which 2143 preceded a failure.
 #[rustfmt::skip]
 pub const FILLING: Weights = [
     -1526, // bias: always
@@ -17,7 +17,7 @@ pub const FILLING: Weights = [
       818, // record: higher than earlier peaks
 ];
 
-/// From 7337 samples, 1316 of them before a failure.
+/// Weights fitted to 7337 samples, of which 1316 preceded a failure.
 #[rustfmt::skip]
 pub const DEGRADING: Weights = [
      -240, // bias: always
