@@ -13,7 +13,6 @@ use crate::observe::rejections::LimitName;
 use crate::security::Security;
 use crate::storage::Storage;
 use crate::subsystem::*;
-use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::fixed::Text;
 use rayos_base::report::Report;
@@ -101,13 +100,9 @@ fn address(network: &Stack) -> Text<24> {
 
 /// Adds the table of rejections, unless it is empty.
 fn add_rejections(cx: &KernelContext, report: &mut Report) {
-    let mut rejections = cx.get::<Observer>().rejections.iter().peekable();
-    if rejections.peek().is_none() {
-        return;
-    }
     let columns = columns![what limit refused first_at_ns last_at_ns see];
-    let mut table = report.table("refused because a limit was reached", columns);
-    for rejection in rejections {
+    for rejection in cx.get::<Observer>().rejections.iter() {
+        let mut table = report.continue_table("refused because a limit was reached", columns);
         table.row(cells! {
             format_args!("{}", LimitName(rejection.usage.name)), rejection.usage.capacity, rejection.count,
             rejection.first_at, rejection.last_at, rejection.detail_command()
@@ -140,21 +135,15 @@ const fn mode_name(mode: ShellMode) -> &'static str {
 }
 
 fn add_warnings(cx: &KernelContext, report: &mut Report) {
-    let mut warnings = Vec::<[String; 2]>::new();
     let mut add = |see: &str, text: core::fmt::Arguments<'_>| {
-        warnings.push([see.into(), alloc::fmt::format(text)]);
+        let mut table = report.continue_table("warnings", columns![see warning]);
+        table.row(cells! { see, text });
     };
     cx.subsystems().for_each(|it| it.visit_warnings(&mut add));
     for name in crate::cluster::objects::zero_access_keys(cx) {
         let text =
             format_args!("the secret of S3 key {name} is all zeros; revoke it and grant it again");
         add("diststore keys", text);
-    }
-    if !warnings.is_empty() {
-        let mut table = report.table("warnings", columns![see warning]);
-        for [see, text] in &warnings {
-            table.row(cells! { see.as_str(), text.as_str() });
-        }
     }
 }
 

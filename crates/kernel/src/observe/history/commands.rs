@@ -69,52 +69,34 @@ fn history(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
     let wanted = call.text(0);
     for form in &FORMS {
         let series = history.series.iter().filter(|it| (form.fits)(it));
-        let mut series = series
-            .filter(|it| wanted.is_none_or(|name| name == it.name))
-            .peekable();
-        if series.peek().is_none() {
-            continue;
-        }
-        match wanted {
-            None => add_sparklines(history, form, series, report),
-            Some(_) => add_points(history, form, series, report),
+        for series in series.filter(|it| wanted.is_none_or(|name| name == it.name)) {
+            match wanted {
+                None => add_sparkline(history, form, series, report),
+                Some(_) => add_points(history, form, series, report),
+            }
         }
     }
     Ok(())
 }
 
-fn add_sparklines<'h>(
-    history: &History,
-    form: &Form,
-    series: impl Iterator<Item = &'h HistorySeries>,
-    report: &mut Report,
-) {
-    let mut table = report.table(form.title, form.columns);
-    for series in series {
-        let values = || history.second_rows().filter_map(|row| amount(series, &row));
-        let highest = values().max();
-        let newest = history.second_rows().next_back();
-        let now = newest.and_then(|row| amount(series, &row));
-        table.row(cells! {
-            series.name, series.label.as_str(), shown(series, now), shown(series, values().min()),
-            shown(series, highest),
-            sparkline(history, series, highest.unwrap_or_default()).as_str()
-        });
-    }
+fn add_sparkline(history: &History, form: &Form, series: &HistorySeries, report: &mut Report) {
+    let mut table = report.continue_table(form.title, form.columns);
+    let values = || history.second_rows().filter_map(|row| amount(series, &row));
+    let highest = values().max();
+    let newest = history.second_rows().next_back();
+    let now = newest.and_then(|row| amount(series, &row));
+    table.row(cells! {
+        series.name, series.label.as_str(), shown(series, now), shown(series, values().min()),
+        shown(series, highest),
+        sparkline(history, series, highest.unwrap_or_default()).as_str()
+    });
 }
 
-fn add_points<'h>(
-    history: &History,
-    form: &Form,
-    series: impl Iterator<Item = &'h HistorySeries>,
-    report: &mut Report,
-) {
-    let mut table = report.table(form.title, form.points);
-    for series in series {
-        for row in history.rows() {
-            let value = shown(series, amount(series, &row));
-            table.row(cells! { row.to, series.label.as_str(), value });
-        }
+fn add_points(history: &History, form: &Form, series: &HistorySeries, report: &mut Report) {
+    let mut table = report.continue_table(form.title, form.points);
+    for row in history.rows() {
+        let value = shown(series, amount(series, &row));
+        table.row(cells! { row.to, series.label.as_str(), value });
     }
 }
 

@@ -242,14 +242,10 @@ fn webhook(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandR
 /// Adds the firing alerts to `status`, if there are any.
 pub fn add_firing(cx: &KernelContext, report: &mut Report) {
     let alerts = cx.get::<Monitor>().watcher.alerts();
-    let mut firing = alerts
-        .filter_map(|(watch, it)| Some((watch, it, it.firing()?)))
-        .peekable();
-    if firing.peek().is_none() {
-        return;
-    }
-    let mut table = report.table("alerts", columns![alert about severity value for_ns]);
-    for (watch, series, firing) in firing {
+    let columns = columns![alert about severity value for_ns];
+    for (watch, series, firing) in alerts.filter_map(|(watch, it)| Some((watch, it, it.firing()?)))
+    {
+        let mut table = report.continue_table("alerts", columns);
         table.row(cells! {
             watch.rule.name.as_str(), series.labels.as_str(), firing.severity.name(),
             format_reading(series.reading).as_deref(), cx.now().since(firing.since)

@@ -288,12 +288,9 @@ pub fn draw(trace: TraceId, gathered: &CollectedTrace, report: &mut Report) {
             format_args!("{name}"), node(it.span), it.start, it.duration(), format_args!("{bar}")
         });
     }
-    let failed = aligned.iter().filter(|it| it.span.error.is_some());
-    let mut failed = failed.peekable();
-    if failed.peek().is_some() {
-        let mut table = report.table("errors", columns![span node error]);
-        for it in failed {
-            let error = it.span.error.as_deref();
+    for it in &aligned {
+        if let Some(error) = it.span.error.as_deref() {
+            let mut table = report.continue_table("errors", columns![span node error]);
             table.row(cells! { it.span.name.as_str(), node(it.span), error });
         }
     }

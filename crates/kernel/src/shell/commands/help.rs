@@ -65,12 +65,8 @@ fn list(report: &mut Report) {
 }
 
 fn list_group(group: Group, report: &mut Report) {
-    let mut commands = commands().filter(|command| command.group == group);
-    let Some(first) = commands.next() else {
-        return;
-    };
-    let mut table = report.table(group.name(), &["command", "what"]);
-    for command in [first].into_iter().chain(commands) {
+    for command in commands().filter(|command| command.group == group) {
+        let mut table = report.continue_table(group.name(), columns![command what]);
         table.row(cells! { command.name, command.summary });
     }
 }
