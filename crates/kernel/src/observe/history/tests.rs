@@ -2,7 +2,7 @@
 
 use super::*;
 use rayos_base::histogram::Histogram;
-use rayos_base::measurement::Value;
+use rayos_base::measurement::{Value, emit};
 use std::string::ToString;
 use std::vec::Vec;
 
@@ -10,17 +10,9 @@ fn at(seconds: usize) -> Instant {
     Instant::ZERO + Duration::from_secs(seconds as u64)
 }
 
-fn measured<'a>(
-    name: &'static str,
-    label: &'a [(&'static str, &'a str)],
-    value: Value<'a>,
-) -> Measurement<'a> {
-    Measurement {
-        name,
-        help: "",
-        value,
-        labels: label,
-    }
+fn values(history: &History) -> Vec<Option<u64>> {
+    let series = &history.series[0];
+    history.rows().map(|row| row.value(series)).collect()
 }
 
 /// A history in which a counter grows by 7 per second.
@@ -29,7 +21,7 @@ fn counting(seconds: usize) -> History {
     for second in 0..=seconds {
         let count = Value::Counter(7 * second as u64);
         history.sample(at(second), |visit| {
-            visit(&measured("store_commands", &[], count))
+            emit(&[], visit, &[("store_commands", "", count)])
         });
     }
     history
@@ -56,10 +48,7 @@ fn rows_cover_the_last_hour_without_gaps_or_overlaps() {
         assert_eq!(rows.last().map(|row| row.to), Some(at(seconds)));
         let covered = rows.last().unwrap().to.since(rows[0].from);
         assert!(covered >= Duration::from_secs(seconds.min(3_600).saturating_sub(10) as u64));
-        let sum: u64 = rows
-            .iter()
-            .filter_map(|row| row.value(&history.series[0]))
-            .sum();
+        let sum: u64 = values(&history).iter().flatten().sum();
         assert_eq!(
             sum,
             covered.as_nanos() / 1_000_000_000 * 7,
@@ -87,14 +76,11 @@ fn a_missing_or_reset_counter_is_unknown() {
     {
         history.sample(at(second), |visit| {
             if let Some(count) = count {
-                visit(&measured("http_requests", &[], Value::Counter(count)));
+                emit(&[], visit, &[("http_requests", "", Value::Counter(count))]);
             }
         });
     }
-    let values: Vec<_> = history
-        .rows()
-        .map(|row| row.value(&history.series[0]))
-        .collect();
+    let values = values(&history);
     assert_eq!(values, [Some(4), None, None, Some(1)]);
 }
 
@@ -108,13 +94,10 @@ fn latencies_cover_only_their_own_row() {
         }
         let times = Value::Distribution(&times);
         history.sample(at(second), |visit| {
-            visit(&measured("store_latency", &[], times))
+            emit(&[], visit, &[("store_latency", "", times)])
         });
     }
-    let values: Vec<_> = history
-        .rows()
-        .map(|row| row.value(&history.series[0]))
-        .collect();
+    let values = values(&history);
     assert_eq!(values[0], None);
     assert!(values[1].is_some_and(|nanos| (2_000_000..3_000_000).contains(&nanos)));
 }
@@ -126,13 +109,13 @@ fn series_over_the_limit_are_refused_and_counted() {
         history.sample(at(second), |visit| {
             for disk in 0..HISTORY_SERIES_MAX + 1 {
                 let disk = disk.to_string();
-                visit(&measured(
-                    "disk_errors",
+                emit(
                     &[("disk", &disk)],
-                    Value::Counter(1),
-                ));
+                    visit,
+                    &[("disk_errors", "", Value::Counter(1))],
+                );
             }
-            visit(&measured("not_chosen", &[], Value::Counter(1)));
+            emit(&[], visit, &[("not_chosen", "", Value::Counter(1))]);
         });
     }
     assert_eq!(

@@ -212,42 +212,26 @@ fn write_histogram(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rayos_base::measurement::{Labels, Measurement, Value};
+    use rayos_base::measurement::{Labels, Value};
     use rayos_base::report::Line;
     use std::format;
     use std::string::String;
 
-    fn add(
-        samples: &mut MetricsSnapshot,
-        name: &'static str,
-        value: Value<'_>,
-        labels: Labels<'_>,
-    ) {
-        let help = " Meaning.";
-        samples.add(&Measurement {
-            name,
-            help,
-            value,
-            labels,
-        });
-    }
-
     fn write(format: ExpositionFormat) -> String {
         let mut samples = MetricsSnapshot::default();
+        let mut add = |name, value: Value<'_>, labels: Labels<'_>| {
+            let measured = [(name, " Meaning.", value)];
+            rayos_base::measurement::emit(labels, &mut |it| samples.add(it), &measured);
+        };
         let busy = Value::TimeCounter(Duration::from_millis(1500));
-        add(&mut samples, "cpu_busy", busy, &[("core", "0")]);
-        add(&mut samples, "cpu_busy", busy, &[("core", "1")]);
-        add(
-            &mut samples,
-            "sent_bytes",
-            Value::Counter(7),
-            &[("name", "a\"b")],
-        );
+        add("cpu_busy", busy, &[("core", "0")]);
+        add("cpu_busy", busy, &[("core", "1")]);
+        add("sent_bytes", Value::Counter(7), &[("name", "a\"b")]);
         let mut times = Histogram::default();
         for micros in [3, 3, 900] {
             times.add(Duration::from_micros(micros));
         }
-        add(&mut samples, "latency", Value::Distribution(&times), &[]);
+        add("latency", Value::Distribution(&times), &[]);
         let lines = &Exposition { samples, format };
         let mut text = String::new();
         for index in 0..lines.count() {

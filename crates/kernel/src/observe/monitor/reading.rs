@@ -15,8 +15,8 @@ pub struct RawSample {
     pub amount: u64,
     /// The number of events, for a histogram.
     events: Option<u64>,
-    is_counter: bool,
-    unit: Unit,
+    pub is_counter: bool,
+    pub unit: Unit,
 }
 
 /// A sample with its time.
@@ -69,27 +69,16 @@ impl RawSample {
     }
 
     /// Returns this sample with its counter set to zero.
-    pub const fn zeroed(self) -> Self {
+    pub fn zeroed(self) -> Self {
         Self {
             amount: 0,
-            events: match self.events {
-                Some(_) => Some(0),
-                None => None,
-            },
+            events: self.events.map(|_| 0),
             ..self
         }
     }
 
-    pub const fn unit(&self) -> Unit {
-        self.unit
-    }
-
     pub const fn is_histogram(&self) -> bool {
         self.events.is_some()
-    }
-
-    pub const fn is_counter(&self) -> bool {
-        self.is_counter
     }
 
     pub const fn is_unused_counter(&self) -> bool {

@@ -8,9 +8,7 @@
 
 use super::reading::{AlertReading, RawSample, TimedSample};
 use super::{ALERT_RULES_MAX, ALERT_SERIES_MAX};
-use crate::config::alert_rule::{
-    AlertCondition, AlertRule, AlertThreshold, RuleName, Severity, ThresholdScale,
-};
+use crate::config::alert_rule::{AlertCondition, AlertRule, RuleName, Severity, ThresholdScale};
 use crate::subsystem::KernelContext;
 use core::fmt::{self, Write};
 use rayos_base::closest::closest_match;
@@ -190,11 +188,7 @@ impl AlertEvaluator {
                     series.into_iter().for_each(|it| it.sample = Some(sample));
                 }
             }
-            let AlertCondition::Beyond(bound) = &watch.rule.condition else {
-                continue;
-            };
-            if !matches!(&bound.scale, ThresholdScale::FractionOf(total) if total.as_str() == measurement.name)
-            {
+            if !is_denominator(&watch.rule, measurement) {
                 continue;
             }
             let sample = RawSample::of(measurement);
@@ -295,6 +289,12 @@ fn event(
     }
 }
 
+/// Whether the rule tests a share of `measurement`.
+fn is_denominator(rule: &AlertRule, measurement: &Measurement<'_>) -> bool {
+    matches!(&rule.condition, AlertCondition::Beyond(bound)
+        if matches!(&bound.scale, ThresholdScale::FractionOf(total) if total.as_str() == measurement.name))
+}
+
 fn matches_label(rule: &AlertRule, measurement: &Measurement<'_>) -> bool {
     let mut labels = measurement.labels.iter();
     rule.label.is_empty() || labels.any(|(_, value)| rule.label.as_str() == *value)
@@ -338,11 +338,15 @@ fn find_or_add<'s>(
     if sample.is_some_and(|sample| !needs_series(&watch.rule, sample)) {
         return None;
     }
-    let mut series = AlertSeries::new(number, labels);
+    let mut series = AlertSeries {
+        rule: number,
+        labels,
+        ..AlertSeries::default()
+    };
     if let (Some(at), Some(sample)) = (watch.evaluated_at, sample) {
         // A counter without a series was 0 at the previous evaluation.
         let sample = sample.zeroed();
-        series.previous = sample.is_counter().then_some(TimedSample {
+        series.previous = sample.is_counter.then_some(TimedSample {
             at,
             sample,
             total: None,
@@ -355,6 +359,7 @@ fn find_or_add<'s>(
 /// The labels of a series, such as `disk=0`; empty if the metric has only one series.
 pub type AlertLabels = Text<48>;
 
+#[derive(Default)]
 pub struct AlertSeries {
     /// The number of the rule that the series belongs to.
     pub rule: u64,
@@ -367,8 +372,9 @@ pub struct AlertSeries {
     pub phase: AlertPhase,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum AlertPhase {
+    #[default]
     Inactive,
     /// The condition holds, but has not yet held long enough for the alert to fire.
     Pending {
@@ -398,18 +404,6 @@ named_enum! {
 }
 
 impl AlertSeries {
-    pub const fn new(rule: u64, labels: AlertLabels) -> Self {
-        Self {
-            rule,
-            labels,
-            sample: None,
-            total: None,
-            previous: None,
-            reading: None,
-            phase: AlertPhase::Inactive,
-        }
-    }
-
     pub const fn firing(&self) -> Option<&Firing> {
         match &self.phase {
             AlertPhase::Firing(firing) => Some(firing),
@@ -442,14 +436,9 @@ impl AlertSeries {
                 let read =
                     |current: &TimedSample| current.read(&bound.scale, self.previous.as_ref());
                 self.reading = current.as_ref().and_then(read);
-                let is = |predicate: fn(&AlertReading, &AlertThreshold) -> bool| {
-                    self.reading.map(|it| predicate(&it, bound))
-                };
-                let is_breached = is(AlertReading::is_breached).unwrap_or(false);
-                (
-                    is_breached,
-                    !is_breached && is(AlertReading::is_recovered).unwrap_or(true),
-                )
+                let is_breached = self.reading.is_some_and(|it| it.is_breached(bound));
+                let is_recovered = self.reading.is_none_or(|it| it.is_recovered(bound));
+                (is_breached, !is_breached && is_recovered)
             }
         };
         self.previous = current;
@@ -552,9 +541,7 @@ impl RuleMetrics {
         if it.name == measured {
             self.measured = Some(RawSample::of(it));
         }
-        if matches!(&rule.condition, AlertCondition::Beyond(bound)
-            if matches!(&bound.scale, ThresholdScale::FractionOf(total) if total.as_str() == it.name))
-        {
+        if is_denominator(rule, it) {
             self.total = Some(RawSample::of(it));
         }
         self.suggestion = self
@@ -581,9 +568,9 @@ impl RuleMetrics {
         let (AlertCondition::Beyond(bound), Some(sample)) = (&rule.condition, self.measured) else {
             return None;
         };
-        let (name, unit) = (&rule.measurement, sample.unit());
+        let (name, unit) = (&rule.measurement, sample.unit);
         if let ThresholdScale::FractionOf(total) = &bound.scale {
-            let other = self.total.map(|total| total.unit());
+            let other = self.total.map(|total| total.unit);
             let other = other.filter(|other| *other != unit)?;
             let (unit, other) = (describe(unit), describe(other));
             return Some(Text::format(format_args!(

@@ -64,11 +64,8 @@ impl Series {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Percentiles {
     series: Series,
-    /// The median time. It is in picoseconds, because a check takes only a few nanoseconds.
-    p50: u64,
-    p90: u64,
-    p99: u64,
-    longest: u64,
+    /// The 50th, 90th, 99th and 100th percentile. They are in picoseconds, because a check takes a few nanoseconds.
+    picos: [u64; 4],
 }
 
 /// Private copies of the tables that the benchmark operates on.
@@ -191,12 +188,10 @@ impl BenchResults {
     pub fn report(&self, report: &mut Report) {
         let columns = columns![operation samples at_once p50_ns p90_ns p99_ns longest_ns];
         let mut table = report.table("operations", columns);
-        for percentiles in &self.percentiles {
-            let of = |to| Value::Ratio { of: to, to: 1_000 };
-            table.row(cells! {
-                percentiles.series.name(), BENCH_SAMPLES, percentiles.series.batch_size(), of(percentiles.p50),
-                of(percentiles.p90), of(percentiles.p99), of(percentiles.longest)
-            });
+        for Percentiles { series, picos } in &self.percentiles {
+            let [p50, p90, p99, max] = picos.map(|of| Value::Ratio { of, to: 1_000 });
+            let (name, batch) = (series.name(), series.batch_size());
+            table.row(cells! { name, BENCH_SAMPLES, batch, p50, p90, p99, max });
         }
         let (of, to) = self.fast_path;
         report
@@ -246,13 +241,8 @@ impl Tables {
         }
         self.samples.sort_unstable();
         let of = |percent| percentile(&self.samples, percent).unwrap_or_default();
-        Percentiles {
-            series,
-            p50: of(50),
-            p90: of(90),
-            p99: of(99),
-            longest: of(100),
-        }
+        let picos = [50, 90, 99, 100].map(of);
+        Percentiles { series, picos }
     }
 
     /// Untimed setup for a sample.

@@ -43,7 +43,7 @@ const SAMPLES_PER_DRAIN: u64 = 100;
 /// Profiles may use at most 1/16 of the heap.
 const HEAP_SHARE: u64 = 16;
 
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct Profile {
     /// Sequence number since boot.
     pub number: u64,
@@ -135,10 +135,8 @@ impl Profiles {
                 rate,
                 start: now,
                 end: now,
-                busy: Duration::ZERO,
                 cores: cores(cx).0,
-                lost: 0,
-                tree: CallTree::default(),
+                ..Profile::default()
             },
             until: duration.map(|duration| now + duration),
             due: now + drain_period(rate),

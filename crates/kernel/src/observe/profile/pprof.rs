@@ -157,30 +157,15 @@ impl LazyLines for HexLines {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::observe::profile::tree::CallTree;
-    use rayos_base::time::{Duration, Instant};
-
-    fn profile(samples: &[&[u32]]) -> Profile {
-        let mut tree = CallTree::default();
-        for sample in samples {
-            tree.add(sample.iter().copied());
-        }
-        Profile {
-            number: 1,
-            reason: "started",
-            rate: 100,
-            start: Instant::ZERO,
-            end: Instant::from_nanos(1_000_000_000),
-            busy: Duration::ZERO,
-            cores: 1,
-            lost: 0,
-            tree,
-        }
-    }
 
     #[test]
     fn the_message_is_in_a_whole_gzip_file() {
-        let profile = profile(&[&[1, 2], &[1, 2], &[3]]);
+        let mut profile = Profile {
+            rate: 100,
+            ..Profile::default()
+        };
+        profile.tree.add_many([1, 2].into_iter(), 2);
+        profile.tree.add([3].into_iter());
         let bytes = encode(&profile, Symbolizer(None), None);
         let (header, rest) = bytes.split_at(10);
         assert_eq!(header[..3], [0x1f, 0x8b, 8]);

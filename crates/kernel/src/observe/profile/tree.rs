@@ -40,8 +40,6 @@ pub struct CallTree {
     /// The first node is the root, which represents no function.
     pub nodes: Vec<CallNode>,
     pub samples: u32,
-    /// Samples truncated because the tree was full.
-    pub truncated: u32,
 }
 
 /// A function's samples, summed over all its calls.
@@ -58,7 +56,6 @@ impl Default for CallTree {
         Self {
             nodes: alloc::vec![CallNode::default()],
             samples: 0,
-            truncated: 0,
         }
     }
 }
@@ -75,10 +72,7 @@ impl CallTree {
         for function in functions {
             match self.callee(node, function) {
                 Some(callee) => node = callee,
-                None => {
-                    self.truncated += 1;
-                    break;
-                }
+                None => break,
             }
         }
         self.samples += samples;
@@ -220,22 +214,14 @@ impl LazyLines for FoldedStacks {
     fn write(&self, index: usize, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let tree = &self.profile.tree;
         let end = usize::from(self.leaves[index]);
-        let callers = tree.callers(end);
-        let depth = callers.clone().count();
-        for level in (0..depth).rev() {
-            if let Some(node) = callers.clone().nth(level) {
-                // Replace semicolons, which separate frames but also occur in types such as `[u8; 4]`.
-                f.write_str(
-                    &self
-                        .names
-                        .name_of(node.function)
-                        .to_string()
-                        .replace(';', ","),
-                )?;
-                f.write_str(if level > 0 { ";" } else { "" })?;
-            }
+        // Replace semicolons, which separate frames but also occur in types such as `[u8; 4]`.
+        let name = |function| self.names.name_of(function).to_string().replace(';', ",");
+        let callers = Vec::from_iter(tree.callers(end));
+        for (level, node) in callers.iter().enumerate().rev() {
+            f.write_str(&name(node.function))?;
+            f.write_str(if level > 0 { ";" } else { "" })?;
         }
-        if depth == 0 {
+        if callers.is_empty() {
             f.write_str("unknown")?;
         }
         write!(f, " {}", tree.nodes[end].self_samples)
@@ -351,7 +337,7 @@ mod tests {
         assert_eq!(tree.nodes.len(), PROFILE_NODES_MAX);
         assert_eq!(tree.samples, 2 * PROFILE_NODES_MAX as u32);
         assert_eq!(tree.totals()[0], tree.samples);
-        assert_eq!(tree.truncated as usize, PROFILE_NODES_MAX + 2);
+        assert_eq!(tree.nodes[1].self_samples as usize, PROFILE_NODES_MAX + 2);
     }
 
     /// Draws samples of functions with the given time weights.

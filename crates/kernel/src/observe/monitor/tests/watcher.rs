@@ -1,9 +1,7 @@
 //! Tests of the conditions under which alerts fire and resolve.
 
 use crate::config::alert_rule::{AlertRule, Severity};
-use crate::observe::monitor::watcher::{
-    AlertEvaluator, AlertPhase, EVALUATION_INTERVAL, RuleOrigin,
-};
+use crate::observe::monitor::watcher::{AlertEvaluator, EVALUATION_INTERVAL, RuleOrigin};
 use crate::observe::monitor::{ALERT_RULES_MAX, ALERT_SERIES_MAX};
 use rayos_base::histogram::Histogram;
 use rayos_base::measurement::{Labels, Measurement, Value};
@@ -74,13 +72,6 @@ impl Rig {
             (0..evaluations).flat_map(|_| self.evaluate(&[("a", &[], Value::Gauge(level))]));
         evaluations.collect()
     }
-
-    fn phases(&self) -> usize {
-        let alerts = self.watcher.alerts();
-        alerts
-            .filter(|(_, series)| series.phase != AlertPhase::Inactive)
-            .count()
-    }
 }
 
 const NOTHING: [&str; 0] = [];
@@ -90,12 +81,12 @@ fn an_alert_fires_when_it_has_lasted_and_ends_when_it_has_been_quiet() {
     let mut rig = Rig::new(&["r a > 5 for 10s quiet 15s"]);
     assert_eq!(rig.level(1, 5), NOTHING);
     assert_eq!(rig.level(2, 6), NOTHING);
-    assert_eq!(rig.phases(), 1);
+    assert_eq!(rig.watcher.alerts().count(), 1);
     assert_eq!(rig.level(1, 7), ["firing warning 7"]);
     assert_eq!(rig.level(9, 7), NOTHING);
     assert_eq!(rig.level(3, 5), NOTHING);
     assert_eq!(rig.level(1, 5), ["resolved warning 5"]);
-    assert_eq!(rig.phases(), 0);
+    assert_eq!(rig.watcher.alerts().count(), 0);
 }
 
 #[test]
@@ -330,6 +321,6 @@ fn a_rule_that_is_removed_ends_its_alerts() {
         events.push(event.change.name())
     });
     assert_eq!((removed, events), (true, std::vec!["resolved"]));
-    assert_eq!(rig.phases(), 1);
+    assert_eq!(rig.watcher.alerts().count(), 1);
     assert!(!rig.watcher.remove(rig.now, "r", &mut |_, _| {}));
 }
