@@ -3,6 +3,7 @@
 use super::framed::{self, FramedLine};
 use super::output::SessionOutput;
 use crate::config::ShellMode;
+use crate::subsystem::Failure;
 use alloc::boxed::Box;
 use rayos_base::fixed::Vec;
 use rayos_base::limits::LINE_MAX;
@@ -11,7 +12,7 @@ use rayos_base::time::Instant;
 use rayos_editor::history::History;
 use rayos_editor::keys::Key;
 use rayos_editor::limits::HISTORY_MAX;
-use rayos_editor::line::{self, Complete, EditorEvent, LineEditor, STEP_OUTPUT_MAX, TerminalSize};
+use rayos_editor::line::{Complete, EditorEvent, LineEditor, STEP_OUTPUT_MAX, TerminalSize};
 
 pub const PROMPT: &str = "rayos> ";
 pub const CLEAR_SCREEN: &[u8] = b"\x1b[H\x1b[2J\x1b[3J";
@@ -27,26 +28,18 @@ pub enum InputOutcome {
     /// `line` is ready to run.
     Line,
     /// The line must not run, for the given reason.
-    Rejected(ShellInputError),
+    Rejected(Failure),
     /// Nothing to run; start the next line.
     Abandoned,
     EndOfInput,
     ClearScreen,
 }
 
-#[derive(Debug, thiserror::Error)]
-pub enum ShellInputError {
-    #[error(transparent)]
-    Editor(line::LineError),
-    #[error(transparent)]
-    Framed(framed::FramedLineError),
-}
-
 impl From<EditorEvent> for InputOutcome {
     fn from(event: EditorEvent) -> Self {
         match event {
             EditorEvent::Line => Self::Line,
-            EditorEvent::Rejected(error) => Self::Rejected(ShellInputError::Editor(error)),
+            EditorEvent::Rejected(error) => Self::Rejected(error.into()),
             EditorEvent::Interrupt | EditorEvent::Pasted => Self::Abandoned,
             EditorEvent::EndOfInput => Self::EndOfInput,
             EditorEvent::ClearScreen => Self::ClearScreen,
@@ -114,7 +107,7 @@ impl ShellFrontend {
             Self::Framed(line) => match (line.push(byte), line.text()) {
                 (false, _) => InputOutcome::Nothing,
                 (true, Ok(_)) => InputOutcome::Line,
-                (true, Err(error)) => InputOutcome::Rejected(ShellInputError::Framed(error)),
+                (true, Err(error)) => InputOutcome::Rejected(error.into()),
             },
         }
     }

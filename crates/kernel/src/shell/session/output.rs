@@ -248,19 +248,18 @@ impl ShellSession {
 
 /// Prints the version and any boot problems.
 pub fn greet(boot: &BootView, output: &mut SessionOutput) {
-    let mut lines = Lines(output);
     // Writing lines cannot fail: the output counts what does not fit.
-    let _ = writeln!(lines, "RayOS {VERSION} ({})", boot.path);
+    let _ = writeln!(output, "RayOS {VERSION} ({})", boot.path);
     for (what, reason) in &boot.missing {
-        let _ = writeln!(lines, "missing: {what}: {reason}");
+        let _ = writeln!(output, "missing: {what}: {reason}");
     }
     for problem in &boot.config.problems {
         let word = EscapedText(&problem.word);
-        let _ = writeln!(lines, "configuration: {word}: {}", problem.reason);
+        let _ = writeln!(output, "configuration: {word}: {}", problem.reason);
     }
     if boot.config.problems_dropped > 0 {
         let more = boot.config.problems_dropped;
-        let _ = writeln!(lines, "configuration: {more} more problems");
+        let _ = writeln!(output, "configuration: {more} more problems");
     }
 }
 
@@ -305,18 +304,16 @@ impl LogNotices {
                 shown += 1;
                 let (at, level, source) = (record.at, record.level.name(), record.source);
                 let text = EscapedText(&record.text);
-                let _ = writeln!(Lines(output), "[{at}] {level} {source}: {text}");
+                let _ = writeln!(output, "[{at}] {level} {source}: {text}");
             }
         });
         self.seen = next;
     }
 }
 
-struct Lines<'a>(&'a mut SessionOutput);
-
-impl Write for Lines<'_> {
+impl Write for SessionOutput {
     fn write_str(&mut self, text: &str) -> fmt::Result {
-        self.0.push_lines(text.as_bytes());
+        self.push_lines(text.as_bytes());
         Ok(())
     }
 }

@@ -4,7 +4,7 @@
 //! the first failure.
 
 use super::framed::FramedLineError;
-use super::frontend::{InputOutcome, ShellInputError};
+use super::frontend::InputOutcome;
 use super::output::LogNotices;
 use super::run::CommandExecution;
 use super::{Progress, ShellSession, State};
@@ -144,7 +144,7 @@ impl ShellSession {
             line if line.len() <= LINE_MAX => self.start_running(line),
             line => {
                 let error = FramedLineError::TooLong { bytes: line.len() };
-                self.on_input(InputOutcome::Rejected(ShellInputError::Framed(error)));
+                self.on_input(InputOutcome::Rejected(error.into()));
             }
         }
         true

@@ -7,7 +7,7 @@ use super::{Progress, ShellSession, State};
 use crate::shell::commands::session;
 use crate::shell::invocation;
 use crate::subsystem::{
-    ActionHandler, Call, CommandOutcome, CommandRequest, CommandResult, DeferredAction, FullName,
+    ActionHandler, CommandOutcome, CommandRequest, CommandResult, DeferredAction, FullName,
     KernelContext, Permit, SessionAction, Task, TaskPurpose, Terminal,
 };
 use alloc::boxed::Box;
@@ -97,11 +97,7 @@ impl CommandInvocation<'_> {
             Ok(line) => line,
             Err(error) if self.command == 0 => {
                 report.begin(self.line);
-                report.fail(format_args!("{error}"));
-                return Some(CommandExecution {
-                    on_failure: Verdict::Malformed,
-                    ..CommandExecution::default()
-                });
+                return Some(CommandExecution::failed(Verdict::Malformed, &error, report));
             }
             Err(_) => return None,
         };
@@ -110,13 +106,7 @@ impl CommandInvocation<'_> {
         let mut span = None;
         let mut execution = match self.execute(&command, &mut span, cx, report) {
             Ok(execution) => execution,
-            Err(failure) => {
-                report.fail(format_args!("{}", failure.text));
-                CommandExecution {
-                    on_failure: failure.verdict,
-                    ..CommandExecution::default()
-                }
-            }
+            Err(failure) => CommandExecution::failed(failure.verdict, &failure.text, report),
         };
         // With a task, filters are applied later, once the report is complete.
         if execution.task.is_none() && report.error().is_none() {
@@ -177,7 +167,15 @@ impl CommandInvocation<'_> {
             ActionHandler::ReadOnly(handler) => {
                 return handler(&call, cx, report).map(|()| execution);
             }
-            ActionHandler::Session(builtin) => return Ok(self.run_builtin(builtin, &call, report)),
+            ActionHandler::Session(builtin) => {
+                match builtin {
+                    SessionAction::ClearScreen => execution.is_clearing = true,
+                    SessionAction::Pager => execution.paging = Some(call.text(0) == Some("on")),
+                    SessionAction::Exit => execution.is_exiting = true,
+                    SessionAction::History => session::history(self.history, report),
+                }
+                CommandOutcome::Done
+            }
             ActionHandler::ReadOnlyAsync(handler) => self.check(handler(&call, cx, report)?)?,
             ActionHandler::Change(change) => change
                 .invoke(&permit, &call, cx, report)
@@ -220,25 +218,22 @@ impl CommandInvocation<'_> {
             _ => Ok(outcome),
         }
     }
-
-    fn run_builtin(
-        &self,
-        builtin: SessionAction,
-        call: &Call,
-        report: &mut Report,
-    ) -> CommandExecution {
-        let mut execution = CommandExecution::default();
-        match builtin {
-            SessionAction::ClearScreen => execution.is_clearing = true,
-            SessionAction::Pager => execution.paging = Some(call.text(0) == Some("on")),
-            SessionAction::Exit => execution.is_exiting = true,
-            SessionAction::History => session::history(self.history, report),
-        }
-        execution
-    }
 }
 
 impl CommandExecution {
+    /// Writes `reason` to the report, and returns the state of a command that could not start.
+    pub fn failed(
+        on_failure: Verdict,
+        reason: &dyn core::fmt::Display,
+        report: &mut Report,
+    ) -> Self {
+        report.fail(format_args!("{reason}"));
+        Self {
+            on_failure,
+            ..Self::default()
+        }
+    }
+
     /// Ends the span of a completed or abandoned command.
     pub fn end_span(&mut self, cx: &mut KernelContext, error: Option<&str>) {
         let now = cx.now();

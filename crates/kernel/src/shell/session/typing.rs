@@ -103,11 +103,8 @@ impl ShellSession {
                 self.output.push_frame(framed::START);
                 self.line.clear();
                 self.report.begin("");
-                self.report.fail(format_args!("{reason}"));
-                let execution = CommandExecution {
-                    on_failure: Verdict::Malformed,
-                    ..CommandExecution::default()
-                };
+                let execution =
+                    CommandExecution::failed(Verdict::Malformed, &reason.text, &mut self.report);
                 self.start_printing(execution);
             }
             InputOutcome::Abandoned => self.start_editing(),
