@@ -38,6 +38,7 @@ pub trait SchedulingPolicy {
 }
 
 /// The highest priority runs first; threads of equal priority run round-robin.
+#[derive(Default)]
 pub struct FixedPriority {
     /// The ready threads, sorted so that the next one to run is last.
     threads: Vec<Runnable, THREADS_MAX>,
@@ -63,12 +64,6 @@ impl FixedPriority {
     pub fn take(&mut self, is_wanted: impl Fn(&Runnable) -> bool) -> Option<Runnable> {
         let index = self.threads.iter().rposition(is_wanted)?;
         self.threads.remove(index)
-    }
-}
-
-impl Default for FixedPriority {
-    fn default() -> Self {
-        Self::new()
     }
 }
 

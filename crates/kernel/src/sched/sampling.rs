@@ -69,12 +69,12 @@ fn maybe_take(core: usize, at: Option<u64>, frame_pointer: u64, stack_pointer: u
     }
     let now = clock::now();
     if next <= now.as_nanos() {
-        take(core, now, at, (frame_pointer, stack_pointer));
+        take(core, now, at, frame_pointer, stack_pointer);
     }
 }
 
 #[inline(never)]
-fn take(core: usize, now: Instant, at: Option<u64>, (frame_pointer, stack_pointer): (u64, u64)) {
+fn take(core: usize, now: Instant, at: Option<u64>, frame_pointer: u64, stack_pointer: u64) {
     let state = &CORES[core];
     state.next.store(next_sample_time(now, core), Relaxed);
     let is_idle = idle_slot(core) == Some(CURRENT[core].load(Relaxed));

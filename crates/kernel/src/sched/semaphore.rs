@@ -100,9 +100,8 @@ impl<T, const N: usize> Mailbox<T, N> {
 
     pub fn receive(&self) -> T {
         self.filled.acquire();
-        let Some(message) = self.messages.with(Queue::pop) else {
-            panic!("a mailbox has lost a message");
-        };
+        let message =
+            invariant!(some self.messages.with(Queue::pop), "a mailbox has lost a message");
         self.free.release();
         message
     }
