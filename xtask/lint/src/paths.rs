@@ -120,7 +120,7 @@ fn read_tree(tokens: &[Token], at: usize, prefix: Vec<String>, used: &mut Vec<Us
             emit(prefix);
             at + 1
         }
-        (Kind::Word, word) => {
+        (Kind::Word, word) | (Kind::Punctuation, word @ "*") => {
             let mut segments = prefix;
             segments.push(word.to_owned());
             let continues = has_more
@@ -132,12 +132,6 @@ fn read_tree(tokens: &[Token], at: usize, prefix: Vec<String>, used: &mut Vec<Us
             if continues {
                 return read_tree(tokens, at + 3, segments, used);
             }
-            emit(segments);
-            at + 1
-        }
-        (Kind::Punctuation, "*") => {
-            let mut segments = prefix;
-            segments.push("*".to_owned());
             emit(segments);
             at + 1
         }

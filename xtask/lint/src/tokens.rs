@@ -68,16 +68,14 @@ fn flatten(stream: TokenStream, is_test: bool, tokens: &mut Vec<Token>) {
 }
 
 fn push(tree: &TokenTree, is_test: bool, tokens: &mut Vec<Token>) {
-    let mut token = |kind, text: String, line| {
-        tokens.push(Token {
-            kind,
-            text,
-            line,
-            is_test,
-        });
+    let token = |kind, text, line| Token {
+        kind,
+        text,
+        line,
+        is_test,
     };
     let line = tree.span().start().line;
-    match tree {
+    let last = match tree {
         TokenTree::Ident(word) => token(Kind::Word, word.to_string(), line),
         TokenTree::Punct(punct) => token(Kind::Punctuation, punct.as_char().to_string(), line),
         TokenTree::Literal(literal) => token(Kind::Literal, literal.to_string(), line),
@@ -88,16 +86,16 @@ fn push(tree: &TokenTree, is_test: bool, tokens: &mut Vec<Token>) {
                 Delimiter::Bracket => ("[", "]"),
                 Delimiter::None => ("", ""),
             };
-            token(Kind::Open, open.to_owned(), line);
+            tokens.push(token(Kind::Open, open.to_owned(), line));
             flatten(group.stream(), is_test, tokens);
-            tokens.push(Token {
-                kind: Kind::Close,
-                text: close.to_owned(),
-                line: group.span_close().start().line,
-                is_test,
-            });
+            token(
+                Kind::Close,
+                close.to_owned(),
+                group.span_close().start().line,
+            )
         }
-    }
+    };
+    tokens.push(last);
 }
 
 /// The code that an attribute applies to.
@@ -186,22 +184,8 @@ mod tests {
     #[test]
     fn tokens_know_their_line() {
         let tokens = read("fn a() {\n    b\n}\n", false);
-        let lines = tokens
-            .iter()
-            .map(|token| (token.text.as_str(), token.line))
-            .collect::<Vec<_>>();
-        assert_eq!(
-            lines,
-            [
-                ("fn", 1),
-                ("a", 1),
-                ("(", 1),
-                (")", 1),
-                ("{", 1),
-                ("b", 2),
-                ("}", 3)
-            ]
-        );
+        let lines = Vec::from_iter(tokens.iter().map(|it| format!("{}{}", it.text, it.line)));
+        assert_eq!(lines, ["fn1", "a1", "(1", ")1", "{1", "b2", "}3"]);
         assert!(matches_at(&tokens, 1, &["a", "(", ")"]));
         assert!(!matches_at(&tokens, 5, &["b", "}", "c"]));
     }

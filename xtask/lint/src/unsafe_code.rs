@@ -132,17 +132,12 @@ fn is_in_trait_impl(tokens: &[Token], at: usize) -> bool {
 /// Whether a comment gives the reason. It may be on the line, above the line or above the enclosing statement.
 fn has_reason(source: &Source, at: usize, reason: Reason) -> bool {
     let line = source.tokens[at].line;
-    let statement = statement_line(&source.tokens, at);
+    let statement = source.tokens[item_start(&source.tokens, at)].line;
     // A trait documents its methods' contracts; an implementation explains why it upholds them.
     let says = |text: &str| text.contains(reason.marker()) || text.contains(Reason::Sound.marker());
     [line, statement].into_iter().any(|line| {
         comment_of(source.line(line)).is_some_and(says) || comment_above(source, line).any(says)
     })
-}
-
-/// The line on which the statement or item around `at` begins.
-fn statement_line(tokens: &[Token], at: usize) -> usize {
-    tokens[item_start(tokens, at)].line
 }
 
 /// The first token of the statement or item around `at`.
