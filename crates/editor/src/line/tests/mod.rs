@@ -32,6 +32,7 @@ impl Complete for TestCompleter {
     }
 }
 
+#[derive(Default)]
 pub(crate) struct Rig {
     pub editor: Box<LineEditor>,
     pub terminal: Terminal,
@@ -49,15 +50,9 @@ impl Rig {
     pub(crate) fn new(columns: Option<u16>) -> Self {
         let cells = columns.unwrap_or(80).into();
         let mut rig = Self {
-            editor: Box::default(),
             terminal: Terminal::new(cells),
-            now: Instant::ZERO,
-            lines_run: 0,
-            last_line: String::new(),
-            max_output: 0,
             columns: cells,
-            out: Box::default(),
-            scratch: Box::default(),
+            ..Self::default()
         };
         if let Some(columns) = columns {
             rig.editor.set_size(TerminalSize { columns, rows: 24 });
@@ -180,7 +175,7 @@ impl Rig {
 
     fn drain(&mut self) {
         self.max_output = self.max_output.max(self.out.len());
-        assert!(self.out.len() <= STEP_OUTPUT_MAX);
+        assert!(self.out.len() <= STEP_OUTPUT_MAX && self.out.space() > 0);
         while !self.out.is_empty() {
             let bytes = self.out.front_slice();
             self.terminal.write(bytes);
