@@ -110,12 +110,7 @@ impl Console {
                     self.cluster.cut(from, to)?;
                 }
             }
-            Directive::CutOff(node) => {
-                for other in self.cluster.node_numbers() {
-                    self.cluster.cut(node, other)?;
-                    self.cluster.cut(other, node)?;
-                }
-            }
+            Directive::CutOff(node) => self.cluster.isolate(node)?,
             Directive::Heal => switch.heal(),
             Directive::Loss(percent) => {
                 faults.lost_percent = percent;
@@ -194,6 +189,13 @@ fn parse_span(text: &str) -> anyhow::Result<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_isolated_node_is_not_cut_from_itself() {
+        let mut console = Console::new(Cluster::new(&crate::cluster::Plan::new(2)).unwrap());
+        console.execute("! cut 1", &mut |_| {}).unwrap();
+        assert_eq!(console.cluster.switch().cuts(), [(0, 1), (1, 0)]);
+    }
 
     #[test]
     fn directives_are_distinguished_from_shell_lines() {

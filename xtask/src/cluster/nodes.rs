@@ -134,8 +134,8 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Boots all nodes and waits until their shells are ready.
-    pub fn boot(plan: &Plan) -> anyhow::Result<Cluster> {
+    /// Creates the switch and the nodes, which are powered off.
+    pub(super) fn new(plan: &Plan) -> anyhow::Result<Cluster> {
         let scratch = Scratch::new().context("cannot create a temporary directory")?;
         let switch = Switch::new(
             scratch.path(),
@@ -145,12 +145,17 @@ impl Cluster {
         )?;
         let disks = plan.disks.as_deref().unwrap_or(scratch.path());
         let nodes = (1..=plan.nodes).map(|node| plan.node(node, &switch, disks));
-        let mut cluster = Cluster {
+        Ok(Cluster {
             nodes: nodes.collect::<anyhow::Result<_>>()?,
             switch,
             has_usual_ports: plan.has_usual_ports,
             _scratch: scratch,
-        };
+        })
+    }
+
+    /// Boots all nodes and waits until their shells are ready.
+    pub fn boot(plan: &Plan) -> anyhow::Result<Cluster> {
+        let mut cluster = Cluster::new(plan)?;
         let all: Vec<u8> = cluster.node_numbers().collect();
         cluster.start(&all)?;
         Ok(cluster)
