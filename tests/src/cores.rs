@@ -2,13 +2,9 @@
 
 use std::time::Duration;
 
-use serde_json::json;
-use xtask::deadline::Deadline;
 use xtask::qemu::Machine;
 
 use crate::poll;
-
-const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 
 /// Waits until every core has halted with interrupts off, so that it can never wake again.
 pub fn wait_until_halted_for_ever(
@@ -17,13 +13,7 @@ pub fn wait_until_halted_for_ever(
     within: Duration,
 ) -> anyhow::Result<()> {
     poll::until("every core halts for ever", within, || {
-        let arguments = json!({ "command-line": "info registers -a" });
-        let answer = machine.qmp().execute(
-            "human-monitor-command",
-            arguments,
-            Deadline::after(ANSWER_WITHIN),
-        )?;
-        let halted = count_halted_for_ever(answer.as_str().unwrap_or_default());
+        let halted = count_halted_for_ever(&machine.qmp().monitor("info registers -a")?);
         Ok((halted == cores as usize).then_some(()))
     })
 }

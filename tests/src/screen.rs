@@ -1,12 +1,10 @@
 //! Reads text from a screendump by matching glyph shapes.
 
 use std::collections::HashMap;
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
 use noto_sans_mono_bitmap::{FontWeight, RasterHeight, get_raster, get_raster_width};
-use xtask::deadline::Deadline;
 use xtask::qemu::Machine;
 use xtask::workspace;
 
@@ -16,7 +14,6 @@ use crate::poll;
 const CONTRAST_MIN: u8 = 40;
 /// Maximum mean squared difference in pixel coverage at which a glyph still matches.
 const DIFFERENCE_MAX: u32 = 2500;
-const DUMP_WITHIN: Duration = Duration::from_secs(60);
 
 /// A picture of the screen, in grey.
 pub struct Screenshot {
@@ -142,23 +139,15 @@ pub fn wait_for_text(
     );
     let mut seen = String::new();
     let found = poll::until(&format!("{wanted:?} on the screen"), within, || {
-        let answer = machine
-            .qmp()
-            .screendump(&dump, Deadline::after(DUMP_WITHIN));
+        let answer = machine.qmp().screendump(&dump);
         answer.context("the screen cannot be dumped")?;
         seen = Screenshot::parse(&std::fs::read(&dump)?)?.text();
         Ok(wanted.iter().all(|it| seen.contains(it)).then_some(()))
     });
-    save_screenshot(machine, &dump, &screenshot)?;
+    machine.qmp().screendump(&screenshot)?;
+    std::fs::remove_file(dump)?;
     found.with_context(|| format!("the screen ({}) shows:\n{seen}", screenshot.display()))?;
     Ok(seen)
-}
-
-fn save_screenshot(machine: &mut Machine, dump: &Path, screenshot: &Path) -> anyhow::Result<()> {
-    machine
-        .qmp()
-        .screendump(screenshot, Deadline::after(DUMP_WITHIN))?;
-    Ok(std::fs::remove_file(dump)?)
 }
 
 /// Types a line on the machine's keyboard.
@@ -171,9 +160,7 @@ pub fn type_line(machine: &mut Machine, line: &str) -> anyhow::Result<()> {
             '\n' => "ret".to_string(),
             other => bail!("no key is known for {other:?}"),
         };
-        machine
-            .qmp()
-            .send_keys(&[&key], Deadline::after(DUMP_WITHIN))?;
+        machine.qmp().send_keys(&[&key])?;
     }
     Ok(())
 }

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::deadline::Deadline;
 use crate::qemu::devices::{self, Backend, HARDWARE_ADDRESS, Model, Role};
-use crate::qemu::{Boot, Shape};
+use crate::qemu::{Boot, Qmp, Shape};
 use crate::session::Session;
 use crate::table::Table;
 use crate::workspace::Scratch;
@@ -111,15 +111,8 @@ impl MachineDrill {
         Ok(serde_json::from_str::<Value>(&answer.output)?["report"][0].take())
     }
 
-    fn qemu(&mut self, command: &str, arguments: Value) -> anyhow::Result<()> {
-        let machine = self
-            .session
-            .machine()
-            .context("the session has no machine")?;
-        machine
-            .qmp()
-            .execute(command, arguments, Deadline::after(TIMEOUT))?;
-        Ok(())
+    fn qmp(&mut self) -> anyhow::Result<&mut Qmp> {
+        Ok(self.session.machine().context("no machine")?.qmp())
     }
 
     /// Waits until the signal's row in `health signals` has one of these states or levels.
@@ -161,12 +154,12 @@ impl MachineDrill {
         }
         let began = Instant::now();
         let worn = json!({ "path": "/machine/peripheral/disk0", "property": "smart_critical_warning", "value": 4 });
-        self.qemu("qom-set", worn)?;
-        self.qemu("set_link", json!({ "name": "net0", "up": false }))?;
+        self.qmp()?.execute("qom-set", worn)?;
+        self.qmp()?.set_link("net0", false)?;
         // Inject a valid, corrected memory controller error into each of nine banks.
         for bank in 0..9 {
             let line = format!("mce 0 {bank} 0x900000000000009f 0 0 0");
-            self.qemu("human-monitor-command", json!({ "command-line": line }))?;
+            self.qmp()?.monitor(&line)?;
         }
         for (what, signal) in [
             ("cable pulled", "link"),

@@ -5,7 +5,6 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use crate::deadline::Deadline;
 use crate::outcome::Outcome;
 use crate::qemu::Shape;
 use crate::qemu::forward;
@@ -59,7 +58,7 @@ fn open_ports(session: &mut Session, shape: &Shape, is_verbose: bool) -> anyhow:
     let Some(machine) = session.machine() else {
         return Ok(());
     };
-    let forwards = forward::open(machine, shape, Deadline::after(START_TIMEOUT))?;
+    let forwards = forward::open(machine, shape)?;
     if is_verbose {
         run::explain(machine, shape);
         forwards

@@ -36,7 +36,7 @@ impl HttpServer {
             .virtio(device);
         let mut guest = Guest::boot_plain(&shape)?;
         let machine = guest.session.machine().context("no machine")?;
-        let forward = forward::open_free(machine, &shape, 80, Deadline::after(WITHIN))?;
+        let forward = forward::open_free(machine, &shape, 80)?;
         report::wait_for_lease(&mut guest.session)?;
         let port = forward.host_port;
         Ok(HttpServer { guest, port })

@@ -166,7 +166,7 @@ fn halts_after(command: &str) -> anyhow::Result<()> {
     ensure!(report.last_line() == Some("halted"), "{}", report.text());
     let machine = machine(&mut session)?;
     cores::wait_until_halted_for_ever(machine, cores, END_WITHIN)?;
-    let status = machine.qmp().status(Deadline::after(END_WITHIN))?;
+    let status = machine.qmp().status()?;
     ensure!(status == "running", "the machine is {status}");
     Ok(())
 }

@@ -11,13 +11,14 @@ use rayos_tests::lab::guest::Guest;
 use rayos_tests::lab::{GUEST, Lab, host};
 use rayos_tests::{form, poll, screen};
 use serde_json::json;
+use xtask::deadline::Deadline;
 use xtask::image::update;
 use xtask::qemu::devices::{Device, Model};
 use xtask::qemu::{Boot, Machine, Medium, Payload, Platform, Shape};
 use xtask::session::{SerialLine, Session};
 use xtask::workspace::Scratch;
 
-use crate::drivers::hotplug::{address_of, short_deadline};
+use crate::drivers::hotplug::address_of;
 
 const WITHIN: Duration = Duration::from_secs(60);
 const ADDRESS: IpAddr = IpAddr::V4(GUEST);
@@ -59,10 +60,10 @@ fn with_each(models: &[Model], test: fn(Model) -> Result<()>) {
 fn unplug_disk(guest: &mut Guest) -> Result<()> {
     guest
         .qmp()
-        .execute("device_del", json!({ "id": "disk0" }), short_deadline())?;
+        .execute("device_del", json!({ "id": "disk0" }))?;
     poll::until("the machine to release disk0", WITHIN, || {
         let path = json!({ "path": "/machine/peripheral" });
-        let devices = guest.qmp().execute("qom-list", path, short_deadline())?;
+        let devices = guest.qmp().execute("qom-list", path)?;
         let mut devices = devices.as_array().context("no list")?.iter();
         Ok(devices.all(|it| it["name"] != "disk0").then_some(()))
     })
@@ -154,10 +155,8 @@ fn a_machine_without_pci_has_the_disk_and_the_card_that_its_settings_name() -> R
 }
 
 fn press_power_button(mut guest: Guest) -> Result<()> {
-    guest
-        .qmp()
-        .execute("system_powerdown", json!({}), short_deadline())?;
-    let reason = guest.qmp().shutdown_reason(short_deadline());
+    guest.qmp().execute("system_powerdown", json!({}))?;
+    let reason = guest.qmp().shutdown_reason(Deadline::after(WITHIN));
     ensure!(reason.as_deref() == Some("guest-shutdown"), "{reason:?}");
     Ok(())
 }
@@ -245,9 +244,7 @@ fn a_chain_of_hubs_with_all_kinds_of_devices_is_listed_and_can_be_unplugged() ->
     guest.wait_for_output("disk read disk0 0", "there is no disk")?;
 
     let keyboard = json!({"driver": "usb-kbd", "port": "1.5"});
-    guest
-        .qmp()
-        .execute("device_add", keyboard, short_deadline())?;
+    guest.qmp().execute("device_add", keyboard)?;
     guest.wait_for_output("device report", ".5 0627:0001 USB keyboard")?;
     guest.check_health()
 }
@@ -316,7 +313,7 @@ mod interop {
     }
 
     fn boot_installed(pc: &Shape) -> Result<Guest> {
-        let machine = Machine::start(pc, &Payload::Installed, short_deadline())?;
+        let machine = Machine::start(pc, &Payload::Installed, Deadline::after(WITHIN))?;
         let mut session = Session::over(SerialLine::to_machine(machine)?);
         session.wait_until_ready(3 * WITHIN)?;
         Ok(Guest { session })

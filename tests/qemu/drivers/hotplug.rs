@@ -10,18 +10,12 @@ use rayos_tests::lab::guest::Guest;
 use rayos_tests::lab::{GUEST, HOST, Lab, host};
 use rayos_tests::poll;
 use serde_json::Value;
-use xtask::deadline::Deadline;
 use xtask::qemu::devices::{Device, Role};
 use xtask::qemu::{Boot, Shape};
 use xtask::workspace::Scratch;
 
 const ADDRESS: IpAddr = IpAddr::V4(GUEST);
-const QMP_WITHIN: Duration = Duration::from_secs(60);
 const NOTICED_WITHIN: Duration = Duration::from_secs(60);
-
-pub fn short_deadline() -> Deadline {
-    Deadline::after(QMP_WITHIN)
-}
 
 /// Number of devices in `device list` that are not gone.
 fn device_count(guest: &mut Guest) -> anyhow::Result<usize> {
@@ -117,15 +111,9 @@ fn expect_ping(guest: &mut Guest, succeeds: bool) -> anyhow::Result<()> {
 fn a_cable_that_is_pulled_is_noticed_and_so_is_its_return() {
     let lab = Lab::new().unwrap();
     let mut guest = Guest::boot_in(&lab, &lab.shape()).unwrap();
-    guest
-        .qmp()
-        .set_link("net0", false, short_deadline())
-        .unwrap();
+    guest.qmp().set_link("net0", false).unwrap();
     expect_ping(&mut guest, false).unwrap();
-    guest
-        .qmp()
-        .set_link("net0", true, short_deadline())
-        .unwrap();
+    guest.qmp().set_link("net0", true).unwrap();
     guest.expect_reachable(&lab, ADDRESS).unwrap();
     expect_ping(&mut guest, true).unwrap();
     guest.check_health().unwrap();

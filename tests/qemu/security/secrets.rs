@@ -131,7 +131,7 @@ fn request_all_paths(
     transcript: &mut Transcript,
 ) -> anyhow::Result<()> {
     let machine = session.machine().context("no machine")?;
-    let port = forward::open_free(machine, shape, 80, Deadline::after(WITHIN))?.host_port;
+    let port = forward::open_free(machine, shape, 80)?.host_port;
     report::wait_for_lease(session)?;
     for path in [
         "/",

@@ -157,7 +157,7 @@ fn boot_with_dead_tpm(interface: TpmInterface) -> anyhow::Result<Guest> {
     let mut session = Session::start(&shape.device(&["-S"]), WITHIN)?;
     let machine = session.machine().context("no machine")?;
     machine.tpm().context("no TPM")?.kill();
-    machine.qmp().resume(Deadline::after(WITHIN))?;
+    machine.qmp().resume()?;
     session.wait_until_ready(WITHIN)?;
     Ok(Guest { session })
 }
@@ -194,7 +194,7 @@ fn a_later_tpm_failure_is_detected_by_the_next_command() {
 fn status_by_http(session: &mut Session, shape: &Shape) -> anyhow::Result<String> {
     report::wait_for_lease(session)?;
     let machine = session.machine().context("no machine")?;
-    let port = forward::open_free(machine, shape, 80, Deadline::after(WITHIN))?.host_port;
+    let port = forward::open_free(machine, shape, 80)?.host_port;
     let mut stream = TcpStream::connect(("127.0.0.1", port))?;
     stream.set_read_timeout(Some(WITHIN))?;
     stream.write_all(b"GET /api/v1/tpm/status HTTP/1.0\r\nHost: localhost\r\n\r\n")?;

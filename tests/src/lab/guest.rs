@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use serde_json::Value;
-use xtask::deadline::Deadline;
 use xtask::qemu::devices::Device;
 use xtask::qemu::{Platform, Qmp, Shape};
 use xtask::session::Session;
@@ -96,13 +95,12 @@ impl Guest {
     }
 
     pub fn plug(&mut self, device: &Device) -> anyhow::Result<()> {
-        let deadline = Deadline::after(COMMAND_WITHIN);
-        self.qmp().plug(device, Platform::Q35, deadline)
+        self.qmp().plug(device, Platform::Q35)
     }
 
     /// Unplugs a device. This takes five seconds, because the slot's indicator blinks before it is powered off.
     pub fn unplug(&mut self, name: &str) -> anyhow::Result<()> {
-        self.qmp().unplug(name, Deadline::after(COMMAND_WITHIN))
+        self.qmp().unplug(name)
     }
 
     /// Writes the node's root certificate to `ca.pem` in the lab's directory.

@@ -80,15 +80,11 @@ impl Guest {
     }
 
     pub fn resume(&mut self) -> anyhow::Result<()> {
-        self.machine()?
-            .qmp()
-            .resume(Deadline::after(COMMAND_TIMEOUT))
+        self.machine()?.qmp().resume()
     }
 
     pub fn pause(&mut self) -> anyhow::Result<()> {
-        self.machine()?
-            .qmp()
-            .pause(Deadline::after(COMMAND_TIMEOUT))
+        self.machine()?.qmp().pause()
     }
 
     pub fn is_rayos(&self) -> bool {

@@ -27,7 +27,6 @@ const PORTS: [(u16, u16); 5] = [
 const BOOT_TIMEOUT: Duration = Duration::from_secs(180);
 /// Size of the sparse disk image. The store's data may use 1/256 of it.
 const DISK_BYTES: u64 = 4 << 30;
-const FORWARD_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The configuration of a cluster.
 #[derive(Clone, Debug)]
@@ -230,8 +229,7 @@ impl Cluster {
         let node = self.node(number)?;
         let machine = node.session.as_mut().and_then(Session::machine);
         let machine = machine.context("the machine is off")?;
-        let deadline = Deadline::after(FORWARD_TIMEOUT);
-        let forward = forward::open_free(machine, &node.shape, guest_port, deadline)?;
+        let forward = forward::open_free(machine, &node.shape, guest_port)?;
         Ok(forward.host_port)
     }
 
@@ -286,13 +284,12 @@ impl Node {
     fn forward(&mut self, number: u8, has_usual_ports: bool) -> anyhow::Result<()> {
         let machine = self.session.as_mut().and_then(Session::machine);
         let machine = machine.context("the machine is off")?;
-        let deadline = Deadline::after(FORWARD_TIMEOUT);
         let forwards = PORTS.iter().map(|(first, guest_port)| {
             if !has_usual_ports {
-                return forward::open_free(machine, &self.shape, *guest_port, deadline);
+                return forward::open_free(machine, &self.shape, *guest_port);
             }
             let usual = first + u16::from(number) - 1;
-            forward::open_near(machine, &self.shape, usual, *guest_port, deadline)
+            forward::open_near(machine, &self.shape, usual, *guest_port)
         });
         self.forwards = forwards.collect::<anyhow::Result<_>>()?;
         Ok(())

@@ -7,12 +7,10 @@ use std::fmt;
 use std::net::{Ipv4Addr, TcpListener};
 
 use anyhow::{Context, bail};
-use serde_json::json;
 
 use super::Machine;
 use super::devices::{Backend, Role};
 use super::shape::Shape;
-use crate::deadline::Deadline;
 
 /// Default (host, guest) ports: the dashboard, without and with TLS.
 pub const DEFAULT_PORTS: &[(u16, u16)] = &[(8080, 80), (4443, 443)];
@@ -38,17 +36,13 @@ impl fmt::Display for Forward {
 
 /// Forwards the default ports, or free ones if those are taken. Forwards nothing if the machine is not on QEMU's user
 /// network.
-pub fn open(
-    machine: &mut Machine,
-    shape: &Shape,
-    deadline: Deadline,
-) -> anyhow::Result<Vec<Forward>> {
+pub fn open(machine: &mut Machine, shape: &Shape) -> anyhow::Result<Vec<Forward>> {
     if user_network(shape).is_none() {
         return Ok(Vec::new());
     }
     DEFAULT_PORTS
         .iter()
-        .map(|&(host, guest)| open_near(machine, shape, host, guest, deadline))
+        .map(|&(host, guest)| open_near(machine, shape, host, guest))
         .collect()
 }
 
@@ -58,19 +52,13 @@ pub fn open_near(
     shape: &Shape,
     mut host_port: u16,
     guest_port: u16,
-    deadline: Deadline,
 ) -> anyhow::Result<Forward> {
     let backend =
         user_network(shape).context("the machine is not connected to QEMU's user network")?;
     let mut maybe_add = |protocol: &str, host_port: u16| {
         let line = format!("hostfwd_add {backend} {protocol}:127.0.0.1:{host_port}-:{guest_port}");
-        let output = machine.qmp().execute(
-            "human-monitor-command",
-            json!({ "command-line": line }),
-            deadline,
-        )?;
         // The human monitor returns empty text on success.
-        anyhow::Ok(output.as_str().is_some_and(|text| text.trim().is_empty()))
+        anyhow::Ok(machine.qmp().monitor(&line)?.trim().is_empty())
     };
     for _ in 0..ATTEMPTS_MAX {
         if maybe_add("tcp", host_port)? {
@@ -89,13 +77,8 @@ pub fn open_near(
 }
 
 /// Forwards a free host port to `guest_port`.
-pub fn open_free(
-    machine: &mut Machine,
-    shape: &Shape,
-    guest_port: u16,
-    deadline: Deadline,
-) -> anyhow::Result<Forward> {
-    open_near(machine, shape, free_port()?, guest_port, deadline)
+pub fn open_free(machine: &mut Machine, shape: &Shape, guest_port: u16) -> anyhow::Result<Forward> {
+    open_near(machine, shape, free_port()?, guest_port)
 }
 
 /// The backend name of the device on QEMU's user network.

@@ -3,6 +3,7 @@
 use std::io::{self, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, bail};
 use serde_json::{Value, json};
@@ -10,6 +11,9 @@ use serde_json::{Value, json};
 use super::devices::Device;
 use super::shape::Platform;
 use crate::deadline::Deadline;
+
+/// Time limit for a command. It allows for a stalled host.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// A QMP connection after the handshake.
 #[derive(Debug)]
@@ -32,23 +36,31 @@ impl Qmp {
         if greeting.get("QMP").is_none() {
             bail!("unexpected greeting on QEMU's control connection: {greeting}");
         }
-        qmp.execute("qmp_capabilities", json!({}), deadline)?;
+        qmp.execute_until("qmp_capabilities", json!({}), deadline)?;
         Ok(qmp)
     }
 
-    /// Runs one command and returns what it answers.
-    pub fn execute(
+    /// Runs one command and returns its result.
+    pub fn execute(&mut self, command: &str, arguments: Value) -> anyhow::Result<Value> {
+        self.execute_until(command, arguments, Deadline::after(COMMAND_TIMEOUT))
+    }
+
+    /// Runs a command of the human monitor and returns its output.
+    pub fn monitor(&mut self, line: &str) -> anyhow::Result<String> {
+        let output = self.execute("human-monitor-command", json!({ "command-line": line }))?;
+        Ok(serde_json::from_value(output)?)
+    }
+
+    /// Like `execute`, with the caller's deadline.
+    pub fn execute_until(
         &mut self,
         command: &str,
         arguments: Value,
         deadline: Deadline,
     ) -> anyhow::Result<Value> {
         let request = json!({ "execute": command, "arguments": arguments });
-        self.stream.set_write_timeout(
-            deadline
-                .remaining()
-                .or(Some(std::time::Duration::from_millis(1))),
-        )?;
+        self.stream
+            .set_write_timeout(deadline.remaining().or(Some(Duration::from_millis(1))))?;
         writeln!(self.stream, "{request}").with_context(|| format!("sending {command} to QEMU"))?;
         loop {
             let mut document = self
@@ -69,72 +81,63 @@ impl Qmp {
 
     /// Quits QEMU. A closed connection counts as success.
     pub fn quit(&mut self, deadline: Deadline) {
-        let _ = self.execute("quit", json!({}), deadline);
+        let _ = self.execute_until("quit", json!({}), deadline);
     }
 
     /// Saves a screenshot: as PNG if the path ends in `.png`, otherwise as PPM.
-    pub fn screendump(&mut self, path: &Path, deadline: Deadline) -> anyhow::Result<()> {
+    pub fn screendump(&mut self, path: &Path) -> anyhow::Result<()> {
         let format = if path.extension().is_some_and(|ending| ending == "png") {
             "png"
         } else {
             "ppm"
         };
         let arguments = json!({ "filename": path.to_string_lossy(), "format": format });
-        self.execute("screendump", arguments, deadline).map(|_| ())
+        self.execute("screendump", arguments).map(|_| ())
     }
 
     /// Presses keys together and releases them, by QEMU's names: `["shift", "a"]`.
-    pub fn send_keys(&mut self, keys: &[&str], deadline: Deadline) -> anyhow::Result<()> {
+    pub fn send_keys(&mut self, keys: &[&str]) -> anyhow::Result<()> {
         let keys: Vec<Value> = keys
             .iter()
             .map(|key| json!({ "type": "qcode", "data": key }))
             .collect();
-        self.execute("send-key", json!({ "keys": keys }), deadline)
+        self.execute("send-key", json!({ "keys": keys }))
             .map(|_| ())
     }
 
-    /// Presses one key after the other.
-    pub fn type_keys(&mut self, keys: &[&str], deadline: Deadline) -> anyhow::Result<()> {
-        keys.iter()
-            .try_for_each(|key| self.send_keys(&[key], deadline))
-    }
-
     /// Hot-unplugs a device and waits until the guest releases it.
-    pub fn unplug(&mut self, name: &str, deadline: Deadline) -> anyhow::Result<()> {
-        self.forget_events("DEVICE_DELETED");
-        self.execute("device_del", json!({ "id": name }), deadline)?;
+    pub fn unplug(&mut self, name: &str) -> anyhow::Result<()> {
+        self.events
+            .retain(|event| event["event"] != "DEVICE_DELETED");
+        self.execute("device_del", json!({ "id": name }))?;
+        let deadline = Deadline::after(COMMAND_TIMEOUT);
         self.wait_for_event("DEVICE_DELETED", deadline, |data| data["device"] == name)
             .with_context(|| format!("the machine did not release {name}"))?;
         Ok(())
     }
 
     /// Hot-plugs a device, whose backend must exist.
-    pub fn plug(
-        &mut self,
-        device: &Device,
-        platform: Platform,
-        deadline: Deadline,
-    ) -> anyhow::Result<()> {
-        self.execute("device_add", device.plug_arguments(platform), deadline)?;
+    pub fn plug(&mut self, device: &Device, platform: Platform) -> anyhow::Result<()> {
+        self.execute("device_add", device.plug_arguments(platform))?;
         if let Some(part) = device.plug_part_arguments() {
-            self.execute("device_add", part, deadline)?;
+            self.execute("device_add", part)?;
         }
         Ok(())
     }
 
     /// Sets a network device's link up or down, as if its cable were plugged in or pulled out.
-    pub fn set_link(&mut self, name: &str, is_up: bool, deadline: Deadline) -> anyhow::Result<()> {
+    pub fn set_link(&mut self, name: &str, is_up: bool) -> anyhow::Result<()> {
         let arguments = json!({ "name": name, "up": is_up });
-        self.execute("set_link", arguments, deadline).map(|_| ())
+        self.execute("set_link", arguments).map(|_| ())
     }
 
     /// Pauses the machine, including its clock.
-    pub fn pause(&mut self, deadline: Deadline) -> anyhow::Result<()> {
-        self.execute("stop", json!({}), deadline).map(|_| ())
+    pub fn pause(&mut self) -> anyhow::Result<()> {
+        self.execute("stop", json!({})).map(|_| ())
     }
 
-    pub fn resume(&mut self, deadline: Deadline) -> anyhow::Result<()> {
-        self.execute("cont", json!({}), deadline).map(|_| ())
+    pub fn resume(&mut self) -> anyhow::Result<()> {
+        self.execute("cont", json!({})).map(|_| ())
     }
 
     /// Waits for a past or future event with this name whose data satisfy `predicate`.
@@ -159,31 +162,17 @@ impl Qmp {
         }
     }
 
-    fn forget_events(&mut self, name: &str) {
-        self.events.retain(|event| event["event"] != name);
-    }
-
     /// The run state: `running`, `paused`, `shutdown` ...
-    pub fn status(&mut self, deadline: Deadline) -> anyhow::Result<String> {
-        let answer = self.execute("query-status", json!({}), deadline)?;
+    pub fn status(&mut self) -> anyhow::Result<String> {
+        let answer = self.execute("query-status", json!({}))?;
         Ok(answer["status"].as_str().unwrap_or("unknown").to_string())
     }
 
     /// Returns QEMU's shutdown reason (`guest-shutdown`, `guest-reset`, ...), reading events until the connection
     /// closes or the deadline expires.
     pub fn shutdown_reason(&mut self, deadline: Deadline) -> Option<String> {
-        loop {
-            let shutdown = self
-                .events
-                .iter()
-                .rev()
-                .find(|event| event["event"] == "SHUTDOWN");
-            if let Some(event) = shutdown {
-                return event["data"]["reason"].as_str().map(str::to_string);
-            }
-            let document = self.read_document(deadline).ok()?;
-            self.events.push(document);
-        }
+        let data = self.wait_for_event("SHUTDOWN", deadline, |_| true).ok()?;
+        data["reason"].as_str().map(String::from)
     }
 
     fn read_document(&mut self, deadline: Deadline) -> anyhow::Result<Value> {
@@ -221,7 +210,6 @@ mod tests {
     use super::*;
     use std::io::{BufRead, BufReader};
     use std::thread::JoinHandle;
-    use std::time::Duration;
 
     fn soon() -> Deadline {
         Deadline::after(Duration::from_secs(60))
@@ -252,7 +240,7 @@ mod tests {
             "{\"event\":\"RESUME\"}\n{\"return\":{\"status\":\"running\"}}\n",
         ]);
         let mut qmp = Qmp::handshake(stream, soon()).unwrap();
-        assert_eq!(qmp.status(soon()).unwrap(), "running");
+        assert_eq!(qmp.status().unwrap(), "running");
         assert_eq!(peer.join().unwrap()[1]["execute"], "query-status");
     }
 
@@ -260,7 +248,7 @@ mod tests {
     fn keys_are_pressed_by_name() {
         let (stream, peer) = fake(&["{\"return\":{}}\n", "{\"return\":{}}\n"]);
         let mut qmp = Qmp::handshake(stream, soon()).unwrap();
-        qmp.send_keys(&["shift", "a"], soon()).unwrap();
+        qmp.send_keys(&["shift", "a"]).unwrap();
         let requests = peer.join().unwrap();
         assert_eq!(
             requests[1]["arguments"]["keys"][1],
@@ -279,7 +267,7 @@ mod tests {
             ),
         ]);
         let mut qmp = Qmp::handshake(stream, soon()).unwrap();
-        qmp.unplug("net0", soon()).unwrap();
+        qmp.unplug("net0").unwrap();
         assert_eq!(peer.join().unwrap()[1]["arguments"]["id"], "net0");
         let error = qmp.wait_for_event("DEVICE_DELETED", soon(), |data| data["device"] == "net0");
         assert!(error.is_err(), "an event is taken once");
@@ -292,7 +280,7 @@ mod tests {
             "{\"error\":{\"class\":\"x\",\"desc\":\"no screen\"}}\n",
         ]);
         let mut qmp = Qmp::handshake(stream, soon()).unwrap();
-        let error = qmp.screendump(Path::new("/x.png"), soon()).unwrap_err();
+        let error = qmp.screendump(Path::new("/x.png")).unwrap_err();
         assert_eq!(error.to_string(), "QEMU refuses screendump: no screen");
     }
 

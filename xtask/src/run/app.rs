@@ -56,7 +56,7 @@ pub fn run(
     let mut session = Session::boot(&shape)?;
     let machine = session.machine().context("there is no machine")?;
     for port in ports {
-        let near = forward::open_near(machine, &shape, *port, *port, Deadline::after(TIMEOUT))?;
+        let near = forward::open_near(machine, &shape, *port, *port)?;
         eprintln!("port: {near}");
     }
     prepare_disk(&mut session)?;

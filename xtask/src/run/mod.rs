@@ -97,16 +97,14 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     }
     let payload = Payload::prepare(&shape, &kernel)?;
     let mut machine = Machine::start(&shape, &payload, Deadline::after(START_TIMEOUT))?;
-    let mut forwards = forward::open(&mut machine, &shape, Deadline::after(START_TIMEOUT))?;
+    let mut forwards = forward::open(&mut machine, &shape)?;
     for port in &options.forward {
-        let deadline = Deadline::after(START_TIMEOUT);
-        let forward = forward::open_near(&mut machine, &shape, *port, *port, deadline)?;
+        let forward = forward::open_near(&mut machine, &shape, *port, *port)?;
         forwards.push(forward);
     }
     if options.ssh.is_some() {
         let (host, guest) = ssh::PORTS;
-        let deadline = Deadline::after(START_TIMEOUT);
-        let forward = forward::open_near(&mut machine, &shape, host, guest, deadline)?;
+        let forward = forward::open_near(&mut machine, &shape, host, guest)?;
         eprintln!("{}", ssh::hint(forward.host_port));
         forwards.push(forward);
     }

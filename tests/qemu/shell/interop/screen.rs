@@ -7,7 +7,6 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use rayos_tests::panic_report::PanicReport;
 use rayos_tests::{form, screen};
-use xtask::deadline::Deadline;
 use xtask::qemu::{Boot, Machine, Shape};
 use xtask::session::{PROMPT, Terminal};
 
@@ -47,9 +46,7 @@ impl Rig {
     }
 
     fn press(&mut self, key: &str) -> anyhow::Result<()> {
-        self.machine()?
-            .qmp()
-            .send_keys(&[key], Deadline::after(ANSWER_WITHIN))
+        self.machine()?.qmp().send_keys(&[key])
     }
 
     fn type_on_serial_line(&mut self, keys: &str) -> anyhow::Result<()> {

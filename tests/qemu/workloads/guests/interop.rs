@@ -120,7 +120,9 @@ fn the_display_shows_the_console_of_linux_and_a_drawing() -> Result<()> {
     let drawn = node.expect_pixels([255, 64, 1], |count| count >= 128);
     let pictures = xtask::workspace::target().join("pictures");
     std::fs::create_dir_all(&pictures)?;
-    node.screenshot(&pictures.join("guest.png")).and(drawn)
+    node.qmp()
+        .screendump(&pictures.join("guest.png"))
+        .and(drawn)
 }
 
 #[test]

@@ -8,13 +8,11 @@ mod scheduled;
 mod zones;
 
 use std::ops::{Deref, DerefMut};
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::poll;
-use xtask::deadline::Deadline;
 use xtask::guest::{self, DISK_BYTES, System};
 use xtask::qemu::devices::{Backend, Device, Role};
 use xtask::qemu::{Boot, Display, Shape};
@@ -149,18 +147,14 @@ impl Node {
     }
 
     fn press(&mut self, key: &str) -> Result<()> {
-        self.qmp().send_keys(&[key], Deadline::after(WITHIN))
-    }
-
-    fn screenshot(&mut self, path: &Path) -> Result<()> {
-        self.qmp().screendump(path, Deadline::after(WITHIN))
+        self.qmp().send_keys(&[key])
     }
 
     /// Waits until the number of pixels of `colour` on the display satisfies `is_right`.
     fn expect_pixels(&mut self, colour: [u8; 3], is_right: fn(usize) -> bool) -> Result<()> {
         let path = self.scratch.path().join("screen.ppm");
         poll::until("the picture", WITHIN, || {
-            self.screenshot(&path)?;
+            self.qmp().screendump(&path)?;
             Ok(is_right(
                 std::fs::read(&path)?
                     .rchunks(3)

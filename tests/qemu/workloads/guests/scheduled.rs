@@ -59,12 +59,12 @@ fn a_machine_is_placed_migrates_in_a_drain_and_is_replaced_when_its_node_dies() 
     ))?;
     // The cluster declares a paused node dead, so that node must not run the VM when it resumes.
     let third = hosting_node(&mut nodes[0])?;
-    nodes[third].qmp().pause(Deadline::after(WITHIN))?;
+    nodes[third].qmp().pause()?;
     let (begun, last) = (Instant::now(), 3 - second - third);
     nodes[last].expect("vm list", "running")?;
     assert_eq!(Client::connect(&lab, 9)?.get()?, 1);
     println!("its replacement answers after {:?}", begun.elapsed());
-    nodes[third].qmp().resume(Deadline::after(WITHIN))?;
+    nodes[third].qmp().resume()?;
     nodes[third].expect_nothing_left()?;
     nodes[last].ask("schedule remove web")?;
     nodes[last].expect_nothing_left()

@@ -75,6 +75,6 @@ fn save(guest: &mut Guest, file: &Path) -> anyhow::Result<()> {
     guest
         .machine()?
         .qmp()
-        .execute("pmemsave", range, Deadline::after(TIMEOUT))
+        .execute_until("pmemsave", range, Deadline::after(TIMEOUT))
         .map(drop)
 }

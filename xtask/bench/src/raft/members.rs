@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use anyhow::Context;
 use xtask::cluster::{Cluster, NetworkFaults, Plan, Switch};
-use xtask::deadline::Deadline;
 use xtask::qemu::{Machine, forward};
 use xtask::workspace::Scratch;
 
@@ -30,7 +29,6 @@ const WRITES_FOR: Duration = Duration::from_secs(4);
 /// The warm-up time. Emulated code is slow on its first run, and etcd has a lot of code.
 const WARM_UP_FOR: Duration = Duration::from_secs(15);
 const WARM_UP_CLIENTS: Clients = 8;
-const QMP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Number of concurrent writers.
 type Clients = usize;
@@ -116,8 +114,7 @@ pub fn boot_linux(
         let shape = shape.setting(&format!("eth1=10.77.0.{node}/24"));
         let marker = linux_guest::MARKER;
         let mut guest = Guest::boot_linux(shape.clone(), &linux.kernel, &linux.initramfs, marker)?;
-        let deadline = Deadline::after(QMP_TIMEOUT);
-        let forward = forward::open_free(guest.machine()?, &shape, port, deadline)?;
+        let forward = forward::open_free(guest.machine()?, &shape, port)?;
         ports.push(forward.host_port);
         guests.push(guest);
     }
@@ -200,7 +197,7 @@ impl Members {
         let mut command_lines = Vec::new();
         members.each(|machine| {
             command_lines.push(machine.command_line().to_string());
-            machine.qmp().pause(Deadline::after(QMP_TIMEOUT))
+            machine.qmp().pause()
         })?;
         members.command_line = command_lines.swap_remove(0);
         Ok(members)
@@ -244,11 +241,11 @@ impl Members {
         span: Duration,
         shards: usize,
     ) -> anyhow::Result<Report> {
-        self.each(|machine| machine.qmp().resume(Deadline::after(QMP_TIMEOUT)))?;
+        self.each(|machine| machine.qmp().resume())?;
         // The members were paused one by one, so they may need to elect a leader first.
         let ready = self.wait().and_then(|()| self.resize(shards));
         let report = ready.and_then(|()| writers::write(dialect, &self.ports, clients, span));
-        self.each(|machine| machine.qmp().pause(Deadline::after(QMP_TIMEOUT)))?;
+        self.each(|machine| machine.qmp().pause())?;
         report
     }
 }
