@@ -22,11 +22,8 @@ pub struct MachineTarget {
 impl MachineTarget {
     /// Boots a machine with the scenario's command line.
     pub fn for_scenario(scenario: &Scenario) -> anyhow::Result<Self> {
-        let mut shape = Shape::new(Boot::Pvh).setting("shell=framed");
-        if !scenario.command_line.is_empty() {
-            shape = shape.setting(&scenario.command_line);
-        }
-        let session = Session::boot(&shape)?;
+        let shape = Shape::new(Boot::Pvh).setting("shell=framed");
+        let session = Session::boot(&shape.setting(&scenario.command_line))?;
         Ok(MachineTarget { session })
     }
 

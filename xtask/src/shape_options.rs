@@ -108,11 +108,7 @@ impl ShapeOptions {
         if self.count_instructions {
             shape = shape.device(&COUNT_INSTRUCTIONS);
         }
-        if self.cmdline.is_empty() {
-            shape
-        } else {
-            shape.setting(&self.cmdline)
-        }
+        shape.setting(&self.cmdline)
     }
 
     /// The machine with all devices that are wanted and possible.

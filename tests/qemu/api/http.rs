@@ -14,7 +14,7 @@ use rayos_tests::{poll, report};
 use serde_json::Value;
 use xtask::deadline::Deadline;
 use xtask::qemu::devices::Device;
-use xtask::qemu::{Boot, Display, Shape, forward};
+use xtask::qemu::{Boot, Shape, forward};
 
 const TOKEN: &str = "correct-horse-battery";
 const WITHIN: Duration = Duration::from_secs(60);
@@ -30,7 +30,6 @@ impl HttpServer {
     fn boot(setting: &str) -> anyhow::Result<HttpServer> {
         let device = Device::user_network();
         let shape = Shape::new(Boot::Pvh)
-            .display(Display::Absent)
             .setting("api=open")
             .setting(setting)
             .virtio(device);

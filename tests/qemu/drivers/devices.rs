@@ -13,14 +13,14 @@ use rayos_tests::lab::blank_image;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::{poll, screen};
 use xtask::qemu::devices::{Device, Role};
-use xtask::qemu::{Boot, Display, Shape};
+use xtask::qemu::{Boot, Shape};
 use xtask::workspace::Scratch;
 
 const SECTOR: u64 = 512;
 const SEEN_WITHIN: Duration = Duration::from_secs(60);
 
 fn shape() -> Shape {
-    Shape::new(Boot::Pvh).display(Display::Absent)
+    Shape::new(Boot::Pvh)
 }
 
 fn sector_of(path: &Path, sector: u64) -> anyhow::Result<Vec<u8>> {

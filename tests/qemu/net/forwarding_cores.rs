@@ -9,7 +9,7 @@ use rayos_tests::lab::guest::Guest;
 use rayos_tests::poll;
 use xtask::namespace::Namespace;
 use xtask::qemu::devices::{Backend, Device};
-use xtask::qemu::{Boot, Display, Shape};
+use xtask::qemu::{Boot, Shape};
 
 const WITHIN: Duration = Duration::from_secs(60);
 const FLOWS: u16 = 32;
@@ -24,10 +24,7 @@ struct Site {
 impl Site {
     fn boot(has_rss: bool) -> Result<Self> {
         let hosts = [Namespace::new()?, Namespace::new()?];
-        let mut shape = Shape::new(Boot::Pvh)
-            .display(Display::Absent)
-            .cores(3)
-            .memory_mib(256);
+        let mut shape = Shape::new(Boot::Pvh).cores(3);
         for card in 0..2 {
             let tap = format!("tap{card}");
             hosts[0].add_tap_with(&tap, "multi_queue")?;

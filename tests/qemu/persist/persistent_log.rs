@@ -8,17 +8,14 @@ use rayos_tests::lab::blank_image;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::poll;
 use xtask::qemu::devices::Device;
-use xtask::qemu::{Boot, Display, Shape};
+use xtask::qemu::{Boot, Shape};
 use xtask::workspace::Scratch;
 
 const WITHIN: Duration = Duration::from_secs(60);
 const BOOTS: u64 = 3;
 
 fn boot(image: &Path) -> anyhow::Result<Guest> {
-    let shape = Shape::new(Boot::Pvh)
-        .cores(1)
-        .display(Display::Absent)
-        .virtio(Device::disk(image));
+    let shape = Shape::new(Boot::Pvh).cores(1).virtio(Device::disk(image));
     Guest::boot_plain(&shape)
 }
 

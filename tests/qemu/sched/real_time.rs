@@ -11,13 +11,13 @@ use rayos_tests::lab::guest::Guest;
 use rayos_tests::report::Report;
 use rayos_tests::{form, poll};
 use xtask::qemu::devices::Device;
-use xtask::qemu::{Boot, Display, Shape};
+use xtask::qemu::{Boot, Shape};
 use xtask::workspace::Scratch;
 
 const WITHIN: Duration = Duration::from_secs(120);
 
 fn shape(cores: u32) -> Shape {
-    Shape::new(Boot::Pvh).display(Display::Absent).cores(cores)
+    Shape::new(Boot::Pvh).cores(cores)
 }
 
 /// Boots a machine whose clock counts instructions, at 4 ns each.

@@ -11,7 +11,7 @@ use rayos_tests::lab::{Lab, blank_image};
 use rayos_tests::poll;
 use serde_json::Value;
 use xtask::qemu::devices::Device;
-use xtask::qemu::{Boot, Display, Shape};
+use xtask::qemu::{Boot, Shape};
 use xtask::workspace::Scratch;
 
 const FLOODING: u64 = 1;
@@ -225,7 +225,7 @@ fn display_memory_input_queue_and_disk_space_are_capped_by_quotas() {
 
 fn machine_with_a_disk(scratch: &Scratch) -> anyhow::Result<Guest> {
     let disk = Device::disk(blank_image(scratch, 4)?);
-    let shape = Shape::new(Boot::Pvh).cores(1).display(Display::Absent);
+    let shape = Shape::new(Boot::Pvh).cores(1);
     Guest::boot_plain(&shape.setting("ip=off").virtio(disk))
 }
 

@@ -9,7 +9,7 @@ use rayos_tests::lab::blank_image;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::report;
 use xtask::qemu::devices::Device;
-use xtask::qemu::{Boot, Display, Shape};
+use xtask::qemu::{Boot, Shape};
 use xtask::serve_once::serve_once;
 use xtask::workspace::Scratch;
 
@@ -19,7 +19,6 @@ const LONG_NAME: &str = "Ein längerer Name mit Leerzeichen, für beide Seiten.t
 fn boot(image: &Path) -> anyhow::Result<Guest> {
     let shape = Shape::new(Boot::Pvh)
         .cores(1)
-        .display(Display::Absent)
         .virtio(Device::disk(image))
         .virtio(Device::user_network());
     Guest::boot_plain(&shape)

@@ -14,7 +14,7 @@ use rayos_tests::lab::blank_image;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::{form, poll};
 use xtask::qemu::devices::{Device, Model};
-use xtask::qemu::{Boot, Display, Shape};
+use xtask::qemu::{Boot, Shape};
 use xtask::session::Failure;
 use xtask::workspace::Scratch;
 
@@ -33,7 +33,6 @@ fn boot(disk: &Device) -> anyhow::Result<Guest> {
     let shape = Shape::new(Boot::Pvh)
         .cores(1)
         .memory_mib(128)
-        .display(Display::Absent)
         .virtio(disk.clone());
     Guest::boot_plain(&shape)
 }

@@ -8,7 +8,7 @@ use anyhow::{Context, ensure};
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::poll;
 use xtask::qemu::devices::{Device, Role};
-use xtask::qemu::{Boot, Display, Shape};
+use xtask::qemu::{Boot, Shape};
 use xtask::workspace::Scratch;
 
 const MEBIBYTES: u64 = 32;
@@ -17,10 +17,7 @@ const WITHIN: Duration = Duration::from_secs(60);
 const POOL_FIRST: usize = (1 + 4 + 4) << 20;
 
 fn boot(images: &[&Path]) -> anyhow::Result<Guest> {
-    let shape = Shape::new(Boot::Pvh)
-        .cores(1)
-        .memory_mib(128)
-        .display(Display::Absent);
+    let shape = Shape::new(Boot::Pvh).cores(1).memory_mib(128);
     let shape = images.iter().enumerate().fold(shape, |shape, (at, image)| {
         let role = Role::Disk(image.to_path_buf());
         shape.virtio(Device::new(&format!("disk{at}"), role))

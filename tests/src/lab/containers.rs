@@ -6,8 +6,8 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use serde_json::Value;
 use xtask::compile;
+use xtask::qemu::Shape;
 use xtask::qemu::devices::Device;
-use xtask::qemu::{Display, Shape};
 use xtask::serve_once::serve_once_at;
 use xtask::workspace::Scratch;
 
@@ -64,7 +64,6 @@ impl Node {
         let disk = super::blank_image(lab.scratch(), 256)?;
         let shape = lab
             .shape()
-            .display(Display::Absent)
             .memory_mib(512)
             .setting(&format!("token={TOKEN}"))
             .virtio(Device::disk(disk));

@@ -57,10 +57,7 @@ pub fn bench() -> anyhow::Result<Bench> {
 }
 
 fn shape(platform: Platform) -> Shape {
-    Shape::new(Boot::Pvh)
-        .platform(platform)
-        .cores(1)
-        .memory_mib(256)
+    Shape::new(Boot::Pvh).platform(platform).cores(1)
 }
 
 fn linux_shape(platform: Platform, initramfs: &Path, clock_khz: u64) -> Shape {

@@ -96,10 +96,7 @@ impl Options {
         if !self.release {
             plan.machine.build = Build::Quick;
         }
-        if !self.cmdline.is_empty() {
-            plan.machine = plan.machine.setting(&self.cmdline);
-        }
-        plan.machine = plan.machine.with_open_api();
+        plan.machine = plan.machine.setting(&self.cmdline).with_open_api();
         plan.faults = NetworkFaults {
             lost_percent: self.loss,
             doubled_percent: self.double,

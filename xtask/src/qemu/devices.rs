@@ -138,7 +138,7 @@ impl Device {
     }
 
     /// All `-device` properties.
-    fn all_properties(&self, platform: Platform) -> Vec<(String, String)> {
+    fn all_properties(&self, platform: Platform) -> Vec<(&str, String)> {
         let backend = self.backend_name();
         let own: Vec<(&str, String)> = match &self.role {
             Role::Network {
@@ -163,14 +163,9 @@ impl Device {
         let location = [("id", self.name.clone()), ("bus", bus)];
         let further = self.properties.iter().map(|property| {
             let (key, value) = property.split_once('=').unwrap_or((property, "on"));
-            (key.to_string(), value.to_string())
+            (key, value.to_string())
         });
-        location
-            .into_iter()
-            .chain(own)
-            .map(|(key, value)| (key.to_string(), value))
-            .chain(further)
-            .collect()
+        location.into_iter().chain(own).chain(further).collect()
     }
 
     /// `device_add` arguments for re-plugging the device.
@@ -185,7 +180,7 @@ impl Device {
                     .parse::<u64>()
                     .map_or_else(|_| Value::from(number), Value::from),
             };
-            arguments.insert(key, value);
+            arguments.insert(key.into(), value);
         }
         Value::Object(arguments)
     }
@@ -239,22 +234,20 @@ impl Device {
         let name = self.backend_name();
         match &self.role {
             Role::Network { backend, .. } => {
-                arguments.add(["-netdev"]);
-                arguments.0.push(backend.argument(&name));
+                arguments.add(["-netdev", &backend.argument(&name)]);
             }
             Role::Disk(path) => {
                 let options = format!(
                     "driver=raw,node-name={name},discard=unmap,file.driver=file,file.discard=unmap"
                 );
-                arguments.add(["-blockdev"]);
-                arguments.0.push(with_file(&options, "file.filename", path));
+                arguments.add(["-blockdev", &with_file(&options, "file.filename", path)]);
             }
             Role::Console => {
                 let socket = format!("socket,id={name},server=on,wait=off");
-                arguments.add(["-chardev"]);
-                arguments
-                    .0
-                    .push(with_file(&socket, "path", &scratch.join(&self.name)));
+                arguments.add([
+                    "-chardev",
+                    &with_file(&socket, "path", &scratch.join(&self.name)),
+                ]);
             }
             Role::Entropy => arguments.add(["-object", &format!("rng-builtin,id={name}")]),
             Role::Display | Role::Keyboard => {}
@@ -263,27 +256,19 @@ impl Device {
 }
 
 impl Backend {
-    fn argument(&self, name: &str) -> OsString {
+    fn argument(&self, name: &str) -> String {
+        let tap = |tap| format!("tap,id={name},ifname={tap},script=no,downscript=no");
         match self {
-            Backend::User => format!("user,id={name}").into(),
-            Backend::Tap(tap) => {
-                format!("tap,id={name},ifname={tap},script=no,downscript=no").into()
+            Backend::User => format!("user,id={name}"),
+            Backend::Tap(interface) => tap(interface),
+            Backend::QueuedTap(interface, pairs) => format!("{},queues={pairs}", tap(interface)),
+            Backend::Stream(path) => {
+                let options = format!("stream,id={name},server=off,addr.type=unix");
+                with_file(&options, "addr.path", path)
             }
-            Backend::QueuedTap(tap, pairs) => {
-                format!("tap,id={name},ifname={tap},script=no,downscript=no,queues={pairs}").into()
-            }
-            Backend::Stream(path) => with_file(
-                &format!("stream,id={name},server=off,addr.type=unix"),
-                "addr.path",
-                path,
-            ),
             Backend::Datagrams { local, remote } => {
-                let local = with_file(
-                    &format!("dgram,id={name},local.type=unix"),
-                    "local.path",
-                    local,
-                );
-                let options = format!("{},remote.type=unix", local.to_string_lossy());
+                let options = format!("dgram,id={name},local.type=unix");
+                let options = with_file(&options, "local.path", local) + ",remote.type=unix";
                 with_file(&options, "remote.path", remote)
             }
         }

@@ -93,17 +93,9 @@ impl Machine {
         ] {
             let socket = format!("socket,id={name},path={}", path.display());
             let use_as = format!("chardev:{name}");
-            arguments.extend([
-                "-chardev".into(),
-                socket.into(),
-                front.into(),
-                use_as.into(),
-            ]);
+            arguments.extend(["-chardev", &socket, front, &use_as].map(Into::into));
         }
-        arguments.extend([
-            "-device".into(),
-            "isa-debug-exit,iobase=0xf4,iosize=0x04".into(),
-        ]);
+        arguments.extend(["-device", "isa-debug-exit,iobase=0xf4,iosize=0x04"].map(Into::into));
         arguments.extend(shape.virtio_arguments(scratch.path()));
         if let Some((device, swtpm)) = &tpm {
             arguments.extend(device.arguments(swtpm.control_socket()));

@@ -43,15 +43,12 @@ pub enum Payload {
 impl Payload {
     /// Prepares the payload that boots `kernel` on `shape`.
     pub fn prepare(shape: &Shape, kernel: &Path) -> anyhow::Result<Payload> {
-        match shape.boot {
-            Boot::Pvh => Ok(Payload::Kernel(kernel.to_path_buf())),
-            Boot::Bios => Ok(Payload::Image(
-                image::for_boot(kernel, &shape.command_line)?.bios,
-            )),
-            Boot::Uefi => Ok(Payload::Image(
-                image::for_boot(kernel, &shape.command_line)?.uefi,
-            )),
-        }
+        let images = || image::for_boot(kernel, &shape.command_line);
+        Ok(match shape.boot {
+            Boot::Pvh => Payload::Kernel(kernel.to_path_buf()),
+            Boot::Bios => Payload::Image(images()?.bios),
+            Boot::Uefi => Payload::Image(images()?.uefi),
+        })
     }
 
     /// QEMU arguments that boot this payload. Firmware variables are stored in `scratch`.

@@ -42,11 +42,7 @@ pub(super) fn take_number(
         .with_context(|| format!("cannot create {}", directory.display()))?;
     for number in 0..IMAGES_MAX {
         let lock_path = directory.join(format!("{name}{number}.lock"));
-        let lock = File::options()
-            .create(true)
-            .truncate(false)
-            .write(true)
-            .open(&lock_path)
+        let lock = File::create(&lock_path)
             .with_context(|| format!("cannot open {}", lock_path.display()))?;
         if flock(&lock, FlockOperation::NonBlockingLockExclusive).is_ok() {
             return Ok(Some((number, Arc::new(lock))));

@@ -141,7 +141,7 @@ impl Shape {
 
     /// Adds settings to the kernel's command line.
     pub fn setting(mut self, setting: &str) -> Self {
-        if !self.command_line.is_empty() {
+        if !self.command_line.is_empty() && !setting.is_empty() {
             self.command_line.push(' ');
         }
         self.command_line.push_str(setting);
@@ -302,12 +302,8 @@ impl Shape {
     /// The arguments that attach a boot image. Writes of the guest are thrown away when QEMU ends.
     pub fn image_arguments(&self, image: &Path) -> Vec<OsString> {
         let mut arguments = Arguments::default();
-        arguments.add(["-drive"]);
-        arguments.0.push(with_file(
-            "if=none,id=boot,format=raw,snapshot=on",
-            "file",
-            image,
-        ));
+        let drive = with_file("if=none,id=boot,format=raw,snapshot=on", "file", image);
+        arguments.add(["-drive", &drive]);
         match self.medium {
             Medium::Ide => arguments.add(["-device", "ide-hd,drive=boot,bootindex=0"]),
             Medium::UsbStorage => arguments.add([
@@ -321,19 +317,10 @@ impl Shape {
     }
 
     /// The arguments that put OVMF into the two flash chips.
-    pub fn firmware_arguments(code: &Path, variables: &Path) -> Vec<OsString> {
-        let mut arguments = Arguments::default();
-        arguments.add(["-drive"]);
-        arguments.0.push(with_file(
-            "if=pflash,unit=0,format=raw,readonly=on",
-            "file",
-            code,
-        ));
-        arguments.add(["-drive"]);
-        arguments
-            .0
-            .push(with_file("if=pflash,unit=1,format=raw", "file", variables));
-        arguments.0
+    pub fn firmware_arguments(code: &Path, variables: &Path) -> [OsString; 4] {
+        let code = with_file("if=pflash,unit=0,format=raw,readonly=on", "file", code);
+        let variables = with_file("if=pflash,unit=1,format=raw", "file", variables);
+        ["-drive", &code, "-drive", &variables].map(OsString::from)
     }
 
     /// Returns the arguments for the debugger and any further devices.
@@ -357,12 +344,9 @@ impl Arguments {
 }
 
 /// Builds the argument `options,KEY=PATH`. Commas in the path are doubled, as QEMU requires.
-pub(super) fn with_file(options: &str, key: &str, path: &Path) -> OsString {
-    format!(
-        "{options},{key}={}",
-        path.to_string_lossy().replace(',', ",,")
-    )
-    .into()
+pub(super) fn with_file(options: &str, key: &str, path: &Path) -> String {
+    let path = path.to_string_lossy().replace(',', ",,");
+    format!("{options},{key}={path}")
 }
 
 /// Whether KVM really runs guests here.
@@ -392,10 +376,9 @@ mod tests {
 
     fn line(arguments: &[OsString]) -> String {
         arguments
-            .iter()
-            .map(|it| it.to_string_lossy())
-            .collect::<Vec<_>>()
-            .join(" ")
+            .join(std::ffi::OsStr::new(" "))
+            .into_string()
+            .unwrap()
     }
 
     #[test]

@@ -55,10 +55,10 @@ impl TpmDevice {
     /// The arguments for QEMU, which connects to this socket.
     pub fn arguments(&self, control: &Path) -> Vec<OsString> {
         let mut arguments = Arguments::default();
-        arguments.add(["-chardev"]);
-        arguments
-            .0
-            .push(with_file("socket,id=tpm-control", "path", control));
+        arguments.add([
+            "-chardev",
+            &with_file("socket,id=tpm-control", "path", control),
+        ]);
         arguments.add(["-tpmdev", "emulator,id=tpm0,chardev=tpm-control"]);
         let device = format!("tpm-{},tpmdev=tpm0", self.interface.name());
         arguments.add(["-device", &device]);
@@ -102,21 +102,15 @@ impl Swtpm {
         let stderr =
             File::create(scratch.path().join("stderr")).context("cannot store swtpm's messages")?;
         let mut arguments = Arguments::default();
-        arguments.add(["socket", "--tpm2", "--tpmstate"]);
-        arguments.0.push(option("dir=", state)?);
-        arguments.add(["--ctrl"]);
-        arguments.0.push(option("type=unixio,path=", &control)?);
-        arguments.add(["--pid"]);
-        arguments.0.push(option("file=", &ready)?);
+        arguments.add(["socket", "--tpm2", "--tpmstate", &option("dir=", state)?]);
+        arguments.add(["--ctrl", &option("type=unixio,path=", &control)?]);
+        arguments.add(["--pid", &option("file=", &ready)?]);
         if let Some(log_file) = log_file {
-            arguments.add(["--log"]);
-            let mut word = option("file=", log_file)?;
-            word.push(format!(",level={LOG_LEVEL},truncate"));
-            arguments.0.push(word);
+            let file = option("file=", log_file)?;
+            arguments.add(["--log", &format!("{file},level={LOG_LEVEL},truncate")]);
         }
         if is_for_tools {
-            arguments.add(["--server"]);
-            arguments.0.push(option("type=unixio,path=", &commands)?);
+            arguments.add(["--server", &option("type=unixio,path=", &commands)?]);
             arguments.add(["--flags", "not-need-init,startup-clear"]);
         }
         let mut command = process::dying_with_parent(&program);
@@ -190,16 +184,14 @@ impl Drop for Swtpm {
 }
 
 /// Builds a swtpm option ending in `path`. Fails if the path contains a comma, which swtpm cannot escape.
-fn option(before: &str, path: &Path) -> anyhow::Result<OsString> {
-    if path.to_string_lossy().contains(',') {
+fn option(before: &str, path: &Path) -> anyhow::Result<String> {
+    let path = path.to_str().context("the path is not UTF-8")?;
+    if path.contains(',') {
         bail!(UserError(format!(
-            "swtpm does not accept paths with a comma: {}",
-            path.display()
+            "swtpm does not accept paths with a comma: {path}"
         )));
     }
-    let mut word = OsString::from(before);
-    word.push(path);
-    Ok(word)
+    Ok(format!("{before}{path}"))
 }
 
 /// Locks the first TPM state in `directory` that no running machine uses.
@@ -229,12 +221,8 @@ mod tests {
                 log_file: None,
             };
             let arguments = tpm.arguments(Path::new("/a,b/ctrl"));
-            let words: Vec<_> = arguments
-                .iter()
-                .map(|word| word.to_string_lossy())
-                .collect();
             assert_eq!(
-                words,
+                arguments,
                 [
                     "-chardev",
                     "socket,id=tpm-control,path=/a,,b/ctrl",

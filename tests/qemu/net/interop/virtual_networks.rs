@@ -13,7 +13,7 @@ use rayos_tests::poll;
 use xtask::deadline::Deadline;
 use xtask::linux;
 use xtask::qemu::devices::{Backend, Device};
-use xtask::qemu::{Boot, Display, Machine, Payload, Shape};
+use xtask::qemu::{Boot, Machine, Payload, Shape};
 use xtask_bench::with_servers;
 
 const WITHIN: Duration = Duration::from_secs(180);
@@ -49,10 +49,7 @@ fn serve(lab: &Lab) -> anyhow::Result<[Server; 2]> {
 
 impl Side {
     fn boot(lab: &Lab, name: char, number: u8) -> anyhow::Result<Side> {
-        let mut shape = Shape::new(Boot::Pvh)
-            .display(Display::Absent)
-            .cores(1)
-            .memory_mib(256);
+        let mut shape = Shape::new(Boot::Pvh).cores(1);
         for card in 0..4 {
             let tap = format!("{name}{card}");
             lab.namespace().add_tap(&tap)?;
@@ -220,7 +217,6 @@ fn trunk(lab: &Lab, [a, b]: &mut [Side; 2]) -> anyhow::Result<()> {
     let shape = lab
         .shape()
         .cores(1)
-        .memory_mib(256)
         .setting("quiet net.ifnames=0 random.trust_cpu=on address=10.77.0.9/24");
     let shape = shape.device(&["-initrd", &guest.initramfs.to_string_lossy()]);
     let _guest = Machine::start(

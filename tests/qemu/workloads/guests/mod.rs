@@ -15,7 +15,7 @@ use rayos_tests::lab::guest::Guest;
 use rayos_tests::poll;
 use xtask::guest::{self, DISK_BYTES, System};
 use xtask::qemu::devices::{Backend, Device, Role};
-use xtask::qemu::{Boot, Display, Shape};
+use xtask::qemu::{Boot, Shape};
 use xtask::workspace::Scratch;
 
 const WITHIN: Duration = Duration::from_secs(180);
@@ -44,7 +44,6 @@ impl DerefMut for Node {
 
 fn shape() -> Shape {
     Shape::new(Boot::Pvh)
-        .display(Display::Absent)
         .memory_mib(512)
         .virtio(Device::user_network())
 }

@@ -12,7 +12,7 @@ use rayos_tests::lab::guest::Guest;
 use rayos_tests::{form, poll};
 use xtask::compile;
 use xtask::qemu::devices::Device;
-use xtask::qemu::{Boot, Display, Shape};
+use xtask::qemu::{Boot, Shape};
 use xtask::workspace::Scratch;
 
 use crate::storage::files::fetch;
@@ -45,7 +45,6 @@ fn a_compiled_program_that_fails_harms_nobody() -> anyhow::Result<()> {
     }
     let image = blank_image(&scratch, 64)?;
     let shape = Shape::new(Boot::Pvh)
-        .display(Display::Absent)
         .setting(&format!("native={}", digests.join(",")))
         .virtio(Device::disk(image))
         .virtio(Device::user_network());

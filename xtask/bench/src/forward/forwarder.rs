@@ -156,7 +156,6 @@ impl Forwarder {
         let sides = [Namespace::new()?, Namespace::new()?];
         let mut shape = Shape::new(Boot::Pvh)
             .cores(if way == ForwardingMode::OwnCore { 2 } else { 1 })
-            .memory_mib(256)
             .in_namespace(sides[0].file());
         for card in 0..2 {
             let tap = format!("tap{card}");

@@ -104,7 +104,6 @@ pub fn network() -> anyhow::Result<Namespace> {
 pub fn shape(namespace: &Namespace) -> Shape {
     Shape::new(Boot::Pvh)
         .cores(1)
-        .memory_mib(256)
         .in_namespace(Path::new(namespace.file()))
         .virtio(Device::network(
             "net0",
