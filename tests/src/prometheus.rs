@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ const READY_WITHIN: Duration = Duration::from_secs(120);
 
 /// A Prometheus process, killed on drop.
 pub struct Prometheus {
-    child: Child,
+    _child: process::KillOnDrop,
     port: u16,
     scratch: Scratch,
 }
@@ -59,7 +59,7 @@ impl Prometheus {
             .spawn()
             .context("cannot start Prometheus")?;
         let prometheus = Prometheus {
-            child,
+            _child: process::KillOnDrop(child),
             port,
             scratch,
         };
@@ -116,12 +116,6 @@ impl Prometheus {
             .lines()
             .filter(|line| line.contains("level=warn") || line.contains("level=error"));
         Ok(errors.chain(log.map(String::from)).collect())
-    }
-}
-
-impl Drop for Prometheus {
-    fn drop(&mut self) {
-        process::stop(&mut self.child);
     }
 }
 

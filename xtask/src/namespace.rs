@@ -3,11 +3,10 @@
 //! Only a holder process refers to it, so there is no name in `/run/netns` to clean up. When this process exits for any
 //! reason, the holder's stdin closes and the kernel removes the namespace.
 
-use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -26,7 +25,7 @@ const REMEDY: &str = "run `cargo xtask test` as root, or where user namespaces a
 
 #[derive(Debug)]
 pub struct Namespace {
-    holder: Child,
+    holder: process::KillOnDrop,
     file: PathBuf,
 }
 
@@ -55,25 +54,11 @@ impl Namespace {
 
     /// Runs `ip` in the namespace.
     pub fn ip(&self, arguments: &str) -> anyhow::Result<String> {
-        self.output("ip", arguments.split_whitespace())
-    }
-
-    /// Runs a short-lived program and returns its stdout.
-    pub fn output<S: AsRef<OsStr>>(
-        &self,
-        program: &str,
-        arguments: impl IntoIterator<Item = S>,
-    ) -> anyhow::Result<String> {
-        let mut command = self.command(program)?;
-        let mut shown = program.to_string();
-        for argument in arguments {
-            shown.push(' ');
-            shown.push_str(&argument.as_ref().to_string_lossy());
-            command.arg(argument);
-        }
-        let output = process::output(&mut command, Deadline::after(RESPONSE_TIMEOUT))?;
+        let mut ip = self.command("ip")?;
+        ip.args(arguments.split_whitespace());
+        let output = process::output(&mut ip, Deadline::after(RESPONSE_TIMEOUT))?;
         if !output.success {
-            bail!("{shown} fails: {}", output.stderr.trim());
+            bail!("ip {arguments} fails: {}", output.stderr.trim());
         }
         Ok(output.stdout)
     }
@@ -92,7 +77,7 @@ impl Namespace {
 
     /// Moves an interface into another namespace; a tap stays connected to its machine.
     pub fn move_link(&self, name: &str, to: &Namespace) -> anyhow::Result<()> {
-        self.ip(&format!("link set {name} netns {}", to.holder.id()))?;
+        self.ip(&format!("link set {name} netns {}", to.holder.0.id()))?;
         to.ip(&format!("link set {name} up")).map(|_| ())
     }
 
@@ -112,12 +97,6 @@ impl Namespace {
     }
 }
 
-impl Drop for Namespace {
-    fn drop(&mut self) {
-        process::stop(&mut self.holder);
-    }
-}
-
 /// Lets the command make namespaces without being root, by running it in a user namespace.
 ///
 /// The command is returned unchanged if this process is root or the system allows no user namespaces.
@@ -127,13 +106,8 @@ pub fn privileged(command: Command) -> Command {
         unshare.arg("--map-root-user");
         unshare
     };
-    let is_allowed = || {
-        let output = process::output(
-            unshare().args(["--net", "true"]),
-            Deadline::after(RESPONSE_TIMEOUT),
-        );
-        output.is_ok_and(|output| output.success)
-    };
+    let is_allowed =
+        || process::checked_output(unshare().args(["--net", "true"]), RESPONSE_TIMEOUT).is_ok();
     if rustix::process::geteuid().is_root() || !is_allowed() {
         return command;
     }
@@ -160,7 +134,7 @@ fn make() -> anyhow::Result<Namespace> {
         .stdout(Stdio::null())
         .stderr(Stdio::piped());
     let holder = process::spawn_from_lasting_thread(command).context("cannot run unshare")?;
-    let file = PathBuf::from(format!("/proc/{}/ns/net", holder.id()));
+    let file = PathBuf::from(format!("/proc/{}/ns/net", holder.0.id()));
     let mut namespace = Namespace { holder, file };
     namespace.wait_until_made()?;
     namespace.ip("link set lo up")?;
@@ -175,9 +149,9 @@ impl Namespace {
             if fs::read_link(&self.file).is_ok_and(|inside| inside != outside) {
                 return Ok(());
             }
-            if let Some(status) = self.holder.try_wait()? {
+            if let Some(status) = self.holder.0.try_wait()? {
                 let mut message = String::new();
-                if let Some(mut stderr) = self.holder.stderr.take() {
+                if let Some(mut stderr) = self.holder.0.stderr.take() {
                     let _ = std::io::Read::read_to_string(&mut stderr, &mut message);
                 }
                 bail!(

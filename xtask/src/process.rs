@@ -68,11 +68,7 @@ pub fn output_with_input(
     }
     let stdout = collect(child.stdout.take());
     let stderr = collect(child.stderr.take());
-    let status = wait(&mut child, deadline)?;
-    let Some(status) = status else {
-        stop(&mut child);
-        bail!("{name} timed out");
-    };
+    let status = wait_or_kill(child, &name, deadline)?;
     let text = |thread: std::thread::JoinHandle<Vec<u8>>| {
         String::from_utf8_lossy(&thread.join().unwrap_or_default()).into_owned()
     };
@@ -87,17 +83,13 @@ pub fn output_with_input(
 /// Runs a command with inherited output; kills it at the deadline.
 pub fn run(command: &mut Command, deadline: Deadline) -> anyhow::Result<ExitStatus> {
     let name = name_of(command);
-    let mut child = command
-        .stdin(Stdio::null())
-        .spawn()
-        .with_context(|| format!("cannot start {name}"))?;
-    match wait(&mut child, deadline)? {
-        Some(status) => Ok(status),
-        None => {
-            stop(&mut child);
-            bail!("{name} timed out")
-        }
-    }
+    let child = command.stdin(Stdio::null()).spawn();
+    let child = child.with_context(|| format!("cannot start {name}"))?;
+    wait_or_kill(child, &name, deadline)
+}
+
+fn wait_or_kill(child: Child, name: &str, deadline: Deadline) -> anyhow::Result<ExitStatus> {
+    wait(&mut KillOnDrop(child).0, deadline)?.with_context(|| format!("{name} timed out"))
 }
 
 /// Waits for a child to exit. Returns `None` if it is still running at the deadline.
@@ -113,6 +105,16 @@ pub fn wait(child: &mut Child, deadline: Deadline) -> io::Result<Option<ExitStat
         };
         std::thread::sleep(interval.min(left));
         interval = (interval * 2).min(POLL_MAX);
+    }
+}
+
+/// A child that is killed when it is dropped.
+#[derive(Debug)]
+pub struct KillOnDrop(pub Child);
+
+impl Drop for KillOnDrop {
+    fn drop(&mut self) {
+        stop(&mut self.0);
     }
 }
 
@@ -191,8 +193,8 @@ pub fn dying_in_namespace(program: &Path, namespace: &Path) -> Command {
 ///
 /// The signal requested by [`dying_with_parent`] is sent when the spawning *thread* exits, and a machine may outlive
 /// the test thread that booted it.
-pub fn spawn_from_lasting_thread(command: Command) -> io::Result<Child> {
-    type SpawnRequest = (Command, Sender<io::Result<Child>>);
+pub fn spawn_from_lasting_thread(command: Command) -> io::Result<KillOnDrop> {
+    type SpawnRequest = (Command, Sender<io::Result<KillOnDrop>>);
     static SPAWNER: OnceLock<Sender<SpawnRequest>> = OnceLock::new();
     let gone = || io::Error::other("the thread that starts processes is gone");
     let spawner = SPAWNER.get_or_init(|| {
@@ -200,11 +202,7 @@ pub fn spawn_from_lasting_thread(command: Command) -> io::Result<Child> {
         std::thread::spawn(move || {
             for (mut command, reply) in inbox {
                 // If the caller is gone, kill the child rather than leak it.
-                if let Err(undelivered) = reply.send(command.spawn())
-                    && let Ok(mut child) = undelivered.0
-                {
-                    stop(&mut child);
-                }
+                let _ = reply.send(command.spawn().map(KillOnDrop));
             }
         });
         requests
@@ -337,12 +335,8 @@ mod tests {
         .join()
         .unwrap();
         // `cat` exits at EOF, and succeeds only if it was not killed earlier.
-        drop(child.stdin.take());
-        assert!(
-            wait(&mut child, soon())
-                .unwrap()
-                .is_some_and(|status| status.success())
-        );
+        drop(child.0.stdin.take());
+        assert!(wait(&mut child.0, soon()).unwrap().unwrap().success());
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::path::PathBuf;
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -14,7 +14,7 @@ use crate::poll;
 #[derive(Debug)]
 pub struct Server {
     name: String,
-    child: Child,
+    child: process::KillOnDrop,
     log: PathBuf,
 }
 
@@ -81,7 +81,7 @@ impl Server {
             if self.count(text) >= count {
                 return Ok(Some(()));
             }
-            if let Some(status) = self.child.try_wait()? {
+            if let Some(status) = self.child.0.try_wait()? {
                 bail!(
                     "{} ended with {}: {}",
                     self.name,
@@ -96,12 +96,6 @@ impl Server {
 
     /// Stops the server and keeps its log.
     pub fn stop(&mut self) {
-        process::stop(&mut self.child);
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        self.stop();
+        process::stop(&mut self.child.0);
     }
 }

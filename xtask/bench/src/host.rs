@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use xtask::deadline::Deadline;
 use xtask::process;
 use xtask::qemu;
 
@@ -25,13 +24,9 @@ impl Host {
         let name = text
             .lines()
             .find_map(|line| line.strip_prefix("model name")?.split_once(':'));
-        let result = process::output(
-            Command::new(qemu::PROGRAM).arg("--version"),
-            Deadline::after(Duration::from_secs(10)),
-        );
-        let version = result
-            .ok()
-            .and_then(|output| output.stdout.lines().next().map(str::to_string));
+        let mut qemu = Command::new(qemu::PROGRAM);
+        let output = process::checked_output(qemu.arg("--version"), Duration::from_secs(10));
+        let version = output.unwrap_or_default().lines().next().map(String::from);
         Host {
             processor: name.map(|(_, name)| name.trim().to_string()),
             cores: std::thread::available_parallelism()

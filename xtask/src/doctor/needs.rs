@@ -1,7 +1,6 @@
 //! The table of required tools, and how to detect each.
 
 use super::remedy::{Remedy, System};
-use crate::deadline::Deadline;
 use crate::toolchain::{self, CoreOrigin, SearchOutcome};
 use crate::{image, linux, process, qemu};
 use clap::ValueEnum;
@@ -362,10 +361,8 @@ pub fn bare_metal_clippy() -> Option<String> {
 }
 
 fn first_line_after(command: &mut Command, before: &str) -> Option<String> {
-    let output = process::output(command, Deadline::after(RESPONSE_TIMEOUT))
-        .ok()
-        .filter(|output| output.success)?;
-    let line = output.stdout.lines().next()?;
+    let output = process::checked_output(command, RESPONSE_TIMEOUT).ok()?;
+    let line = output.lines().next()?;
     let output = line.split_once(before).map_or(line, |(_, output)| output);
     let version = output
         .split_whitespace()

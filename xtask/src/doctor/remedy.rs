@@ -4,7 +4,6 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use crate::deadline::Deadline;
 use crate::process;
 use crate::toolchain;
 
@@ -215,14 +214,9 @@ fn privilege() -> Privilege {
     let Some(sudo) = process::find_program("sudo") else {
         return Privilege::None;
     };
-    let result = process::output(
-        Command::new(sudo).args(["-n", "true"]),
-        Deadline::after(RESPONSE_TIMEOUT),
-    );
-    if result.is_ok_and(|output| output.success) {
-        Privilege::Sudo
-    } else {
-        Privilege::SudoWithPassword
+    match process::checked_output(Command::new(sudo).args(["-n", "true"]), RESPONSE_TIMEOUT) {
+        Ok(_) => Privilege::Sudo,
+        Err(_) => Privilege::SudoWithPassword,
     }
 }
 

@@ -1,7 +1,6 @@
 //! The virtio devices of a machine, and their QEMU arguments.
 
 use super::shape::{Arguments, Platform, with_file};
-use crate::deadline::Deadline;
 use crate::process;
 use serde_json::{Map, Value};
 use std::ffi::OsString;
@@ -327,11 +326,8 @@ impl Model {
     /// Whether the installed QEMU supports this model; `igb` needs version 8.
     pub fn is_emulated(self) -> bool {
         let mut qemu = Command::new(super::PROGRAM);
-        let output = process::output(
-            qemu.args(["-device", "help"]),
-            Deadline::after(Duration::from_secs(30)),
-        );
-        output.is_ok_and(|it| it.stdout.contains(&format!("name \"{}\"", self.device)))
+        process::checked_output(qemu.args(["-device", "help"]), Duration::from_secs(30))
+            .is_ok_and(|it| it.contains(&format!("name \"{}\"", self.device)))
     }
 
     pub fn chosen_disk() -> Option<Self> {

@@ -49,7 +49,7 @@ pub struct Ending {
 
 #[derive(Debug)]
 pub struct Machine {
-    child: KillOnDrop,
+    child: process::KillOnDrop,
     qmp: Qmp,
     serial: Option<UnixStream>,
     scratch: Scratch,
@@ -116,8 +116,7 @@ impl Machine {
             .stdout(Stdio::null())
             .stderr(stderr);
         let started = Instant::now();
-        let mut child =
-            KillOnDrop(process::spawn_from_lasting_thread(command).context("cannot start QEMU")?);
+        let mut child = process::spawn_from_lasting_thread(command).context("cannot start QEMU")?;
         let mut accept = |listener| {
             accept(listener, &mut child.0, deadline)
                 .with_context(|| format!("QEMU failed to start: {}", read_stderr(&scratch)))
@@ -196,16 +195,6 @@ impl Machine {
         if !matches!(self.wait(deadline), Ok(Some(_))) {
             process::stop(&mut self.child.0);
         }
-    }
-}
-
-/// A child that is killed when it is dropped.
-#[derive(Debug)]
-struct KillOnDrop(Child);
-
-impl Drop for KillOnDrop {
-    fn drop(&mut self) {
-        process::stop(&mut self.0);
     }
 }
 

@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -69,7 +69,7 @@ impl TpmDevice {
 /// A running swtpm, killed on drop.
 #[derive(Debug)]
 pub struct Swtpm {
-    child: Child,
+    child: process::KillOnDrop,
     control: PathBuf,
     commands: Option<PathBuf>,
     /// Holds the sockets.
@@ -136,7 +136,7 @@ impl Swtpm {
             if fs::metadata(ready).is_ok_and(|data| data.len() > 0) {
                 return Ok(());
             }
-            if let Some(status) = self.child.try_wait()? {
+            if let Some(status) = self.child.0.try_wait()? {
                 let output = fs::read_to_string(ready.with_file_name("stderr")).unwrap_or_default();
                 bail!(
                     "swtpm ended with {}: {}",
@@ -169,17 +169,11 @@ impl Swtpm {
 
     /// Kills the TPM while its machine keeps running.
     pub fn kill(&mut self) {
-        process::stop(&mut self.child);
+        process::stop(&mut self.child.0);
     }
 
     pub fn pid(&self) -> u32 {
-        self.child.id()
-    }
-}
-
-impl Drop for Swtpm {
-    fn drop(&mut self) {
-        self.kill();
+        self.child.0.id()
     }
 }
 

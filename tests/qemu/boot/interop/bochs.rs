@@ -7,7 +7,7 @@ use std::io::ErrorKind;
 use std::net::TcpListener;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -43,7 +43,7 @@ fn configuration(model: &str, serial: &TcpListener) -> Result<String> {
 }
 
 struct Bochs {
-    child: Child,
+    child: process::KillOnDrop,
     serial: TcpListener,
     scratch: Scratch,
     /// Keeps Bochs off the network: its only windowless display is a VNC server that listens on all addresses.
@@ -84,7 +84,7 @@ impl Bochs {
         let stream = poll::until("the serial line", WITHIN, || match self.serial.accept() {
             Ok((stream, _)) => Ok(Some(stream)),
             Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                ensure!(self.child.try_wait()?.is_none(), "Bochs did not start");
+                ensure!(self.child.0.try_wait()?.is_none(), "Bochs did not start");
                 Ok(None)
             }
             Err(error) => Err(error.into()),
@@ -108,12 +108,6 @@ impl Bochs {
             true => format!("triple fault; Bochs's log ends with\n{tail}"),
             false => format!("Bochs's log ends with\n{tail}"),
         }
-    }
-}
-
-impl Drop for Bochs {
-    fn drop(&mut self) {
-        process::stop(&mut self.child);
     }
 }
 
