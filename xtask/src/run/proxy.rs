@@ -34,7 +34,9 @@ const CTRL_A: u8 = 0x01;
 /// Proxy state, derived from the bytes passing in both directions.
 #[derive(Default)]
 struct Traffic {
-    keys: Option<Keys>,
+    is_terminal: bool,
+    /// Whether the last key was the escape key, Ctrl-A.
+    is_escaped: bool,
     /// Typed bytes that the serial line has not accepted yet.
     to_kernel: Vec<u8>,
     /// The kernel's latest output, searched for the prompt.
@@ -51,7 +53,7 @@ struct Traffic {
 impl Traffic {
     fn new(is_terminal: bool, waits_for_prompts: bool) -> Self {
         Traffic {
-            keys: is_terminal.then(Keys::default),
+            is_terminal,
             waits_for_prompts,
             prompt: waits_for_prompts.then(|| Deadline::after(PROMPT_TIMEOUT)),
             ..Traffic::default()
@@ -60,22 +62,21 @@ impl Traffic {
 
     fn on_typed(&mut self, bytes: &[u8]) {
         for byte in bytes {
-            match self
-                .keys
-                .as_mut()
-                .map_or(Key::Send(*byte), |keys| keys.push(*byte))
-            {
-                Key::Send(byte) => {
-                    // Send Ctrl-C at once, because it is meant for the running command, which may never return to a
-                    // prompt.
-                    self.prompt.take_if(|_| byte == CTRL_C);
-                    self.to_kernel.push(byte);
-                    self.is_line_begun = byte != b'\n' && byte != b'\r';
-                }
-                Key::Quit => self.wants_to_quit = true,
-                Key::Swallowed => {}
+            match (std::mem::take(&mut self.is_escaped), *byte) {
+                (false, CTRL_A) if self.is_terminal => self.is_escaped = true,
+                (false, byte) => self.queue(byte),
+                (true, b'a') => self.queue(CTRL_A),
+                (true, b'x') => self.wants_to_quit = true,
+                (true, _) => {}
             }
         }
+    }
+
+    fn queue(&mut self, byte: u8) {
+        // Send Ctrl-C at once, because it is meant for the running command, which may never return to a prompt.
+        self.prompt.take_if(|_| byte == CTRL_C);
+        self.to_kernel.push(byte);
+        self.is_line_begun = byte != b'\n' && byte != b'\r';
     }
 
     /// Queues the terminal size as a cursor position report.
@@ -124,7 +125,7 @@ impl Traffic {
     }
 
     fn goes_line_by_line(&self) -> bool {
-        self.waits_for_prompts && self.keys.is_none()
+        self.waits_for_prompts && !self.is_terminal
     }
 
     /// The bytes that may be sent now: one line of a script, or all interactive input.
@@ -339,39 +340,6 @@ fn resizes() -> anyhow::Result<Arc<AtomicBool>> {
     Ok(resized)
 }
 
-/// The action for a typed byte.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Key {
-    /// A byte for the kernel.
-    Send(u8),
-    Quit,
-    /// A byte that is part of the escape sequence, and is not sent to the kernel.
-    Swallowed,
-}
-
-#[derive(Debug, Default)]
-pub struct Keys {
-    is_escaped: bool,
-}
-
-impl Keys {
-    pub fn push(&mut self, byte: u8) -> Key {
-        if !std::mem::take(&mut self.is_escaped) {
-            self.is_escaped = byte == CTRL_A;
-            return if self.is_escaped {
-                Key::Swallowed
-            } else {
-                Key::Send(byte)
-            };
-        }
-        match byte {
-            b'x' => Key::Quit,
-            b'a' => Key::Send(CTRL_A),
-            _ => Key::Swallowed,
-        }
-    }
-}
-
 /// Keeps the terminal in raw mode until dropped, so all keys pass through, including Ctrl-C.
 pub struct RawMode<'a> {
     stdin: &'a Stdin,
@@ -509,6 +477,9 @@ mod tests {
         assert!(!scripted.wants_to_quit);
         assert_eq!(scripted.to_kernel, b"\x01x");
         let mut typed = Traffic::new(true, false);
+        typed.on_typed(b"x \x01aa \x03 \x01qx");
+        assert_eq!(typed.to_kernel, b"x \x01a \x03 x");
+        assert!(!typed.wants_to_quit);
         typed.on_typed(b"\x01x");
         assert!(typed.wants_to_quit);
     }
@@ -520,34 +491,5 @@ mod tests {
         assert!(!traffic.has_panicked);
         traffic.on_output(b"\x18panic: x");
         assert!(traffic.has_panicked);
-    }
-
-    fn keys(bytes: &[u8]) -> Vec<Key> {
-        let mut keys = Keys::default();
-        bytes
-            .iter()
-            .map(|byte| keys.push(*byte))
-            .filter(|key| *key != Key::Swallowed)
-            .collect()
-    }
-
-    #[test]
-    fn control_a_x_quits_and_x_alone_does_not() {
-        assert_eq!(keys(b"x\x01x"), [Key::Send(b'x'), Key::Quit]);
-    }
-
-    #[test]
-    fn control_a_a_sends_control_a_once() {
-        assert_eq!(keys(b"\x01aa"), [Key::Send(1), Key::Send(b'a')]);
-    }
-
-    #[test]
-    fn control_c_goes_to_the_kernel() {
-        assert_eq!(keys(b"\x03"), [Key::Send(3)]);
-    }
-
-    #[test]
-    fn an_unknown_escape_sends_nothing_and_is_over() {
-        assert_eq!(keys(b"\x01qx"), [Key::Send(b'x')]);
     }
 }
