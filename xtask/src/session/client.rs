@@ -125,12 +125,12 @@ impl Session {
         loop {
             let waiting_for = format!("answer to \"{line}\"");
             match self.next_event(deadline, &waiting_for, timeout, on_data)? {
-                Event::Answer { output, ok } => return Ok(Answer { output, ok }),
+                Event::Answer(answer) => return Ok(answer),
                 // `Ready` instead of a response means that the kernel lost the line.
                 Event::Ready => {
                     return Err(self.end(Failure::Garbled("a prompt instead of an answer".into())));
                 }
-                Event::Panic { .. } | Event::Violation(_) => {}
+                Event::Panic(_) | Event::Violation(_) => {}
             }
         }
     }
@@ -166,10 +166,10 @@ impl Session {
         while !self.is_ready {
             match self.next_event(deadline, "prompt", timeout, &mut |_| ())? {
                 Event::Ready => self.is_ready = true,
-                Event::Answer { .. } => {
+                Event::Answer(_) => {
                     return Err(self.end(Failure::Garbled("an answer without a question".into())));
                 }
-                Event::Panic { .. } | Event::Violation(_) => {}
+                Event::Panic(_) | Event::Violation(_) => {}
             }
         }
         Ok(())
@@ -188,7 +188,7 @@ impl Session {
         }
         loop {
             match self.events.pop_front() {
-                Some(Event::Panic { report }) => {
+                Some(Event::Panic(report)) => {
                     return Err(self.end(Failure::Panicked {
                         report,
                         is_complete: true,
@@ -211,10 +211,7 @@ impl Session {
                             is_complete: false,
                         },
                         (None, Received::End) => Failure::Ended(self.line.ending()),
-                        (None, _) => Failure::TimedOut {
-                            waiting_for: waiting_for.to_string(),
-                            after: timeout,
-                        },
+                        (None, _) => timed_out(waiting_for, timeout),
                     };
                     return Err(self.end(failure));
                 }
@@ -249,6 +246,11 @@ pub enum Failure {
     Broken(String),
 }
 
+pub(super) fn timed_out(waiting_for: &str, after: Duration) -> Failure {
+    let waiting_for = waiting_for.to_string();
+    Failure::TimedOut { waiting_for, after }
+}
+
 impl Failure {
     /// The exit code that scripts see.
     pub fn outcome(&self) -> Outcome {
@@ -272,42 +274,36 @@ impl Failure {
 }
 
 impl fmt::Display for Failure {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Failure::Unusable(reason) | Failure::NotStarted(reason) => formatter.write_str(reason),
+            Failure::Unusable(reason) | Failure::NotStarted(reason) => f.write_str(reason),
             Failure::Panicked {
                 report,
                 is_complete: true,
-            } => write!(formatter, "the kernel panicked\n{report}"),
+            } => write!(f, "the kernel panicked\n{report}"),
             Failure::Panicked {
                 report,
                 is_complete: false,
             } => {
                 write!(
-                    formatter,
+                    f,
                     "the kernel panicked and did not finish its report\n{report}"
                 )
             }
             Failure::Ended(Ending { exit, reason }) => match (reason.as_deref(), exit) {
-                (Some("guest-reset"), _) => formatter.write_str("the kernel reset the machine"),
-                (Some("guest-shutdown"), _) => formatter.write_str("the machine powered off"),
-                (_, Exit::Success) => formatter.write_str("QEMU ended"),
-                (_, Exit::Failed) => {
-                    formatter.write_str("the kernel ended QEMU with its failure code")
-                }
-                (_, Exit::Unknown(status)) => write!(formatter, "QEMU ended with {status}"),
+                (Some("guest-reset"), _) => f.write_str("the kernel reset the machine"),
+                (Some("guest-shutdown"), _) => f.write_str("the machine powered off"),
+                (_, Exit::Success) => f.write_str("QEMU ended"),
+                (_, Exit::Failed) => f.write_str("the kernel ended QEMU with its failure code"),
+                (_, Exit::Unknown(status)) => write!(f, "QEMU ended with {status}"),
             },
             Failure::TimedOut { waiting_for, after } => {
-                write!(
-                    formatter,
-                    "no {waiting_for} within {:.1} s",
-                    after.as_secs_f64()
-                )
+                write!(f, "no {waiting_for} within {:.1} s", after.as_secs_f64())
             }
             Failure::Garbled(what) => {
-                write!(formatter, "the kernel broke the serial protocol: {what}")
+                write!(f, "the kernel broke the serial protocol: {what}")
             }
-            Failure::Broken(what) => write!(formatter, "the serial line failed: {what}"),
+            Failure::Broken(what) => write!(f, "the serial line failed: {what}"),
         }
     }
 }
@@ -365,12 +361,9 @@ mod tests {
                 &[b"\x02RayOS\n\x030\x05", b"\x02no such command\n\x031"],
                 chunk,
             );
+            assert_eq!(session.run("version").unwrap(), expected("RayOS\n", true));
             assert_eq!(
-                session.run_within("version", TIMEOUT).unwrap(),
-                expected("RayOS\n", true)
-            );
-            assert_eq!(
-                session.run_within("nonsense", TIMEOUT).unwrap(),
+                session.run("nonsense").unwrap(),
                 expected("no such command\n", false)
             );
             assert_eq!(session.boot_log(), "boot\n");
@@ -392,7 +385,7 @@ mod tests {
     fn a_panic_during_a_response_returns_its_report() {
         for chunk in [1, 1000] {
             let (mut session, _thread) = peer(b"\x05", &[b"\x02half\x18panic: why\n\x04"], chunk);
-            let failure = session.run_within("debug panic", TIMEOUT).unwrap_err();
+            let failure = session.run("debug panic").unwrap_err();
             assert_eq!(
                 failure,
                 Failure::Panicked {
@@ -401,7 +394,7 @@ mod tests {
                 }
             );
             assert_eq!(
-                session.run_within("version", TIMEOUT).unwrap_err(),
+                session.run("version").unwrap_err(),
                 failure,
                 "it is said again"
             );
@@ -411,7 +404,7 @@ mod tests {
     #[test]
     fn a_truncated_panic_report_is_returned() {
         let (mut session, _thread) = peer(b"\x05", &[b"\x18panic: wh"], 1000);
-        let failure = session.run_within("debug panic", TIMEOUT).unwrap_err();
+        let failure = session.run("debug panic").unwrap_err();
         assert_eq!(
             failure,
             Failure::Panicked {
@@ -425,19 +418,13 @@ mod tests {
     #[test]
     fn a_peer_that_dies_is_an_end_and_not_a_time_out() {
         let (mut session, _thread) = peer(b"\x05", &[b"\x02half an ans"], 1000);
-        assert!(matches!(
-            session.run_within("version", TIMEOUT),
-            Err(Failure::Ended(_))
-        ));
+        assert!(matches!(session.run("version"), Err(Failure::Ended(_))));
     }
 
     #[test]
     fn a_peer_that_was_never_ready_is_an_end_too() {
         let (mut session, _thread) = peer(b"boot", &[], 1000);
-        assert!(matches!(
-            session.run_within("version", TIMEOUT),
-            Err(Failure::Ended(_))
-        ));
+        assert!(matches!(session.run("version"), Err(Failure::Ended(_))));
     }
 
     #[test]
@@ -460,7 +447,7 @@ mod tests {
         ));
         theirs.write_all(b"\x02late\n\x030\x05").unwrap();
         assert!(matches!(
-            session.run_within("version", TIMEOUT),
+            session.run("version"),
             Err(Failure::TimedOut { .. })
         ));
     }
@@ -469,7 +456,7 @@ mod tests {
     fn a_line_break_cannot_smuggle_a_second_command() {
         let (mut session, _thread) = peer(b"\x05", &[], 1000);
         assert!(matches!(
-            session.run_within("version\nreboot", TIMEOUT),
+            session.run("version\nreboot"),
             Err(Failure::Unusable(_))
         ));
     }
@@ -477,21 +464,15 @@ mod tests {
     #[test]
     fn a_broken_protocol_is_named() {
         let (mut session, _thread) = peer(b"\x05", &[b"\x05"], 1000);
-        assert!(matches!(
-            session.run_within("version", TIMEOUT),
-            Err(Failure::Garbled(_))
-        ));
+        assert!(matches!(session.run("version"), Err(Failure::Garbled(_))));
         let (mut session, _thread) = peer(b"\x02\x037", &[], 1000);
-        assert!(matches!(
-            session.run_within("version", TIMEOUT),
-            Err(Failure::Garbled(_))
-        ));
+        assert!(matches!(session.run("version"), Err(Failure::Garbled(_))));
     }
 
     #[test]
     fn every_byte_is_kept_in_the_log_file() {
         let (mut session, _thread) = peer(b"boot\n\x05", &[b"\x02a\n\x030"], 1000);
-        session.run_within("x", TIMEOUT).unwrap();
+        session.run("x").unwrap();
         assert_eq!(
             std::fs::read(session.serial_log()).unwrap(),
             b"boot\n\x05\x02a\n\x030"
@@ -501,7 +482,7 @@ mod tests {
     #[test]
     fn waiting_for_the_end_passes_over_what_still_comes() {
         let (mut session, thread) = peer(b"\x05", &[b"\x02\x030", b"bye\n"], 1000);
-        assert!(session.run_within("poweroff", TIMEOUT).unwrap().ok);
+        assert!(session.run("poweroff").unwrap().ok);
         session.line.send(b"\n", Deadline::after(TIMEOUT)).unwrap();
         assert!(session.wait_for_end(TIMEOUT).is_ok());
         assert_eq!(session.boot_log(), "bye\n");

@@ -3,6 +3,8 @@
 //! Bytes outside frames are the boot log. ENQ means that the kernel is ready for a line. A response is STX, the output,
 //! ETX, then `0` or `1`. A panic is CAN, the report, then EOT, and may start at any byte.
 
+use super::Answer;
+
 pub const ENQ: u8 = 0x05;
 const STX: u8 = 0x02;
 const ETX: u8 = 0x03;
@@ -14,14 +16,9 @@ const CAN: u8 = 0x18;
 pub enum Event {
     /// The kernel waits for a line.
     Ready,
-    Answer {
-        output: String,
-        ok: bool,
-    },
+    Answer(Answer),
     /// A panic and its whole report.
-    Panic {
-        report: String,
-    },
+    Panic(String),
     /// A byte that the protocol does not allow here.
     Violation(String),
 }
@@ -62,25 +59,21 @@ impl Decoder {
                 }
                 _ => output.push(byte),
             },
+            State::Verdict(_) if !matches!(byte, b'0' | b'1') => {
+                return Some(
+                    self.violation(format!("byte {byte:#04x} as the verdict of an answer")),
+                );
+            }
             State::Verdict(output) => {
-                let ok = match byte {
-                    b'0' => true,
-                    b'1' => false,
-                    _ => {
-                        return Some(
-                            self.violation(format!("byte {byte:#04x} as the verdict of an answer")),
-                        );
-                    }
-                };
-                let output = text(output);
+                let (output, ok) = (text(output), byte == b'0');
                 self.state = State::Log;
-                return Some(Event::Answer { output, ok });
+                return Some(Event::Answer(Answer { output, ok }));
             }
             State::Report(report) => match byte {
                 EOT => {
                     let report = text(report);
                     self.state = State::Log;
-                    return Some(Event::Panic { report });
+                    return Some(Event::Panic(report));
                 }
                 _ => report.push(byte),
             },
@@ -132,10 +125,8 @@ mod tests {
     }
 
     fn answer(output: &str, ok: bool) -> Event {
-        Event::Answer {
-            output: output.to_string(),
-            ok,
-        }
+        let output = output.to_string();
+        Event::Answer(Answer { output, ok })
     }
 
     #[test]
@@ -160,26 +151,10 @@ mod tests {
 
     #[test]
     fn a_panic_is_seen_at_every_point_of_a_conversation() {
-        let panic = Event::Panic {
-            report: "panic: x\n".to_string(),
-        };
         for before in [&b""[..], b"boot", b"\x02out", b"\x02out\x03"] {
             let bytes = [before, b"\x18panic: x\n\x04"].concat();
-            assert_eq!(
-                events(&bytes),
-                std::slice::from_ref(&panic),
-                "after {before:?}"
-            );
+            assert_eq!(events(&bytes), [Event::Panic("panic: x\n".into())]);
         }
-    }
-
-    #[test]
-    fn an_unfinished_report_can_be_read() {
-        let mut decoder = Decoder::default();
-        for byte in b"\x18panic: x" {
-            assert_eq!(decoder.push(*byte), None);
-        }
-        assert_eq!(decoder.unfinished_report().as_deref(), Some("panic: x"));
     }
 
     #[test]

@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::Context;
 
 use super::client::Failure;
+use super::client::timed_out;
 use crate::deadline::Deadline;
 use crate::qemu::{Ending, Exit, Machine, Payload, Shape, is_retryable};
 use crate::{kernel, workspace};
@@ -116,10 +117,7 @@ impl SerialLine {
     /// Returns the number of bytes sent; 0 if the peer accepted none within a short time.
     pub fn send_some(&mut self, bytes: &[u8], deadline: Deadline) -> Result<usize, Failure> {
         let Some(left) = deadline.remaining() else {
-            return Err(Failure::TimedOut {
-                waiting_for: "room on the serial line".into(),
-                after: Duration::ZERO,
-            });
+            return Err(timed_out("room on the serial line", Duration::ZERO));
         };
         self.stream
             .set_write_timeout(Some(left.min(WRITE_SLICE_MAX)))

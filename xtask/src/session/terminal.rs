@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::client::Failure;
+use super::client::timed_out;
 use super::line::{Received, SerialLine};
 use crate::deadline::Deadline;
 use crate::qemu::{Ending, Machine, Shape};
@@ -67,11 +68,7 @@ impl Terminal {
                 Received::Bytes(bytes) => self.unread.extend(bytes),
                 Received::End => return Err(Failure::Ended(self.line.ending())),
                 Received::Nothing => {
-                    let waiting_for = format!("{text:?} on the serial line");
-                    return Err(Failure::TimedOut {
-                        waiting_for,
-                        after: timeout,
-                    });
+                    return Err(timed_out(&format!("{text:?} on the serial line"), timeout));
                 }
             }
         }
@@ -84,12 +81,7 @@ impl Terminal {
             match self.line.receive(deadline)? {
                 Received::Bytes(bytes) => self.unread.extend(bytes),
                 Received::End => return Ok(self.line.ending()),
-                Received::Nothing => {
-                    return Err(Failure::TimedOut {
-                        waiting_for: "end of the machine".to_string(),
-                        after: timeout,
-                    });
-                }
+                Received::Nothing => return Err(timed_out("end of the machine", timeout)),
             }
         }
     }
