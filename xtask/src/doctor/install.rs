@@ -23,7 +23,7 @@ pub type Confirm = dyn Fn(&str) -> anyhow::Result<()>;
 /// Installation steps, in order.
 #[derive(Debug, Default)]
 pub struct Plan {
-    rustup: Vec<(Vec<String>, Vec<&'static str>)>,
+    rustup: Vec<(String, Vec<&'static str>)>,
     packages: Vec<&'static str>,
     crates: Vec<&'static str>,
     wants_linux_kernel: bool,
@@ -36,10 +36,9 @@ impl Plan {
         for finding in missing {
             match finding.need.remedy(system) {
                 Remedy::Packages(names) => plan.add_packages(&names),
-                Remedy::Rustup {
-                    arguments,
-                    or_packages,
-                } => plan.rustup.push((arguments, or_packages)),
+                Remedy::Rustup(arguments, or_packages) => {
+                    plan.rustup.push((arguments, or_packages))
+                }
                 Remedy::Crate(name) => plan.crates.push(name),
                 Remedy::LinuxKernel => plan.wants_linux_kernel = true,
                 Remedy::Advice(text) => {
@@ -53,10 +52,12 @@ impl Plan {
     /// Installs everything. `confirm` is asked before each step, and may refuse it with an error.
     pub fn execute(mut self, system: &System, confirm: &Confirm) -> anyhow::Result<()> {
         for (arguments, or_packages) in std::mem::take(&mut self.rustup) {
-            let line = format!("rustup {}", arguments.join(" "));
+            let line = format!("rustup {arguments}");
             confirm(&format!("Run `{line}`?"))?;
             let mut rustup = Command::new("rustup");
-            rustup.current_dir(workspace::root()).args(&arguments);
+            rustup
+                .current_dir(workspace::root())
+                .args(arguments.split(' '));
             match progress::run(&line, &mut rustup, Deadline::after(RUSTUP_TIMEOUT)) {
                 Ok(()) => {}
                 Err(error) if or_packages.is_empty() => return Err(error),
@@ -129,10 +130,10 @@ fn matching_utilities(qemu_policy: &str, utilities_policy: &str) -> Option<Strin
 }
 
 fn apt_get(arguments: &[&str], system: &System) -> anyhow::Result<()> {
-    let mut command = match system.privilege() {
+    let mut command = match system.privilege {
         Privilege::Root => Command::new("apt-get"),
         Privilege::Sudo | Privilege::SudoWithPassword => {
-            if system.privilege() == Privilege::SudoWithPassword {
+            if system.privilege == Privilege::SudoWithPassword {
                 // The progress line would overwrite the password prompt.
                 let status = Command::new("sudo").arg("--validate").status()?;
                 ensure!(status.success(), "sudo did not accept the password");
@@ -174,18 +175,12 @@ mod tests {
             missing("QEMU"),
         ];
         let plan = Plan::new(
-            &findings.iter().collect::<Vec<_>>(),
+            &findings.each_ref(),
             &System::for_tests("debian", "12", false),
         )
         .unwrap();
         assert_eq!(plan.packages[..2], ["qemu-system-x86", "ovmf"]);
-        assert_eq!(
-            plan.packages
-                .iter()
-                .filter(|name| **name == "qemu-system-x86")
-                .count(),
-            1
-        );
+        assert!(!plan.packages[1..].contains(&QEMU));
         assert!(plan.packages.contains(&"llvm-22"));
     }
 
@@ -226,7 +221,7 @@ mod tests {
     fn manual_steps_are_reported_before_anything_is_installed() {
         let findings = [missing("QEMU"), missing("boot loader's compiler")];
         let error = Plan::new(
-            &findings.iter().collect::<Vec<_>>(),
+            &findings.each_ref(),
             &System::for_tests("ubuntu", "24.04", false),
         )
         .unwrap_err();

@@ -57,15 +57,10 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     } else {
         print!("{}", as_table(&findings, &system));
     }
-    let is_complete = findings
-        .iter()
-        .all(|finding| finding.version.is_some() || !finding.need.is_required());
-    Ok(if is_complete {
-        Outcome::Success
-    } else {
-        Outcome::Unusable
-    }
-    .into())
+    Ok(match missing(&findings).is_empty() {
+        true => Outcome::Success.into(),
+        false => Outcome::Unusable.into(),
+    })
 }
 
 /// Fails if tools are missing, listing them with their install commands.
@@ -162,21 +157,12 @@ fn as_table(findings: &[Finding], system: &System) -> String {
     let mut table = Table::new(["tool", "serves", "what for", "found", "install"]);
     for finding in findings {
         let need = finding.need;
-        let found = finding
-            .version
-            .clone()
-            .unwrap_or_else(|| "missing".to_string());
-        let install = if finding.version.is_some() {
-            String::new()
-        } else {
-            need.remedy(system).command_line(system)
-        };
         table.row([
             need.name.to_string(),
-            need.purpose_names(),
+            need.purpose_names().join(", "),
             need.serves.to_string(),
-            found,
-            install,
+            finding.version.clone().unwrap_or("missing".into()),
+            finding.install_command(system).unwrap_or_default(),
         ]);
     }
     table.to_string()
@@ -187,17 +173,13 @@ fn as_json(findings: &[Finding], system: &System) -> Value {
         .iter()
         .map(|finding| {
             let need = finding.need;
-            let install = finding
-                .version
-                .is_none()
-                .then(|| need.remedy(system).command_line(system));
             json!({
                 "name": need.name,
-                "purposes": need.purposes.iter().map(|purpose| purpose.name()).collect::<Vec<_>>(),
+                "purposes": need.purpose_names(),
                 "serves": need.serves,
                 "required": need.is_required(),
                 "found": finding.version,
-                "install": install,
+                "install": finding.install_command(system),
             })
         })
         .collect();

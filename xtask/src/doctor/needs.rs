@@ -52,12 +52,8 @@ impl RequiredTool {
         (self.remedy)(system)
     }
 
-    pub fn purpose_names(&self) -> String {
-        self.purposes
-            .iter()
-            .map(|purpose| purpose.name())
-            .collect::<Vec<_>>()
-            .join(", ")
+    pub fn purpose_names(&self) -> Vec<String> {
+        self.purposes.iter().map(|it| it.name()).collect()
     }
 }
 
@@ -65,6 +61,14 @@ impl RequiredTool {
 pub struct Finding {
     pub need: &'static RequiredTool,
     pub version: Option<String>,
+}
+
+impl Finding {
+    /// The command that installs the tool, if it is missing.
+    pub fn install_command(&self, system: &System) -> Option<String> {
+        let command = || self.need.remedy(system).command_line(system);
+        self.version.is_none().then(command)
+    }
 }
 
 /// Probes all tools needed for these purposes, in parallel.
@@ -284,18 +288,9 @@ pub static NEEDS: &[RequiredTool] = &[
         "h2load" from "nghttp2-client", Interop | Benchmarks: "sends HTTP/2 requests through the mesh",
         version("h2load", "--version", "nghttp2/")
     },
-    RequiredTool {
-        name: "Python gRPC",
-        purposes: &[Purpose::Interop],
-        serves: "speaks gRPC and WebSocket through the mesh",
-        probe: || {
-            version(
-                "/usr/bin/python3",
-                "-cimport grpc, websockets; print('grpc', grpc.__version__)",
-                "grpc ",
-            )
-        },
-        remedy: |system| system.packages(&["python3-grpcio", "python3-websockets"]),
+    program! {
+        "Python gRPC" from "python3-grpcio" "python3-websockets", Interop: "speaks gRPC and WebSocket through the mesh",
+        version("/usr/bin/python3", "-cimport grpc, websockets; print('grpc', grpc.__version__)", "grpc ")
     },
     python! { "zeroconf" from "python3-zeroconf": "is an independent peer in multicast DNS" },
     program! {
@@ -320,12 +315,9 @@ pub static NEEDS: &[RequiredTool] = &[
         super::postgres_home().map(|path| path.display().to_string())
     },
     program! { "mkfs.ext4" from "e2fsprogs", Benchmarks: "formats the disks of Linux guests" },
-    RequiredTool {
-        name: "busybox",
-        purposes: &[Purpose::Interop, Purpose::Benchmarks],
-        serves: "is the Linux guest's first process, and pings the kernel",
-        probe: linux::busybox_version,
-        remedy: |system| system.packages(&["busybox-static"]),
+    program! {
+        "busybox" from "busybox-static", Interop | Benchmarks:
+        "is the Linux guest's first process, and pings the kernel", linux::busybox_version()
     },
     RequiredTool {
         name: "Linux kernel",

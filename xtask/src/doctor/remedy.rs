@@ -18,16 +18,16 @@ const DEBIAN_TOOLCHAIN: &[&str] = &[
     "lld-22",
 ];
 
+const INSTALL_RUSTUP: &str =
+    "install rustup (https://rustup.rs), then run `cargo xtask doctor --install`";
+
 /// A way to install a tool.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Remedy {
     /// Packages of the distribution.
     Packages(Vec<&'static str>),
-    /// A rustup command, with packages as a fallback (e.g. without a network).
-    Rustup {
-        arguments: Vec<String>,
-        or_packages: Vec<&'static str>,
-    },
+    /// Arguments for rustup, with packages as a fallback (e.g. without a network).
+    Rustup(String, Vec<&'static str>),
     /// A program that `cargo install` builds.
     Crate(&'static str),
     /// Downloaded by xtask itself into the target directory.
@@ -44,7 +44,7 @@ pub struct System {
     has_apt: bool,
     has_rustup: bool,
     is_active_rustups: bool,
-    privilege: Privilege,
+    pub privilege: Privilege,
 }
 
 /// How commands obtain root privileges.
@@ -86,19 +86,6 @@ impl System {
         matches!(self.privilege, Privilege::Root | Privilege::Sudo)
     }
 
-    pub fn privilege(&self) -> Privilege {
-        self.privilege
-    }
-
-    /// The prefix for commands that need root.
-    pub fn sudo_prefix(&self) -> &'static str {
-        if self.privilege == Privilege::Root {
-            ""
-        } else {
-            "sudo "
-        }
-    }
-
     pub fn packages(&self, names: &[&'static str]) -> Remedy {
         if self.has_apt {
             Remedy::Packages(names.to_vec())
@@ -124,16 +111,11 @@ impl System {
     fn target(&self, name: &str, packages: &[&'static str]) -> Remedy {
         let packages = if self.is_debian_12 { packages } else { &[] };
         if self.is_active_rustups {
-            Remedy::Rustup {
-                arguments: ["target", "add", name].map(String::from).to_vec(),
-                or_packages: packages.to_vec(),
-            }
+            Remedy::Rustup(format!("target add {name}"), packages.to_vec())
         } else if self.is_debian_12 {
             self.packages(packages)
         } else {
-            Remedy::Advice(
-                "install rustup (https://rustup.rs), then run `cargo xtask doctor --install`",
-            )
+            Remedy::Advice(INSTALL_RUSTUP)
         }
     }
 
@@ -142,34 +124,17 @@ impl System {
             return self.packages(&[DEBIAN_TOOLCHAIN, &["llvm-22"]].concat());
         }
         if !self.has_rustup {
-            return Remedy::Advice(
-                "install rustup (https://rustup.rs), then run `cargo xtask doctor --install`",
-            );
+            return Remedy::Advice(INSTALL_RUSTUP);
         }
         let version = toolchain::BOOT_LOADER_RUST;
-        let arguments = [
-            "toolchain",
-            "install",
-            version,
-            "--profile",
-            "minimal",
-            "--component",
-            "rust-src,llvm-tools",
-        ];
-        Remedy::Rustup {
-            arguments: arguments.map(String::from).to_vec(),
-            or_packages: Vec::new(),
-        }
+        let options = "--profile minimal --component rust-src,llvm-tools";
+        Remedy::Rustup(format!("toolchain install {version} {options}"), Vec::new())
     }
 
     /// How to add a component to the active toolchain.
     pub fn component(&self, name: &'static str) -> Remedy {
         if self.is_active_rustups {
-            let arguments = ["component", "add", name].map(String::from).to_vec();
-            return Remedy::Rustup {
-                arguments,
-                or_packages: Vec::new(),
-            };
+            return Remedy::Rustup(format!("component add {name}"), Vec::new());
         }
         match (name, self.is_debian_12) {
             ("rustfmt", true) => self.packages(&["rustfmt-web"]),
@@ -185,13 +150,11 @@ impl Remedy {
     pub fn command_line(&self, system: &System) -> String {
         match self {
             Remedy::Packages(names) => {
-                format!(
-                    "{}apt-get install -y {}",
-                    system.sudo_prefix(),
-                    names.join(" ")
-                )
+                let is_root = system.privilege == Privilege::Root;
+                let sudo = if is_root { "" } else { "sudo " };
+                format!("{sudo}apt-get install -y {}", names.join(" "))
             }
-            Remedy::Rustup { arguments, .. } => format!("rustup {}", arguments.join(" ")),
+            Remedy::Rustup(arguments, _) => format!("rustup {arguments}"),
             Remedy::Crate(name) => format!("cargo install --locked {name}"),
             Remedy::LinuxKernel => "cargo xtask doctor --install".to_string(),
             Remedy::Advice(text) => text.to_string(),
@@ -227,15 +190,8 @@ mod tests {
     #[test]
     fn rustup_is_tried_first_and_debian_serves_where_it_cannot() {
         let remedy = System::for_tests("debian", "12", true).bare_metal_toolchain();
-        let Remedy::Rustup {
-            arguments,
-            or_packages,
-        } = remedy
-        else {
-            panic!("{remedy:?}")
-        };
-        assert_eq!(arguments, ["target", "add", "x86_64-unknown-none"]);
-        assert!(or_packages.contains(&"rust-web-src"));
+        let arguments = "target add x86_64-unknown-none".into();
+        assert_eq!(remedy, Remedy::Rustup(arguments, DEBIAN_TOOLCHAIN.into()));
     }
 
     #[test]
