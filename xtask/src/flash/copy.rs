@@ -13,13 +13,6 @@ use crate::outcome::UserError;
 const CHUNK_BYTES: usize = 1 << 20;
 const PAGE_BYTES: usize = 4096;
 
-/// The current phase, for the progress line.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
-    Writing,
-    Comparing,
-}
-
 /// A page-aligned buffer, as direct I/O requires.
 struct Chunk {
     bytes: Vec<u8>,
@@ -39,11 +32,7 @@ impl Chunk {
 }
 
 /// Writes the image to the start of the device and syncs it.
-pub fn write(
-    image: &Path,
-    device: &Path,
-    progress: &mut dyn FnMut(Step, u64),
-) -> anyhow::Result<()> {
+pub fn write(image: &Path, device: &Path, mut progress: impl FnMut(u64)) -> anyhow::Result<()> {
     let mut source = open_image(image)?;
     let mut target = open_exclusively(device)?;
     let failed = || {
@@ -65,17 +54,13 @@ pub fn write(
         // Sync each chunk, so that progress reflects the device rather than the page cache.
         target.sync_data().with_context(failed)?;
         written += count as u64;
-        progress(Step::Writing, written);
+        progress(written);
     }
     target.sync_all().with_context(failed)
 }
 
 /// Compares the device's contents with the image, and fails at the first difference.
-pub fn compare(
-    image: &Path,
-    device: &Path,
-    progress: &mut dyn FnMut(Step, u64),
-) -> anyhow::Result<()> {
+pub fn compare(image: &Path, device: &Path, mut progress: impl FnMut(u64)) -> anyhow::Result<()> {
     let mut source = open_image(image)?;
     let mut target =
         open_uncached(device).with_context(|| format!("cannot read {}", device.display()))?;
@@ -106,7 +91,7 @@ pub fn compare(
             );
         }
         compared += count as u64;
-        progress(Step::Comparing, compared);
+        progress(compared);
     }
 }
 
@@ -191,16 +176,9 @@ mod tests {
         fs::write(&device, vec![0xa5; 2 * CHUNK_BYTES]).unwrap();
 
         let mut steps = Vec::new();
-        write(&image, &device, &mut |step, bytes| {
-            steps.push((step, bytes))
-        })
-        .unwrap();
-        compare(&image, &device, &mut |step, bytes| {
-            steps.push((step, bytes))
-        })
-        .unwrap();
-        assert_eq!(steps.first(), Some(&(Step::Writing, CHUNK_BYTES as u64)));
-        assert_eq!(steps.last(), Some(&(Step::Comparing, bytes.len() as u64)));
+        write(&image, &device, |bytes| steps.push(bytes as usize)).unwrap();
+        compare(&image, &device, |bytes| steps.push(bytes as usize)).unwrap();
+        assert_eq!(steps, [CHUNK_BYTES, bytes.len()].repeat(2));
         let device_bytes = fs::read(&device).unwrap();
         assert_eq!(
             (device_bytes.len(), device_bytes[bytes.len()]),
@@ -211,9 +189,7 @@ mod tests {
         let mut damaged = device_bytes;
         damaged[CHUNK_BYTES + 7] ^= 1;
         fs::write(&device, damaged).unwrap();
-        let message = compare(&image, &device, &mut |_, _| {})
-            .unwrap_err()
-            .to_string();
+        let message = compare(&image, &device, drop).unwrap_err().to_string();
         assert!(
             message.contains(&format!("wrong data at byte {}", CHUNK_BYTES + 7)),
             "{message}"
@@ -226,9 +202,7 @@ mod tests {
         let (image, device) = (scratch.path().join("image"), scratch.path().join("device"));
         fs::write(&image, vec![1; 4096]).unwrap();
         fs::write(&device, vec![1; 1024]).unwrap();
-        let message = compare(&image, &device, &mut |_, _| {})
-            .unwrap_err()
-            .to_string();
+        let message = compare(&image, &device, drop).unwrap_err().to_string();
         assert!(message.contains("wrong data at byte 1024"), "{message}");
     }
 }

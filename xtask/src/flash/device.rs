@@ -82,10 +82,10 @@ impl Device {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
 
-    fn stick() -> Device {
+    pub fn stick() -> Device {
         Device {
             path: PathBuf::from("/dev/sdb"),
             kind: Kind::Disk,
@@ -98,116 +98,49 @@ mod tests {
         }
     }
 
-    fn refused(device: Device) -> String {
-        device.rejection(1 << 20, false).unwrap()
+    #[track_caller]
+    fn assert_refused(reason: &str, change: impl FnOnce(&mut Device)) {
+        let mut device = stick();
+        change(&mut device);
+        let message = device.rejection(1 << 30, true).unwrap();
+        assert!(message.contains(reason), "{message}");
     }
 
     #[test]
-    fn a_free_stick_may_be_overwritten() {
+    fn only_a_whole_writable_stick_that_is_large_enough_may_be_overwritten() {
         assert_eq!(stick().rejection(1 << 30, false), None);
-    }
-
-    #[test]
-    fn a_fixed_disk_is_refused() {
-        let disk = Device {
-            is_removable: false,
-            ..stick()
-        };
-        assert!(refused(disk.clone()).starts_with("sdb is not removable"));
-        assert!(
-            disk.rejection(0, true).is_some(),
-            "the permission for loop devices is none for disks"
-        );
-    }
-
-    #[test]
-    fn a_partition_is_refused_and_its_disk_named() {
-        let kind = Kind::Partition {
-            disk: "sdb".to_string(),
-        };
-        let partition = Device {
-            path: PathBuf::from("/dev/sdb1"),
-            kind,
-            ..stick()
-        };
-        assert!(refused(partition).ends_with("the image needs the whole device, sdb"));
+        assert_refused("sdb is not removable", |it| it.is_removable = false);
+        assert_refused("sdb is write-protected", |it| it.is_read_only = true);
+        assert_refused("sectors of 4096 bytes", |it| it.sector_bytes = 4096);
+        assert_refused("is too small", |it| it.size_bytes -= 1);
+        let partition = Kind::Partition { disk: "sda".into() };
+        assert_refused("needs the whole device, sda", |it| it.kind = partition);
     }
 
     #[test]
     fn every_use_of_a_device_or_of_its_partitions_is_refused() {
-        let part = || "sdb1".to_string();
-        for (used, sentence) in [
-            (
-                Use::Mounted {
-                    part: part(),
-                    on: "/media/stick".to_string(),
-                },
-                "sdb1 is mounted on /media/stick",
-            ),
-            (Use::Swap { part: part() }, "sdb1 is in use as swap"),
-            (
-                Use::Held {
-                    part: part(),
-                    by: "dm-0".to_string(),
-                },
-                "sdb1 is part of dm-0",
-            ),
+        let (part, on, by) = (|| "sdb1".into(), "/media".into(), "dm-0".into());
+        for (used, reason) in [
+            (Use::Mounted { part: part(), on }, "mounted on /media"),
+            (Use::Swap { part: part() }, "in use as swap"),
+            (Use::Held { part: part(), by }, "part of dm-0"),
         ] {
-            let message = refused(Device {
-                uses: vec![used],
-                ..stick()
-            });
-            assert!(message.starts_with(sentence), "{message}");
+            assert_refused(&format!("sdb1 is {reason}"), |it| it.uses.push(used));
         }
     }
 
     #[test]
-    fn a_write_protected_stick_is_refused() {
-        assert!(
-            refused(Device {
-                is_read_only: true,
-                ..stick()
-            })
-            .starts_with("sdb is write-protected")
-        );
-    }
-
-    #[test]
-    fn a_device_with_large_sectors_is_refused() {
-        assert!(
-            refused(Device {
-                sector_bytes: 4096,
-                ..stick()
-            })
-            .contains("sectors of 4096 bytes")
-        );
-    }
-
-    #[test]
-    fn a_device_that_is_one_byte_too_small_is_refused() {
-        let device = Device {
-            size_bytes: (1 << 20) - 1,
-            ..stick()
-        };
-        assert!(refused(device.clone()).contains("is too small"));
-        assert_eq!(device.rejection((1 << 20) - 1, false), None);
-    }
-
-    #[test]
     fn a_loop_device_wants_to_be_allowed_and_is_then_checked_like_a_stick() {
-        let device = Device {
-            kind: Kind::Loop,
-            is_removable: false,
-            ..stick()
-        };
-        assert!(refused(device.clone()).starts_with("sdb is a loop device"));
+        let mut device = stick();
+        (device.kind, device.is_removable) = (Kind::Loop, false);
+        assert!(device.rejection(0, false).unwrap().contains("loop device"));
         assert_eq!(device.rejection(0, true), None);
-        let used = Device {
-            uses: vec![Use::Swap {
-                part: "loop0".to_string(),
-            }],
-            ..device
-        };
-        assert!(used.rejection(0, true).unwrap().contains("in use as swap"));
+        device.uses.push(Use::Swap { part: "sdb".into() });
+        assert!(
+            device
+                .rejection(0, true)
+                .unwrap()
+                .contains("in use as swap")
+        );
     }
 }

@@ -78,21 +78,16 @@ pub fn flash(
     let device = check(device, size, loop_is_allowed)?;
     confirm(&device, answers, screen)?;
     let mut shown_percent = None;
-    let mut progress = |step: copy::Step, bytes: u64| {
+    let mut progress = |step: &'static str, bytes: u64| {
         let percent = bytes * 100 / size.max(1);
         if shown_percent.replace((step, percent)) != Some((step, percent)) {
-            let word = if step == copy::Step::Writing {
-                "writing"
-            } else {
-                "comparing"
-            };
             // Keep writing even if the terminal is gone.
-            let _ = write!(screen, "\r{word} {percent:3} %   ");
+            let _ = write!(screen, "\r{step} {percent:3} %   ");
             let _ = screen.flush();
         }
     };
-    copy::write(image, &device.path, &mut progress)?;
-    copy::compare(image, &device.path, &mut progress)?;
+    copy::write(image, &device.path, |bytes| progress("writing", bytes))?;
+    copy::compare(image, &device.path, |bytes| progress("comparing", bytes))?;
     writeln!(
         screen,
         "\rdone: {} holds RayOS, and reads back as it was written.\n\
@@ -155,13 +150,8 @@ mod tests {
     fn device() -> Device {
         Device {
             path: PathBuf::from("/dev/sdq"),
-            kind: Kind::Disk,
-            model: Some("Kingston DataTraveler".to_string()),
             size_bytes: 31_457_280_000,
-            sector_bytes: 512,
-            is_removable: true,
-            is_read_only: false,
-            uses: Vec::new(),
+            ..device::tests::stick()
         }
     }
 
