@@ -1,9 +1,9 @@
 //! The digests of the kernel's code and data, computed from its executable.
 
 use anyhow::{Context, ensure};
+use object::Endianness;
 use object::elf;
 use object::read::elf::{ElfFile64, FileHeader, ProgramHeader};
-use object::{Endianness, ReadRef};
 use sha2::{Digest, Sha256};
 
 /// A digest and the number of bytes it covers.
@@ -38,29 +38,18 @@ fn digest_of(bytes: &[u8], is_writable: bool) -> anyhow::Result<Measured> {
         .iter()
         .filter(|header| header.p_type(endian) == elf::PT_LOAD)
         .filter(|header| (header.p_flags(endian).0 & elf::PF_W.0 != 0) == is_writable)
-        .map(|header| {
-            (
-                header.p_vaddr(endian),
-                header.p_offset(endian),
-                header.p_filesz(endian),
-            )
-        })
         .collect();
-    loaded.sort_unstable();
+    loaded.sort_by_key(|header| header.p_vaddr(endian));
     ensure!(
         !loaded.is_empty(),
         "the kernel does not load both code and data"
     );
     let mut hasher = Sha256::new();
     let mut count = 0;
-    for (_, offset, length) in loaded {
-        let segment = bytes.read_bytes_at(offset, length);
-        hasher.update(
-            segment
-                .ok()
-                .context("a segment of the kernel is not in its file")?,
-        );
-        count += length;
+    for header in loaded {
+        let segment = header.data(endian, bytes).ok();
+        hasher.update(segment.context("a segment of the kernel is not in its file")?);
+        count += header.p_filesz(endian);
     }
     Ok(Measured {
         digest: hasher.finalize().into(),

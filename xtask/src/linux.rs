@@ -9,6 +9,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use object::Endianness;
+use object::read::elf::{ElfFile64, ProgramHeader};
 
 use crate::deadline::Deadline;
 use crate::qemu::devices::Model;
@@ -253,11 +255,7 @@ fn directory() -> PathBuf {
 
 /// The unpacked kernel, when there is one.
 pub fn kernel() -> Option<PathBuf> {
-    let files = fs::read_dir(directory())
-        .ok()?
-        .flatten()
-        .map(|entry| entry.path());
-    files.filter(|path| version_of(path).is_some()).max()
+    find(&directory(), |name| name.starts_with(KERNEL_PREFIX))
 }
 
 /// The version of the unpacked kernel, or `None` if the kernel or its drivers are missing.
@@ -293,21 +291,11 @@ pub fn busybox_version() -> Option<String> {
 
 /// Whether an ELF executable names a dynamic loader (a program header of type PT_INTERP).
 fn needs_a_loader(elf: &[u8]) -> bool {
-    const PT_INTERP: u32 = 3;
-    let number = |at: usize, size: usize| {
-        let bytes = elf.get(at..at + size)?;
-        Some(
-            bytes
-                .iter()
-                .rev()
-                .fold(0_usize, |value, byte| value << 8 | usize::from(*byte)),
-        )
+    let Ok(file) = ElfFile64::<Endianness>::parse(elf) else {
+        return true;
     };
-    let interpreter = || {
-        let (table, size, count) = (number(32, 8)?, number(54, 2)?, number(56, 2)?);
-        Some((0..count).any(|index| number(table + index * size, 4) == Some(PT_INTERP as usize)))
-    };
-    interpreter().unwrap_or(true)
+    let mut headers = file.elf_program_headers().iter();
+    headers.any(|it| it.p_type(file.endian()) == object::elf::PT_INTERP)
 }
 
 /// Downloads the distribution's kernel package and keeps its kernel and the drivers of network devices and disks.
@@ -441,16 +429,11 @@ fn newest_package(packages: &[&str]) -> anyhow::Result<String> {
     )
 }
 
+/// Returns the file in `directory` whose name sorts last among the `wanted` ones.
 fn find(directory: &Path, wanted: impl Fn(&str) -> bool) -> Option<PathBuf> {
-    let files = fs::read_dir(directory)
-        .ok()?
-        .flatten()
-        .map(|entry| entry.path());
-    files.into_iter().find(|path| {
-        path.file_name()
-            .and_then(|name| name.to_str())
-            .is_some_and(&wanted)
-    })
+    let files = fs::read_dir(directory).ok()?.flatten();
+    let files = files.filter(|it| wanted(&it.file_name().to_string_lossy()));
+    files.map(|it| it.path()).max()
 }
 
 #[cfg(test)]
@@ -460,6 +443,7 @@ mod tests {
     /// An ELF header and one program header of this type.
     fn elf(kind: u8) -> Vec<u8> {
         let mut bytes = vec![0; 64 + 56];
+        bytes[..7].copy_from_slice(b"\x7fELF\x02\x01\x01");
         bytes[32] = 64;
         bytes[54] = 56;
         bytes[56] = 1;
