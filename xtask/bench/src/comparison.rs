@@ -230,8 +230,12 @@ impl Results {
             "promised",
         ]);
         for outcome in &self.outcomes {
-            for measured in [&outcome.ours, &outcome.peer] {
-                let is_ours = std::ptr::eq(measured, &outcome.ours);
+            let ratio = outcome.ratio();
+            let verdict = outcome.promise.verdict(ratio);
+            for (measured, ratio, verdict) in [
+                (&outcome.ours, format!("{ratio:.3}"), verdict),
+                (&outcome.peer, "1".into(), String::new()),
+            ] {
                 let samples = &measured.samples;
                 table.row([
                     outcome.conditions.clone(),
@@ -242,16 +246,8 @@ impl Results {
                     outcome.unit.format(samples.quartile_range()),
                     outcome.unit.format(samples.min()),
                     outcome.unit.format(samples.max()),
-                    if is_ours {
-                        format!("{:.3}", outcome.ratio())
-                    } else {
-                        "1".to_string()
-                    },
-                    if is_ours {
-                        outcome.promise.verdict(outcome.ratio())
-                    } else {
-                        String::new()
-                    },
+                    ratio,
+                    verdict,
                 ]);
             }
         }

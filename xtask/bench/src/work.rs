@@ -47,7 +47,21 @@ struct Load {
     unit: &'static str,
     promise: RatioTarget,
     /// Runs the load and returns the number of units done.
-    run: fn(&mut TapGuest) -> anyhow::Result<f64>,
+    run: Run,
+}
+
+type Run = fn(&mut TapGuest) -> anyhow::Result<f64>;
+
+impl Kind {
+    const fn load(self, conditions: &'static str, unit: &'static str, run: Run) -> Load {
+        Load {
+            on: self,
+            conditions,
+            unit,
+            promise: NO_MORE,
+            run,
+        }
+    }
 }
 
 const LOADS: &[Load] = &[
@@ -62,71 +76,32 @@ const LOADS: &[Load] = &[
             Ok(IDLE_FOR.as_secs_f64())
         },
     },
-    Load {
-        on: Kind::Plain,
-        conditions: "TCP into the guest",
-        unit: "KiB",
-        promise: NO_MORE,
-        run: |machine| machine.transfer(load::send_stream),
-    },
-    Load {
-        on: Kind::Plain,
-        conditions: "TCP out of the guest",
-        unit: "KiB",
-        promise: NO_MORE,
-        run: |machine| machine.transfer(load::receive_stream),
-    },
-    Load {
-        on: Kind::Plain,
-        conditions: "TCP round trip of a byte",
-        unit: "round trip",
-        promise: NO_MORE,
-        run: |machine| {
-            machine.namespace.within(|| load::round_trips(GUEST))??;
-            Ok((WARM_UP_TRIPS + ROUND_TRIPS) as f64)
-        },
-    },
-    Load {
-        on: Kind::Plain,
-        conditions: "HTTP, 16 connections",
-        unit: "request",
-        promise: NO_MORE,
-        run: |machine| Ok(load::http_request_rate(&machine.namespace, GUEST)? * HTTP_SECONDS as f64),
-    },
-    Load {
-        on: Kind::Plain,
-        conditions: "disk, randread-4k, depth 1",
-        unit: "request",
-        promise: NO_MORE,
-        run: |machine| machine.use_disk("randread-4k", 1),
-    },
-    Load {
-        on: Kind::Plain,
-        conditions: "disk, randwrite-4k, depth 32",
-        unit: "request",
-        promise: NO_MORE,
-        run: |machine| machine.use_disk("randwrite-4k", 32),
-    },
-    store_load("store, SET, 50 connections", |machine| {
+    Kind::Plain.load("TCP into the guest", "KiB", |machine| {
+        machine.transfer(load::send_stream)
+    }),
+    Kind::Plain.load("TCP out of the guest", "KiB", |machine| {
+        machine.transfer(load::receive_stream)
+    }),
+    Kind::Plain.load("TCP round trip of a byte", "round trip", |machine| {
+        machine.namespace.within(|| load::round_trips(GUEST))??;
+        Ok((WARM_UP_TRIPS + ROUND_TRIPS) as f64)
+    }),
+    Kind::Plain.load("HTTP, 16 connections", "request", |machine| {
+        Ok(load::http_request_rate(&machine.namespace, GUEST)? * HTTP_SECONDS as f64)
+    }),
+    Kind::Plain.load("disk, randread-4k, depth 1", "request", |machine| {
+        machine.use_disk("randread-4k", 1)
+    }),
+    Kind::Plain.load("disk, randwrite-4k, depth 32", "request", |machine| {
+        machine.use_disk("randwrite-4k", 32)
+    }),
+    Kind::Store.load("store, SET, 50 connections", "request", |machine| {
         machine.use_store("SET", 10_000)
     }),
-    store_load("store, GET, 50 connections", |machine| {
+    Kind::Store.load("store, GET, 50 connections", "request", |machine| {
         machine.use_store("GET", 30_000)
     }),
 ];
-
-const fn store_load(
-    conditions: &'static str,
-    run: fn(&mut TapGuest) -> anyhow::Result<f64>,
-) -> Load {
-    Load {
-        on: Kind::Store,
-        conditions,
-        unit: "request",
-        promise: NO_MORE,
-        run,
-    }
-}
 
 /// Sets up the comparison. `against` is either another kernel executable or other settings for this kernel.
 pub fn bench(against: &str) -> anyhow::Result<Bench> {

@@ -14,48 +14,22 @@ pub const SECONDS: u64 = 2;
 const TIMEOUT: Duration = Duration::from_secs(60);
 const DEPTHS: [u64; 2] = [1, 32];
 
+#[derive(Clone, Copy)]
 pub struct Load {
     /// The load's name in RayOS.
     name: &'static str,
     depth: u64,
-    /// The load's name in fio.
-    kind: &'static str,
-    block: &'static str,
-    is_synced: bool,
 }
 
-macro_rules! loads {
-    ($($name:literal $kind:literal $block:literal;)+) => {
-        &[
-            $(
-                load($name, $kind, $block, DEPTHS[0]),
-                load($name, $kind, $block, DEPTHS[1]),
-            )+
-            Load { is_synced: true, ..load("sync-write-4k", "write", "4k", 1) },
-        ]
-    };
+/// Returns all loads. A name consists of fio's access pattern and block size.
+pub fn loads() -> impl Iterator<Item = Load> {
+    let small = ["read-4k", "randread-4k", "write-4k", "randwrite-4k"];
+    let large = ["read-128k", "randread-128k", "write-128k", "randwrite-128k"];
+    let names = small.into_iter().chain(large);
+    let all = names.flat_map(|name| DEPTHS.map(|depth| (name, depth)));
+    all.chain([("sync-write-4k", 1)])
+        .map(|(name, depth)| Load { name, depth })
 }
-
-const fn load(name: &'static str, kind: &'static str, block: &'static str, depth: u64) -> Load {
-    Load {
-        name,
-        depth,
-        kind,
-        block,
-        is_synced: false,
-    }
-}
-
-pub const LOADS: &[Load] = loads! {
-    "read-4k" "read" "4k";
-    "randread-4k" "randread" "4k";
-    "write-4k" "write" "4k";
-    "randwrite-4k" "randwrite" "4k";
-    "read-128k" "read" "128k";
-    "randread-128k" "randread" "128k";
-    "write-128k" "write" "128k";
-    "randwrite-128k" "randwrite" "128k";
-};
 
 impl Load {
     pub fn conditions(&self) -> String {
@@ -70,11 +44,13 @@ impl Load {
     }
 
     fn measure_linux(&self, guest: &mut Guest) -> anyhow::Result<f64> {
-        let sync = if self.is_synced { " --fdatasync=1" } else { "" };
-        let line = format!(
-            "--rw={} --bs={} --iodepth={} --runtime={SECONDS}{sync}",
-            self.kind, self.block, self.depth
-        );
+        let (name, sync) = match self.name.strip_prefix("sync-") {
+            Some(name) => (name, " --fdatasync=1"),
+            None => (self.name, ""),
+        };
+        let (kind, block) = name.split_once('-').context("no block size")?;
+        let depth = self.depth;
+        let line = format!("--rw={kind} --bs={block} --iodepth={depth} --runtime={SECONDS}{sync}");
         let output = guest.run_linux(&line, linux_guest::END_MARKER, TIMEOUT)?;
         rate_in_terse(&output).with_context(|| format!("fio says no rate: {}", output.trim()))
     }

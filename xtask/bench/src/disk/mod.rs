@@ -15,7 +15,7 @@ use super::comparison::{Bench, Comparison, Contender};
 use super::guest::Guest;
 use super::quantity::{RatioTarget, Unit};
 use image::Image;
-use load::{LOADS, SECONDS};
+use load::SECONDS;
 
 /// The guest's memory size. It allows for the 80 MB of libraries that fio needs.
 const MEMORY_MIB: u32 = 512;
@@ -40,10 +40,12 @@ pub fn bench() -> anyhow::Result<Bench> {
     let share = |guest, _image| Rc::new(RefCell::new(DiskGuest { guest, _image }));
     let (rayos, linux) = (share(rayos, ours), share(linux, theirs));
     let name = format!("Linux {}, fio", guest.version);
-    let comparisons = LOADS.iter().map(|load| Comparison {
+    let comparisons = load::loads().map(|load| Comparison {
         conditions: load.conditions(),
-        ours: Contender::of_guest("RayOS", &rayos, |it| load.requests_per_s(&mut it.guest)),
-        peer: Contender::of_guest(&name, &linux, |it| load.requests_per_s(&mut it.guest)),
+        ours: Contender::of_guest("RayOS", &rayos, move |it| {
+            load.requests_per_s(&mut it.guest)
+        }),
+        peer: Contender::of_guest(&name, &linux, move |it| load.requests_per_s(&mut it.guest)),
         unit: Unit::PerSecond("requests"),
         promise: FASTER,
     });

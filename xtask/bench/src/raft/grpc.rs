@@ -27,13 +27,6 @@ pub struct Client {
     next: u32,
 }
 
-struct Frame {
-    kind: u8,
-    flags: u8,
-    stream: u32,
-    payload: Vec<u8>,
-}
-
 impl Client {
     pub fn over(mut stream: TcpStream) -> anyhow::Result<Client> {
         stream.write_all(PREFACE)?;
@@ -65,44 +58,26 @@ impl Client {
         self.stream.write_all(&[headers, data].concat())?;
         let mut is_answered = false;
         loop {
-            let frame = self.read()?;
-            match frame.kind {
-                SETTINGS | PING if frame.flags & ACK == 0 => self.acknowledge(&frame)?,
+            let mut head = [0; 9];
+            self.stream.read_exact(&mut head)?;
+            let [a, b, c, kind, flags, stream @ ..] = head;
+            let stream = u32::from_be_bytes(stream);
+            let mut payload = vec![0; u32::from_be_bytes([0, a, b, c]) as usize];
+            self.stream.read_exact(&mut payload)?;
+            match kind {
+                SETTINGS | PING if flags & ACK != 0 => {}
+                SETTINGS => self.stream.write_all(&frame(SETTINGS, ACK, 0, &[]))?,
+                PING => self.stream.write_all(&frame(PING, ACK, 0, &payload))?,
                 RESET | GO_AWAY => bail!("etcd ended the connection"),
-                DATA if frame.stream == number => is_answered = true,
+                DATA if stream == number => is_answered = true,
                 _ => {}
             }
             // A gRPC error response has no DATA frame.
-            if frame.stream == number && frame.flags & END_STREAM != 0 {
+            if stream == number && flags & END_STREAM != 0 {
                 ensure!(is_answered, "etcd refused a write");
                 return Ok(());
             }
         }
-    }
-
-    fn acknowledge(&mut self, received: &Frame) -> anyhow::Result<()> {
-        let payload = if received.kind == PING {
-            &received.payload[..]
-        } else {
-            &[]
-        };
-        Ok(self
-            .stream
-            .write_all(&frame(received.kind, ACK, 0, payload))?)
-    }
-
-    fn read(&mut self) -> anyhow::Result<Frame> {
-        let mut head = [0; 9];
-        self.stream.read_exact(&mut head)?;
-        let [a, b, c, kind, flags, stream @ ..] = head;
-        let mut payload = vec![0; u32::from_be_bytes([0, a, b, c]) as usize];
-        self.stream.read_exact(&mut payload)?;
-        Ok(Frame {
-            kind,
-            flags,
-            stream: u32::from_be_bytes(stream),
-            payload,
-        })
     }
 }
 

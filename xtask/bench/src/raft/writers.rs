@@ -33,7 +33,7 @@ pub enum Dialect {
 }
 
 enum Client {
-    Redis(TcpStream),
+    Redis(BufReader<TcpStream>),
     Command(BufReader<TcpStream>, &'static str),
     Etcd(grpc::Client),
     RedisPairs(BufReader<TcpStream>),
@@ -47,7 +47,7 @@ impl Client {
         stream.set_read_timeout(Some(IDLE_TIMEOUT))?;
         stream.set_nodelay(true)?;
         let mut client = match dialect {
-            Dialect::Redis => Client::Redis(stream),
+            Dialect::Redis => Client::Redis(BufReader::new(stream)),
             Dialect::RedisPairs => Client::RedisPairs(BufReader::new(stream)),
             Dialect::EtcdPairs => Client::EtcdPairs(grpc::Client::over(stream)?),
             Dialect::PostgresPairs => Client::PostgresPairs(postgres::Client::over(stream)?),
@@ -63,48 +63,26 @@ impl Client {
     fn put(&mut self, key: &str) -> anyhow::Result<()> {
         // Reverse the second key, because keys that differ only by a prefix hash to correlated slots.
         let pair = || [key.to_string(), key.chars().rev().collect()];
-        let stream = match self {
-            Client::RedisPairs(stream) => return set_pair(stream, &pair()),
-            Client::EtcdPairs(client) => return client.put_pair(&pair(), &VALUE),
-            Client::PostgresPairs(client) => {
-                return client.put_pair(&pair(), str::from_utf8(&VALUE)?);
-            }
-            Client::Redis(stream) => stream,
-            Client::Etcd(client) => return client.put(key.as_bytes(), &VALUE),
-            Client::Command(stream, command) => return run(stream, command, key),
-        };
-        let head = format!(
-            "*3\r\n$3\r\nSET\r\n${}\r\n{key}\r\n${}\r\n",
-            key.len(),
-            VALUE.len()
-        );
-        stream.write_all(&[head.as_bytes(), &VALUE, b"\r\n"].concat())?;
-        let mut answer = [0; 5];
-        stream.read_exact(&mut answer)?;
-        ensure!(
-            answer == *b"+OK\r\n",
-            "a write is answered with {}",
-            String::from_utf8_lossy(&answer)
-        );
-        Ok(())
+        let value = str::from_utf8(&VALUE)?;
+        match self {
+            Client::Redis(stream) => redis(stream, &["SET", key, value]),
+            Client::RedisPairs(stream) => redis(stream, &["MSET", key, value, &pair()[1], value]),
+            Client::Etcd(client) => client.put(key.as_bytes(), &VALUE),
+            Client::EtcdPairs(client) => client.put_pair(&pair(), &VALUE),
+            Client::PostgresPairs(client) => client.put_pair(&pair(), value),
+            Client::Command(stream, command) => run(stream, command, key),
+        }
     }
 }
 
-fn set_pair(stream: &mut BufReader<TcpStream>, keys: &[String; 2]) -> anyhow::Result<()> {
-    let bulk = |word: &str| format!("${}\r\n{word}\r\n", word.len());
-    let arguments = [
-        "MSET",
-        &keys[0],
-        str::from_utf8(&VALUE)?,
-        &keys[1],
-        str::from_utf8(&VALUE)?,
-    ];
-    stream
-        .get_mut()
-        .write_all(format!("*5\r\n{}", arguments.map(bulk).concat()).as_bytes())?;
+fn redis(stream: &mut BufReader<TcpStream>, arguments: &[&str]) -> anyhow::Result<()> {
+    let bulk = |word: &&str| format!("${}\r\n{word}\r\n", word.len());
+    let mut request = format!("*{}\r\n", arguments.len());
+    request.extend(arguments.iter().map(bulk));
+    stream.get_mut().write_all(request.as_bytes())?;
     let mut answer = String::new();
     stream.read_line(&mut answer)?;
-    ensure!(answer == "+OK\r\n", "MSET is answered with {answer}");
+    ensure!(answer == "+OK\r\n", "a write is answered with {answer}");
     Ok(())
 }
 

@@ -12,15 +12,13 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, ensure};
 use xtask::examples::run_checked;
 use xtask::linux;
-use xtask::namespace::Namespace;
 use xtask::qemu::Shape;
-use xtask::qemu::devices::Device;
 use xtask::workspace;
 
 use super::comparison::{Bench, Comparison, Contender};
 use super::disk::image::Image;
 use super::guest::{Guest, cell, table};
-use super::net::guest::{GUEST, PREFIX_LEN, network, shape};
+use super::net::guest::{GUEST, PREFIX_LEN, TapGuest};
 use super::quantity::{RatioTarget, Unit};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -65,11 +63,8 @@ latency() {
 while echo 'ready for a line' && read line; do $line; done
 "#;
 
-/// A guest with its network and disk, both of which outlive the guest.
 struct RealTimeGuest {
-    guest: Guest,
-    namespace: Namespace,
-    _image: Image,
+    tap: TapGuest,
     /// Average latency of the last run, in seconds.
     average: Option<f64>,
 }
@@ -144,28 +139,20 @@ type Measure = Rc<dyn Fn(&mut RealTimeGuest) -> Result<f64>>;
 
 impl AsMut<Guest> for RealTimeGuest {
     fn as_mut(&mut self) -> &mut Guest {
-        &mut self.guest
+        &mut self.tap.guest
     }
 }
 
 impl RealTimeGuest {
     fn boot(disk: &str, boot: impl FnOnce(Shape) -> Result<Guest>) -> Result<Rc<RefCell<Self>>> {
-        let namespace = network()?;
-        let image = Image::in_cache(disk, 18)?;
-        let disk = Device::disk(image.path());
-        let mut guest = boot(shape(&namespace).virtio(disk))?;
-        guest.pause()?;
-        Ok(Rc::new(RefCell::new(Self {
-            guest,
-            namespace,
-            _image: image,
-            average: None,
-        })))
+        let tap = TapGuest::boot(Some(Image::in_cache(disk, 18)?), |shape, _| boot(shape))?;
+        Ok(Rc::new(RefCell::new(Self { tap, average: None })))
     }
 
     /// Returns the maximum latency, and stores the average in `self.average`.
     fn latency(&mut self, seconds: u32) -> Result<f64> {
         let stream = self
+            .tap
             .namespace
             .within(|| TcpStream::connect_timeout(&(GUEST, 7).into(), TIMEOUT))??;
         let is_over = AtomicBool::new(false);
@@ -190,8 +177,8 @@ impl RealTimeGuest {
     /// Returns the maximum and average wake-up latency in nanoseconds, and the number of disk reads.
     fn measure_wakeups(&mut self, seconds: u32) -> Result<[f64; 3]> {
         let timeout = TIMEOUT + Duration::from_secs(20) * seconds;
-        if !self.guest.is_rayos() {
-            let output = self.guest.run_linux(
+        if !self.tap.guest.is_rayos() {
+            let output = self.tap.guest.run_linux(
                 &format!("latency {seconds} {READS_PER_S}"),
                 READY,
                 timeout,
@@ -202,7 +189,7 @@ impl RealTimeGuest {
                 after(&output, "Reads:")?,
             ]);
         }
-        let mut ask = |line: &str| self.guest.run_rayos(line, timeout);
+        let mut ask = |line: &str| self.tap.guest.run_rayos(line, timeout);
         ask(&format!(
             "device load start 0 block {} 3600",
             READS_PER_S * 4096
@@ -217,16 +204,19 @@ impl RealTimeGuest {
     }
 
     fn thread_metric(&mut self, test: usize) -> Result<f64> {
-        if !self.guest.is_rayos() {
+        if !self.tap.guest.is_rayos() {
             return after(
-                &self
-                    .guest
-                    .run_linux(&format!("/guest test {test} {TEST_MS}"), READY, TIMEOUT)?,
+                &self.tap.guest.run_linux(
+                    &format!("/guest test {test} {TEST_MS}"),
+                    READY,
+                    TIMEOUT,
+                )?,
                 "Rate:",
             );
         }
         let name = TESTS[test];
         let document = self
+            .tap
             .guest
             .run_rayos(&format!("rt bench {TEST_MS} {name}"), TIMEOUT)?;
         let rate = table(&document, "thread-metric")
