@@ -1,6 +1,6 @@
 //! An OpenTelemetry collector and a syslog server on this host.
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufReader, Write};
 use std::iter::repeat;
 use std::net::{Ipv4Addr, SocketAddrV4, TcpListener, TcpStream, UdpSocket};
 use std::sync::{Arc, Mutex};
@@ -12,6 +12,7 @@ use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
 use opentelemetry_proto::tonic::trace::v1::Span;
 use prost::Message;
 use rustix::net::{self, AddressFamily, SocketType};
+use xtask::serve_once::read_message;
 
 /// This host's address on QEMU's user-mode network.
 const HOST: &str = "10.0.2.2";
@@ -113,26 +114,16 @@ impl Collector {
 }
 
 fn handle_request(stream: TcpStream, behaviour: Behaviour) -> anyhow::Result<Vec<Span>> {
-    let mut reader = BufReader::new(&stream);
-    let (mut head, mut length) = (String::new(), 0);
-    while reader.read_line(&mut head)? > 2 {
-        let line = head.lines().last().unwrap_or_default().to_lowercase();
-        if let Some(value) = line.strip_prefix("content-length:") {
-            length = value.trim().parse()?;
-        }
-    }
+    let (head, body) = read_message(BufReader::new(&stream))?;
     ensure!(head.starts_with("POST /v1/traces HTTP/1.1\r\n"), "{head}");
     ensure!(
         head.to_lowercase()
             .contains("content-type: application/x-protobuf\r\n")
     );
-    let mut body = vec![0; length];
-    reader.read_exact(&mut body)?;
     let status = match behaviour {
         Behaviour::Defer(status) => format!("{status}\r\nRetry-After: 1"),
         Behaviour::Delay | Behaviour::Accept => "200 OK".to_string(),
         Behaviour::Crash => {
-            drop(reader);
             drop(stream);
             thread::park_timeout(DOWNTIME);
             return Ok(Vec::new());

@@ -1,7 +1,7 @@
 //! A real Prometheus that scrapes nodes, and a receiver of the alerts that they post.
 
 use std::fs::{self, File};
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufReader, Write};
 use std::net::{TcpListener, TcpStream};
 use std::process::Stdio;
 use std::sync::mpsc::{Receiver, channel};
@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use serde_json::Value;
 use xtask::process;
+use xtask::serve_once::{read_message, request_once};
 use xtask::workspace::Scratch;
 
 use crate::poll;
@@ -70,11 +71,8 @@ impl Prometheus {
     }
 
     fn get(&self, path: &str) -> anyhow::Result<Value> {
-        let mut stream = TcpStream::connect(("127.0.0.1", self.port))?;
-        stream.set_read_timeout(Some(ANSWER_WITHIN))?;
-        write!(stream, "GET {path} HTTP/1.0\r\n\r\n")?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer)?;
+        let request = format!("GET {path} HTTP/1.0\r\n\r\n");
+        let answer = String::from_utf8(request_once(self.port, &request, ANSWER_WITHIN)?)?;
         let (_, body) = answer.split_once("\r\n\r\n").context("no answer")?;
         let answer: Value = serde_json::from_str(body).with_context(|| answer.clone())?;
         ensure!(answer["status"] == "success", "{path}: {answer}");
@@ -159,19 +157,6 @@ impl WebhookReceiver {
 
 fn receive(stream: &TcpStream) -> anyhow::Result<Value> {
     stream.set_read_timeout(Some(ANSWER_WITHIN))?;
-    let mut reader = BufReader::new(stream);
-    let mut length = 0;
-    loop {
-        let mut line = String::new();
-        reader.read_line(&mut line)?;
-        if let Some(value) = line.strip_prefix("Content-Length: ") {
-            length = value.trim().parse()?;
-        }
-        if line.trim().is_empty() {
-            break;
-        }
-    }
-    let mut body = vec![0; length];
-    reader.read_exact(&mut body)?;
+    let (_, body) = read_message(BufReader::new(stream))?;
     Ok(serde_json::from_slice(&body)?)
 }

@@ -15,6 +15,7 @@ use serde_json::Value;
 use xtask::deadline::Deadline;
 use xtask::qemu::devices::Device;
 use xtask::qemu::{Boot, Shape, forward};
+use xtask::serve_once::request_once;
 
 const TOKEN: &str = "correct-horse-battery";
 const WITHIN: Duration = Duration::from_secs(60);
@@ -53,10 +54,7 @@ impl HttpServer {
         let text = format!(
             "{line} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{headers}Content-Length: {length}\r\n\r\n{body}"
         );
-        let mut stream = self.connect()?;
-        stream.write_all(text.as_bytes())?;
-        let mut response = String::new();
-        stream.read_to_string(&mut response)?;
+        let response = String::from_utf8(request_once(self.port, &text, WITHIN)?)?;
         HttpResponse::parse(&response).with_context(|| format!("{line}: {response:?}"))
     }
 
@@ -344,12 +342,9 @@ fn pprof_gets_bytes(server: &mut HttpServer) -> anyhow::Result<()> {
     server.guest.ask("profile start --rate 1000")?;
     server.guest.ask("selftest jobs 1")?;
     server.guest.ask("profile stop")?;
-    let mut stream = server.connect()?;
     let request =
-        b"GET /debug/pprof/profile HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
-    stream.write_all(request)?;
-    let mut response = Vec::new();
-    stream.read_to_end(&mut response)?;
+        "GET /debug/pprof/profile HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
+    let response = request_once(server.port, request, WITHIN)?;
     ensure!(response.starts_with(b"HTTP/1.1 200 "), "{response:?}");
     ensure!(
         response.windows(4).any(|it| it == [0x1f, 0x8b, 8, 0]),
@@ -439,16 +434,13 @@ fn read_or_drip(stream: &mut TcpStream) -> anyhow::Result<Option<String>> {
 
 /// Checks that pipelined requests are answered in order.
 fn pipelines(server: &HttpServer) -> anyhow::Result<()> {
-    let mut stream = server.connect()?;
     let words: Vec<String> = (0..20).map(|number| format!("word-{number}.")).collect();
     let mut text = String::new();
     for word in &words {
         text += &format!("GET /api/v1/echo/{word} HTTP/1.1\r\nHost: localhost\r\n\r\n");
     }
     text += "GET /favicon.ico HTTP/1.0\r\n\r\n";
-    stream.write_all(text.as_bytes())?;
-    let mut responses = String::new();
-    stream.read_to_string(&mut responses)?;
+    let responses = String::from_utf8(request_once(server.port, &text, WITHIN)?)?;
     let mut rest = responses.as_str();
     for word in &words {
         let (_, after) = rest

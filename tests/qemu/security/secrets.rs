@@ -1,7 +1,5 @@
 //! The API token and the TPM owner password never appear in any output.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -13,6 +11,7 @@ use rayos_tests::tpm::set_owner_password;
 use xtask::deadline::Deadline;
 use xtask::qemu::devices::Device;
 use xtask::qemu::{Boot, Shape, TpmInterface, forward};
+use xtask::serve_once::request_once;
 use xtask::session::Session;
 use xtask::workspace::Scratch;
 use xtask_attest::bank::hex;
@@ -115,14 +114,9 @@ fn run_all_commands(session: &mut Session, transcript: &mut Transcript) {
 }
 
 fn get(port: u16, path: &str, headers: &str) -> anyhow::Result<Vec<u8>> {
-    let mut stream = TcpStream::connect(("127.0.0.1", port))?;
-    stream.set_read_timeout(Some(WITHIN))?;
     let request =
         format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{headers}\r\n");
-    stream.write_all(request.as_bytes())?;
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer)?;
-    Ok(answer)
+    request_once(port, &request, WITHIN)
 }
 
 fn request_all_paths(

@@ -1,7 +1,5 @@
 //! A TPM that has another owner, fails or is absent is reported as such, and the machine keeps running.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -14,6 +12,7 @@ use xtask::deadline::Deadline;
 use xtask::kernel;
 use xtask::qemu::devices::Device;
 use xtask::qemu::{Boot, Shape, TpmInterface, forward};
+use xtask::serve_once::request_once;
 use xtask::session::Session;
 use xtask::workspace::Scratch;
 use xtask_attest::bank::Bank;
@@ -195,12 +194,8 @@ fn status_by_http(session: &mut Session, shape: &Shape) -> anyhow::Result<String
     report::wait_for_lease(session)?;
     let machine = session.machine().context("no machine")?;
     let port = forward::open_free(machine, shape, 80)?.host_port;
-    let mut stream = TcpStream::connect(("127.0.0.1", port))?;
-    stream.set_read_timeout(Some(WITHIN))?;
-    stream.write_all(b"GET /api/v1/tpm/status HTTP/1.0\r\nHost: localhost\r\n\r\n")?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    Ok(answer)
+    let request = "GET /api/v1/tpm/status HTTP/1.0\r\nHost: localhost\r\n\r\n";
+    Ok(String::from_utf8(request_once(port, request, WITHIN)?)?)
 }
 
 #[test]

@@ -1,7 +1,5 @@
 //! Generates load on all services of the shop, with `wrk` too if it is installed.
 
-use std::io::{Read, Write};
-use std::net::{Ipv4Addr, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -11,6 +9,7 @@ use anyhow::{Context, ensure};
 
 use super::SERVICES;
 use crate::process;
+use crate::serve_once::request_once;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -125,13 +124,8 @@ pub fn during<T>(
 }
 
 pub fn get(port: u16, host: &str) -> anyhow::Result<()> {
-    let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
-    stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
-    stream.write_all(
-        format!("GET / HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n").as_bytes(),
-    )?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
+    let request = format!("GET / HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
+    let answer = String::from_utf8(request_once(port, &request, RESPONSE_TIMEOUT)?)?;
     ensure!(answer.split(' ').nth(1) == Some("200"), "{host}: {answer}");
     Ok(())
 }

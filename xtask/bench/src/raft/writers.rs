@@ -1,11 +1,12 @@
 //! Clients that each write one value after the other, over a connection of their own.
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use xtask::deadline::Deadline;
+use xtask::serve_once::read_message;
 
 use super::Report;
 use super::notary::TOKEN;
@@ -93,20 +94,7 @@ fn run(stream: &mut BufReader<TcpStream>, command: &str, key: &str) -> anyhow::R
         "POST /api/v1/{path} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {TOKEN}\r\nContent-Length: 0\r\n\r\n"
     );
     stream.get_mut().write_all(request.as_bytes())?;
-    let (mut head, mut length) = (String::new(), 0);
-    loop {
-        let start = head.len();
-        ensure!(stream.read_line(&mut head)? > 0, "the node hung up");
-        let line = head[start..].trim().to_ascii_lowercase();
-        if let Some(value) = line.strip_prefix("content-length:") {
-            length = value.trim().parse()?;
-        }
-        if line.is_empty() {
-            break;
-        }
-    }
-    let mut body = vec![0; length];
-    stream.read_exact(&mut body)?;
+    let (head, body) = read_message(stream)?;
     let is_done = head.starts_with("HTTP/1.1 200");
     ensure!(is_done, "{path}: {}", String::from_utf8_lossy(&body));
     Ok(())
