@@ -31,19 +31,14 @@ pub fn documents() -> Vec<Document> {
     }
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
     paths.sort();
-    paths.iter().map(|path| document(path)).collect()
-}
-
-fn document(path: &Path) -> Document {
-    Document {
-        path: path.display().to_string(),
-        text: fs::read_to_string(workspace::root().join(path)).unwrap(),
-    }
+    paths.iter().map(Document::read).collect()
 }
 
 impl Document {
-    pub fn read(path: &str) -> Document {
-        document(Path::new(path))
+    pub fn read(path: impl AsRef<Path>) -> Document {
+        let text = fs::read_to_string(workspace::root().join(&path)).unwrap();
+        let path = path.as_ref().display().to_string();
+        Document { path, text }
     }
 
     pub fn blocks(&self) -> Vec<Block> {

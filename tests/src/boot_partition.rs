@@ -2,16 +2,12 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
-use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use xtask::deadline::Deadline;
-use xtask::{image::Images, process};
+use xtask::image::Images;
 
 const SECTOR_BYTES: u64 = 512;
 const ENTRY_BYTES: usize = 32;
-const TOOL_WITHIN: Duration = Duration::from_secs(60);
 
 /// Selects the BIOS or the UEFI image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,15 +71,8 @@ fn mtools(
     arguments: &[&str],
 ) -> anyhow::Result<()> {
     let partition = partition_start(&fs::read(image)?, firmware)?;
-    let path = process::find_program(program)
-        .context("mtools is not installed; `cargo xtask doctor` installs it")?;
-    let mut command = Command::new(path);
-    command
-        .args(["-i", &format!("{}@@{partition}", image.display())])
-        .args(arguments);
-    let output = process::output(&mut command, Deadline::after(TOOL_WITHIN))?;
-    ensure!(output.success, "{program} failed: {}", output.stderr.trim());
-    Ok(())
+    let image = format!("{}@@{partition}", image.display());
+    crate::exchange::run(program, [&["-i", &image], arguments].concat()).map(drop)
 }
 
 /// Where the boot partition begins, in bytes.

@@ -48,19 +48,13 @@ impl Exchange {
 
     /// Creates a new file system with the host's `mkfs.fat`.
     pub fn format(&self, bits: u32, sectors_per_cluster: u32) -> anyhow::Result<()> {
-        let arguments = [
-            "-F".to_string(),
-            bits.to_string(),
-            "-s".to_string(),
-            sectors_per_cluster.to_string(),
-            "-n".to_string(),
-            "HOST".to_string(),
-            "--offset".to_string(),
-            FIRST_SECTOR.to_string(),
-            self.image.display().to_string(),
-            (self.bytes / 1024).to_string(),
-        ];
-        run("mkfs.fat", &arguments).map(|_| ())
+        let options = format!("-F {bits} -s {sectors_per_cluster} -n HOST --offset {FIRST_SECTOR}");
+        let (image, blocks) = (self.image.to_string_lossy(), self.bytes / 1024);
+        run(
+            "mkfs.fat",
+            options.split(' ').chain([&*image, &blocks.to_string()]),
+        )
+        .map(|_| ())
     }
 
     /// Copies a host file into the partition.
@@ -102,10 +96,7 @@ impl Exchange {
                 copy.write_all_at(&buffer[..length], at)?;
             }
         }
-        let output = run(
-            "fsck.fat",
-            &["-n".into(), "-v".into(), part.display().to_string()],
-        );
+        let output = run("fsck.fat", ["-n", "-v", &part.to_string_lossy()]);
         fs::remove_file(&part)?;
         output.map(|_| ())
     }
@@ -116,10 +107,7 @@ impl Exchange {
             ("sfdisk", "No errors detected"),
             ("sgdisk", "No problems found"),
         ] {
-            let output = run(
-                program,
-                &["--verify".into(), self.image.display().to_string()],
-            )?;
+            let output = run(program, ["--verify", &self.image.to_string_lossy()])?;
             ensure!(output.contains(verdict), "{program}: {output}");
         }
         Ok(())
@@ -128,13 +116,14 @@ impl Exchange {
     fn mtools(&self, program: &str, arguments: &[&str]) -> anyhow::Result<String> {
         let offset = FIRST_SECTOR * SECTOR_BYTES;
         let image = format!("{}@@{offset}", self.image.display());
-        let mut all_arguments = vec!["-i".to_string(), image];
-        all_arguments.extend(arguments.iter().map(|word| word.to_string()));
-        run(program, &all_arguments)
+        run(program, [&["-i", &image], arguments].concat())
     }
 }
 
-fn run(program: &str, arguments: &[String]) -> anyhow::Result<String> {
+pub(crate) fn run<'a>(
+    program: &str,
+    arguments: impl IntoIterator<Item = &'a str>,
+) -> anyhow::Result<String> {
     let path = process::find_program(program)
         .with_context(|| format!("{program} is not installed; `cargo xtask doctor` installs it"))?;
     let mut command = Command::new(path);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 use xtask::qemu::Shape;
 use xtask::session::Session;
 
@@ -27,15 +27,6 @@ pub fn wait_for_lease(session: &mut Session) -> anyhow::Result<()> {
 pub struct Report {
     pub command: String,
     blocks: Vec<Value>,
-}
-
-/// The structure of a block, without its values.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Outline {
-    pub kind: String,
-    pub title: String,
-    /// Field keys or column names, including their unit suffixes.
-    pub names: Vec<String>,
 }
 
 impl Report {
@@ -64,8 +55,14 @@ impl Report {
         })
     }
 
-    pub fn outline(&self) -> anyhow::Result<Vec<Outline>> {
-        self.blocks.iter().map(outline_of).collect()
+    /// Returns the kind, title, columns and field keys of each block.
+    pub fn outline(&self) -> Vec<Value> {
+        let outline = |block: &Value| {
+            let keys = block["fields"].as_object().into_iter().flat_map(Map::keys);
+            let keys: Vec<_> = keys.collect();
+            json!([block["kind"], block["title"], block["columns"], keys])
+        };
+        self.blocks.iter().map(outline).collect()
     }
 
     /// A block of keys and values.
@@ -104,6 +101,17 @@ impl Report {
         Ok(rows.iter().map(|row| &row[index]).collect())
     }
 
+    /// The values of a column of strings.
+    pub fn texts(&self, title: &str, name: &str) -> anyhow::Result<Vec<String>> {
+        strings(&json!(self.column(title, name)?))
+    }
+
+    /// The numbers in a column. Other cells are skipped.
+    pub fn numbers(&self, title: &str, name: &str) -> anyhow::Result<Vec<u64>> {
+        let cells = self.column(title, name)?;
+        Ok(cells.into_iter().filter_map(Value::as_u64).collect())
+    }
+
     /// The value of `column` in the first row whose `key` column is `name`.
     pub fn cell(&self, title: &str, key: &str, name: &str, column: &str) -> anyhow::Result<&Value> {
         let row = self.column(title, key)?.iter().position(|it| *it == name);
@@ -137,38 +145,8 @@ pub fn parse_line(text: &str) -> anyhow::Result<Value> {
     serde_json::from_str(line).with_context(|| format!("not JSON: {text}"))
 }
 
-fn outline_of(block: &Value) -> anyhow::Result<Outline> {
-    let text = |key: &str| {
-        let value = block[key].as_str().map(str::to_string);
-        value.with_context(|| format!("a block has no {key}: {block}"))
-    };
-    let kind = text("kind")?;
-    let names = match kind.as_str() {
-        "table" => strings(&block["columns"])?,
-        "fields" => {
-            let fields = block["fields"].as_object();
-            let fields = fields.with_context(|| format!("fields that are none: {block}"))?;
-            fields.keys().cloned().collect()
-        }
-        _ => Vec::new(),
-    };
-    Ok(Outline {
-        kind,
-        title: text("title")?,
-        names,
-    })
-}
-
 fn strings(list: &Value) -> anyhow::Result<Vec<String>> {
-    let list = list
-        .as_array()
-        .with_context(|| format!("{list} is no list"))?;
-    list.iter()
-        .map(|name| {
-            let name = name.as_str().map(str::to_string);
-            name.with_context(|| format!("a name that is no text in {list:?}"))
-        })
-        .collect()
+    serde_json::from_value(list.clone()).with_context(|| format!("{list} is no list of texts"))
 }
 
 #[cfg(test)]
@@ -182,7 +160,7 @@ mod tests {
         let report = Report::parse(MEM).unwrap();
         assert_eq!(report.number("memory", "total_bytes").unwrap(), 5);
         assert_eq!(report.column("pools", "used").unwrap(), [9]);
-        assert_eq!(report.outline().unwrap()[1].names, ["name", "used"]);
+        assert_eq!(report.outline()[1][2], json!(["name", "used"]));
     }
 
     #[test]

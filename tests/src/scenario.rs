@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use anyhow::Context;
 use rayos_sim::framed::Answer;
 use rayos_sim::scenario::{Scenario, Target};
 use xtask::qemu::{Boot, Shape};
@@ -28,15 +27,7 @@ impl MachineTarget {
     }
 
     fn uptime_ns(&mut self) -> anyhow::Result<u64> {
-        let answer = self.session.run("uptime | json")?;
-        let document = report::parse_line(&answer.output)?;
-        let blocks = document["report"].as_array().map(Vec::as_slice);
-        let mut fields = blocks
-            .unwrap_or_default()
-            .iter()
-            .map(|block| &block["fields"]);
-        let uptime = fields.find_map(|fields| fields["uptime_ns"].as_u64());
-        uptime.with_context(|| format!("no uptime in {document}"))
+        report::Report::ask(&mut self.session, "uptime | json")?.number("uptime", "uptime_ns")
     }
 
     /// Waits for the machine's clock to advance by `span`; it cannot be fast-forwarded.

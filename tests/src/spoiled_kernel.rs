@@ -4,7 +4,7 @@ use std::fs;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 
 /// The linker's padding between functions (`int3`).
 const TRAP: u8 = 0xcc;
@@ -33,10 +33,11 @@ pub fn write(kernel: &Path, section: KernelSection, directory: &Path) -> anyhow:
 }
 
 fn find(bytes: &[u8], section: KernelSection) -> anyhow::Result<usize> {
-    let segments = segments(bytes)?;
-    let found = segments.iter().find_map(|segment| {
+    let mut segments = program_headers(bytes).filter(|it| it.kind == PT_LOAD);
+    let found = segments.find_map(|segment| {
+        let (is_executable, is_writable) = (segment.flags & 1 != 0, segment.flags & 2 != 0);
         let inside = &bytes[segment.file.clone()];
-        let at = match (section, segment.is_executable, segment.is_writable) {
+        let at = match (section, is_executable, is_writable) {
             (KernelSection::Text, true, _) => {
                 position(inside, &[TRAP; TRAPS]).map(|at| at + TRAPS / 2)
             }
@@ -56,39 +57,28 @@ fn position(bytes: &[u8], wanted: &[u8]) -> Option<usize> {
     windows.position(|window| window == wanted)
 }
 
-struct Segment {
-    is_executable: bool,
-    is_writable: bool,
-    file: Range<usize>,
+pub const PT_LOAD: usize = 1;
+
+pub struct ProgramHeader {
+    pub kind: usize,
+    pub flags: usize,
+    pub file: Range<usize>,
+    pub physical_address: usize,
+    pub memory_bytes: usize,
 }
 
-/// The loaded segments.
-fn segments(bytes: &[u8]) -> anyhow::Result<Vec<Segment>> {
-    const LOAD: u64 = 1;
-    let number = |at, count| number(bytes, at, count).context("the kernel is cut");
-    let (table, count) = (usize::try_from(number(32, 8)?)?, number(56, 2)?);
-    let mut segments = Vec::new();
-    for index in 0..usize::try_from(count)? {
-        let header = table + index * 56;
-        if number(header, 4)? != LOAD {
-            continue;
-        }
-        let flags = number(header + 4, 4)?;
-        let start = usize::try_from(number(header + 8, 8)?)?;
-        let end = start + usize::try_from(number(header + 32, 8)?)?;
-        ensure!(end <= bytes.len(), "a segment is not in the file");
-        segments.push(Segment {
-            is_executable: flags & 1 != 0,
-            is_writable: flags & 2 != 0,
-            file: start..end,
-        });
-    }
-    Ok(segments)
-}
-
-/// Reads a little-endian integer of `count` bytes.
-fn number(bytes: &[u8], at: usize, count: usize) -> Option<u64> {
-    let field = bytes.get(at..at + count)?;
-    let digits = field.iter().rev();
-    Some(digits.fold(0, |sum, byte| sum << 8 | u64::from(*byte)))
+/// Reads the program headers of a 64-bit little-endian ELF file.
+pub fn program_headers(elf: &[u8]) -> impl Iterator<Item = ProgramHeader> {
+    let field = |at: usize, size: usize| {
+        let bytes = elf[at..at + size].iter().rev();
+        bytes.fold(0, |value, byte| value << 8 | usize::from(*byte))
+    };
+    let offsets = (field(32, 8)..).step_by(56).take(field(56, 2));
+    offsets.map(move |at| ProgramHeader {
+        kind: field(at, 4),
+        flags: field(at + 4, 4),
+        file: field(at + 8, 8)..field(at + 8, 8) + field(at + 32, 8),
+        physical_address: field(at + 24, 8),
+        memory_bytes: field(at + 40, 8),
+    })
 }

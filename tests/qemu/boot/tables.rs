@@ -3,13 +3,12 @@
 //! The short form tests all core counts and memory sizes with PVH, and corner cases with BIOS and UEFI; `RAYOS_LONG`
 //! tests every combination.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::sync::OnceLock;
 
 use anyhow::{Context, ensure};
 use rayos_tests::form;
 use rayos_tests::report::{self, Report};
-use serde_json::Value;
 use xtask::qemu::{Boot, Platform, Shape, UEFI_MIN_MIB};
 
 const COMMANDS: [&str; 5] = ["version", "cpu", "mem", "threads", "limits"];
@@ -53,7 +52,7 @@ fn reference_machine() -> &'static Machine {
 /// Checks that titles, keys, columns, units and machine-independent rows match those of `reference`.
 fn check_same_structure(machine: &Machine, reference: &Machine) -> anyhow::Result<()> {
     for (report, expected) in machine.reports.iter().zip(&reference.reports) {
-        let (outline, expected) = (report.outline()?, expected.outline()?);
+        let (outline, expected) = (report.outline(), expected.outline());
         ensure!(
             outline == expected,
             "{}: {outline:#?}\ninstead of {expected:#?}",
@@ -94,17 +93,17 @@ fn check_cores(machine: &Machine) -> anyhow::Result<()> {
         online.len() as u64 == cores && online.iter().all(|is_online| **is_online == true),
         "cores online: {online:?}"
     );
-    let ids: BTreeSet<String> = column_of_texts(cpu, "cores", "apic_id")?;
+    let ids: HashSet<_> = cpu.column("cores", "apic_id")?.into_iter().collect();
     ensure!(ids.len() as u64 == cores, "APIC identities: {ids:?}");
     Ok(())
 }
 
 /// Checks for the kernel's own threads and one idle thread per core.
 fn check_threads(machine: &Machine) -> anyhow::Result<()> {
-    let names = column_of_texts(machine.report("threads")?, "threads", "name")?;
+    let names = HashSet::from_iter(machine.report("threads")?.texts("threads", "name")?);
     let idle = (0..machine.shape.cores).map(|core| format!("idle-{core}"));
     let own = ["control", "watchdog"].map(str::to_string);
-    let expected: BTreeSet<String> = idle.chain(own).collect();
+    let expected: HashSet<String> = idle.chain(own).collect();
     let missing: Vec<&String> = expected.difference(&names).collect();
     ensure!(missing.is_empty(), "no threads {missing:?} in {names:?}");
     let others: Vec<&String> = names.difference(&expected).collect();
@@ -137,17 +136,6 @@ fn check_memory(machine: &Machine) -> anyhow::Result<()> {
     let sum = parts.map(|key| number(key)).sum::<anyhow::Result<u64>>()?;
     ensure!(sum == total, "the parts are {sum} bytes of {total}");
     Ok(())
-}
-
-fn column_of_texts(report: &Report, title: &str, column: &str) -> anyhow::Result<BTreeSet<String>> {
-    let values = report.column(title, column)?;
-    Ok(values
-        .into_iter()
-        .map(|value| match value {
-            Value::String(text) => text.clone(),
-            other => other.to_string(),
-        })
-        .collect())
 }
 
 fn check(shape: &Shape) -> anyhow::Result<()> {

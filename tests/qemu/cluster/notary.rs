@@ -58,10 +58,7 @@ impl Rig {
 
     fn entries(&mut self, node: u8) -> anyhow::Result<Vec<String>> {
         let answer = self.cluster.run(node, "bft entries 256 | json")?;
-        let report = Report::parse(&answer.output)?;
-        let texts = report.column("entries", "text")?;
-        let texts = texts.iter().filter_map(|text| text.as_str());
-        Ok(texts.map(str::to_string).collect())
+        Report::parse(&answer.output)?.texts("entries", "text")
     }
 
     /// Waits until these nodes have the same ledger with everything in it.

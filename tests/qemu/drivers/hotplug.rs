@@ -9,7 +9,6 @@ use rayos_tests::form;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::lab::{GUEST, HOST, Lab, host};
 use rayos_tests::poll;
-use serde_json::Value;
 use xtask::qemu::devices::{Device, Role};
 use xtask::qemu::{Boot, Shape};
 use xtask::workspace::Scratch;
@@ -181,15 +180,10 @@ fn others(disk: &std::path::Path) -> Vec<Device> {
 /// Resets the machine's only virtio device and waits until its driver is back.
 fn reset_device(guest: &mut Guest) -> anyhow::Result<()> {
     let report = guest.ask("device list")?;
-    let drivers = report.column("devices", "driver")?;
-    let is_virtio = |driver: &&&Value| {
-        let name = driver.as_str();
-        name.is_some_and(|name| name.starts_with("virtio"))
-    };
-    let driver = drivers.iter().find(is_virtio);
-    let driver = driver.and_then(|driver| driver.as_str());
-    let driver = driver.context("no virtio device is driven")?.to_string();
-    let address = address_of(guest, "driver", &driver)?;
+    let mut drivers = report.column("devices", "driver")?.into_iter();
+    let driver = drivers.find_map(|it| it.as_str().filter(|it| it.starts_with("virtio")));
+    let driver = driver.context("no virtio device is driven")?;
+    let address = address_of(guest, "driver", driver)?;
     guest.ask(&format!("device reset {address}"))?;
     poll::until("the device that was reset", NOTICED_WITHIN, || {
         let report = guest.ask("device list")?;
@@ -232,10 +226,7 @@ fn every_other_device_can_be_replugged() {
 /// Number of file operation slots in use.
 fn files_in_use(guest: &mut Guest) -> anyhow::Result<u64> {
     let report = guest.ask("limits | where name=FILE_WORKS_MAX")?;
-    let used = report.column("limits", "used")?;
-    used.first()
-        .and_then(|used| used.as_u64())
-        .context("no such limit")
+    Ok(report.numbers("limits", "used")?[0])
 }
 
 #[test]

@@ -66,9 +66,7 @@ fn an_attack_at_most_doubles_the_instructions_for_a_request() -> anyhow::Result<
 
 /// A column of the only core's row in `cpu`.
 fn core_time_ns(report: &Report, column: &str) -> anyhow::Result<u64> {
-    report.column("cores", column)?[0]
-        .as_u64()
-        .context("no time")
+    Ok(report.numbers("cores", column)?[0])
 }
 
 /// Waits until the server has stopped responding to the attacker and treats its connections as stalled.

@@ -130,11 +130,7 @@ impl Site {
 
     fn forwarded(&mut self) -> Result<Vec<u64>> {
         let cores = self.node.ask("netio cores")?;
-        let counts = cores.column("forwarding cores", "forwarded")?;
-        counts
-            .iter()
-            .map(|it| it.as_u64().context("no count"))
-            .collect()
+        cores.numbers("forwarding cores", "forwarded")
     }
 }
 

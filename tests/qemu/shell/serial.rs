@@ -68,12 +68,8 @@ impl Rig {
     fn counts(&mut self) -> anyhow::Result<(u64, u64)> {
         let status = self.ask("status | json")?;
         let report = Report::parse(&status)?;
-        let count = |column| {
-            let values = report.column("consoles", column)?;
-            let value = values.first().and_then(|value| value.as_u64());
-            value.with_context(|| format!("no {column} in {status}"))
-        };
-        Ok((count("received_bytes")?, count("dropped_bytes")?))
+        let counts = |column| report.numbers("consoles", column);
+        Ok((counts("received_bytes")?[0], counts("dropped_bytes")?[0]))
     }
 
     /// Cancels the line with Ctrl-C and runs a command.

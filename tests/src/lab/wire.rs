@@ -3,7 +3,7 @@
 //! QEMU exchanges the machine's frames over one pair of Unix sockets and the tap's frames over another. Two test
 //! threads forward frames between them, so the peer is the host's TCP stack.
 
-use std::collections::BinaryHeap;
+use std::collections::BTreeMap;
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -81,7 +81,7 @@ impl Wire {
                 to: directory.join(format!("qemu-{to}")),
                 impairments,
                 prng: Prng::new(impairments.seed.wrapping_mul(2).wrapping_add(number)),
-                held: BinaryHeap::new(),
+                held: BTreeMap::new(),
                 count: 0,
                 counters: counters.clone(),
             };
@@ -141,26 +141,6 @@ impl Drop for Wire {
     }
 }
 
-/// A frame in transit, ordered so that the heap yields the earliest due first.
-#[derive(Debug, PartialEq, Eq)]
-struct DelayedFrame {
-    due: Instant,
-    number: u64,
-    frame: Vec<u8>,
-}
-
-impl Ord for DelayedFrame {
-    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        (other.due, other.number).cmp(&(self.due, self.number))
-    }
-}
-
-impl PartialOrd for DelayedFrame {
-    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
 /// Forwards frames in one direction.
 struct Forwarder {
     from: UnixDatagram,
@@ -168,7 +148,8 @@ struct Forwarder {
     to: PathBuf,
     impairments: Impairments,
     prng: Prng,
-    held: BinaryHeap<DelayedFrame>,
+    /// Delayed frames, by due time and sequence number.
+    held: BTreeMap<(Instant, u64), Vec<u8>>,
     count: u64,
     counters: Arc<Counters>,
 }
@@ -178,12 +159,11 @@ impl Forwarder {
         let mut buffer = vec![0; FRAME_BYTES_MAX];
         while !should_stop.load(Ordering::Relaxed) {
             let now = Instant::now();
-            while self.held.peek().is_some_and(|held| held.due <= now) {
-                if let Some(held) = self.held.pop() {
-                    self.deliver(&held.frame);
-                }
+            while let Some(held) = self.held.first_entry().filter(|it| it.key().0 <= now) {
+                let frame = held.remove();
+                self.deliver(&frame);
             }
-            let due = self.held.peek().map(|held| held.due.duration_since(now));
+            let due = self.held.keys().next().map(|(due, _)| *due - now);
             let timeout = due.unwrap_or(SLEEP_MAX).min(SLEEP_MAX);
             // A zero timeout would mean no timeout.
             let timeout = timeout.max(Duration::from_micros(50));
@@ -224,11 +204,8 @@ impl Forwarder {
                 continue;
             }
             self.count += 1;
-            self.held.push(DelayedFrame {
-                due: Instant::now() + delay,
-                number: self.count,
-                frame: frame.to_vec(),
-            });
+            let due = Instant::now() + delay;
+            self.held.insert((due, self.count), frame.to_vec());
         }
     }
 

@@ -35,19 +35,6 @@ impl Registers {
         let found = self.0.iter().find(|(it, _)| *it == bank);
         found.map_or(&[], |(_, registers)| registers)
     }
-
-    fn extend(&mut self, register: usize, number: u16, digest: &[u8]) -> anyhow::Result<()> {
-        let bank = self
-            .0
-            .iter_mut()
-            .find(|(bank, _)| bank.number() == number && bank.digest_bytes() == digest.len());
-        let (bank, registers) = bank.with_context(|| format!("no bank {number:#06x}"))?;
-        let value = registers
-            .get_mut(register)
-            .with_context(|| format!("no register {register}"))?;
-        *value = bank.hash(&[value, digest]);
-        Ok(())
-    }
 }
 
 /// Replays the log of one TPM run.
@@ -75,7 +62,9 @@ pub fn read(path: &Path) -> anyhow::Result<Registers> {
                     let kind = u16::from_be_bytes(kind.try_into()?);
                     let bank = Bank::of_number(kind).context("an unknown bank")?;
                     let digest = command.get(at + 2..at + 2 + bank.digest_bytes());
-                    registers.extend(register, kind, digest.context("a digest is cut")?)?;
+                    let digest = digest.context("a digest is cut")?;
+                    let (_, values) = registers.0.iter_mut().find(|it| it.0 == bank).unwrap();
+                    values[register] = bank.hash(&[&values[register], digest]);
                     at += 2 + bank.digest_bytes();
                 }
                 extensions += 1;

@@ -3,6 +3,7 @@
 //! This avoids the BIOS image's loader, which copies the kernel byte by byte and so takes minutes in Bochs.
 
 use anyhow::{Context, Result, ensure};
+use rayos_tests::spoiled_kernel::{PT_LOAD, program_headers};
 
 pub const MEMORY_MIB: u64 = 128;
 /// The disk is a copy of the physical memory from this address on.
@@ -13,24 +14,18 @@ const CYLINDER_BYTES: usize = 16 * 63 * SECTOR_BYTES;
 
 /// The disk's content for this ELF file and command line.
 pub fn build(elf: &[u8], command_line: &str) -> Result<Vec<u8>> {
-    const PT_LOAD: usize = 1;
     const PT_NOTE: usize = 4;
-    let field = |at: usize, size: usize| {
-        let bytes = elf[at..at + size].iter().rev();
-        bytes.fold(0, |value, byte| value << 8 | usize::from(*byte))
-    };
     let (mut disk, mut entry) = (Vec::new(), None);
-    for header in (field(32, 8)..).step_by(56).take(field(56, 2)) {
-        let [offset, address, file_size, memory_size] =
-            [8, 24, 32, 40].map(|at| field(header + at, 8));
-        match field(header, 4) {
+    for header in program_headers(elf) {
+        let bytes = &elf[header.file];
+        match header.kind {
             PT_LOAD => {
-                let start = address - BASE as usize;
-                disk.resize(disk.len().max(start + memory_size), 0);
-                disk[start..][..file_size].copy_from_slice(&elf[offset..][..file_size]);
+                let start = header.physical_address - BASE as usize;
+                disk.resize(disk.len().max(start + header.memory_bytes), 0);
+                disk[start..][..bytes.len()].copy_from_slice(bytes);
             }
             // The only note is the PVH entry point.
-            PT_NOTE => entry = Some(u32::try_from(field(offset + 16, 4))?),
+            PT_NOTE => entry = Some(u32::from_le_bytes(bytes[16..20].try_into()?)),
             _ => {}
         }
     }

@@ -114,12 +114,7 @@ impl Node {
     }
 
     fn numbers(&mut self, command: &str, table: &str, column: &str) -> Result<Vec<u64>> {
-        Ok(self
-            .ask(command)?
-            .column(table, column)?
-            .iter()
-            .filter_map(|it| it.as_u64())
-            .collect())
+        self.ask(command)?.numbers(table, column)
     }
 
     fn ping(&mut self, address: &str) -> Result<()> {
