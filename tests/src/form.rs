@@ -52,3 +52,10 @@ pub fn cases<T>(short: Vec<T>, long: impl FnOnce() -> Vec<T>) -> Vec<T> {
     }
     short
 }
+
+/// Runs `check` on every case, then fails with the errors of all cases that did not pass.
+pub fn check_each<T: std::fmt::Debug>(cases: &[T], check: impl Fn(&T) -> anyhow::Result<()>) {
+    let failure = |case| Some(format!("{case:?}: {:#}\n", check(case).err()?));
+    let failures: String = cases.iter().filter_map(failure).collect();
+    assert!(failures.is_empty(), "{failures}");
+}

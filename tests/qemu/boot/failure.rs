@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use rayos_tests::cores;
+use rayos_tests::form::check_each;
 use rayos_tests::panic_report::{Frame, PanicReport};
 use xtask::deadline::Deadline;
 use xtask::qemu::{Boot, Machine, Shape};
@@ -171,22 +172,14 @@ fn halts_after(command: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn all(commands: &[&str], check: impl Fn(&str) -> anyhow::Result<()>) {
-    for command in commands {
-        if let Err(error) = check(command) {
-            panic!("{command}: {error:#}");
-        }
-    }
-}
-
 #[test]
 fn panic_reboot_resets_the_machine_after_the_report() {
-    all(&CRASH_COMMANDS, resets_after);
+    check_each(&CRASH_COMMANDS, |it| resets_after(it));
 }
 
 #[test]
 fn panic_halt_stops_every_core_after_the_report() {
-    all(&CRASH_COMMANDS, halts_after);
+    check_each(&CRASH_COMMANDS, |it| halts_after(it));
 }
 
 #[test]

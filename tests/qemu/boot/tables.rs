@@ -147,29 +147,7 @@ fn check(shape: &Shape) -> anyhow::Result<()> {
 }
 
 fn check_all(shapes: &[Shape]) {
-    let mut failures = Vec::new();
-    for shape in shapes {
-        if let Err(error) = check(shape) {
-            let Shape {
-                boot,
-                platform,
-                cores,
-                memory_mib,
-                processor,
-                ..
-            } = shape;
-            failures.push(format!(
-                "{boot:?} on {platform:?} with {cores} cores {processor} and {memory_mib} MiB: {error:#}"
-            ));
-        }
-    }
-    assert!(
-        failures.is_empty(),
-        "{} of {} failed:\n{}",
-        failures.len(),
-        shapes.len(),
-        failures.join("\n")
-    );
+    form::check_each(shapes, check);
 }
 
 fn shape(boot: Boot, cores: u32, memory_mib: u32) -> Shape {

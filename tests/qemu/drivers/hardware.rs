@@ -46,11 +46,7 @@ fn with_each(models: &[Model], test: fn(Model) -> Result<()>) {
     missing
         .iter()
         .for_each(|it| println!("{} is skipped: this QEMU does not have it", it.name));
-    let failures = models
-        .iter()
-        .filter_map(|it| test(*it).context(it.name).err());
-    let failures: Vec<_> = failures.map(|error| format!("{error:#}")).collect();
-    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    rayos_tests::form::check_each(&models, |model| test(*model));
 }
 
 /// Unplugs `disk0` and waits until it has left the machine.

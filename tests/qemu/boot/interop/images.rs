@@ -34,19 +34,9 @@ fn stick(boot: Boot, memory_mib: u32, cores: u32, processor: &str) -> Shape {
 }
 
 fn name(shape: &Shape) -> String {
-    let boot = if shape.boot == Boot::Bios {
-        "bios"
-    } else {
-        "uefi"
-    };
-    let medium = if shape.medium == Medium::UsbStorage {
-        "usb"
-    } else {
-        "disk"
-    };
     format!(
-        "{boot}-{medium}-{}mib-{}cores-{}",
-        shape.memory_mib, shape.cores, shape.processor
+        "{:?}-{:?}-{}mib-{}cores-{}",
+        shape.boot, shape.medium, shape.memory_mib, shape.cores, shape.processor
     )
 }
 
@@ -104,20 +94,7 @@ fn serves_both_shells(shape: &Shape) -> anyhow::Result<()> {
 
 /// Runs every shape and fails with the name of each one that did not work.
 fn all_serve_both_shells(shapes: &[Shape]) {
-    let mut failures = Vec::new();
-    for shape in shapes {
-        match serves_both_shells(shape) {
-            Ok(()) => println!("{}: ok", name(shape)),
-            Err(error) => failures.push(format!("{}: {error:#}", name(shape))),
-        }
-    }
-    assert!(
-        failures.is_empty(),
-        "{} of {} failed:\n{}",
-        failures.len(),
-        shapes.len(),
-        failures.join("\n")
-    );
+    form::check_each(shapes, serves_both_shells);
 }
 
 fn every_combination(boot: Boot, medium: Medium) {
@@ -240,7 +217,8 @@ fn a_config_that_an_editor_has_replaced_is_in_force() {
             boot_partition::replace_config(image, firmware, "# mine\r\n\r\nshell=framed\r\n")
         };
         EditedImage::new(firmware, "", replace)
-            .and_then(|edited| edited.has_framed_shell())
+            .unwrap()
+            .has_framed_shell()
             .unwrap();
     }
 }
@@ -253,7 +231,7 @@ fn a_config_with_nothing_but_a_short_name_is_in_force() {
             "shell=framed",
             boot_partition::leave_short_name_only,
         );
-        edited.and_then(|edited| edited.has_framed_shell()).unwrap();
+        edited.unwrap().has_framed_shell().unwrap();
     }
 }
 
@@ -261,9 +239,7 @@ fn a_config_with_nothing_but_a_short_name_is_in_force() {
 fn a_missing_config_is_reported_and_boot_continues() {
     for firmware in BOTH {
         let edited = EditedImage::new(firmware, "shell=framed", boot_partition::delete_config);
-        edited
-            .and_then(|edited| edited.reports_missing_config())
-            .unwrap();
+        edited.unwrap().reports_missing_config().unwrap();
     }
 }
 
@@ -272,8 +248,6 @@ fn an_empty_config_counts_as_missing() {
     for firmware in BOTH {
         let empty = |image: &Path, firmware| boot_partition::replace_config(image, firmware, "");
         let edited = EditedImage::new(firmware, "shell=framed", empty);
-        edited
-            .and_then(|edited| edited.reports_missing_config())
-            .unwrap();
+        edited.unwrap().reports_missing_config().unwrap();
     }
 }

@@ -88,13 +88,7 @@ fn attest_and_cross_check(arguments: &str) -> anyhow::Result<Attestation> {
 
 #[test]
 fn third_party_tools_accept_quote_and_log_and_all_is_as_built() {
-    let mut failures = Vec::new();
-    for case in cases() {
-        if let Err(error) = attest_and_cross_check(&case) {
-            failures.push(format!("{case}: {error:#}"));
-        }
-    }
-    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    form::check_each(&cases(), |case| attest_and_cross_check(case).map(drop));
 }
 
 #[test]
