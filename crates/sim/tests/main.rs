@@ -13,3 +13,24 @@ mod shell;
 mod storage;
 mod workloads;
 mod worlds;
+
+use rayos_sim::segment::Segment;
+use rayos_sim::{DiskSettings, Settings, World};
+
+/// The settings of a machine at 10.77.0.`number` on `lan`. `settings` is added to its command line.
+fn lan_node(lan: &Segment, number: u64, disk: DiskSettings, settings: &str) -> Settings {
+    Settings {
+        seed: number,
+        command_line: format!("shell=framed ip=10.77.0.{number}/24 {settings}"),
+        segments: vec![lan.clone()],
+        disks: vec![disk],
+        ..Settings::default()
+    }
+}
+
+fn world_with_disks(disks: Vec<DiskSettings>) -> World {
+    World::single(Settings {
+        disks,
+        ..Settings::default()
+    })
+}

@@ -8,6 +8,8 @@ use rayos_sim::{DiskSettings, Settings, World};
 use smoltcp::iface::SocketHandle;
 use smoltcp::socket::tcp::{Socket, SocketBuffer};
 
+use crate::lan_node;
+
 const STEP_MS: u64 = 10;
 
 /// The index of a host, whose address is 10.77.0.(100 + index), and one of its sockets.
@@ -23,12 +25,8 @@ impl Lab {
     pub fn boot(command_lines: &[&str]) -> Self {
         let lan = Segment::new(0);
         let machines = (1..).zip(command_lines).map(|(node, settings)| Settings {
-            seed: node,
             memory_bytes: 64 << 20,
-            command_line: format!("shell=framed ip=10.77.0.{node}/24 {settings}"),
-            disks: vec![DiskSettings::ssd(64)],
-            segments: vec![lan.clone()],
-            ..Settings::default()
+            ..lan_node(&lan, node, DiskSettings::ssd(64), settings)
         });
         let world = World::formatted(machines.collect(), Duration::from_secs(3));
         let host = |last: u8| Peer::on_lan(&lan, last.into(), last);

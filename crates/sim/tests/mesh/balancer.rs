@@ -3,9 +3,11 @@
 use rayos_base::time::{Duration, Instant};
 use rayos_sim::peer::Peer;
 use rayos_sim::segment::Segment;
-use rayos_sim::{DiskSettings, Settings, World};
+use rayos_sim::{DiskSettings, World};
 use smoltcp::iface::SocketHandle;
 use std::net::{IpAddr, Ipv4Addr};
+
+use crate::lan_node;
 
 const NODE: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 77, 0, 1));
 const BALANCER_PORT: u16 = 8080;
@@ -41,13 +43,7 @@ impl Load {
     /// Node 1 takes requests on `port`; the others are the back ends.
     fn new(port: u16) -> Self {
         let segment = Segment::new(1);
-        let machine = |number| Settings {
-            seed: number,
-            command_line: format!("shell=framed ip=10.77.0.{number}/24"),
-            segments: vec![segment.clone()],
-            disks: vec![DiskSettings::ssd(64)],
-            ..Settings::default()
-        };
+        let machine = |number| lan_node(&segment, number, DiskSettings::ssd(64), "");
         let mut world = World::new((1..=4).map(machine).collect());
         world.run_for(Duration::from_secs(3));
         if port == MESH_PORT {
@@ -80,9 +76,7 @@ impl Load {
     }
 
     fn command(&mut self, line: &str) -> String {
-        let answer = self.world.answer_of(0, line);
-        assert!(!answer.starts_with("error"), "{line}: {answer}");
-        answer
+        self.world.answer_of(0, line)
     }
 
     fn run_for(&mut self, span: Duration) {

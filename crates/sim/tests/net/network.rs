@@ -1,16 +1,14 @@
 //! Neighbour discovery and connectivity between kernels on a faulty segment.
 
 use rayos_base::time::Duration;
+use rayos_sim::DiskSettings;
 use rayos_sim::segment::{Faults, NicFeatures, Segment};
 use rayos_sim::{Settings, World};
 
+use crate::lan_node;
+
 fn machine(segment: &Segment, number: u64) -> Settings {
-    Settings {
-        seed: number,
-        command_line: format!("shell=framed ip=10.77.0.{number}/24"),
-        segments: vec![segment.clone()],
-        ..Settings::default()
-    }
+    lan_node(segment, number, DiskSettings::default(), "")
 }
 
 fn world(segment: &Segment, machines: u64) -> World {
@@ -20,13 +18,9 @@ fn world(segment: &Segment, machines: u64) -> World {
     world
 }
 
-fn ask(world: &mut World, node: usize, command: &str, span: Duration) -> String {
-    let _ = world.serial(node).take_arrived();
-    world.feed(node, format!("{command}\n").as_bytes());
-    let is_answered = |world: &mut World| world.serial(node).arrived().ends_with(&[5]);
-    world.run_for(Duration::from_micros(10));
-    assert!(world.run_until(span, is_answered), "no answer to {command}");
-    String::from_utf8(world.serial(node).take_arrived()).unwrap()
+fn ask(world: &mut World, node: usize, command: &str, within_secs: u64) -> String {
+    let answer = world.try_ask(node, command, Duration::from_secs(within_secs));
+    answer.expect(command).text
 }
 
 /// The value of a field in an answer.
@@ -41,28 +35,13 @@ fn kernels_on_one_wire_ping_each_other_over_both_protocols() {
     let segment = Segment::new(1);
     let mut world = world(&segment, 3);
     for (from, to) in [(0, "10.77.0.2"), (1, "10.77.0.3"), (2, "10.77.0.1")] {
-        let output = ask(
-            &mut world,
-            from,
-            &format!("net ping {to} 3"),
-            Duration::from_secs(9),
-        );
+        let output = ask(&mut world, from, &format!("net ping {to} 3"), 9);
         assert_eq!(field(&output, "received"), "3", "{output}");
     }
     let to = "fe80::5054:ff:fe77:3";
-    let output = ask(
-        &mut world,
-        0,
-        &format!("net ping {to} 2"),
-        Duration::from_secs(9),
-    );
+    let output = ask(&mut world, 0, &format!("net ping {to} 2"), 9);
     assert_eq!(field(&output, "received"), "2", "{output}");
-    let output = ask(
-        &mut world,
-        0,
-        "net ping 127.0.0.1 2",
-        Duration::from_secs(9),
-    );
+    let output = ask(&mut world, 0, "net ping 127.0.0.1 2", 9);
     assert_eq!(field(&output, "received"), "2", "{output}");
 }
 
@@ -70,17 +49,17 @@ fn kernels_on_one_wire_ping_each_other_over_both_protocols() {
 fn a_deny_all_rule_spares_neighbour_discovery_and_loopback() {
     let segment = Segment::new(1);
     let mut world = world(&segment, 2);
-    let span = Duration::from_secs(9);
-    let output = ask(&mut world, 0, "firewall add deny in any", span);
+    let seconds = 9;
+    let output = ask(&mut world, 0, "firewall add deny in any", seconds);
     assert!(output.contains("added as"), "{output}");
     // Run for long enough that the neighbours are resolved again.
     world.run_for(Duration::from_secs(60));
     for to in ["10.77.0.2", "fe80::5054:ff:fe77:2", "127.0.0.1"] {
-        let output = ask(&mut world, 0, &format!("net ping {to} 2"), span);
+        let output = ask(&mut world, 0, &format!("net ping {to} 2"), seconds);
         assert_eq!(field(&output, "received"), "2", "{output}");
     }
-    let span = Duration::from_secs(20);
-    let output = ask(&mut world, 1, "net ping fe80::5054:ff:fe77:1 2", span);
+    let seconds = 20;
+    let output = ask(&mut world, 1, "net ping fe80::5054:ff:fe77:1 2", seconds);
     assert_ne!(field(&output, "received"), "2", "{output}");
 }
 
@@ -88,14 +67,9 @@ fn a_deny_all_rule_spares_neighbour_discovery_and_loopback() {
 fn an_absent_host_is_reported_as_unreachable() {
     let segment = Segment::new(1);
     let mut world = world(&segment, 1);
-    let output = ask(
-        &mut world,
-        0,
-        "net ping 10.77.0.99 2",
-        Duration::from_secs(20),
-    );
+    let output = ask(&mut world, 0, "net ping 10.77.0.99 2", 20);
     assert!(output.contains("destination host unreachable"), "{output}");
-    let output = ask(&mut world, 0, "net ping 8.8.8.8 1", Duration::from_secs(1));
+    let output = ask(&mut world, 0, "net ping 8.8.8.8 1", 1);
     assert!(output.contains("network is unreachable"), "{output}");
 }
 
@@ -128,23 +102,13 @@ fn each_connection_failure_is_reported_promptly_with_its_own_error() {
             "operation timed out: the server sent nothing for 15 s",
         ),
     ] {
-        ask(&mut world, 1, "net serve discard", Duration::from_secs(1));
-        let output = ask(
-            &mut world,
-            0,
-            &format!("net fetch http://{url}/"),
-            Duration::from_secs(seconds),
-        );
+        ask(&mut world, 1, "net serve discard", 1);
+        let output = ask(&mut world, 0, &format!("net fetch http://{url}/"), seconds);
         assert!(output.contains(error), "{url}: {output}");
     }
-    let output = ask(&mut world, 0, "net ping a.test", Duration::from_secs(1));
+    let output = ask(&mut world, 0, "net ping a.test", 1);
     assert!(output.contains("could not resolve host a.test"), "{output}");
-    let output = ask(
-        &mut world,
-        0,
-        "net ping localhost 2",
-        Duration::from_secs(3),
-    );
+    let output = ask(&mut world, 0, "net ping localhost 2", 3);
     assert_eq!(field(&output, "received"), "2", "{output}");
 }
 
@@ -157,11 +121,11 @@ fn without_a_dhcp_server_a_command_waits_ten_seconds_for_an_address() {
     }]);
     world.run_for(Duration::from_millis(100));
     let began = world.now();
-    let output = ask(&mut world, 0, "net ping 8.8.8.8", Duration::from_secs(20));
+    let output = ask(&mut world, 0, "net ping 8.8.8.8", 20);
     assert!(output.contains("network is unreachable"), "{output}");
     let waited = world.now().since(began);
     assert!((9..=11).contains(&(waited.as_millis() / 1000)), "{waited}");
-    let output = ask(&mut world, 0, "net ping ::1 1", Duration::from_secs(1));
+    let output = ask(&mut world, 0, "net ping ::1 1", 1);
     assert_eq!(field(&output, "received"), "1", "{output}");
 }
 
@@ -182,21 +146,11 @@ fn a_bad_wire_costs_replies_and_breaks_nothing() {
             ..Faults::default()
         });
         let mut world = world(&segment, 2);
-        let output = ask(
-            &mut world,
-            0,
-            "net ping 10.77.0.2 30",
-            Duration::from_secs(90),
-        );
+        let output = ask(&mut world, 0, "net ping 10.77.0.2 30", 90);
         let count: u32 = field(&output, "received").parse().unwrap();
         assert!((8..=30).contains(&count), "seed {seed}: {output}");
         segment.set_faults(Faults::default());
-        let output = ask(
-            &mut world,
-            0,
-            "net ping 10.77.0.2 4",
-            Duration::from_secs(90),
-        );
+        let output = ask(&mut world, 0, "net ping 10.77.0.2 4", 90);
         assert_eq!(field(&output, "received"), "4", "seed {seed}: {output}");
         for node in 0..2 {
             assert_eq!(
@@ -218,14 +172,9 @@ fn a_cable_that_is_pulled_and_a_card_that_is_unplugged_come_back() {
             _ => segment.set_plugged(1, false),
         }
         world.wake(1);
-        let output = ask(
-            &mut world,
-            0,
-            "net ping 10.77.0.2 2",
-            Duration::from_secs(20),
-        );
+        let output = ask(&mut world, 0, "net ping 10.77.0.2 2", 20);
         assert!(output.contains("no reply from"), "{output}");
-        let output = ask(&mut world, 1, "net interfaces", Duration::from_secs(1));
+        let output = ask(&mut world, 1, "net interfaces", 1);
         assert!(output.contains("down"), "{output}");
         match round {
             0 => segment.set_link(1, true),
@@ -233,12 +182,7 @@ fn a_cable_that_is_pulled_and_a_card_that_is_unplugged_come_back() {
         }
         world.wake(1);
         world.run_for(Duration::from_secs(3));
-        let output = ask(
-            &mut world,
-            0,
-            "net ping 10.77.0.2 2",
-            Duration::from_secs(20),
-        );
+        let output = ask(&mut world, 0, "net ping 10.77.0.2 2", 20);
         assert_eq!(field(&output, "received"), "2", "{output}");
     }
 }

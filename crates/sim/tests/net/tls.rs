@@ -24,11 +24,7 @@ fn cluster() -> (World, Peer) {
 }
 
 fn single(settings: Settings) -> World {
-    let command_line = "shell=framed".into();
-    let mut world = World::single(Settings {
-        command_line,
-        ..settings
-    });
+    let mut world = World::single(settings);
     world.run_for(SECOND);
     world
 }
@@ -42,6 +38,11 @@ fn expect(world: &mut World, line: &str, part: &str) {
     let answer = world.ask(0, line).text;
     let answer = answer.split_whitespace().collect::<Vec<_>>().join(" ");
     assert!(answer.contains(part), "{line}: {answer}");
+}
+
+#[track_caller]
+fn expect_fetch(world: &mut World, url: &str, part: &str) {
+    expect(world, &format!("net fetch {url}"), part);
 }
 
 /// A connection to the first node.
@@ -65,20 +66,12 @@ fn nodes_trust_their_own_cluster_and_no_other() {
     let (mut world, _) = cluster();
     let roots = [0, 1, 2].map(|node| world.answer_of(node, "tls authority"));
     assert!(roots[0] == roots[1] && roots[0] != roots[2]);
-    expect(&mut world, "net fetch https://10.77.0.2/", "status 200");
-    expect(
+    expect_fetch(&mut world, "https://10.77.0.2/", "status 200");
+    expect_fetch(&mut world, "https://10.77.0.3/", "unknown authority");
+    expect_fetch(&mut world, "https://10.77.0.2:80/", "does not speak TLS");
+    expect_fetch(
         &mut world,
-        "net fetch https://10.77.0.3/",
-        "unknown authority",
-    );
-    expect(
-        &mut world,
-        "net fetch https://10.77.0.2:80/",
-        "does not speak TLS",
-    );
-    expect(
-        &mut world,
-        "net fetch https://10.77.0.2:15443/",
+        "https://10.77.0.2:15443/",
         "rejected our certificate",
     );
     world.answer_of(0, "mkdir tls");
@@ -86,7 +79,7 @@ fn nodes_trust_their_own_cluster_and_no_other() {
         .put_file(0, "tls/roots.pem", roots[2].as_bytes())
         .unwrap();
     world.answer_of(0, "tls reload");
-    expect(&mut world, "net fetch https://10.77.0.3/", "status 200");
+    expect_fetch(&mut world, "https://10.77.0.3/", "status 200");
     // A root trusted for servers does not authenticate cluster nodes.
     world.answer_of(0, "mesh set web --tls cluster");
     for instance in ["10.77.0.2:80", "10.77.0.2:81", "10.77.0.3:80"] {
@@ -101,11 +94,7 @@ fn nodes_trust_their_own_cluster_and_no_other() {
     );
     expect(&mut world, "log", "connection refused");
     expect(&mut world, "log", "unknown authority");
-    expect(
-        &mut world,
-        "net fetch https://10.77.0.1:8443/",
-        "status 200",
-    );
+    expect_fetch(&mut world, "https://10.77.0.1:8443/", "status 200");
     assert_eq!(tls(&mut world, 2).counters.mutual, 0);
 }
 
@@ -116,7 +105,7 @@ fn a_service_that_asks_for_tls_gets_no_old_connection_without_it() {
     world.answer_of(0, "mesh route all --to web");
     for (options, handshakes) in [("", 0), ("--tls cluster", 1), ("--tls cluster", 1)] {
         world.answer_of(0, &format!("mesh set web --check none {options}"));
-        expect(&mut world, "net fetch http://10.77.0.1:8000/", "status 200");
+        expect_fetch(&mut world, "http://10.77.0.1:8000/", "status 200");
         assert_eq!(tls(&mut world, 0).counters.mutual, handshakes);
     }
 }
@@ -132,7 +121,7 @@ fn a_container_on_another_node_is_reached_with_mutual_tls() {
     world.answer_of(0, "mesh register web 10.77.0.2:8081");
     world.answer_of(0, "mesh route all --to web");
     for _ in 0..2 {
-        expect(&mut world, "net fetch http://10.77.0.1:8000/", "status 200");
+        expect_fetch(&mut world, "http://10.77.0.1:8000/", "status 200");
     }
     let counters = &tls(&mut world, 1).counters;
     assert_eq!((counters.mutual, counters.resumed), (2, 1));
@@ -204,7 +193,7 @@ fn a_single_node_keeps_its_authority_once_it_has_a_disk() {
         "tls reload",
         "tls/web.pem: no certificate in PEM format",
     );
-    expect(&mut world, "net fetch https://127.0.0.1/", "status 200");
+    expect_fetch(&mut world, "https://127.0.0.1/", "status 200");
 }
 
 #[test]
@@ -217,7 +206,7 @@ fn a_certificate_is_renewed_after_a_day() {
     let mut world = single(Settings::default());
     let mut expiry_after = |hours: u64| {
         world.run_for(Duration::from_secs(hours * 3600));
-        expect(&mut world, "net fetch https://127.0.0.1/", "status 200");
+        expect_fetch(&mut world, "https://127.0.0.1/", "status 200");
         let config = tls(&mut world, 0).config.clone().unwrap().unwrap();
         config.identity.expires_unix_secs
     };
@@ -232,9 +221,5 @@ fn without_a_clock_there_is_no_tls() {
         rtc: None,
         ..Settings::default()
     });
-    expect(
-        &mut world,
-        "net fetch https://127.0.0.1/",
-        "TLS needs the date",
-    );
+    expect_fetch(&mut world, "https://127.0.0.1/", "TLS needs the date");
 }

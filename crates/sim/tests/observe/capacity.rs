@@ -6,25 +6,19 @@ use rayos_base::trace::TraceEventKind;
 use rayos_kernel::config::limits::CONFIG_PROBLEMS_MAX;
 use rayos_kernel::subsystem::Machine;
 use rayos_sim::World;
-use rayos_sim::framed::{Answer, Decoder};
+use rayos_sim::framed::Answer;
 
 fn world(command_line: &str) -> World {
     World::with_command_line(&format!("shell=framed {command_line}"))
 }
 
 fn run(world: &mut World, line: &[u8]) -> Answer {
-    let mut decoder = Decoder::default();
     for part in line.chunks(1024) {
         world.feed(0, part);
         world.run_for(Duration::from_millis(1));
     }
     world.feed(0, b"\n");
-    let mut answer = None;
-    world.run_until(Duration::from_secs(5), |world| {
-        let bytes = world.serial(0).take_arrived();
-        answer = decoder.answers(&bytes).pop().or(answer.take());
-        answer.is_some()
-    });
+    let answer = world.read_answer(0, Duration::from_secs(5));
     answer.expect("no answer")
 }
 

@@ -2,9 +2,11 @@
 
 use rayos_base::measurement::Value;
 use rayos_base::time::Duration;
-use rayos_sim::{DiskSettings, Settings, World};
+use rayos_sim::DiskSettings;
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::discriminant;
+
+use crate::world_with_disks;
 
 /// Alerts, the dashboard and user-defined rules rely on these names.
 const RELIED_ON: &str = "
@@ -18,10 +20,7 @@ const RELIED_ON: &str = "
 
 #[test]
 fn each_measurement_comes_once_and_its_name_means_one_thing() {
-    let mut world = World::single(Settings {
-        disks: vec![DiskSettings::ssd(64)],
-        ..Settings::default()
-    });
+    let mut world = world_with_disks(vec![DiskSettings::ssd(64)]);
     world.format_disk(0, "disk0");
     world.run_for(Duration::from_secs(2));
     assert_eq!(world.answer_of(0, "kv set a b").trim(), "OK");

@@ -3,19 +3,18 @@
 use rayos_base::log::Level;
 use rayos_base::time::Duration;
 use rayos_kernel::subsystem::Machine;
+use rayos_sim::DiskSettings;
+use rayos_sim::World;
 use rayos_sim::peer::Peer;
 use rayos_sim::segment::Segment;
-use rayos_sim::{Settings, World};
 use std::net::Ipv4Addr;
+
+use crate::lan_node;
 
 #[test]
 fn no_record_of_a_burst_is_lost_during_address_resolution() {
     let segment = Segment::new(1);
-    let mut world = World::single(Settings {
-        command_line: "shell=framed ip=10.77.0.1/24".into(),
-        segments: vec![segment.clone()],
-        ..Settings::default()
-    });
+    let mut world = World::single(lan_node(&segment, 1, DiskSettings::default(), ""));
     world.run_for(Duration::from_secs(3));
     world.answer_of(0, "log syslog 10.77.0.2");
     let address = Ipv4Addr::new(10, 77, 0, 2).into();

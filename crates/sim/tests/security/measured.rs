@@ -5,9 +5,12 @@ use rayos_base::time::Duration;
 use rayos_kernel::security::Security;
 use rayos_kernel::security::measured::record::PolicyRecord;
 use rayos_kernel::security::measured::request::NV_INDEX;
+use rayos_sim::DiskSettings;
 use rayos_sim::framed::{Answer, Decoder};
 use rayos_sim::segment::Segment;
 use rayos_sim::{Settings, SimTpm, TpmSettings, World};
+
+use crate::lan_node;
 
 struct Rig(World);
 
@@ -51,21 +54,18 @@ impl Rig {
     }
 
     fn ticks(&mut self) -> u64 {
-        let answer = self.maybe_ask("status | match ticks", Duration::from_millis(10));
-        number_after(&answer.unwrap().text, "ticks")
+        self.0.run_for(Duration::from_millis(10));
+        self.0.kernel(0).cx().tick.ticks
     }
 
     /// The number after the last `name` in a command's output.
     fn number(&mut self, line: &str, name: &str) -> u64 {
-        number_after(&self.ask(line).text, name)
+        let text = self.ask(line).text;
+        let mut lines = text.lines().rev();
+        let found = lines.find_map(|line| line.trim().strip_prefix(name));
+        let found = found.unwrap_or_else(|| panic!("{name}: {text}"));
+        found.trim().parse().unwrap()
     }
-}
-
-fn number_after(text: &str, name: &str) -> u64 {
-    let mut lines = text.lines().rev();
-    let found = lines.find_map(|line| line.trim().strip_prefix(name));
-    let found = found.unwrap_or_else(|| panic!("{name}: {text}"));
-    found.trim().parse().unwrap()
 }
 
 #[test]
@@ -145,12 +145,7 @@ fn a_changed_policy_a_launch_and_an_anchor_are_measured() {
 fn an_extension_that_is_not_logged_is_named_by_its_register_and_the_event_before() {
     let mut rig = Rig::with_tpm();
     rig.ask("version");
-    rig.0
-        .machine(0)
-        .tpm
-        .as_mut()
-        .unwrap()
-        .extend_unseen(8, &[7; 32]);
+    rig.tpm().extend_unseen(8, &[7; 32]);
     let answer = rig.ask("tpm verify");
     assert!(!answer.has_succeeded);
     assert!(
@@ -170,7 +165,7 @@ fn an_extension_that_is_not_logged_is_named_by_its_register_and_the_event_before
 fn a_tpm_that_fails_at_any_command_leaves_a_running_kernel_that_says_so() {
     let mut healthy = Rig::with_tpm();
     healthy.ask("version");
-    let commands = healthy.0.machine(0).tpm.as_ref().unwrap().command_count();
+    let commands = healthy.tpm().command_count();
     assert!(commands > 10);
     for from in 1..=commands {
         for stalls in [false, true] {
@@ -250,7 +245,7 @@ fn a_disabled_tpm_is_not_touched() {
             .text
             .contains("software (not attested)")
     );
-    assert_eq!(rig.0.machine(0).tpm.as_ref().unwrap().command_count(), 0);
+    assert_eq!(rig.tpm().command_count(), 0);
 }
 
 #[test]
@@ -322,11 +317,8 @@ fn a_forged_record_with_the_maximum_counter_is_harmless() {
 fn waiting_for_a_slow_tpm_costs_few_ticks_and_nobody_is_let_in_meanwhile() {
     let segment = Segment::new(1);
     let machine = |number: u64, tpm| Settings {
-        seed: number,
-        command_line: format!("shell=framed ip=10.77.0.{number}/24"),
-        segments: vec![segment.clone()],
         tpm,
-        ..Settings::default()
+        ..lan_node(&segment, number, DiskSettings::default(), "")
     };
     let slow = TpmSettings {
         latency: Duration::from_millis(400),
@@ -344,12 +336,7 @@ fn waiting_for_a_slow_tpm_costs_few_ticks_and_nobody_is_let_in_meanwhile() {
     rig.0.serial(0).take_arrived();
     let later = rig.ask(page);
     assert!(later.has_succeeded, "{}", later.text);
-    rig.0.feed(1, b"status | match ticks\n");
-    rig.0.run_for(Duration::from_secs(1));
-    let output = rig.0.serial(1).take_arrived();
-    let output = String::from_utf8_lossy(&output);
-    let (_, after) = output.rsplit_once("ticks ").expect("it is told");
-    let ticks: u64 = after.split_whitespace().next().unwrap().parse().unwrap();
+    let ticks = rig.0.kernel(1).cx().tick.ticks;
     assert!(ticks < 20_000, "{ticks}");
 }
 
@@ -376,7 +363,7 @@ fn the_tpm_is_shut_down_before_reboot_or_poweroff() {
     for command in ["reboot", "poweroff"] {
         let mut rig = Rig::with_tpm();
         rig.ask("tpm verify");
-        let is_shut_down = |rig: &mut Rig| rig.0.machine(0).tpm.as_ref().unwrap().is_shut_down();
+        let is_shut_down = |rig: &mut Rig| rig.tpm().is_shut_down();
         assert!(!is_shut_down(&mut rig));
         rig.maybe_ask(command, Duration::from_secs(5));
         assert_eq!(rig.0.machine(0).power_actions.len(), 1);

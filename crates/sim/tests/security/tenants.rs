@@ -4,7 +4,6 @@ use rayos_base::buffer::Buffer;
 use rayos_base::capability::{
     Capability, CapabilitySet, Constraints, GrantRequest as CapabilityOrder, PortRange,
 };
-use rayos_base::disk::{Disk, Disks};
 use rayos_base::network_port::{ChecksumStatus, Frame, NetworkPort, NicCounters, NicInfo, Offload};
 use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
@@ -20,6 +19,8 @@ use rayos_sim::SimDisk;
 use rayos_socket::packet::{Endpoint, protocol};
 use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv6Addr};
+
+use crate::storage::log::bench::OneDisk;
 
 const FLOODING: Tenant = Tenant::new(1).unwrap();
 const MODEST: Tenant = Tenant::new(2).unwrap();
@@ -422,14 +423,6 @@ fn quotas_limit_a_load_and_are_released_when_it_ends() {
     world.run(Duration::from_secs(SECONDS + 1), |_| {});
     let console = world.load_of(MODEST);
     assert!(console.denied == 0 && console.done.abs_diff(3_000) <= 20);
-}
-
-struct OneDisk(SimDisk);
-
-impl Disks for OneDisk {
-    fn disk(&mut self, index: usize) -> Option<&mut dyn Disk> {
-        (index == 0).then_some(&mut self.0)
-    }
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Files, volumes and logs.
 
 mod files;
-mod log;
+pub mod log;
 mod power_cut;
 mod replicas;
 mod schedulers;

@@ -1,21 +1,16 @@
 //! Early commands wait until the disks are probed and the pool is ready.
 
 use rayos_base::time::Duration;
-use rayos_sim::{DiskSettings, Settings, World};
+use rayos_sim::DiskSettings;
+
+use crate::world_with_disks;
 
 /// A disk size that is large enough for the disk to be formatted.
 const DISK_MEBIBYTES: u64 = 24;
 
-fn world(disks: Vec<DiskSettings>) -> World {
-    World::single(Settings {
-        disks,
-        ..Settings::default()
-    })
-}
-
 #[test]
 fn the_loop_sleeps_while_the_logs_of_idle_subsystems_are_read() {
-    let mut world = world(vec![DiskSettings::ssd(DISK_MEBIBYTES)]);
+    let mut world = world_with_disks(vec![DiskSettings::ssd(DISK_MEBIBYTES)]);
     world.run_for(Duration::from_secs(1));
     world.format_disk(0, "disk0");
     world.run_for(Duration::from_secs(1));
@@ -25,7 +20,7 @@ fn the_loop_sleeps_while_the_logs_of_idle_subsystems_are_read() {
 
 #[test]
 fn commands_right_after_a_format_or_boot_wait_for_the_pool() {
-    let mut world = world(vec![DiskSettings::hdd(DISK_MEBIBYTES)]);
+    let mut world = world_with_disks(vec![DiskSettings::hdd(DISK_MEBIBYTES)]);
     world.run_for(Duration::from_secs(1));
     world.format_disk(0, "disk0");
     world.answer_of(0, "storage create bag object 4M");
@@ -49,10 +44,10 @@ fn commands_right_after_a_format_or_boot_wait_for_the_pool() {
 #[test]
 fn bench_and_format_wait_for_the_disk_probe() {
     let slow = DiskSettings::hdd(DISK_MEBIBYTES);
-    let mut fresh = world(vec![slow.clone()]);
+    let mut fresh = world_with_disks(vec![slow.clone()]);
     let measured = fresh.answer_of(0, "disk bench write disk0 force 1 write-4k 1");
     assert!(measured.contains("write-4k"), "{measured}");
-    let mut fresh = world(vec![slow]);
+    let mut fresh = world_with_disks(vec![slow]);
     fresh.format_disk(0, "disk0");
 }
 
@@ -60,7 +55,7 @@ fn bench_and_format_wait_for_the_disk_probe() {
 fn without_a_pool_nobody_waits() {
     let none = "no pool is in use; see storage status";
     for disks in [vec![], vec![DiskSettings::ssd(DISK_MEBIBYTES)]] {
-        let mut world = world(disks);
+        let mut world = world_with_disks(disks);
         let began = world.now();
         for _ in 0..2 {
             let answer = world.ask(0, "storage create db block 4M");

@@ -1,11 +1,12 @@
 //! Hostile and mutated programs: each ends with a logged reason, and a server beside it keeps running.
 
+use crate::lan_node;
 use crate::workloads::wasi::wasi_context;
 use rayos_base::prng::Prng;
 use rayos_base::time::Duration;
 use rayos_kernel::workloads::containers::program::{Program, SliceOutcome};
 use rayos_sim::segment::Segment;
-use rayos_sim::{DiskSettings, Settings, World, hostile, programs};
+use rayos_sim::{DiskSettings, World, hostile, programs};
 use rayos_wasi::{Errno, IMPORTS, InodeContent, InodeId, LinearMemory, WasiArguments, WasiStop};
 use std::collections::BTreeMap;
 
@@ -13,12 +14,7 @@ struct Node(World);
 
 impl Node {
     fn with_neighbour() -> Self {
-        let mut world = World::single(Settings {
-            command_line: "shell=framed ip=10.77.0.1/24".to_string(),
-            segments: vec![Segment::new(1)],
-            disks: vec![DiskSettings::ssd(64)],
-            ..Settings::default()
-        });
+        let mut world = World::single(lan_node(&Segment::new(1), 1, DiskSettings::ssd(64), ""));
         world.run_for(Duration::from_secs(3));
         world.format_disk(0, "disk0");
         world.run_for(Duration::from_secs(1));

@@ -5,16 +5,15 @@ use rayos_base::time::Duration;
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, Settings, TpmSettings, World, programs};
 
+use crate::lan_node;
+
 struct Node(World);
 
 impl Node {
     fn new(setting: &str, tpm: Option<TpmSettings>) -> Self {
         let mut world = World::single(Settings {
-            command_line: format!("shell=framed ip=10.77.0.1/24 {setting}"),
-            segments: vec![Segment::new(1)],
-            disks: vec![DiskSettings::ssd(24)],
             tpm,
-            ..Settings::default()
+            ..lan_node(&Segment::new(1), 1, DiskSettings::ssd(24), setting)
         });
         world.run_for(Duration::from_secs(3));
         world.format_disk(0, "disk0");

@@ -1,8 +1,8 @@
 //! Audit entries and log messages survive a restart, and tampering is detected.
 
 use crate::persist::persistent_log::rig::{DISK_MIB, Rig};
+use crate::world_with_disks;
 use rayos_base::disk::SECTOR_BYTES;
-use rayos_base::log::Level;
 use rayos_base::time::Duration;
 use rayos_kernel::subsystem::Machine as _;
 use rayos_sim::{DiskMode, DiskSettings, Settings, World};
@@ -47,16 +47,7 @@ fn entries_from_before_the_format_are_persisted() {
 #[test]
 fn messages_of_the_boot_before_are_shown() {
     let mut rig = Rig::new();
-    let now = rig.0.now();
-    let log = rig.0.machine(0).log();
-    log.write(
-        now,
-        Level::Warn,
-        "test",
-        format_args!("said before the cut"),
-    );
-    rig.0.wake(0);
-    rig.quiesce();
+    rig.log("said before the cut");
     rig.crash();
     let previous = rig.run("log-previous").text;
     assert!(previous.contains("said before the cut"), "{previous}");
@@ -159,10 +150,7 @@ fn commands_during_boot_wait_for_the_disk() {
 
 #[test]
 fn a_freshly_formatted_disk_can_be_used_at_once() {
-    let mut rig = Rig(World::single(Settings {
-        disks: vec![DiskSettings::ssd(DISK_MIB)],
-        ..Settings::default()
-    }));
+    let mut rig = Rig(world_with_disks(vec![DiskSettings::ssd(DISK_MIB)]));
     rig.quiesce();
     rig.format_disk();
     let answer = rig.run("storage create box object 1MB");
@@ -214,10 +202,7 @@ fn a_full_rollback_verifies_but_a_misplaced_sector_does_not() {
 
 #[test]
 fn without_a_disk_poweroff_is_immediate() {
-    let mut rig = Rig(World::single(Settings {
-        disks: Vec::new(),
-        ..Settings::default()
-    }));
+    let mut rig = Rig(world_with_disks(Vec::new()));
     rig.quiesce();
     rig.run("poweroff");
     rig.0.run_for(Duration::from_millis(5));

@@ -12,6 +12,10 @@ pub fn empty_cluster(lan: &Segment) -> World {
     World::formatted(Settings::founders(lan, 3, ""), SECOND)
 }
 
+pub fn containers(world: &mut World, node: usize) -> &Containers {
+    world.kernel(node).cx().get()
+}
+
 fn cluster(lan: &Segment) -> World {
     let mut world = empty_cluster(lan);
     // Add a custom section of 2^17 bytes, so that the image is sent in several parts.
@@ -40,7 +44,7 @@ fn watch(world: &mut World, off: Option<usize>) -> usize {
     let (mut hosts, mut events) = (Vec::new(), 0);
     world.run_until(Duration::from_secs(5), |world| {
         let has_it = |node: &usize| {
-            let containers = world.kernel(*node).cx().get::<Containers>();
+            let containers = containers(world, *node);
             names
                 .iter()
                 .any(|name| containers.table.scheduled(name).is_some())
@@ -74,15 +78,7 @@ fn a_degraded_node_keeps_its_container_and_gets_no_new_one() {
     world.ask(2, "schedule run web.wasm --name two --expose 80");
     let counts = |world: &mut World| {
         world.run_for(Duration::from_secs(5));
-        [0, 1, 2].map(|it| {
-            world
-                .kernel(it)
-                .cx()
-                .get::<Containers>()
-                .table
-                .programs()
-                .count()
-        })
+        [0, 1, 2].map(|it| containers(world, it).table.programs().count())
     };
     assert_eq!(counts(&mut world).iter().sum::<usize>(), 1);
     let other = (host + 1) % 3;

@@ -1,9 +1,8 @@
 //! Live migration between whole kernels, with nodes that fail at each stage of it.
 
-use super::kernels::empty_cluster;
+use super::kernels::{containers, empty_cluster};
 use rayos_base::time::Duration;
 use rayos_kernel::cluster::Cluster;
-use rayos_kernel::workloads::containers::Containers;
 use rayos_sim::segment::{Faults, Segment};
 use rayos_sim::{World, programs};
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,12 +28,7 @@ impl History {
         for instance @ (node, name) in
             (0..3).flat_map(|node| [(node, "one-1"), (node, "one-2"), (node, "one-3")])
         {
-            let container = world
-                .kernel(node)
-                .cx()
-                .get::<Containers>()
-                .table
-                .scheduled(name);
+            let container = containers(world, node).table.scheduled(name);
             let output_bytes = container.map_or(0, |it| it.stdout.total);
             if output_bytes
                 > self
@@ -178,12 +172,7 @@ fn an_outgoing_connection_migrates_with_its_container() {
     for node in [1, 2, 0] {
         world.answer_of(2, &format!("schedule migrate one {}", node + 1));
         world.run_for(Duration::from_secs(2));
-        let container = world
-            .kernel(node)
-            .cx()
-            .get::<Containers>()
-            .table
-            .scheduled("one-1");
+        let container = containers(&mut world, node).table.scheduled("one-1");
         let bytes = container.unwrap().links.meter.bytes;
         assert!(bytes > 60, "{bytes} bytes went there and back");
     }
