@@ -34,3 +34,8 @@ fn world_with_disks(disks: Vec<DiskSettings>) -> World {
         ..Settings::default()
     })
 }
+
+#[track_caller]
+fn assert_contains(text: &str, part: &str) {
+    assert!(text.contains(part), "no {part:?} in {text}");
+}

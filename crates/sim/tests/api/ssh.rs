@@ -6,6 +6,8 @@ use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, Settings, World};
 use smoltcp::iface::SocketHandle;
 
+use crate::assert_contains;
+
 const SECOND: Duration = Duration::from_secs(1);
 const KEY: &str = "SHA256:nSvhA8Wslkx/qD/7+tayhERc+UmQ0YsBqnKgNSxsdNg";
 
@@ -78,12 +80,7 @@ fn a_restart_drops_the_clients_and_keeps_the_keys() {
     assert!(!peer.socket(old).is_open() && peer.socket(new).can_recv());
     assert_eq!(field(&mut world, "fingerprint"), first);
     assert_eq!(field(&mut world, "connections"), "1");
-    assert!(
-        world
-            .ask(0, "net fetch http://10.77.0.1/")
-            .text
-            .contains("RayOS")
-    );
+    assert_contains(&world.ask(0, "net fetch http://10.77.0.1/").text, "RayOS");
 }
 
 #[test]

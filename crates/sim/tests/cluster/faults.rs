@@ -9,6 +9,8 @@ use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, InjectedPanic, Settings, World};
 use std::panic::resume_unwind;
 
+use crate::assert_contains;
+
 const HOUR: i64 = 3600;
 const DAY: i64 = 24 * HOUR;
 /// Seconds after startup during which wall clocks may step the store's clock.
@@ -225,8 +227,7 @@ fn an_entry_that_crashes_every_node_stops_only_the_store_and_can_be_skipped() {
         for node in 0..nodes {
             assert_eq!(world.panic_count(node), 2);
             for command in ["status", "log"] {
-                let text = world.answer_of(node, command);
-                assert!(text.contains("crashed this node twice"), "{text}");
+                assert_contains(&world.answer_of(node, command), "crashed this node twice");
             }
             assert!(redis(&mut world, node, "SET b 1").contains("has stopped"));
         }
@@ -306,11 +307,7 @@ fn a_node_that_has_applied_a_skipped_entry_stops() {
     wait(&mut world, 7);
     skip(&mut world, 2);
     wait(&mut world, 5);
-    assert!(
-        world
-            .answer_of(2, "status")
-            .contains("which the others skip")
-    );
+    assert_contains(&world.answer_of(2, "status"), "which the others skip");
     assert!(redis(&mut world, 2, "EXISTS a").contains("has stopped"));
     world.restart(2);
     wait(&mut world, 3);

@@ -8,6 +8,8 @@ use rayos_sim::segment::{Faults, Segment};
 use rayos_sim::{Settings, World};
 use std::net::Ipv4Addr;
 
+use crate::assert_contains;
+
 const ANSWER_LIMIT: Duration = Duration::from_secs(9);
 
 const fn seconds(seconds: u64) -> Duration {
@@ -89,10 +91,8 @@ fn a_kernel_gets_an_address_at_boot() {
     for word in ["bound", "10.1.0.20/24", "sim.test", "renews in", "10.1.0.1"] {
         assert!(output.contains(word), "{word}: {output}");
     }
-    let output = lab.ask(0, "dhcp history");
-    assert!(output.contains("acknowledged"), "{output}");
-    let output = lab.ask(0, "net routes");
-    assert!(output.contains("10.1.0.1"), "{output}");
+    assert_contains(&lab.ask(0, "dhcp history"), "acknowledged");
+    assert_contains(&lab.ask(0, "net routes"), "10.1.0.1");
 }
 
 #[test]
@@ -210,8 +210,7 @@ fn all_tenants_have_addresses_side_by_side() {
     lab.run_for(seconds(1));
     for tenant in Tenant::all().take(Tenant::STANDARD_COUNT).skip(1) {
         lab.ask(0, &format!("cap grant tenant-{tenant} NET 1h"));
-        let added = lab.ask(0, &format!("device tenant {tenant}"));
-        assert!(added.contains("added"), "{added}");
+        assert_contains(&lab.ask(0, &format!("device tenant {tenant}")), "added");
     }
     let mut addresses = lab.expect(0, 8, seconds(10));
     addresses.sort();
@@ -224,8 +223,7 @@ fn a_tenant_gets_its_address_by_itself_once_it_may_use_the_network() {
     let mut lab = Lab::new(8, 1, None);
     lab.run_for(seconds(1));
     let own = lab.addresses(0);
-    let added = lab.ask(0, "device tenant 1");
-    assert!(added.contains("added"), "{added}");
+    assert_contains(&lab.ask(0, "device tenant 1"), "added");
     lab.run_for(seconds(100));
     assert_eq!(lab.addresses(0), own);
     let output = lab.ask(0, "device audit | match forbidden | limit 1");
@@ -234,8 +232,7 @@ fn a_tenant_gets_its_address_by_itself_once_it_may_use_the_network() {
     // Wait for the longest retransmission interval, plus the time that the ARP probes take.
     lab.expect(0, 2, seconds(75));
     lab.ask(0, "cap revoke 1");
-    let output = lab.ask(0, "cap check tenant-1 NET");
-    assert!(output.contains("not held"), "{output}");
+    assert_contains(&lab.ask(0, "cap check tenant-1 NET"), "not held");
 }
 
 #[test]

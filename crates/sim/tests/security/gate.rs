@@ -9,6 +9,8 @@ use rayos_kernel::subsystem::{Action, Argument, ArgumentKind, Command};
 use rayos_sim::World;
 use rayos_sim::framed::{Answer, Decoder};
 
+use crate::assert_contains;
+
 struct Rig(World);
 
 impl Rig {
@@ -181,11 +183,7 @@ fn every_read_only_command_succeeds_without_capabilities() {
 fn a_right_that_was_taken_is_gone_for_the_next_command_of_the_same_line() {
     let mut rig = Rig::new();
     let answer = rig.ask("cap standing serial none; poweroff; net ping 127.0.0.1");
-    assert!(
-        answer.text.contains("poweroff needs ADMIN"),
-        "{}",
-        answer.text
-    );
+    assert_contains(&answer.text, "poweroff needs ADMIN");
     assert!(answer.text.contains("needs NET"), "{}", answer.text);
     assert!(rig.0.machine(0).power_actions.is_empty());
 }
@@ -198,12 +196,9 @@ fn the_policy_is_checked_before_capabilities_and_named_in_the_error() {
     assert!(added.has_succeeded, "{}", added.text);
     let answer = rig.ask("disk flush disk0");
     assert!(!answer.has_succeeded);
-    assert!(
-        answer
-            .text
-            .contains("not allowed for serial by the security policy (stage rules)"),
-        "{}",
-        answer.text
+    assert_contains(
+        &answer.text,
+        "not allowed for serial by the security policy (stage rules)",
     );
     assert!(rig.ask("security rule remove 1").has_succeeded);
     assert!(rig.ask("disk flush disk0").has_succeeded);
@@ -216,8 +211,7 @@ fn every_denial_is_in_the_trail_and_the_requirement_holds() {
     for _ in 0..3 {
         assert!(!rig.ask("poweroff").has_succeeded);
     }
-    let trail = rig.ask("audit filter outcome=denied").text;
-    assert!(trail.contains("poweroff"), "{trail}");
+    assert_contains(&rig.ask("audit filter outcome=denied").text, "poweroff");
     let requirements = rig
         .ask("audit compliance | where requirement=denials-recorded")
         .text;
@@ -234,21 +228,13 @@ fn a_tenant_does_nothing_with_devices_before_it_is_granted_something() {
     let start = "device load start 1 console 10 5";
     assert!(rig.ask(start).has_succeeded);
     rig.0.run_for(Duration::from_secs(3));
-    let counts = "device quota 1 | where device=console | limit 1";
-    let refused = rig.ask(counts).text;
-    assert!(
-        rig.ask("device audit | match CONSOLE_W")
-            .text
-            .contains("CONSOLE_W"),
-        "{refused}"
-    );
+    assert_contains(&rig.ask("device audit | match CONSOLE_W").text, "CONSOLE_W");
     rig.ask("device load stop 1");
     assert!(rig.ask("cap grant tenant-1 CONSOLE_W 10m").has_succeeded);
     rig.0.run_for(Duration::from_secs(3));
     assert!(rig.ask(start).has_succeeded);
     rig.0.run_for(Duration::from_secs(2));
-    let load = rig.ask("device load").text;
-    assert!(load.contains("console"), "{load}");
+    assert_contains(&rig.ask("device load").text, "console");
     let handlers = &rig.0.kernel(0).cx().handlers;
     let tenant = rayos_base::tenant::Tenant::new(1).unwrap();
     let counts = handlers.counts(tenant, rayos_kernel::handlers::DeviceClass::Console);

@@ -10,7 +10,7 @@ use rayos_sim::framed::{Answer, Decoder};
 use rayos_sim::segment::Segment;
 use rayos_sim::{Settings, SimTpm, TpmSettings, World};
 
-use crate::lan_node;
+use crate::{assert_contains, lan_node};
 
 struct Rig(World);
 
@@ -148,16 +148,8 @@ fn an_extension_that_is_not_logged_is_named_by_its_register_and_the_event_before
     rig.tpm().extend_unseen(8, &[7; 32]);
     let answer = rig.ask("tpm verify");
     assert!(!answer.has_succeeded);
-    assert!(
-        answer.text.contains("PCR 8, \"rayos kernel-data"),
-        "{}",
-        answer.text
-    );
-    assert!(
-        answer.text.contains("without a log entry"),
-        "{}",
-        answer.text
-    );
+    assert_contains(&answer.text, "PCR 8, \"rayos kernel-data");
+    assert_contains(&answer.text, "without a log entry");
 }
 
 /// Whichever TPM command fails, the kernel keeps running, accepts commands, and does not report itself as attested.
@@ -240,11 +232,7 @@ fn without_a_tpm_every_report_says_software_and_nothing_is_signed() {
 #[test]
 fn a_disabled_tpm_is_not_touched() {
     let mut rig = Rig::new(Some(TpmSettings::default()), "tpm=off");
-    assert!(
-        rig.ask("tpm status")
-            .text
-            .contains("software (not attested)")
-    );
+    assert_contains(&rig.ask("tpm status").text, "software (not attested)");
     assert_eq!(rig.tpm().command_count(), 0);
 }
 
@@ -285,16 +273,14 @@ fn thousands_of_programs_are_measured_and_only_a_full_log_blocks_launches() {
     }
     assert_eq!(rig.number("tpm status", "refused"), before + 1);
     assert!(!rig.is_attested());
-    let loaded = rig.ask("tpm nv load | match force").text;
-    assert!(loaded.contains("no"), "{loaded}");
+    assert_contains(&rig.ask("tpm nv load | match force").text, "no");
 }
 
 #[test]
 fn pcrs_with_unlogged_extensions_are_not_attested() {
     let mut rig = Rig::with_tpm();
     rig.tpm().extend_unseen(2, &[7; 32]);
-    let state = rig.ask("tpm status | match state").text;
-    assert!(state.contains("not attested"), "{state}");
+    assert_contains(&rig.ask("tpm status | match state").text, "not attested");
     let requirement = "audit compliance | where requirement=boot-attested";
     assert!(rig.ask(requirement).text.contains("violated"));
 }

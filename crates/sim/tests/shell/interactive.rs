@@ -6,6 +6,8 @@ use rayos_base::time::Duration;
 use rayos_kernel::subsystem::Machine;
 use rayos_sim::{Settings, TextScreen, Wire, World};
 
+use crate::assert_contains;
+
 pub const SERIAL: usize = 0;
 pub const SCREEN: usize = 1;
 
@@ -205,16 +207,10 @@ fn warnings_appear_above_the_line_being_typed() {
     // An idle session checks the log in the next round.
     rig.run(Duration::from_millis(21));
     let text = rig.text(SERIAL);
-    assert!(
-        text.contains("] warn net: cable pulled\nrayos> echo half"),
-        "{text}"
-    );
+    assert_contains(&text, "] warn net: cable pulled\nrayos> echo half");
     assert!(!text.contains("not for the prompt"));
     assert_eq!(text.matches("echo half").count(), 1);
-    assert!(
-        rig.text(SCREEN)
-            .contains("] warn net: cable pulled\nrayos>")
-    );
+    assert_contains(&rig.text(SCREEN), "] warn net: cable pulled\nrayos>");
 }
 
 #[test]
@@ -226,11 +222,7 @@ fn tab_completes_commands_arguments_and_columns() {
             || rig.text(SERIAL).contains("uptime   ")
     );
     rig.type_at(SERIAL, "mem m\t\r");
-    assert!(
-        rig.text(SERIAL).contains("rayos> mem map\nranges:"),
-        "{}",
-        rig.text(SERIAL)
-    );
+    assert_contains(&rig.text(SERIAL), "rayos> mem map\nranges:");
     rig.type_at(SERIAL, "limits | sort rea\t| limit 1\r");
     assert!(
         rig.text(SERIAL)

@@ -4,6 +4,8 @@ use rayos_base::time::Duration;
 use rayos_kernel::registry::REGISTRY;
 use rayos_sim::{DiskSettings, Settings, TextScreen, World};
 
+use crate::assert_contains;
+
 const DISK_MEBIBYTES: u64 = 24;
 
 /// A terminal at the serial line of a machine.
@@ -124,8 +126,7 @@ fn ctrl_c_ends_pasted_lines_that_run() {
 #[test]
 fn a_line_that_lost_a_byte_is_refused() {
     let mut rig = Rig::new(vec![]);
-    let text = rig.type_in("echo o\r");
-    assert!(text.contains("\no\n"));
+    assert_contains(&rig.type_in("echo o\r"), "\no\n");
     rig.world.serial(0).set_loss(1);
     rig.type_in("x");
     rig.world.serial(0).set_loss(0);
@@ -142,10 +143,8 @@ fn a_narrow_terminal_shows_wide_tables_as_records() {
     assert!(rig.type_in("threads\r").contains("\nid  name"));
     rig.resize(60, 500);
     let text = rig.type_in("threads\r");
-    assert!(
-        text.contains("\nname:") && text.contains("\nstate:"),
-        "{text}"
-    );
+    assert_contains(&text, "\nname:");
+    assert_contains(&text, "\nstate:");
     assert!(
         text.lines().all(|line| line.chars().count() <= 60),
         "{text}"
@@ -215,8 +214,7 @@ fn tab_completes_the_names_of_files() {
 #[test]
 fn a_file_is_edited_saved_and_left() {
     let mut rig = Rig::with_files(&["put notes.txt hello"]);
-    let text = rig.type_in("edit notes.txt\r");
-    assert!(text.contains("edit needs a terminal"), "{text}");
+    assert_contains(&rig.type_in("edit notes.txt\r"), "edit needs a terminal");
     rig.resize(80, 10);
     let text = rig.type_in("edit notes.txt\r");
     assert!(
@@ -228,8 +226,7 @@ fn a_file_is_edited_saved_and_left() {
         text.starts_with("first\nhello!\n") && text.contains("not saved"),
         "{text}"
     );
-    let text = rig.type_in("\x13");
-    assert!(text.contains("saved 13 bytes"), "{text}");
+    assert_contains(&rig.type_in("\x13"), "saved 13 bytes");
     rig.type_in("\x11");
     assert!(rig.is_at_prompt());
     assert!(

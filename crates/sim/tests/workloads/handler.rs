@@ -6,6 +6,8 @@ use rayos_kernel::workloads::containers::program::{Instance, Program};
 use rayos_sim::programs;
 use rayos_wasi::WasiConnection;
 
+use crate::assert_contains;
+
 const GET: &str = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
 
 struct Server(Instance);
@@ -65,19 +67,14 @@ fn post(body: &str) -> String {
     format!("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: {length}\r\n\r\n{body}")
 }
 
-#[track_caller]
-fn expect(text: &str, part: &str) {
-    assert!(text.contains(part), "no {part:?} in {text:?}");
-}
-
 #[test]
 fn a_request_becomes_variables_and_the_next_one_sees_nothing_of_it() {
     let mut server = Server::new();
     let first = server.ask(
         "GET /a%20b?c=%20 HTTP/1.1\r\nHost: node:81\r\nX-User: one\r\nx-user: two\r\nX_User: evil\r\nProxy: evil\r\n\r\n",
     );
-    expect(&first, "\r\n\r\nOWN=1|GATEWAY_INTERFACE=CGI/1.1|");
-    expect(
+    assert_contains(&first, "\r\n\r\nOWN=1|GATEWAY_INTERFACE=CGI/1.1|");
+    assert_contains(
         &first,
         "|SERVER_NAME=node|REQUEST_METHOD=GET|PATH_INFO=/a b|QUERY_STRING=c=%20|",
     );
@@ -102,8 +99,8 @@ fn bodies_arrive_whole_however_they_are_cut() {
         .bytes()
         .map(|it| server.exchange(slot, [it]))
         .collect();
-    expect(&received, "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK");
-    expect(&received, "CONTENT_LENGTH=3|abc");
+    assert_contains(&received, "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK");
+    assert_contains(&received, "CONTENT_LENGTH=3|abc");
 }
 
 #[test]
@@ -141,12 +138,12 @@ fn a_failure_costs_one_request_and_is_logged() {
         ("=hello", "does not begin with headers"),
         ("=Status: 101\n\n", "no code from 200"),
     ] {
-        expect(&server.ask(&post(body)), "HTTP/1.1 502");
-        expect(
+        assert_contains(&server.ask(&post(body)), "HTTP/1.1 502");
+        assert_contains(
             &String::from_utf8_lossy(server.0.wasi_mut().output.front_slice()),
             reason,
         );
-        expect(&server.ask(GET), "HTTP/1.1 200");
+        assert_contains(&server.ask(GET), "HTTP/1.1 200");
     }
     let (sleeper, next) = (server.connect(), server.connect());
     assert_eq!(
@@ -154,8 +151,8 @@ fn a_failure_costs_one_request_and_is_logged() {
         ""
     );
     server.set_seconds(10);
-    expect(&server.exchange(sleeper, ""), "HTTP/1.1 504");
-    expect(&server.exchange(next, ""), "HTTP/1.1 200");
+    assert_contains(&server.exchange(sleeper, ""), "HTTP/1.1 504");
+    assert_contains(&server.exchange(next, ""), "HTTP/1.1 200");
     let counts = &server.0.wasi_mut().exchange;
     assert_eq!((counts.answered, counts.failed), (5, 5));
 }
@@ -163,11 +160,11 @@ fn a_failure_costs_one_request_and_is_logged() {
 #[test]
 fn slow_and_greedy_clients_are_bounded() {
     let mut server = Server::new();
-    expect(
+    assert_contains(
         &server.ask(&post(&"a".repeat((1 << 20) + 1))),
         "HTTP/1.1 413",
     );
-    expect(
+    assert_contains(
         &server.ask(&GET.replace(" / ", " /%2e%2e/a ")),
         "HTTP/1.1 400",
     );
@@ -176,8 +173,8 @@ fn slow_and_greedy_clients_are_bounded() {
         server.exchange(slow, unfinished) + &server.ask(unfinished),
         ""
     );
-    expect(&server.ask(unfinished), "HTTP/1.1 503");
-    expect(&server.ask(GET), "HTTP/1.1 200");
+    assert_contains(&server.ask(unfinished), "HTTP/1.1 503");
+    assert_contains(&server.ask(GET), "HTTP/1.1 200");
     server.set_seconds(10);
     server.0.run();
     assert!(server.connection(slow).is_closed);
@@ -205,7 +202,7 @@ fn damaged_requests_and_outputs_end_with_their_connection() {
 #[test]
 fn requests_and_unread_responses_count_as_memory() {
     let mut server = Server::with_memory(512 << 10);
-    expect(&server.ask(&post(&"a".repeat(200_000))), "HTTP/1.1 413");
+    assert_contains(&server.ask(&post(&"a".repeat(200_000))), "HTTP/1.1 413");
     for _ in 0..16 {
         let slot = server.connect();
         for chunk in post(&"a".repeat(50_000)).as_bytes().chunks(4096) {
@@ -229,6 +226,6 @@ fn a_slow_upload_completes_and_a_trickle_does_not() {
         response += &server.exchange(slow, chunk);
         server.exchange(trickle, "a");
     }
-    expect(&response, "HTTP/1.1 200");
+    assert_contains(&response, "HTTP/1.1 200");
     assert!(server.connection(trickle).is_closed);
 }

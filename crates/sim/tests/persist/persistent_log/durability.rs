@@ -1,10 +1,9 @@
 //! Audit entries and log messages survive a restart, and tampering is detected.
 
 use crate::persist::persistent_log::rig::{DISK_MIB, Rig};
-use crate::world_with_disks;
+use crate::{assert_contains, world_with_disks};
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::time::Duration;
-use rayos_kernel::subsystem::Machine as _;
 use rayos_sim::{DiskMode, DiskSettings, Settings, World};
 
 #[test]
@@ -15,10 +14,7 @@ fn the_audit_chain_continues_across_power_cuts() {
         rig.quiesce();
         rig.crash();
         let earlier = rig.run("audit earlier 200").text;
-        assert!(
-            earlier.contains(&format!("to {round}000000 bytes/s")),
-            "{earlier}"
-        );
+        assert_contains(&earlier, &format!("to {round}000000 bytes/s"));
         assert_eq!(
             rig.field("audit status", "earlier boots"),
             format!("{round}")
@@ -49,8 +45,7 @@ fn messages_of_the_boot_before_are_shown() {
     let mut rig = Rig::new();
     rig.log("said before the cut");
     rig.crash();
-    let previous = rig.run("log-previous").text;
-    assert!(previous.contains("said before the cut"), "{previous}");
+    assert_contains(&rig.run("log-previous").text, "said before the cut");
     assert!(!rig.run("log").text.contains("said before"));
     rig.log("said after it");
     rig.crash();
@@ -66,8 +61,7 @@ fn the_last_command_is_persisted_at_poweroff() {
     rig.quiesce();
     rig.0.restart(0);
     rig.quiesce();
-    let earlier = rig.run("audit earlier 5").text;
-    assert!(earlier.contains("poweroff"), "{earlier}");
+    assert_contains(&rig.run("audit earlier 5").text, "poweroff");
 }
 
 #[test]
@@ -84,12 +78,10 @@ fn tampered_sectors_are_detected() {
         answer.text
     );
     rig.crash();
-    let status = rig.run("audit status").text;
-    assert!(status.contains("damaged"), "{status}");
+    assert_contains(&rig.run("audit status").text, "damaged");
     let answer = rig.run("audit verify");
     assert!(!answer.has_succeeded, "{}", answer.text);
-    let earlier = rig.run("audit earlier").text;
-    assert!(earlier.contains("damaged"), "{earlier}");
+    assert_contains(&rig.run("audit earlier").text, "damaged");
     // The log stays damaged until the loss is accepted.
     assert!(rig.run("storage logs").text.contains("are lost"));
     rig.accept_loss("audit");
@@ -106,10 +98,8 @@ fn tampered_sectors_are_detected() {
 fn without_a_disk_queries_report_that_nothing_is_persisted() {
     let mut rig = Rig(World::single(Settings::default()));
     rig.quiesce();
-    let answer = rig.run("audit earlier");
-    assert!(answer.text.contains("no disk is in use"), "{}", answer.text);
-    let answer = rig.run("log-previous");
-    assert!(answer.text.contains("no disk is in use"), "{}", answer.text);
+    assert_contains(&rig.run("audit earlier").text, "no disk is in use");
+    assert_contains(&rig.run("log-previous").text, "no disk is in use");
     assert!(rig.run("audit verify").has_succeeded);
 }
 
@@ -121,8 +111,7 @@ fn commands_during_boot_wait_for_the_disk() {
         "storage put box key something",
         "put note.txt something",
     ] {
-        let answer = rig.run(line);
-        assert!(answer.has_succeeded, "{line}: {}", answer.text);
+        rig.run_ok(line);
     }
     rig.log("said long ago");
     for (line, wanted) in [
@@ -144,8 +133,7 @@ fn commands_during_boot_wait_for_the_disk() {
     rig.run("poweroff");
     rig.quiesce();
     rig.0.restart(0);
-    let earlier = rig.run("audit earlier 10").text;
-    assert!(earlier.contains("poweroff"), "{earlier}");
+    assert_contains(&rig.run("audit earlier 10").text, "poweroff");
 }
 
 #[test]
@@ -153,8 +141,7 @@ fn a_freshly_formatted_disk_can_be_used_at_once() {
     let mut rig = Rig(world_with_disks(vec![DiskSettings::ssd(DISK_MIB)]));
     rig.quiesce();
     rig.format_disk();
-    let answer = rig.run("storage create box object 1MB");
-    assert!(answer.has_succeeded, "{}", answer.text);
+    rig.run_ok("storage create box object 1MB");
 }
 
 /// The sectors of the log partition, as they are on the disk.
@@ -181,8 +168,7 @@ fn a_full_rollback_verifies_but_a_misplaced_sector_does_not() {
     rig.0.restart(0);
     rig.quiesce();
     // As documented, only an external anchor reveals a rollback.
-    let verified = rig.run("audit verify");
-    assert!(verified.has_succeeded, "{}", verified.text);
+    rig.run_ok("audit verify");
     let earlier = rig.run("audit earlier 200").text;
     assert!(earlier.contains("to 1000000") && !earlier.contains("to 2000000"));
     // A misplaced sector is detected.
@@ -222,8 +208,7 @@ fn a_boot_that_fills_the_log_keeps_its_number_and_is_followed_by_the_next() {
     assert_eq!(rig.field("audit status", "entries missed"), "0");
     assert_ne!(rig.field("audit status", "records dropped"), "0");
     let assert_intact = |rig: &mut Rig, boot: &str, earlier: &str| {
-        let verified = rig.run("audit verify");
-        assert!(verified.has_succeeded, "{}", verified.text);
+        rig.run_ok("audit verify");
         assert_eq!(rig.field("audit status", "boot "), boot);
         assert_eq!(rig.field("audit status", "earlier boots"), earlier);
     };

@@ -1,5 +1,6 @@
 //! Disks that fail or hang: no record is duplicated, and nothing waits for ever.
 
+use crate::assert_contains;
 use crate::persist::persistent_log::rig::Rig;
 use rayos_base::log::Level;
 use rayos_base::time::Duration;
@@ -18,26 +19,22 @@ fn a_temporary_disk_failure_loses_nothing_acknowledged() {
         "storage put box before acknowledged",
         "device quota set 2 network-out 1MB",
     ] {
-        let answer = rig.run(line);
-        assert!(answer.has_succeeded, "{line}: {}", answer.text);
+        rig.run_ok(line);
     }
     rig.log("said once");
     for (round, seconds) in [(2, 5), (3, 200)] {
         rig.0.machine(0).disks[0].set_mode(DiskMode::Failing);
         rig.run(&format!("device quota set 2 network-out {round}MB"));
         rig.0.run_for(Duration::from_secs(seconds));
-        let logs = rig.run("storage logs").text;
-        assert!(logs.contains("disk failed"), "{logs}");
+        assert_contains(&rig.run("storage logs").text, "disk failed");
         rig.0.machine(0).disks[0].set_mode(DiskMode::Healthy);
         rig.0.run_for(Duration::from_secs(70));
         let logs = rig.run("storage logs").text;
         // Count the rows, excluding the heading.
         let all = logs.trim_end().lines().count() - 1;
         assert_eq!(count(&logs, " open "), all, "{logs}");
-        let got = rig.run("storage get box before");
-        assert!(got.text.contains("acknowledged"), "{}", got.text);
-        let put = rig.run(&format!("storage put box round-{round} goes-on"));
-        assert!(put.has_succeeded, "{}", put.text);
+        assert_contains(&rig.run("storage get box before").text, "acknowledged");
+        rig.run_ok(&format!("storage put box round-{round} goes-on"));
         assert_eq!(rig.field("audit status", "earlier boots"), "0");
         assert_eq!(rig.field("audit status", "entries missed"), "0");
         let verified = rig.run("audit verify");
@@ -55,8 +52,7 @@ fn a_temporary_disk_failure_loses_nothing_acknowledged() {
         assert_eq!(count(&earlier, &wanted), 1, "{earlier}");
     }
     assert_eq!(rig.field("audit status", "earlier boots"), "1");
-    let got = rig.run("storage get box round-3");
-    assert!(got.text.contains("goes-on"), "{}", got.text);
+    assert_contains(&rig.run("storage get box round-3").text, "goes-on");
     let previous = rig.run("log-previous").text;
     assert_eq!(count(&previous, "said once"), 1, "{previous}");
     assert_eq!(count(&previous, "said behind"), 1, "{previous}");
@@ -71,12 +67,10 @@ fn a_disk_that_fails_at_boot_is_used_once_it_recovers() {
     rig.0.machine(0).disks[0].set_mode(DiskMode::Failing);
     rig.0.restart(0);
     rig.0.run_for(Duration::from_secs(30));
-    let status = rig.run("storage status").text;
-    assert!(status.contains("unreadable"), "{status}");
+    assert_contains(&rig.run("storage status").text, "unreadable");
     rig.0.machine(0).disks[0].set_mode(DiskMode::Healthy);
     rig.0.run_for(Duration::from_secs(70));
-    let earlier = rig.run("audit earlier 200").text;
-    assert!(earlier.contains("to 4000000 bytes/s"), "{earlier}");
+    assert_contains(&rig.run("audit earlier 200").text, "to 4000000 bytes/s");
 }
 
 #[test]
@@ -85,8 +79,7 @@ fn waiting_for_a_hung_disk_times_out() {
     rig.0.crash(0);
     rig.0.machine(0).disks[0].set_mode(DiskMode::Silent);
     rig.0.restart(0);
-    let answer = rig.run("audit earlier");
-    assert!(answer.text.contains("no disk is in use"), "{}", answer.text);
+    assert_contains(&rig.run("audit earlier").text, "no disk is in use");
     let answer = rig.run("ls");
     assert!(!answer.has_succeeded, "{}", answer.text);
 }
@@ -163,11 +156,7 @@ fn a_boot_that_logs_heavily_during_a_disk_failure_is_not_mistaken_for_an_earlier
     rig.0.machine(0).disks[0].set_mode(DiskMode::Healthy);
     rig.0.run_for(Duration::from_secs(70));
     let previous = rig.run("log-previous").text;
-    assert!(
-        previous.contains("no records of an earlier boot"),
-        "{previous}"
-    );
+    assert_contains(&previous, "no records of an earlier boot");
     rig.crash();
-    let previous = rig.run("log-previous").text;
-    assert!(previous.contains("said 599"), "{previous}");
+    assert_contains(&rig.run("log-previous").text, "said 599");
 }

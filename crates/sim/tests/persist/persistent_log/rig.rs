@@ -41,6 +41,11 @@ impl Rig {
         self.0.ask(0, line)
     }
 
+    /// Runs a command that must succeed, and returns its output.
+    pub fn run_ok(&mut self, line: &str) -> String {
+        self.0.answer_of(0, line)
+    }
+
     pub fn log(&mut self, text: &str) {
         let now = self.0.now();
         let log = self.0.machine(0).log();

@@ -5,6 +5,8 @@ use rayos_kernel::workloads::containers::Containers;
 use rayos_sim::segment::Segment;
 use rayos_sim::{Settings, World, programs};
 
+use crate::assert_contains;
+
 const SECOND: Duration = Duration::from_secs(1);
 const FILE: &str = "services:\n  one:\n    image: web.wasm\n    expose: [80]\n    deploy:\n      exclusive: true\n";
 
@@ -59,10 +61,9 @@ fn watch(world: &mut World, off: Option<usize>) -> usize {
         false
     });
     let host = *hosts.first().expect("it runs within 5 s");
-    assert!(
-        world
-            .answer_of(host, "net fetch http://one.mesh:8000/")
-            .contains("hello")
+    assert_contains(
+        &world.answer_of(host, "net fetch http://one.mesh:8000/"),
+        "hello",
     );
     host
 }
@@ -116,13 +117,7 @@ fn the_control_plane_works_with_a_full_store() {
     let lost = watch(&mut world, None);
     let other = (lost + 1) % 3;
     let mut answers = (0..).map(|key| world.ask(other, &format!("kv set {key} {key:0150}")));
-    assert!(
-        answers
-            .find(|it| !it.has_succeeded)
-            .unwrap()
-            .text
-            .contains("OOM")
-    );
+    assert_contains(&answers.find(|it| !it.has_succeeded).unwrap().text, "OOM");
     for line in [
         "raft token",
         "mesh register web 10.77.0.2:80",
