@@ -142,26 +142,16 @@ impl Rig {
     fn check_history(&self) -> anyhow::Result<usize> {
         let mut history = std::mem::take(&mut *locked(&self.history));
         let mut connection = poll::until("a connection", TIMEOUT, || Ok(self.connect(0)))?;
-        let last = history
-            .iter()
-            .map(|(register, _)| *register)
-            .max()
-            .unwrap_or(0);
+        let last = history.iter().map(|it| it.0).max().unwrap_or(0);
         for register in 0..=last {
             let called = self.now();
             let value: Option<u64> = query(|| connection.get(format!("register-{register}")))?;
-            let returned = Some((self.now(), Answer::Value(value.unwrap_or(0))));
-            let action = Action::Read;
-            history.push((
-                register,
-                Operation {
-                    action,
-                    called,
-                    returned,
-                },
-            ));
-        }
-        for register in 0..=last {
+            let read = Operation {
+                action: Action::Read,
+                called,
+                returned: Some((self.now(), Answer::Value(value.unwrap_or(0)))),
+            };
+            history.push((register, read));
             let seen = history.iter().filter(|(of, _)| *of == register);
             let seen = without_unobserved(seen.map(|(_, operation)| *operation).collect());
             ensure!(is_linearizable(&seen), "register {register}: {seen:#?}");

@@ -241,11 +241,9 @@ fn files_are_there_again_when_their_disk_is_back() {
     guest.ask("put kept.txt from before").unwrap();
     for round in 0..3 {
         guest.unplug("disk0").unwrap();
-        poll::until("a disk that is gone", NOTICED_WITHIN, || {
-            let (is_ok, output) = guest.attempt("put new.txt x")?;
-            Ok((!is_ok && output.contains("no disk is formatted")).then_some(()))
-        })
-        .unwrap();
+        guest
+            .wait_for_output("put new.txt x", "no disk is formatted")
+            .unwrap();
         assert_eq!(files_in_use(&mut guest).unwrap(), 0, "round {round}");
         guest.plug(&device).unwrap();
         guest.expect_files().unwrap();

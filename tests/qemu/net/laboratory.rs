@@ -67,18 +67,8 @@ mod interop {
             .ip(&format!("link set plug0 master {BRIDGE} up"))
             .unwrap();
         lab.namespace().ip("link set client0 up").unwrap();
-        let arguments = [
-            "udhcpc",
-            "-i",
-            "client0",
-            "-f",
-            "-q",
-            "-n",
-            "-t30",
-            "-s",
-            "/bin/true",
-        ];
-        let output = lab.try_run("busybox", &arguments).unwrap();
+        let arguments = "udhcpc -i client0 -f -q -n -t30 -s /bin/true".split(' ');
+        let output = lab.try_run("busybox", &Vec::from_iter(arguments)).unwrap();
         assert!(output.success, "{}", output.stderr);
         output.stderr + &output.stdout
     }

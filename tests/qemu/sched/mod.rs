@@ -2,4 +2,4 @@
 
 mod pause;
 pub mod real_time;
-mod selftest;
+pub mod selftest;

@@ -19,7 +19,7 @@ fn boot(cores: u32) -> anyhow::Result<Session> {
 }
 
 #[derive(Debug)]
-struct Outcome {
+pub struct Outcome {
     passed: u64,
     failed: u64,
     switches: u64,
@@ -27,7 +27,7 @@ struct Outcome {
 }
 
 /// Starts a self test and waits until it is over.
-fn run(session: &mut Session, test: &str, within: Duration) -> anyhow::Result<Outcome> {
+pub fn run(session: &mut Session, test: &str, within: Duration) -> anyhow::Result<Outcome> {
     Report::ask(session, &format!("selftest {test}"))?;
     let report = poll::until(&format!("the end of {test}"), within, || {
         let report = Report::ask(session, "selftest status")?;
@@ -44,7 +44,7 @@ fn run(session: &mut Session, test: &str, within: Duration) -> anyhow::Result<Ou
 }
 
 /// Checks that at least one check ran and none failed.
-fn check_passed(outcome: &Outcome) -> anyhow::Result<()> {
+pub fn check_passed(outcome: &Outcome) -> anyhow::Result<()> {
     ensure!(outcome.failed == 0, "{outcome:?}");
     ensure!(outcome.passed > 0, "{outcome:?}");
     ensure!(

@@ -248,10 +248,7 @@ fn a_reader_stops_at_once_when_its_capability_is_revoked() {
         .ask("cap grant tenant-3 DISK_R 1h concurrency=2")
         .unwrap();
     guest.ask("device load start 3 block 409600 600").unwrap();
-    poll::until("reads", ENDED_WITHIN, || {
-        Ok((load(&mut guest, 3)?.done > 10).then_some(()))
-    })
-    .unwrap();
+    wait_for(&mut guest, 3, |it| it.done > 10);
     guest.ask("cap revoke 1").unwrap();
     let (after, refused) = (load(&mut guest, 3).unwrap().done, forbidden(&mut guest));
     poll::until("refusals", ENDED_WITHIN, || {

@@ -18,6 +18,7 @@ use xtask::workspace::Scratch;
 use xtask::{process, workspace};
 
 const RUNS_THIS_TEST: &str = "it is what runs this test";
+const NEEDS_STICK: &str = "it needs a USB stick and a person";
 const MEASURES_ALONE: &str = "it takes minutes, and measures nothing beside other tests";
 /// Commands of `sh` blocks that are not run here, each with the reason.
 const NOT_RUN: &[(&str, &str)] = &[
@@ -45,17 +46,11 @@ const NOT_RUN: &[(&str, &str)] = &[
         "cargo xtask run --gdb",
         "it waits for a debugger in another terminal",
     ),
-    (
-        "cargo xtask flash /dev/sdX",
-        "it needs a USB stick and a person",
-    ),
-    (
-        "cargo xtask flash /dev/sdX --boot bios",
-        "it needs a USB stick and a person",
-    ),
+    ("cargo xtask flash /dev/sdX", NEEDS_STICK),
+    ("cargo xtask flash /dev/sdX --boot bios", NEEDS_STICK),
     (
         "cargo xtask flash /dev/sdX --cmdline 'keymap=de'",
-        "it needs a USB stick and a person",
+        NEEDS_STICK,
     ),
     (
         "cargo xtask bench boot",
@@ -351,18 +346,9 @@ fn the_diagram_shows_the_layers_that_lint_checks() {
         let row = page.lines().find_map(|line| line.strip_prefix(&label));
         let row = row.and_then(|row| row.split('|').next());
         let row = row.unwrap_or_else(|| panic!("the drawing has no floor L{number}"));
-        let drawn: Vec<&str> = row
-            .split_whitespace()
-            .map(|name| name.trim_matches(['(', ')']))
-            .collect();
-        let checked: Vec<&str> = quoted.collect();
-        let as_set = |names: &[&str]| {
-            names
-                .iter()
-                .map(|name| name.to_string())
-                .collect::<BTreeSet<_>>()
-        };
-        assert_eq!(as_set(&drawn), as_set(&checked), "floor L{number}");
+        let drawn = row.split_whitespace().map(|it| it.trim_matches(['(', ')']));
+        let checked: BTreeSet<_> = quoted.collect();
+        assert_eq!(BTreeSet::from_iter(drawn), checked, "floor L{number}");
         for name in row.split_whitespace() {
             let source = workspace::root().join("crates/kernel/src");
             let plain = name.trim_matches(['(', ')']);

@@ -20,6 +20,7 @@ use xtask::session::{SerialLine, Session};
 use xtask::workspace::Scratch;
 
 use super::pvh_disk::{self, MEMORY_MIB};
+use crate::sched::selftest;
 
 const WITHIN: Duration = Duration::from_secs(300);
 
@@ -116,13 +117,7 @@ fn run_self_tests(session: &mut Session, vendor: &str) -> Result<()> {
     ensure!(cpu.fields("processor")?["vendor"] == vendor, "{cpu:?}");
     ensure!(cpu.number("processor", "cores_online")? == 2, "{cpu:?}");
     for test in ["exceptions", "wakeups 200", "preemption 1"] {
-        Report::ask(session, &format!("selftest {test}"))?;
-        let status = poll::until(test, WITHIN, || {
-            let status = Report::ask(session, "selftest status")?;
-            Ok((status.fields("self test")?["running"] == false).then_some(status))
-        })?;
-        let count = |key| status.number("self test", key);
-        ensure!(count("passed")? > 0 && count("failed")? == 0, "{status:?}");
+        selftest::check_passed(&selftest::run(session, test, WITHIN)?)?;
     }
     Ok(())
 }

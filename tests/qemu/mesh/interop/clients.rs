@@ -8,7 +8,7 @@ use anyhow::ensure;
 use rayos_tests::browser::{self, Browser};
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::lab::server::Server;
-use rayos_tests::lab::{GUEST, HOST, Lab};
+use rayos_tests::lab::{GUEST, HOST, Lab, shell};
 use rayos_tests::{form, poll};
 
 const PROGRAMS: &str = "clients/mesh";
@@ -165,21 +165,9 @@ fn check_responses(lab: &Lab, version: &str) -> anyhow::Result<()> {
 
 fn check_load(lab: &Lab, service: &str) -> anyhow::Result<()> {
     let scale = if form::is_long() { 20 } else { 1 };
-    let (host, url) = (format!("Host: {service}"), format!("http://{GUEST}:8000/"));
-    let seconds = format!("-d{scale}");
-    let output = lab.run(
-        "wrk",
-        &[
-            "-t1",
-            "-c16",
-            &seconds,
-            "--timeout",
-            "120",
-            "-H",
-            &host,
-            &url,
-        ],
-    )?;
+    let url = format!("http://{GUEST}:8000/");
+    let wrk = format!("wrk -t1 -c16 -d{scale} --timeout 120 -H 'Host: {service}' {url}");
+    let output = shell(lab, &wrk)?;
     println!("wrk to {service}: {output}");
     ensure!(!output.contains("Non-2xx") && !output.contains("Socket errors"));
     let authority = format!("-H:authority: {service}");

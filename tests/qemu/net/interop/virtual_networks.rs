@@ -89,13 +89,11 @@ impl Side {
     }
 
     fn ping(&self, address: &str) -> anyhow::Result<()> {
-        poll::until(&format!("an echo of {address}"), WITHIN, || {
-            Ok(
-                run(&self.host, &format!("busybox ping -c 1 -W 1 {address}"))
-                    .ok()
-                    .map(drop),
-            )
-        })
+        self.retry(&format!("busybox ping -c 1 -W 1 {address}"))
+    }
+
+    fn retry(&self, line: &str) -> anyhow::Result<()> {
+        poll::until(line, WITHIN, || Ok(run(&self.host, line).ok().map(drop)))
     }
 
     fn reach(&self, address: &str) -> anyhow::Result<()> {
@@ -108,13 +106,7 @@ impl Side {
         )?;
         ensure!(fetched == page(), "{address} sends another page");
         // The iperf3 server reopens its listening socket after each client.
-        poll::until(&format!("iperf3 with {address}"), WITHIN, || {
-            Ok(
-                run(&self.host, &format!("iperf3 -c {address} -n 1M --bidir"))
-                    .ok()
-                    .map(drop),
-            )
-        })
+        self.retry(&format!("iperf3 -c {address} -n 1M --bidir"))
     }
 }
 
@@ -187,13 +179,7 @@ fn nat(lab: &Lab, [a, b]: &mut [Side; 2]) -> anyhow::Result<()> {
         directory.join("digits"),
         a.node.ask("network capture n")?.lines("")?.join("\n"),
     )?;
-    run(
-        lab,
-        &format!(
-            "cd {}; basenc -d --base16 digits > mirror",
-            directory.display()
-        ),
-    )?;
+    rayos_tests::lab::shell(lab, "basenc -d --base16 digits > mirror")?;
     dissect(lab, "mirror", &["dhcp", "dns", "icmp"])?;
     a.reach("10.77.0.1")?;
     a.reach("10.77.0.3")?;
