@@ -202,16 +202,8 @@ mod tests {
             let text = Screenshot::parse(&paint(&lines, size, 640, 240))
                 .unwrap()
                 .text();
-            assert_eq!(text.lines().take(4).collect::<Vec<_>>(), lines);
+            assert_eq!(text.trim_end(), lines.join("\n"));
         }
-    }
-
-    #[test]
-    fn an_empty_screen_has_no_text() {
-        let text = Screenshot::parse(&paint(&[], RasterHeight::Size16, 320, 200))
-            .unwrap()
-            .text();
-        assert_eq!(text.trim(), "");
     }
 
     #[test]

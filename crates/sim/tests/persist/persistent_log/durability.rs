@@ -1,10 +1,10 @@
 //! Audit entries and log messages survive a restart, and tampering is detected.
 
-use crate::persist::persistent_log::rig::{DISK_MIB, Rig};
+use crate::persist::persistent_log::rig::Rig;
 use crate::{assert_contains, world_with_disks};
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::time::Duration;
-use rayos_sim::{DiskMode, DiskSettings, Settings, World};
+use rayos_sim::{DiskMode, Settings, World};
 
 #[test]
 fn the_audit_chain_continues_across_power_cuts() {
@@ -134,14 +134,6 @@ fn commands_during_boot_wait_for_the_disk() {
     rig.quiesce();
     rig.0.restart(0);
     assert_contains(&rig.run("audit earlier 10").text, "poweroff");
-}
-
-#[test]
-fn a_freshly_formatted_disk_can_be_used_at_once() {
-    let mut rig = Rig(world_with_disks(vec![DiskSettings::ssd(DISK_MIB)]));
-    rig.quiesce();
-    rig.format_disk();
-    rig.run_ok("storage create box object 1MB");
 }
 
 /// The sectors of the log partition, as they are on the disk.

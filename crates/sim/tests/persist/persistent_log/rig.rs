@@ -7,7 +7,7 @@ use rayos_kernel::subsystem::Machine as _;
 use rayos_sim::framed::Answer;
 use rayos_sim::{DiskSettings, Settings, World};
 
-pub const DISK_MIB: u64 = 24;
+const DISK_MIB: u64 = 24;
 
 pub struct Rig(pub World);
 
@@ -22,13 +22,9 @@ impl Rig {
             ..Settings::default()
         }));
         rig.quiesce();
-        rig.format_disk();
+        rig.0.format_disk(0, "disk0");
         rig.quiesce();
         rig
-    }
-
-    pub fn format_disk(&mut self) {
-        self.0.format_disk(0, "disk0");
     }
 
     /// Runs until everything is written and sealed.
