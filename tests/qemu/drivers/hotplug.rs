@@ -9,19 +9,12 @@ use rayos_tests::form;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::lab::{GUEST, HOST, Lab, host};
 use rayos_tests::poll;
-use serde_json::Value;
-use xtask::deadline::Deadline;
 use xtask::qemu::devices::{Device, Role};
 use xtask::qemu::{Boot, Shape};
 use xtask::workspace::Scratch;
 
 const ADDRESS: IpAddr = IpAddr::V4(GUEST);
-const QMP_WITHIN: Duration = Duration::from_secs(60);
 const NOTICED_WITHIN: Duration = Duration::from_secs(60);
-
-pub fn short_deadline() -> Deadline {
-    Deadline::after(QMP_WITHIN)
-}
 
 /// Number of devices in `device list` that are not gone.
 fn device_count(guest: &mut Guest) -> anyhow::Result<usize> {
@@ -117,15 +110,9 @@ fn expect_ping(guest: &mut Guest, succeeds: bool) -> anyhow::Result<()> {
 fn a_cable_that_is_pulled_is_noticed_and_so_is_its_return() {
     let lab = Lab::new().unwrap();
     let mut guest = Guest::boot_in(&lab, &lab.shape()).unwrap();
-    guest
-        .qmp()
-        .set_link("net0", false, short_deadline())
-        .unwrap();
+    guest.qmp().set_link("net0", false).unwrap();
     expect_ping(&mut guest, false).unwrap();
-    guest
-        .qmp()
-        .set_link("net0", true, short_deadline())
-        .unwrap();
+    guest.qmp().set_link("net0", true).unwrap();
     guest.expect_reachable(&lab, ADDRESS).unwrap();
     expect_ping(&mut guest, true).unwrap();
     guest.check_health().unwrap();
@@ -193,15 +180,10 @@ fn others(disk: &std::path::Path) -> Vec<Device> {
 /// Resets the machine's only virtio device and waits until its driver is back.
 fn reset_device(guest: &mut Guest) -> anyhow::Result<()> {
     let report = guest.ask("device list")?;
-    let drivers = report.column("devices", "driver")?;
-    let is_virtio = |driver: &&&Value| {
-        let name = driver.as_str();
-        name.is_some_and(|name| name.starts_with("virtio"))
-    };
-    let driver = drivers.iter().find(is_virtio);
-    let driver = driver.and_then(|driver| driver.as_str());
-    let driver = driver.context("no virtio device is driven")?.to_string();
-    let address = address_of(guest, "driver", &driver)?;
+    let mut drivers = report.column("devices", "driver")?.into_iter();
+    let driver = drivers.find_map(|it| it.as_str().filter(|it| it.starts_with("virtio")));
+    let driver = driver.context("no virtio device is driven")?;
+    let address = address_of(guest, "driver", driver)?;
     guest.ask(&format!("device reset {address}"))?;
     poll::until("the device that was reset", NOTICED_WITHIN, || {
         let report = guest.ask("device list")?;
@@ -244,10 +226,7 @@ fn every_other_device_can_be_replugged() {
 /// Number of file operation slots in use.
 fn files_in_use(guest: &mut Guest) -> anyhow::Result<u64> {
     let report = guest.ask("limits | where name=FILE_WORKS_MAX")?;
-    let used = report.column("limits", "used")?;
-    used.first()
-        .and_then(|used| used.as_u64())
-        .context("no such limit")
+    Ok(report.numbers("limits", "used")?[0])
 }
 
 #[test]
@@ -262,11 +241,9 @@ fn files_are_there_again_when_their_disk_is_back() {
     guest.ask("put kept.txt from before").unwrap();
     for round in 0..3 {
         guest.unplug("disk0").unwrap();
-        poll::until("a disk that is gone", NOTICED_WITHIN, || {
-            let (is_ok, output) = guest.attempt("put new.txt x")?;
-            Ok((!is_ok && output.contains("no disk is formatted")).then_some(()))
-        })
-        .unwrap();
+        guest
+            .wait_for_output("put new.txt x", "no disk is formatted")
+            .unwrap();
         assert_eq!(files_in_use(&mut guest).unwrap(), 0, "round {round}");
         guest.plug(&device).unwrap();
         guest.expect_files().unwrap();

@@ -1,7 +1,5 @@
 //! A TPM that has another owner, fails or is absent is reported as such, and the machine keeps running.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -14,6 +12,7 @@ use xtask::deadline::Deadline;
 use xtask::kernel;
 use xtask::qemu::devices::Device;
 use xtask::qemu::{Boot, Shape, TpmInterface, forward};
+use xtask::serve_once::request_once;
 use xtask::session::Session;
 use xtask::workspace::Scratch;
 use xtask_attest::bank::Bank;
@@ -157,7 +156,7 @@ fn boot_with_dead_tpm(interface: TpmInterface) -> anyhow::Result<Guest> {
     let mut session = Session::start(&shape.device(&["-S"]), WITHIN)?;
     let machine = session.machine().context("no machine")?;
     machine.tpm().context("no TPM")?.kill();
-    machine.qmp().resume(Deadline::after(WITHIN))?;
+    machine.qmp().resume()?;
     session.wait_until_ready(WITHIN)?;
     Ok(Guest { session })
 }
@@ -194,13 +193,9 @@ fn a_later_tpm_failure_is_detected_by_the_next_command() {
 fn status_by_http(session: &mut Session, shape: &Shape) -> anyhow::Result<String> {
     report::wait_for_lease(session)?;
     let machine = session.machine().context("no machine")?;
-    let port = forward::open_free(machine, shape, 80, Deadline::after(WITHIN))?.host_port;
-    let mut stream = TcpStream::connect(("127.0.0.1", port))?;
-    stream.set_read_timeout(Some(WITHIN))?;
-    stream.write_all(b"GET /api/v1/tpm/status HTTP/1.0\r\nHost: localhost\r\n\r\n")?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    Ok(answer)
+    let port = forward::open_free(machine, shape, 80)?.host_port;
+    let request = "GET /api/v1/tpm/status HTTP/1.0\r\nHost: localhost\r\n\r\n";
+    Ok(String::from_utf8(request_once(port, request, WITHIN)?)?)
 }
 
 #[test]

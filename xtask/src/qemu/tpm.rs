@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -55,10 +55,10 @@ impl TpmDevice {
     /// The arguments for QEMU, which connects to this socket.
     pub fn arguments(&self, control: &Path) -> Vec<OsString> {
         let mut arguments = Arguments::default();
-        arguments.add(["-chardev"]);
-        arguments
-            .0
-            .push(with_file("socket,id=tpm-control", "path", control));
+        arguments.add([
+            "-chardev",
+            &with_file("socket,id=tpm-control", "path", control),
+        ]);
         arguments.add(["-tpmdev", "emulator,id=tpm0,chardev=tpm-control"]);
         let device = format!("tpm-{},tpmdev=tpm0", self.interface.name());
         arguments.add(["-device", &device]);
@@ -69,7 +69,7 @@ impl TpmDevice {
 /// A running swtpm, killed on drop.
 #[derive(Debug)]
 pub struct Swtpm {
-    child: Child,
+    child: process::KillOnDrop,
     control: PathBuf,
     commands: Option<PathBuf>,
     /// Holds the sockets.
@@ -102,21 +102,15 @@ impl Swtpm {
         let stderr =
             File::create(scratch.path().join("stderr")).context("cannot store swtpm's messages")?;
         let mut arguments = Arguments::default();
-        arguments.add(["socket", "--tpm2", "--tpmstate"]);
-        arguments.0.push(option("dir=", state)?);
-        arguments.add(["--ctrl"]);
-        arguments.0.push(option("type=unixio,path=", &control)?);
-        arguments.add(["--pid"]);
-        arguments.0.push(option("file=", &ready)?);
+        arguments.add(["socket", "--tpm2", "--tpmstate", &option("dir=", state)?]);
+        arguments.add(["--ctrl", &option("type=unixio,path=", &control)?]);
+        arguments.add(["--pid", &option("file=", &ready)?]);
         if let Some(log_file) = log_file {
-            arguments.add(["--log"]);
-            let mut word = option("file=", log_file)?;
-            word.push(format!(",level={LOG_LEVEL},truncate"));
-            arguments.0.push(word);
+            let file = option("file=", log_file)?;
+            arguments.add(["--log", &format!("{file},level={LOG_LEVEL},truncate")]);
         }
         if is_for_tools {
-            arguments.add(["--server"]);
-            arguments.0.push(option("type=unixio,path=", &commands)?);
+            arguments.add(["--server", &option("type=unixio,path=", &commands)?]);
             arguments.add(["--flags", "not-need-init,startup-clear"]);
         }
         let mut command = process::dying_with_parent(&program);
@@ -142,7 +136,7 @@ impl Swtpm {
             if fs::metadata(ready).is_ok_and(|data| data.len() > 0) {
                 return Ok(());
             }
-            if let Some(status) = self.child.try_wait()? {
+            if let Some(status) = self.child.0.try_wait()? {
                 let output = fs::read_to_string(ready.with_file_name("stderr")).unwrap_or_default();
                 bail!(
                     "swtpm ended with {}: {}",
@@ -175,31 +169,23 @@ impl Swtpm {
 
     /// Kills the TPM while its machine keeps running.
     pub fn kill(&mut self) {
-        process::stop(&mut self.child);
+        process::stop(&mut self.child.0);
     }
 
     pub fn pid(&self) -> u32 {
-        self.child.id()
-    }
-}
-
-impl Drop for Swtpm {
-    fn drop(&mut self) {
-        self.kill();
+        self.child.0.id()
     }
 }
 
 /// Builds a swtpm option ending in `path`. Fails if the path contains a comma, which swtpm cannot escape.
-fn option(before: &str, path: &Path) -> anyhow::Result<OsString> {
-    if path.to_string_lossy().contains(',') {
+fn option(before: &str, path: &Path) -> anyhow::Result<String> {
+    let path = path.to_str().context("the path is not UTF-8")?;
+    if path.contains(',') {
         bail!(UserError(format!(
-            "swtpm does not accept paths with a comma: {}",
-            path.display()
+            "swtpm does not accept paths with a comma: {path}"
         )));
     }
-    let mut word = OsString::from(before);
-    word.push(path);
-    Ok(word)
+    Ok(format!("{before}{path}"))
 }
 
 /// Locks the first TPM state in `directory` that no running machine uses.
@@ -229,12 +215,8 @@ mod tests {
                 log_file: None,
             };
             let arguments = tpm.arguments(Path::new("/a,b/ctrl"));
-            let words: Vec<_> = arguments
-                .iter()
-                .map(|word| word.to_string_lossy())
-                .collect();
             assert_eq!(
-                words,
+                arguments,
                 [
                     "-chardev",
                     "socket,id=tpm-control,path=/a,,b/ctrl",

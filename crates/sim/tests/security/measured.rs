@@ -5,9 +5,12 @@ use rayos_base::time::Duration;
 use rayos_kernel::security::Security;
 use rayos_kernel::security::measured::record::PolicyRecord;
 use rayos_kernel::security::measured::request::NV_INDEX;
+use rayos_sim::DiskSettings;
 use rayos_sim::framed::{Answer, Decoder};
 use rayos_sim::segment::Segment;
 use rayos_sim::{Settings, SimTpm, TpmSettings, World};
+
+use crate::{assert_contains, lan_node};
 
 struct Rig(World);
 
@@ -51,21 +54,18 @@ impl Rig {
     }
 
     fn ticks(&mut self) -> u64 {
-        let answer = self.maybe_ask("status | match ticks", Duration::from_millis(10));
-        number_after(&answer.unwrap().text, "ticks")
+        self.0.run_for(Duration::from_millis(10));
+        self.0.kernel(0).cx().tick.ticks
     }
 
     /// The number after the last `name` in a command's output.
     fn number(&mut self, line: &str, name: &str) -> u64 {
-        number_after(&self.ask(line).text, name)
+        let text = self.ask(line).text;
+        let mut lines = text.lines().rev();
+        let found = lines.find_map(|line| line.trim().strip_prefix(name));
+        let found = found.unwrap_or_else(|| panic!("{name}: {text}"));
+        found.trim().parse().unwrap()
     }
-}
-
-fn number_after(text: &str, name: &str) -> u64 {
-    let mut lines = text.lines().rev();
-    let found = lines.find_map(|line| line.trim().strip_prefix(name));
-    let found = found.unwrap_or_else(|| panic!("{name}: {text}"));
-    found.trim().parse().unwrap()
 }
 
 #[test]
@@ -145,24 +145,11 @@ fn a_changed_policy_a_launch_and_an_anchor_are_measured() {
 fn an_extension_that_is_not_logged_is_named_by_its_register_and_the_event_before() {
     let mut rig = Rig::with_tpm();
     rig.ask("version");
-    rig.0
-        .machine(0)
-        .tpm
-        .as_mut()
-        .unwrap()
-        .extend_unseen(8, &[7; 32]);
+    rig.tpm().extend_unseen(8, &[7; 32]);
     let answer = rig.ask("tpm verify");
     assert!(!answer.has_succeeded);
-    assert!(
-        answer.text.contains("PCR 8, \"rayos kernel-data"),
-        "{}",
-        answer.text
-    );
-    assert!(
-        answer.text.contains("without a log entry"),
-        "{}",
-        answer.text
-    );
+    assert_contains(&answer.text, "PCR 8, \"rayos kernel-data");
+    assert_contains(&answer.text, "without a log entry");
 }
 
 /// Whichever TPM command fails, the kernel keeps running, accepts commands, and does not report itself as attested.
@@ -170,7 +157,7 @@ fn an_extension_that_is_not_logged_is_named_by_its_register_and_the_event_before
 fn a_tpm_that_fails_at_any_command_leaves_a_running_kernel_that_says_so() {
     let mut healthy = Rig::with_tpm();
     healthy.ask("version");
-    let commands = healthy.0.machine(0).tpm.as_ref().unwrap().command_count();
+    let commands = healthy.tpm().command_count();
     assert!(commands > 10);
     for from in 1..=commands {
         for stalls in [false, true] {
@@ -245,12 +232,8 @@ fn without_a_tpm_every_report_says_software_and_nothing_is_signed() {
 #[test]
 fn a_disabled_tpm_is_not_touched() {
     let mut rig = Rig::new(Some(TpmSettings::default()), "tpm=off");
-    assert!(
-        rig.ask("tpm status")
-            .text
-            .contains("software (not attested)")
-    );
-    assert_eq!(rig.0.machine(0).tpm.as_ref().unwrap().command_count(), 0);
+    assert_contains(&rig.ask("tpm status").text, "software (not attested)");
+    assert_eq!(rig.tpm().command_count(), 0);
 }
 
 #[test]
@@ -290,16 +273,14 @@ fn thousands_of_programs_are_measured_and_only_a_full_log_blocks_launches() {
     }
     assert_eq!(rig.number("tpm status", "refused"), before + 1);
     assert!(!rig.is_attested());
-    let loaded = rig.ask("tpm nv load | match force").text;
-    assert!(loaded.contains("no"), "{loaded}");
+    assert_contains(&rig.ask("tpm nv load | match force").text, "no");
 }
 
 #[test]
 fn pcrs_with_unlogged_extensions_are_not_attested() {
     let mut rig = Rig::with_tpm();
     rig.tpm().extend_unseen(2, &[7; 32]);
-    let state = rig.ask("tpm status | match state").text;
-    assert!(state.contains("not attested"), "{state}");
+    assert_contains(&rig.ask("tpm status | match state").text, "not attested");
     let requirement = "audit compliance | where requirement=boot-attested";
     assert!(rig.ask(requirement).text.contains("violated"));
 }
@@ -322,11 +303,8 @@ fn a_forged_record_with_the_maximum_counter_is_harmless() {
 fn waiting_for_a_slow_tpm_costs_few_ticks_and_nobody_is_let_in_meanwhile() {
     let segment = Segment::new(1);
     let machine = |number: u64, tpm| Settings {
-        seed: number,
-        command_line: format!("shell=framed ip=10.77.0.{number}/24"),
-        segments: vec![segment.clone()],
         tpm,
-        ..Settings::default()
+        ..lan_node(&segment, number, DiskSettings::default(), "")
     };
     let slow = TpmSettings {
         latency: Duration::from_millis(400),
@@ -344,12 +322,7 @@ fn waiting_for_a_slow_tpm_costs_few_ticks_and_nobody_is_let_in_meanwhile() {
     rig.0.serial(0).take_arrived();
     let later = rig.ask(page);
     assert!(later.has_succeeded, "{}", later.text);
-    rig.0.feed(1, b"status | match ticks\n");
-    rig.0.run_for(Duration::from_secs(1));
-    let output = rig.0.serial(1).take_arrived();
-    let output = String::from_utf8_lossy(&output);
-    let (_, after) = output.rsplit_once("ticks ").expect("it is told");
-    let ticks: u64 = after.split_whitespace().next().unwrap().parse().unwrap();
+    let ticks = rig.0.kernel(1).cx().tick.ticks;
     assert!(ticks < 20_000, "{ticks}");
 }
 
@@ -376,7 +349,7 @@ fn the_tpm_is_shut_down_before_reboot_or_poweroff() {
     for command in ["reboot", "poweroff"] {
         let mut rig = Rig::with_tpm();
         rig.ask("tpm verify");
-        let is_shut_down = |rig: &mut Rig| rig.0.machine(0).tpm.as_ref().unwrap().is_shut_down();
+        let is_shut_down = |rig: &mut Rig| rig.tpm().is_shut_down();
         assert!(!is_shut_down(&mut rig));
         rig.maybe_ask(command, Duration::from_secs(5));
         assert_eq!(rig.0.machine(0).power_actions.len(), 1);

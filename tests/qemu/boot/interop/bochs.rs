@@ -7,7 +7,7 @@ use std::io::ErrorKind;
 use std::net::TcpListener;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -20,6 +20,7 @@ use xtask::session::{SerialLine, Session};
 use xtask::workspace::Scratch;
 
 use super::pvh_disk::{self, MEMORY_MIB};
+use crate::sched::selftest;
 
 const WITHIN: Duration = Duration::from_secs(300);
 
@@ -43,7 +44,7 @@ fn configuration(model: &str, serial: &TcpListener) -> Result<String> {
 }
 
 struct Bochs {
-    child: Child,
+    child: process::KillOnDrop,
     serial: TcpListener,
     scratch: Scratch,
     /// Keeps Bochs off the network: its only windowless display is a VNC server that listens on all addresses.
@@ -84,7 +85,7 @@ impl Bochs {
         let stream = poll::until("the serial line", WITHIN, || match self.serial.accept() {
             Ok((stream, _)) => Ok(Some(stream)),
             Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                ensure!(self.child.try_wait()?.is_none(), "Bochs did not start");
+                ensure!(self.child.0.try_wait()?.is_none(), "Bochs did not start");
                 Ok(None)
             }
             Err(error) => Err(error.into()),
@@ -111,24 +112,12 @@ impl Bochs {
     }
 }
 
-impl Drop for Bochs {
-    fn drop(&mut self) {
-        process::stop(&mut self.child);
-    }
-}
-
 fn run_self_tests(session: &mut Session, vendor: &str) -> Result<()> {
     let cpu = Report::ask(session, "cpu")?;
     ensure!(cpu.fields("processor")?["vendor"] == vendor, "{cpu:?}");
     ensure!(cpu.number("processor", "cores_online")? == 2, "{cpu:?}");
     for test in ["exceptions", "wakeups 200", "preemption 1"] {
-        Report::ask(session, &format!("selftest {test}"))?;
-        let status = poll::until(test, WITHIN, || {
-            let status = Report::ask(session, "selftest status")?;
-            Ok((status.fields("self test")?["running"] == false).then_some(status))
-        })?;
-        let count = |key| status.number("self test", key);
-        ensure!(count("passed")? > 0 && count("failed")? == 0, "{status:?}");
+        selftest::check_passed(&selftest::run(session, test, WITHIN)?)?;
     }
     Ok(())
 }

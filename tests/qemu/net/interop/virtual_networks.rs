@@ -13,7 +13,7 @@ use rayos_tests::poll;
 use xtask::deadline::Deadline;
 use xtask::linux;
 use xtask::qemu::devices::{Backend, Device};
-use xtask::qemu::{Boot, Display, Machine, Payload, Shape};
+use xtask::qemu::{Boot, Machine, Payload, Shape};
 use xtask_bench::with_servers;
 
 const WITHIN: Duration = Duration::from_secs(180);
@@ -49,10 +49,7 @@ fn serve(lab: &Lab) -> anyhow::Result<[Server; 2]> {
 
 impl Side {
     fn boot(lab: &Lab, name: char, number: u8) -> anyhow::Result<Side> {
-        let mut shape = Shape::new(Boot::Pvh)
-            .display(Display::Absent)
-            .cores(1)
-            .memory_mib(256);
+        let mut shape = Shape::new(Boot::Pvh).cores(1);
         for card in 0..4 {
             let tap = format!("{name}{card}");
             lab.namespace().add_tap(&tap)?;
@@ -92,13 +89,11 @@ impl Side {
     }
 
     fn ping(&self, address: &str) -> anyhow::Result<()> {
-        poll::until(&format!("an echo of {address}"), WITHIN, || {
-            Ok(
-                run(&self.host, &format!("busybox ping -c 1 -W 1 {address}"))
-                    .ok()
-                    .map(drop),
-            )
-        })
+        self.retry(&format!("busybox ping -c 1 -W 1 {address}"))
+    }
+
+    fn retry(&self, line: &str) -> anyhow::Result<()> {
+        poll::until(line, WITHIN, || Ok(run(&self.host, line).ok().map(drop)))
     }
 
     fn reach(&self, address: &str) -> anyhow::Result<()> {
@@ -111,13 +106,7 @@ impl Side {
         )?;
         ensure!(fetched == page(), "{address} sends another page");
         // The iperf3 server reopens its listening socket after each client.
-        poll::until(&format!("iperf3 with {address}"), WITHIN, || {
-            Ok(
-                run(&self.host, &format!("iperf3 -c {address} -n 1M --bidir"))
-                    .ok()
-                    .map(drop),
-            )
-        })
+        self.retry(&format!("iperf3 -c {address} -n 1M --bidir"))
     }
 }
 
@@ -190,13 +179,7 @@ fn nat(lab: &Lab, [a, b]: &mut [Side; 2]) -> anyhow::Result<()> {
         directory.join("digits"),
         a.node.ask("network capture n")?.lines("")?.join("\n"),
     )?;
-    run(
-        lab,
-        &format!(
-            "cd {}; basenc -d --base16 digits > mirror",
-            directory.display()
-        ),
-    )?;
+    rayos_tests::lab::shell(lab, "basenc -d --base16 digits > mirror")?;
     dissect(lab, "mirror", &["dhcp", "dns", "icmp"])?;
     a.reach("10.77.0.1")?;
     a.reach("10.77.0.3")?;
@@ -220,7 +203,6 @@ fn trunk(lab: &Lab, [a, b]: &mut [Side; 2]) -> anyhow::Result<()> {
     let shape = lab
         .shape()
         .cores(1)
-        .memory_mib(256)
         .setting("quiet net.ifnames=0 random.trust_cpu=on address=10.77.0.9/24");
     let shape = shape.device(&["-initrd", &guest.initramfs.to_string_lossy()]);
     let _guest = Machine::start(

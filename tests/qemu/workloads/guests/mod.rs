@@ -8,16 +8,14 @@ mod scheduled;
 mod zones;
 
 use std::ops::{Deref, DerefMut};
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::poll;
-use xtask::deadline::Deadline;
 use xtask::guest::{self, DISK_BYTES, System};
 use xtask::qemu::devices::{Backend, Device, Role};
-use xtask::qemu::{Boot, Display, Shape};
+use xtask::qemu::{Boot, Shape};
 use xtask::workspace::Scratch;
 
 const WITHIN: Duration = Duration::from_secs(180);
@@ -46,7 +44,6 @@ impl DerefMut for Node {
 
 fn shape() -> Shape {
     Shape::new(Boot::Pvh)
-        .display(Display::Absent)
         .memory_mib(512)
         .virtio(Device::user_network())
 }
@@ -117,12 +114,7 @@ impl Node {
     }
 
     fn numbers(&mut self, command: &str, table: &str, column: &str) -> Result<Vec<u64>> {
-        Ok(self
-            .ask(command)?
-            .column(table, column)?
-            .iter()
-            .filter_map(|it| it.as_u64())
-            .collect())
+        self.ask(command)?.numbers(table, column)
     }
 
     fn ping(&mut self, address: &str) -> Result<()> {
@@ -149,18 +141,14 @@ impl Node {
     }
 
     fn press(&mut self, key: &str) -> Result<()> {
-        self.qmp().send_keys(&[key], Deadline::after(WITHIN))
-    }
-
-    fn screenshot(&mut self, path: &Path) -> Result<()> {
-        self.qmp().screendump(path, Deadline::after(WITHIN))
+        self.qmp().send_keys(&[key])
     }
 
     /// Waits until the number of pixels of `colour` on the display satisfies `is_right`.
     fn expect_pixels(&mut self, colour: [u8; 3], is_right: fn(usize) -> bool) -> Result<()> {
         let path = self.scratch.path().join("screen.ppm");
         poll::until("the picture", WITHIN, || {
-            self.screenshot(&path)?;
+            self.qmp().screendump(&path)?;
             Ok(is_right(
                 std::fs::read(&path)?
                     .rchunks(3)

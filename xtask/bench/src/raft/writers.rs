@@ -1,11 +1,12 @@
 //! Clients that each write one value after the other, over a connection of their own.
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use xtask::deadline::Deadline;
+use xtask::serve_once::read_message;
 
 use super::Report;
 use super::notary::TOKEN;
@@ -33,7 +34,7 @@ pub enum Dialect {
 }
 
 enum Client {
-    Redis(TcpStream),
+    Redis(BufReader<TcpStream>),
     Command(BufReader<TcpStream>, &'static str),
     Etcd(grpc::Client),
     RedisPairs(BufReader<TcpStream>),
@@ -47,7 +48,7 @@ impl Client {
         stream.set_read_timeout(Some(IDLE_TIMEOUT))?;
         stream.set_nodelay(true)?;
         let mut client = match dialect {
-            Dialect::Redis => Client::Redis(stream),
+            Dialect::Redis => Client::Redis(BufReader::new(stream)),
             Dialect::RedisPairs => Client::RedisPairs(BufReader::new(stream)),
             Dialect::EtcdPairs => Client::EtcdPairs(grpc::Client::over(stream)?),
             Dialect::PostgresPairs => Client::PostgresPairs(postgres::Client::over(stream)?),
@@ -63,48 +64,26 @@ impl Client {
     fn put(&mut self, key: &str) -> anyhow::Result<()> {
         // Reverse the second key, because keys that differ only by a prefix hash to correlated slots.
         let pair = || [key.to_string(), key.chars().rev().collect()];
-        let stream = match self {
-            Client::RedisPairs(stream) => return set_pair(stream, &pair()),
-            Client::EtcdPairs(client) => return client.put_pair(&pair(), &VALUE),
-            Client::PostgresPairs(client) => {
-                return client.put_pair(&pair(), str::from_utf8(&VALUE)?);
-            }
-            Client::Redis(stream) => stream,
-            Client::Etcd(client) => return client.put(key.as_bytes(), &VALUE),
-            Client::Command(stream, command) => return run(stream, command, key),
-        };
-        let head = format!(
-            "*3\r\n$3\r\nSET\r\n${}\r\n{key}\r\n${}\r\n",
-            key.len(),
-            VALUE.len()
-        );
-        stream.write_all(&[head.as_bytes(), &VALUE, b"\r\n"].concat())?;
-        let mut answer = [0; 5];
-        stream.read_exact(&mut answer)?;
-        ensure!(
-            answer == *b"+OK\r\n",
-            "a write is answered with {}",
-            String::from_utf8_lossy(&answer)
-        );
-        Ok(())
+        let value = str::from_utf8(&VALUE)?;
+        match self {
+            Client::Redis(stream) => redis(stream, &["SET", key, value]),
+            Client::RedisPairs(stream) => redis(stream, &["MSET", key, value, &pair()[1], value]),
+            Client::Etcd(client) => client.put(key.as_bytes(), &VALUE),
+            Client::EtcdPairs(client) => client.put_pair(&pair(), &VALUE),
+            Client::PostgresPairs(client) => client.put_pair(&pair(), value),
+            Client::Command(stream, command) => run(stream, command, key),
+        }
     }
 }
 
-fn set_pair(stream: &mut BufReader<TcpStream>, keys: &[String; 2]) -> anyhow::Result<()> {
-    let bulk = |word: &str| format!("${}\r\n{word}\r\n", word.len());
-    let arguments = [
-        "MSET",
-        &keys[0],
-        str::from_utf8(&VALUE)?,
-        &keys[1],
-        str::from_utf8(&VALUE)?,
-    ];
-    stream
-        .get_mut()
-        .write_all(format!("*5\r\n{}", arguments.map(bulk).concat()).as_bytes())?;
+fn redis(stream: &mut BufReader<TcpStream>, arguments: &[&str]) -> anyhow::Result<()> {
+    let bulk = |word: &&str| format!("${}\r\n{word}\r\n", word.len());
+    let mut request = format!("*{}\r\n", arguments.len());
+    request.extend(arguments.iter().map(bulk));
+    stream.get_mut().write_all(request.as_bytes())?;
     let mut answer = String::new();
     stream.read_line(&mut answer)?;
-    ensure!(answer == "+OK\r\n", "MSET is answered with {answer}");
+    ensure!(answer == "+OK\r\n", "a write is answered with {answer}");
     Ok(())
 }
 
@@ -115,20 +94,7 @@ fn run(stream: &mut BufReader<TcpStream>, command: &str, key: &str) -> anyhow::R
         "POST /api/v1/{path} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {TOKEN}\r\nContent-Length: 0\r\n\r\n"
     );
     stream.get_mut().write_all(request.as_bytes())?;
-    let (mut head, mut length) = (String::new(), 0);
-    loop {
-        let start = head.len();
-        ensure!(stream.read_line(&mut head)? > 0, "the node hung up");
-        let line = head[start..].trim().to_ascii_lowercase();
-        if let Some(value) = line.strip_prefix("content-length:") {
-            length = value.trim().parse()?;
-        }
-        if line.is_empty() {
-            break;
-        }
-    }
-    let mut body = vec![0; length];
-    stream.read_exact(&mut body)?;
+    let (head, body) = read_message(stream)?;
     let is_done = head.starts_with("HTTP/1.1 200");
     ensure!(is_done, "{path}: {}", String::from_utf8_lossy(&body));
     Ok(())

@@ -5,11 +5,17 @@ use rayos_kernel::workloads::containers::Containers;
 use rayos_sim::segment::Segment;
 use rayos_sim::{Settings, World, programs};
 
+use crate::assert_contains;
+
 const SECOND: Duration = Duration::from_secs(1);
 const FILE: &str = "services:\n  one:\n    image: web.wasm\n    expose: [80]\n    deploy:\n      exclusive: true\n";
 
 pub fn empty_cluster(lan: &Segment) -> World {
     World::formatted(Settings::founders(lan, 3, ""), SECOND)
+}
+
+pub fn containers(world: &mut World, node: usize) -> &Containers {
+    world.kernel(node).cx().get()
 }
 
 fn cluster(lan: &Segment) -> World {
@@ -40,7 +46,7 @@ fn watch(world: &mut World, off: Option<usize>) -> usize {
     let (mut hosts, mut events) = (Vec::new(), 0);
     world.run_until(Duration::from_secs(5), |world| {
         let has_it = |node: &usize| {
-            let containers = world.kernel(*node).cx().get::<Containers>();
+            let containers = containers(world, *node);
             names
                 .iter()
                 .any(|name| containers.table.scheduled(name).is_some())
@@ -55,10 +61,9 @@ fn watch(world: &mut World, off: Option<usize>) -> usize {
         false
     });
     let host = *hosts.first().expect("it runs within 5 s");
-    assert!(
-        world
-            .answer_of(host, "net fetch http://one.mesh:8000/")
-            .contains("hello")
+    assert_contains(
+        &world.answer_of(host, "net fetch http://one.mesh:8000/"),
+        "hello",
     );
     host
 }
@@ -74,15 +79,7 @@ fn a_degraded_node_keeps_its_container_and_gets_no_new_one() {
     world.ask(2, "schedule run web.wasm --name two --expose 80");
     let counts = |world: &mut World| {
         world.run_for(Duration::from_secs(5));
-        [0, 1, 2].map(|it| {
-            world
-                .kernel(it)
-                .cx()
-                .get::<Containers>()
-                .table
-                .programs()
-                .count()
-        })
+        [0, 1, 2].map(|it| containers(world, it).table.programs().count())
     };
     assert_eq!(counts(&mut world).iter().sum::<usize>(), 1);
     let other = (host + 1) % 3;
@@ -120,13 +117,7 @@ fn the_control_plane_works_with_a_full_store() {
     let lost = watch(&mut world, None);
     let other = (lost + 1) % 3;
     let mut answers = (0..).map(|key| world.ask(other, &format!("kv set {key} {key:0150}")));
-    assert!(
-        answers
-            .find(|it| !it.has_succeeded)
-            .unwrap()
-            .text
-            .contains("OOM")
-    );
+    assert_contains(&answers.find(|it| !it.has_succeeded).unwrap().text, "OOM");
     for line in [
         "raft token",
         "mesh register web 10.77.0.2:80",
