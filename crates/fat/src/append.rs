@@ -2,10 +2,9 @@
 
 use crate::chain::{NewChain, extend};
 use crate::directory::FatEntry;
-use crate::geometry::FatGeometry;
 use crate::publish::set_contents;
 use crate::table::{ClusterSearch, FatLink, is_split, set_link};
-use crate::{CommitStage, FatAbort, FatError, Sectors};
+use crate::{CommitStage, FatAbort, FatError, FatVolume};
 use rayos_base::disk::SECTOR_BYTES;
 
 /// The result of `append`.
@@ -21,18 +20,17 @@ pub(crate) struct Appended {
 /// Appends data to a file. `last` is the cluster with the file's last byte, or 0 for an empty file. The data is written
 /// first, then the link to the new clusters, and then the new size.
 pub(crate) fn append(
-    sectors: &mut dyn Sectors,
-    geometry: &FatGeometry,
+    fat: &mut FatVolume<'_>,
     search: ClusterSearch,
     item: &FatEntry,
     last: u32,
     data: &[u8],
 ) -> Result<Appended, FatAbort> {
-    let used = match (last, item.size % geometry.cluster_bytes()) {
-        (0, _) | (_, 0) => geometry.cluster_bytes(),
+    let used = match (last, item.size % fat.geometry.cluster_bytes()) {
+        (0, _) | (_, 0) => fat.geometry.cluster_bytes(),
         (_, used) => used,
     };
-    let free = (geometry.cluster_bytes() - used) as usize;
+    let free = (fat.geometry.cluster_bytes() - used) as usize;
     let (slack, rest) = data.split_at(data.len().min(free));
     let size = u32::try_from(data.len()).ok();
     let size = size.and_then(|bytes| item.size.checked_add(bytes));
@@ -45,54 +43,47 @@ pub(crate) fn append(
     };
     // All or nothing: check that this transaction can find enough free clusters.
     let mut probe = search.with_new_budget();
-    for _ in 0..rest.len().div_ceil(geometry.cluster_bytes() as usize) {
-        if probe.find(sectors, geometry)?.is_none() {
+    for _ in 0..rest.len().div_ceil(fat.geometry.cluster_bytes() as usize) {
+        if probe.find(fat)?.is_none() {
             appended.search = search.past(probe);
             return Ok(appended);
         }
     }
-    let extended = extend(sectors, geometry, search, NewChain::default(), rest)?;
+    let extended = extend(fat, search, NewChain::default(), rest)?;
     appended.is_done = true;
     appended.search = extended.search;
     appended.clusters = extended.clusters;
-    fill(sectors, geometry, last, used as usize, slack)?;
+    fill(fat, last, used as usize, slack)?;
     let next = extended.new_chain.first;
     let (first, stage) = match (last, next) {
         (0, first) => (first, CommitStage::Visible),
         (_, 0) => (item.first, CommitStage::Visible),
         _ => {
-            if is_split(geometry, last) {
+            if is_split(fat.geometry, last) {
                 return Err(FatError::NotExtensible.into());
             }
-            set_link(
-                sectors,
-                geometry,
-                last,
-                FatLink::Next(next),
-                CommitStage::Visible,
-            )?;
+            set_link(fat, last, FatLink::Next(next), CommitStage::Visible)?;
             (item.first, CommitStage::After)
         }
     };
-    set_contents(sectors, item.at, first, size, stage)?;
+    set_contents(fat.sectors, item.at, first, size, stage)?;
     Ok(appended)
 }
 
 /// Writes `data` into a cluster at offset `at`.
 fn fill(
-    sectors: &mut dyn Sectors,
-    geometry: &FatGeometry,
+    fat: &mut FatVolume<'_>,
     cluster: u32,
     mut at: usize,
     mut data: &[u8],
 ) -> Result<(), FatAbort> {
     while !data.is_empty() {
-        let sector = geometry.sector_of(cluster) + (at / SECTOR_BYTES) as u64;
+        let sector = fat.geometry.sector_of(cluster) + (at / SECTOR_BYTES) as u64;
         let from = at % SECTOR_BYTES;
         let (chunk, rest) = data.split_at(data.len().min(SECTOR_BYTES - from));
         let bytes = match from {
-            0 => sectors.replace(sector, CommitStage::Unreferenced)?,
-            _ => sectors.modify(sector, CommitStage::Unreferenced)?,
+            0 => fat.sectors.replace(sector, CommitStage::Unreferenced)?,
+            _ => fat.sectors.modify(sector, CommitStage::Unreferenced)?,
         };
         bytes[from..from + chunk.len()].copy_from_slice(chunk);
         at += chunk.len();

@@ -3,7 +3,7 @@
 use crate::directory::FatEntry;
 use crate::geometry::FatGeometry;
 use crate::table::{ClusterSearch, FatLink, adjust_free_hint, link, set_link};
-use crate::{CommitStage, FatAbort, FatError, Sectors};
+use crate::{CommitStage, FatAbort, FatError, FatVolume};
 use rayos_base::disk::SECTOR_BYTES;
 
 /// A cursor in a cluster chain. Detects cycles with Brent's algorithm: `mark` moves to the current cluster whenever the
@@ -28,13 +28,9 @@ impl ClusterChain {
     }
 
     /// Moves to the next cluster. At the end of the chain, the cursor stays in place and this returns false.
-    pub(crate) fn advance(
-        &mut self,
-        sectors: &mut dyn Sectors,
-        geometry: &FatGeometry,
-    ) -> Result<bool, FatAbort> {
+    pub(crate) fn advance(&mut self, fat: &mut FatVolume<'_>) -> Result<bool, FatAbort> {
         let cluster = self.cluster;
-        match link(sectors, geometry, cluster)? {
+        match link(fat, cluster)? {
             FatLink::Next(next) if next != self.mark => {
                 self.cluster = next;
                 self.walked += 1;
@@ -96,8 +92,7 @@ impl FatReader {
     /// false when done.
     pub fn next(
         &mut self,
-        sectors: &mut dyn Sectors,
-        geometry: &FatGeometry,
+        fat: &mut FatVolume<'_>,
         consume: &mut dyn FnMut(&[u8]),
     ) -> Result<bool, FatAbort> {
         if self.is_checked {
@@ -105,21 +100,23 @@ impl FatReader {
         }
         if self.is_at_end() {
             let chain = self.chain.as_mut();
-            let is_longer = chain.map(|chain| chain.advance(sectors, geometry));
+            let is_longer = chain.map(|chain| chain.advance(fat));
             self.is_checked = !is_longer.transpose()?.unwrap_or(false);
             return Ok(true);
         }
-        let in_cluster = self.at % geometry.cluster_bytes();
+        let in_cluster = self.at % fat.geometry.cluster_bytes();
         let mut chain = match self.chain {
-            None => ClusterChain::new(geometry, self.first)?,
+            None => ClusterChain::new(fat.geometry, self.first)?,
             Some(chain) => chain,
         };
-        if in_cluster == 0 && self.at > 0 && !chain.advance(sectors, geometry)? {
+        if in_cluster == 0 && self.at > 0 && !chain.advance(fat)? {
             let cluster = chain.cluster;
             return Err(FatError::BrokenChain { cluster }.into());
         }
-        let sector = geometry.sector_of(chain.cluster);
-        let bytes = sectors.read(sector + u64::from(in_cluster) / SECTOR_BYTES as u64)?;
+        let sector = fat.geometry.sector_of(chain.cluster);
+        let bytes = fat
+            .sectors
+            .read(sector + u64::from(in_cluster) / SECTOR_BYTES as u64)?;
         let from = in_cluster as usize % SECTOR_BYTES;
         let count = (SECTOR_BYTES - from).min((self.size - self.at) as usize);
         consume(&bytes[from..from + count]);
@@ -164,8 +161,7 @@ pub(crate) struct Extended {
 
 /// Appends `data` to a chain. The data must fill whole sectors, except at the end of the file.
 pub(crate) fn extend(
-    sectors: &mut dyn Sectors,
-    geometry: &FatGeometry,
+    fat: &mut FatVolume<'_>,
     search: ClusterSearch,
     mut new_chain: NewChain,
     data: &[u8],
@@ -178,42 +174,31 @@ pub(crate) fn extend(
     let mut search = search.with_new_budget();
     let (mut left, mut clusters) = (data, 0);
     while !left.is_empty() {
-        if new_chain.first == 0 || new_chain.last_used == geometry.cluster_bytes() {
-            let Some(cluster) = search.find(sectors, geometry)? else {
+        if new_chain.first == 0 || new_chain.last_used == fat.geometry.cluster_bytes() {
+            let Some(cluster) = search.find(fat)? else {
                 break;
             };
-            set_link(
-                sectors,
-                geometry,
-                cluster,
-                FatLink::End,
-                CommitStage::Unreferenced,
-            )?;
+            set_link(fat, cluster, FatLink::End, CommitStage::Unreferenced)?;
             match new_chain.first {
                 0 => new_chain.first = cluster,
                 _ => {
                     let next = FatLink::Next(cluster);
-                    set_link(
-                        sectors,
-                        geometry,
-                        new_chain.last,
-                        next,
-                        CommitStage::Unreferenced,
-                    )?;
+                    set_link(fat, new_chain.last, next, CommitStage::Unreferenced)?;
                 }
             }
             (new_chain.last, new_chain.last_used) = (cluster, 0);
             clusters += 1;
         }
-        let sector = geometry.sector_of(new_chain.last) + u64::from(new_chain.last_used) / 512;
+        let sector = fat.geometry.sector_of(new_chain.last) + u64::from(new_chain.last_used) / 512;
         let (chunk, rest) = left.split_at(left.len().min(SECTOR_BYTES));
-        sectors.replace(sector, CommitStage::Unreferenced)?[..chunk.len()].copy_from_slice(chunk);
+        fat.sectors.replace(sector, CommitStage::Unreferenced)?[..chunk.len()]
+            .copy_from_slice(chunk);
         new_chain.last_used =
-            (new_chain.last_used + SECTOR_BYTES as u32).min(geometry.cluster_bytes());
+            (new_chain.last_used + SECTOR_BYTES as u32).min(fat.geometry.cluster_bytes());
         new_chain.size += chunk.len() as u32;
         left = rest;
     }
-    adjust_free_hint(sectors, geometry, clusters, 0)?;
+    adjust_free_hint(fat, clusters, 0)?;
     Ok(Extended {
         new_chain,
         search,

@@ -6,7 +6,7 @@ use crate::geometry::{FatGeometry, RootDirectory};
 use crate::name::{
     CANDIDATES, LongNameBuilder, PARTS_MAX, ShortName, candidates, display_name, exact,
 };
-use crate::{FatAbort, FatError, LongName, Sectors};
+use crate::{FatAbort, FatError, FatVolume, LongName};
 use alloc::boxed::Box;
 use rayos_base::fixed::Vec;
 
@@ -45,14 +45,13 @@ impl SlotCursor {
     /// The next slot; `None` where the directory's sectors end.
     fn next(
         &mut self,
-        sectors: &mut dyn Sectors,
-        geometry: &FatGeometry,
+        fat: &mut FatVolume<'_>,
     ) -> Result<Option<(SlotLocation, [u8; SLOT_BYTES])>, FatAbort> {
         if self.next >= SLOTS_MAX {
             return Ok(None);
         }
         let in_directory = u64::from(self.next) / SLOTS_PER_SECTOR as u64;
-        let (sector, chain) = match (self.first, geometry.root) {
+        let (sector, chain) = match (self.first, fat.geometry.root) {
             (0, RootDirectory::Sectors { first, count }) => {
                 if in_directory >= count {
                     return Ok(None);
@@ -60,21 +59,21 @@ impl SlotCursor {
                 (first + in_directory, None)
             }
             (first, _) => {
-                let per_cluster = u64::from(geometry.sectors_per_cluster);
+                let per_cluster = u64::from(fat.geometry.sectors_per_cluster);
                 let mut chain = match self.chain {
-                    None => ClusterChain::new(geometry, first)?,
+                    None => ClusterChain::new(fat.geometry, first)?,
                     Some(chain) => chain,
                 };
                 let walked = u64::from(chain.walked());
-                if in_directory == walked * per_cluster && !chain.advance(sectors, geometry)? {
+                if in_directory == walked * per_cluster && !chain.advance(fat)? {
                     return Ok(None);
                 }
-                let sector = geometry.sector_of(chain.cluster) + in_directory % per_cluster;
+                let sector = fat.geometry.sector_of(chain.cluster) + in_directory % per_cluster;
                 (sector, Some(chain))
             }
         };
         let index = self.next as usize % SLOTS_PER_SECTOR;
-        let bytes = sectors.read(sector)?;
+        let bytes = fat.sectors.read(sector)?;
         let mut slot = [0; SLOT_BYTES];
         slot.copy_from_slice(&bytes[index * SLOT_BYTES..(index + 1) * SLOT_BYTES]);
         self.chain = chain;
@@ -129,13 +128,9 @@ impl DirectoryWalk {
     }
 
     /// Returns the next entry, skipping `.` and `..`; `None` at the end.
-    pub fn next(
-        &mut self,
-        sectors: &mut dyn Sectors,
-        geometry: &FatGeometry,
-    ) -> Result<Option<FatEntry>, FatAbort> {
-        while let Some((at, bytes)) = self.slots.next(sectors, geometry)? {
-            let slot = DirectorySlot::parse(&bytes, geometry.kind);
+    pub fn next(&mut self, fat: &mut FatVolume<'_>) -> Result<Option<FatEntry>, FatAbort> {
+        while let Some((at, bytes)) = self.slots.next(fat)? {
+            let slot = DirectorySlot::parse(&bytes, fat.geometry.kind);
             if slot == DirectorySlot::End {
                 return Ok(None);
             }
@@ -267,21 +262,17 @@ impl FatLookup {
         &self.name
     }
 
-    pub(crate) fn step(
-        &mut self,
-        sectors: &mut dyn Sectors,
-        geometry: &FatGeometry,
-    ) -> Result<FatLookupResult, FatAbort> {
-        while let Some((at, bytes)) = self.walk.slots.next(sectors, geometry)? {
+    pub(crate) fn step(&mut self, fat: &mut FatVolume<'_>) -> Result<FatLookupResult, FatAbort> {
+        while let Some((at, bytes)) = self.walk.slots.next(fat)? {
             if let Some(vacancy) = self.vacancy.filter(|_| self.end.is_some()) {
                 if at.sector != vacancy.sector {
-                    return self.absent(geometry, Some(at.sector));
+                    return self.absent(fat.geometry, Some(at.sector));
                 }
                 continue;
             }
             let slot = match self.end {
                 Some(_) => DirectorySlot::End,
-                None => DirectorySlot::parse(&bytes, geometry.kind),
+                None => DirectorySlot::parse(&bytes, fat.geometry.kind),
             };
             self.track_free_slots(at, slot);
             if let DirectorySlot::Short(short) = slot {
@@ -300,7 +291,7 @@ impl FatLookup {
                 return Ok(FatLookupResult::Present(Box::new(item)));
             }
         }
-        self.absent(geometry, None)
+        self.absent(fat.geometry, None)
     }
 
     fn track_free_slots(&mut self, at: SlotLocation, slot: DirectorySlot) {

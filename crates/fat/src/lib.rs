@@ -113,6 +113,12 @@ pub trait Sectors {
     fn replace(&mut self, sector: u64, stage: CommitStage) -> Result<&mut Sector, FatAbort>;
 }
 
+/// A volume's sectors together with its layout.
+pub struct FatVolume<'a> {
+    pub sectors: &'a mut dyn Sectors,
+    pub geometry: &'a FatGeometry,
+}
+
 /// Reads a little-endian number; 0 if `at` is out of range.
 fn u16_at(bytes: &[u8], at: usize) -> u16 {
     match bytes.get(at..at + 2) {

@@ -6,11 +6,10 @@
 
 use crate::directory::{FatEntry, FatLookupResult, SlotLocation};
 use crate::entry::{ATTRIBUTES_AT, SLOT_BYTES, set_moving};
-use crate::geometry::FatGeometry;
 use crate::publish::{EntryTarget, Published, publish};
 use crate::removal::remove;
 use crate::table::ClusterSearch;
-use crate::{CommitStage, FatAbort, LongName, Sectors, put, u16_at, u32_at};
+use crate::{CommitStage, FatAbort, FatVolume, LongName, Sectors, put, u16_at, u32_at};
 
 /// Offset after the short name's case flags; the rest of the slot describes the contents.
 const CONTENTS_AT: usize = 13;
@@ -19,8 +18,7 @@ const PARENT_NAME: &[u8] = b"..         ";
 /// Points `name` in directory `parent` at the contents of `item`, and removes the old entry. If the two entries are in
 /// different sectors, the new one keeps its `MOVING` mark until `end_move`.
 pub(crate) fn rename(
-    sectors: &mut dyn Sectors,
-    geometry: &FatGeometry,
+    fat: &mut FatVolume<'_>,
     search: ClusterSearch,
     item: &FatEntry,
     parent: u32,
@@ -32,14 +30,14 @@ pub(crate) fn rename(
         true => EntryTarget::Directory { first },
         false => EntryTarget::File { first, size },
     };
-    let published = publish(sectors, geometry, search, name, found, entry)?;
+    let published = publish(fat, search, name, found, entry)?;
     let Some(at) = published.at else {
         return Ok(published);
     };
-    let old = slot_of(sectors, item.at)?;
+    let old = slot_of(fat.sectors, item.at)?;
     let is_one_write = at.sector == item.at.sector;
     // Keep the sector's current stage: a new cluster must be written before its link.
-    change_slot(sectors, at, CommitStage::Unreferenced, |slot| {
+    change_slot(fat.sectors, at, CommitStage::Unreferenced, |slot| {
         slot[ATTRIBUTES_AT] = old[ATTRIBUTES_AT];
         slot[CONTENTS_AT..].copy_from_slice(&old[CONTENTS_AT..]);
         // An empty file has no clusters that two entries could share.
@@ -49,9 +47,9 @@ pub(crate) fn rename(
         true => CommitStage::Visible,
         false => CommitStage::Last,
     };
-    remove(sectors, item, stage)?;
+    remove(fat.sectors, item, stage)?;
     if item.is_directory {
-        set_parent(sectors, geometry, first, parent)?;
+        set_parent(fat, first, parent)?;
     }
     Ok(published)
 }
@@ -65,22 +63,21 @@ pub(crate) fn end_move(sectors: &mut dyn Sectors, at: SlotLocation) -> Result<()
 
 /// Points a directory's `..` entry at `parent`, which is 0 for the root.
 pub(crate) fn set_parent(
-    sectors: &mut dyn Sectors,
-    geometry: &FatGeometry,
+    fat: &mut FatVolume<'_>,
     directory: u32,
     parent: u32,
 ) -> Result<(), FatAbort> {
     let at = SlotLocation {
-        sector: geometry.sector_of(directory),
+        sector: fat.geometry.sector_of(directory),
         index: 1,
     };
-    let slot = slot_of(sectors, at)?;
+    let slot = slot_of(fat.sectors, at)?;
     let is_there = slot.starts_with(PARENT_NAME);
     let current = u32::from(u16_at(&slot, 20)) << 16 | u32_at(&slot, 26) & 0xffff;
     if !is_there || current == parent {
         return Ok(());
     }
-    change_slot(sectors, at, CommitStage::Last, |slot| {
+    change_slot(fat.sectors, at, CommitStage::Last, |slot| {
         put(slot, 20, &((parent >> 16) as u16).to_le_bytes());
         put(slot, 26, &(parent as u16).to_le_bytes());
     })

@@ -2,10 +2,9 @@
 
 use crate::directory::{FatEntry, FatLookupResult, SlotLocation, VacantSlots};
 use crate::entry::{ARCHIVE, ATTRIBUTES_AT, DELETED, SLOT_BYTES, SLOTS_PER_SECTOR, ShortEntry};
-use crate::geometry::FatGeometry;
 use crate::name::{checksum, exact, part};
 use crate::table::{ClusterSearch, FatLink, adjust_free_hint, is_split, set_link};
-use crate::{CommitStage, FatAbort, FatError, LongName, Sector, Sectors, put};
+use crate::{CommitStage, FatAbort, FatError, FatVolume, LongName, Sector, Sectors, put};
 
 /// The contents that a directory entry points to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -27,8 +26,7 @@ pub(crate) struct Published {
 /// Points `name` at new contents. `found` is the result of looking up `name`; the directory must not have changed
 /// since.
 pub(crate) fn publish(
-    sectors: &mut dyn Sectors,
-    geometry: &FatGeometry,
+    fat: &mut FatVolume<'_>,
     search: ClusterSearch,
     name: &LongName,
     found: &FatLookupResult,
@@ -42,13 +40,13 @@ pub(crate) fn publish(
     };
     let vacancy = match found {
         FatLookupResult::Present(item) => {
-            replace(sectors, item, entry)?;
+            replace(fat.sectors, item, entry)?;
             published.at = Some(item.at);
             return Ok(published);
         }
         FatLookupResult::Absent(vacancy) => vacancy,
     };
-    let timestamp = sectors.timestamp();
+    let timestamp = fat.sectors.timestamp();
     let short = match entry {
         EntryTarget::File { first, size } => {
             ShortEntry::file(vacancy.short, first, size, timestamp)
@@ -56,29 +54,29 @@ pub(crate) fn publish(
         EntryTarget::Directory { first } => ShortEntry::directory(vacancy.short, first, timestamp),
     };
     if let Some(at) = vacancy.at {
-        published.at = Some(insert(sectors, vacancy, at, name, &short)?);
+        published.at = Some(insert(fat.sectors, vacancy, at, name, &short)?);
     } else {
-        let tail = vacancy.tail.filter(|tail| !is_split(geometry, *tail));
+        let tail = vacancy.tail.filter(|tail| !is_split(fat.geometry, *tail));
         let tail = tail.ok_or(FatError::DirectoryFull)?;
-        let found = search.find(sectors, geometry)?;
+        let found = search.find(fat)?;
         published.search = search;
         let Some(cluster) = found else {
             return Ok(published);
         };
-        grow(sectors, geometry, tail, cluster)?;
-        let sector = geometry.sector_of(cluster);
+        grow(fat, tail, cluster)?;
+        let sector = fat.geometry.sector_of(cluster);
         let index = emit(
-            sectors.modify(sector, CommitStage::Unreferenced)?,
+            fat.sectors.modify(sector, CommitStage::Unreferenced)?,
             0,
             name,
             &short,
         );
         published.at = Some(SlotLocation { sector, index });
-        adjust_free_hint(sectors, geometry, 1, 0)?;
+        adjust_free_hint(fat, 1, 0)?;
         published.clusters = 1;
     }
     if let Some(skipped) = vacancy.skipped {
-        let sector = sectors.modify(skipped.sector, CommitStage::After)?;
+        let sector = fat.sectors.modify(skipped.sector, CommitStage::After)?;
         let slots = sector.chunks_mut(SLOT_BYTES).skip(skipped.index);
         slots.for_each(|slot| slot[0] = DELETED);
     }
@@ -153,33 +151,17 @@ fn emit(sector: &mut Sector, index: usize, name: &LongName, short: &ShortEntry) 
 }
 
 /// Appends an empty cluster to a directory.
-fn grow(
-    sectors: &mut dyn Sectors,
-    geometry: &FatGeometry,
-    tail: u32,
-    cluster: u32,
-) -> Result<(), FatAbort> {
-    clear(sectors, geometry, cluster)?;
-    set_link(
-        sectors,
-        geometry,
-        cluster,
-        FatLink::End,
-        CommitStage::Unreferenced,
-    )?;
-    set_link(
-        sectors,
-        geometry,
-        tail,
-        FatLink::Next(cluster),
-        CommitStage::Visible,
-    )
+fn grow(fat: &mut FatVolume<'_>, tail: u32, cluster: u32) -> Result<(), FatAbort> {
+    clear(fat, cluster)?;
+    set_link(fat, cluster, FatLink::End, CommitStage::Unreferenced)?;
+    set_link(fat, tail, FatLink::Next(cluster), CommitStage::Visible)
 }
 
-fn clear(sectors: &mut dyn Sectors, geometry: &FatGeometry, cluster: u32) -> Result<(), FatAbort> {
-    let first = geometry.sector_of(cluster);
-    for index in 0..u64::from(geometry.sectors_per_cluster) {
-        sectors.replace(first + index, CommitStage::Unreferenced)?;
+fn clear(fat: &mut FatVolume<'_>, cluster: u32) -> Result<(), FatAbort> {
+    let first = fat.geometry.sector_of(cluster);
+    for index in 0..u64::from(fat.geometry.sectors_per_cluster) {
+        fat.sectors
+            .replace(first + index, CommitStage::Unreferenced)?;
     }
     Ok(())
 }
@@ -187,26 +169,21 @@ fn clear(sectors: &mut dyn Sectors, geometry: &FatGeometry, cluster: u32) -> Res
 /// Creates an empty, unreferenced directory and returns its cluster, if a free one was found. `parent` is 0 for the
 /// root.
 pub(crate) fn make_directory(
-    sectors: &mut dyn Sectors,
-    geometry: &FatGeometry,
+    fat: &mut FatVolume<'_>,
     search: ClusterSearch,
     parent: u32,
 ) -> Result<(Option<u32>, ClusterSearch), FatAbort> {
     let mut search = search.with_new_budget();
-    let Some(cluster) = search.find(sectors, geometry)? else {
+    let Some(cluster) = search.find(fat)? else {
         return Ok((None, search));
     };
-    clear(sectors, geometry, cluster)?;
-    set_link(
-        sectors,
-        geometry,
-        cluster,
-        FatLink::End,
-        CommitStage::Unreferenced,
-    )?;
-    adjust_free_hint(sectors, geometry, 1, 0)?;
-    let timestamp = sectors.timestamp();
-    let first = sectors.modify(geometry.sector_of(cluster), CommitStage::Unreferenced)?;
+    clear(fat, cluster)?;
+    set_link(fat, cluster, FatLink::End, CommitStage::Unreferenced)?;
+    adjust_free_hint(fat, 1, 0)?;
+    let timestamp = fat.sectors.timestamp();
+    let first = fat
+        .sectors
+        .modify(fat.geometry.sector_of(cluster), CommitStage::Unreferenced)?;
     put(
         first,
         0,

@@ -16,7 +16,7 @@ use crate::removal::remove;
 use crate::table::{
     FatLink, is_split, is_usable, link, sector_of_link, set_free_hint, set_link, sync_copies,
 };
-use crate::{CommitStage, FatAbort, FatError, Sectors};
+use crate::{CommitStage, FatAbort, FatError, FatVolume};
 use alloc::boxed::Box;
 use rayos_base::fixed::Vec;
 
@@ -92,13 +92,9 @@ impl Tree {
     }
 
     /// Returns the next entry, or `None` at the end of the tree.
-    fn next(
-        &mut self,
-        sectors: &mut dyn Sectors,
-        geometry: &FatGeometry,
-    ) -> Result<Option<FatEntry>, FatAbort> {
+    fn next(&mut self, fat: &mut FatVolume<'_>) -> Result<Option<FatEntry>, FatAbort> {
         loop {
-            if let Some(item) = self.walk.next(sectors, geometry)? {
+            if let Some(item) = self.walk.next(fat)? {
                 return Ok(Some(item));
             }
             match self.parents.pop() {
@@ -159,18 +155,17 @@ impl ClusterReclaimer {
     pub(crate) fn step(
         &mut self,
         marks: &mut [u8],
-        sectors: &mut dyn Sectors,
-        geometry: &FatGeometry,
+        fat: &mut FatVolume<'_>,
     ) -> Result<Option<ReclaimedClusters>, FatAbort> {
         if let Some(sweep) = self.sweep {
-            return self.sweep(sweep, marks, sectors, geometry);
+            return self.sweep(sweep, marks, fat);
         }
         for _ in 0..SCANS_PER_STEP {
             let has_changed = match (&self.moved, self.chain) {
-                (Some(_), _) => self.finish_move(marks, sectors, geometry)?,
-                (None, Some(chain)) => self.mark(chain, marks, sectors, geometry)?,
+                (Some(_), _) => self.finish_move(marks, fat)?,
+                (None, Some(chain)) => self.mark(chain, marks, fat)?,
                 (None, None) => {
-                    self.visit_next_entry(sectors, geometry)?;
+                    self.visit_next_entry(fat)?;
                     false
                 }
             };
@@ -181,12 +176,8 @@ impl ClusterReclaimer {
         Ok(None)
     }
 
-    fn visit_next_entry(
-        &mut self,
-        sectors: &mut dyn Sectors,
-        geometry: &FatGeometry,
-    ) -> Result<(), FatAbort> {
-        let Some(item) = self.tree.next(sectors, geometry)? else {
+    fn visit_next_entry(&mut self, fat: &mut FatVolume<'_>) -> Result<(), FatAbort> {
+        let Some(item) = self.tree.next(fat)? else {
             self.sweep = Some(Sweep {
                 next: self.first,
                 totals: self.totals,
@@ -198,14 +189,14 @@ impl ClusterReclaimer {
                 entry: Box::new(item),
                 repair: None,
             });
-            self.tree = Tree::new(geometry);
+            self.tree = Tree::new(fat.geometry);
             return Ok(());
         }
         if item.first == 0 && !item.is_directory {
             return Ok(());
         }
-        ClusterChain::new(geometry, item.first)?;
-        let needed = item.size.div_ceil(geometry.cluster_bytes());
+        ClusterChain::new(fat.geometry, item.first)?;
+        let needed = item.size.div_ceil(fat.geometry.cluster_bytes());
         self.chain = Some(Marking {
             cluster: item.first,
             needed: (!item.is_directory && needed > 0).then_some(needed),
@@ -221,26 +212,19 @@ impl ClusterReclaimer {
         &mut self,
         Marking { cluster, needed }: Marking,
         marks: &mut [u8],
-        sectors: &mut dyn Sectors,
-        geometry: &FatGeometry,
+        fat: &mut FatVolume<'_>,
     ) -> Result<bool, FatAbort> {
         let broken = || FatAbort::from(FatError::BrokenChain { cluster });
-        let next = match link(sectors, geometry, cluster)? {
+        let next = match link(fat, cluster)? {
             FatLink::Next(next) => Some(next),
             FatLink::End => None,
             FatLink::Free | FatLink::Unusable => return Err(broken()),
         };
         // An entry that spans two sectors cannot be changed atomically.
-        let may_truncate = !is_split(geometry, cluster);
+        let may_truncate = !is_split(fat.geometry, cluster);
         let is_truncated = needed == Some(1) && next.is_some() && may_truncate;
         if is_truncated {
-            set_link(
-                sectors,
-                geometry,
-                cluster,
-                FatLink::End,
-                CommitStage::Visible,
-            )?;
+            set_link(fat, cluster, FatLink::End, CommitStage::Visible)?;
         }
         if let Some((byte, bit)) = self.mark_bit(marks, cluster) {
             if *byte & bit != 0 {
@@ -249,7 +233,7 @@ impl ClusterReclaimer {
             *byte |= bit;
         }
         self.marked += 1;
-        if self.marked > geometry.clusters {
+        if self.marked > fat.geometry.clusters {
             return Err(broken());
         }
         self.chain = next.filter(|_| !is_truncated).map(|cluster| Marking {
@@ -269,36 +253,29 @@ impl ClusterReclaimer {
     }
 
     /// Finds and removes the old entry of an interrupted move; returns whether anything changed.
-    fn finish_move(
-        &mut self,
-        marks: &mut [u8],
-        sectors: &mut dyn Sectors,
-        geometry: &FatGeometry,
-    ) -> Result<bool, FatAbort> {
+    fn finish_move(&mut self, marks: &mut [u8], fat: &mut FatVolume<'_>) -> Result<bool, FatAbort> {
         let Some(Move { entry, repair }) = &mut self.moved else {
             return Ok(false);
         };
         match repair {
             Some(MoveRepair::RemoveSource(source)) => {
-                remove(sectors, source, CommitStage::Visible)?
+                remove(fat.sectors, source, CommitStage::Visible)?
             }
-            Some(MoveRepair::SetParent(parent)) => {
-                set_parent(sectors, geometry, entry.first, *parent)?
-            }
+            Some(MoveRepair::SetParent(parent)) => set_parent(fat, entry.first, *parent)?,
             Some(MoveRepair::End) => {
-                end_move(sectors, entry.at)?;
-                *self = Self::round(geometry, marks, self.first, self.totals);
+                end_move(fat.sectors, entry.at)?;
+                *self = Self::round(fat.geometry, marks, self.first, self.totals);
                 return Ok(true);
             }
             None => {
-                let Some(item) = self.tree.next(sectors, geometry)? else {
+                let Some(item) = self.tree.next(fat)? else {
                     *repair = Some(MoveRepair::End);
                     return Ok(false);
                 };
                 let key = |item: &FatEntry| (item.first, item.size, item.is_directory);
                 if key(&item) != key(entry) {
                     if item.is_directory {
-                        ClusterChain::new(geometry, item.first)?;
+                        ClusterChain::new(fat.geometry, item.first)?;
                         self.tree.enter(item.first)?;
                     }
                 } else if item.at != entry.at {
@@ -318,41 +295,35 @@ impl ClusterReclaimer {
         &mut self,
         mut sweep: Sweep,
         marks: &mut [u8],
-        sectors: &mut dyn Sectors,
-        geometry: &FatGeometry,
+        fat: &mut FatVolume<'_>,
     ) -> Result<Option<ReclaimedClusters>, FatAbort> {
         let (mut changes, mut seen) = (0, None);
         for _ in 0..SCANS_PER_STEP {
             let cluster = sweep.next;
-            if !geometry.has_cluster(cluster) {
-                set_free_hint(sectors, geometry, sweep.totals.free)?;
+            if !fat.geometry.has_cluster(cluster) {
+                set_free_hint(fat, sweep.totals.free)?;
                 self.sweep = Some(sweep);
                 return Ok(Some(sweep.totals));
             }
             let Some((byte, bit)) = self.mark_bit(marks, cluster) else {
-                *self = Self::round(geometry, marks, cluster, sweep.totals);
+                *self = Self::round(fat.geometry, marks, cluster, sweep.totals);
                 return Ok(None);
             };
             let is_used = *byte & bit != 0;
-            let mut link = link(sectors, geometry, cluster)?;
-            let at = sector_of_link(geometry, cluster);
+            let mut link = link(fat, cluster)?;
+            let at = sector_of_link(fat.geometry, cluster);
             let mut is_changed = false;
             if seen != Some(at) {
                 seen = Some(at);
-                is_changed = sync_copies(sectors, geometry, at)?;
+                is_changed = sync_copies(fat, at)?;
             }
             if matches!(link, FatLink::Next(_) | FatLink::End) && !is_used {
-                set_link(
-                    sectors,
-                    geometry,
-                    cluster,
-                    FatLink::Free,
-                    CommitStage::After,
-                )?;
+                set_link(fat, cluster, FatLink::Free, CommitStage::After)?;
                 sweep.totals.clusters += 1;
                 (link, is_changed) = (FatLink::Free, true);
             }
-            sweep.totals.free += u32::from(link == FatLink::Free && is_usable(geometry, cluster));
+            sweep.totals.free +=
+                u32::from(link == FatLink::Free && is_usable(fat.geometry, cluster));
             sweep.next += 1;
             changes += usize::from(is_changed);
             if changes >= SECTORS_PER_STEP {

@@ -3,9 +3,8 @@
 use crate::chain::NewChain;
 use crate::directory::FatEntry;
 use crate::entry::{DELETED, SLOT_BYTES};
-use crate::geometry::FatGeometry;
 use crate::table::{FatLink, adjust_free_hint, is_usable, link, sector_of_link, set_link};
-use crate::{CommitStage, FatAbort, Sectors};
+use crate::{CommitStage, FatAbort, FatVolume, Sectors};
 
 /// Removes an entry from its directory at `stage`. The caller frees its clusters afterwards.
 pub(crate) fn remove(
@@ -65,21 +64,17 @@ impl ChainToFree {
     }
 
     /// Frees part of the chain; returns the remainder and the number of usable clusters freed. Stops at a damaged link.
-    pub(crate) fn step(
-        mut self,
-        sectors: &mut dyn Sectors,
-        geometry: &FatGeometry,
-    ) -> Result<(Self, u32), FatAbort> {
+    pub(crate) fn step(mut self, fat: &mut FatVolume<'_>) -> Result<(Self, u32), FatAbort> {
         let (mut freed, mut usable, mut changes, mut sector) = (0, 0, 0, 0);
-        while geometry.has_cluster(self.next) && freed < Self::CLUSTERS_PER_CALL {
-            let at = sector_of_link(geometry, self.next);
+        while fat.geometry.has_cluster(self.next) && freed < Self::CLUSTERS_PER_CALL {
+            let at = sector_of_link(fat.geometry, self.next);
             if at != sector {
                 (sector, changes) = (at, changes + 1);
             }
             if changes > Self::SECTORS_PER_CALL {
                 break;
             }
-            let next = match link(sectors, geometry, self.next)? {
+            let next = match link(fat, self.next)? {
                 FatLink::Free | FatLink::Unusable => {
                     self.next = 0;
                     break;
@@ -87,21 +82,15 @@ impl ChainToFree {
                 FatLink::Next(next) if self.next != self.last => next,
                 FatLink::Next(_) | FatLink::End => 0,
             };
-            set_link(
-                sectors,
-                geometry,
-                self.next,
-                FatLink::Free,
-                CommitStage::After,
-            )?;
+            set_link(fat, self.next, FatLink::Free, CommitStage::After)?;
             freed += 1;
-            usable += u32::from(is_usable(geometry, self.next));
+            usable += u32::from(is_usable(fat.geometry, self.next));
             self.next = next;
         }
-        if !geometry.has_cluster(self.next) {
+        if !fat.geometry.has_cluster(self.next) {
             self.next = 0;
         }
-        adjust_free_hint(sectors, geometry, 0, usable)?;
+        adjust_free_hint(fat, 0, usable)?;
         Ok((self, usable))
     }
 }

@@ -1,7 +1,7 @@
 //! The file allocation table, and the search for free clusters.
 
 use crate::geometry::{FatGeometry, FatType};
-use crate::{CommitStage, FatAbort, FatError, Sectors, put, u16_at, u32_at};
+use crate::{CommitStage, FatAbort, FatError, FatVolume, put, u16_at, u32_at};
 use rayos_base::disk::SECTOR_BYTES;
 
 /// The upper four bits of a FAT32 entry are reserved.
@@ -45,17 +45,17 @@ pub(crate) fn is_usable(geometry: &FatGeometry, cluster: u32) -> bool {
     geometry.has_cluster(cluster) && !is_split(geometry, cluster)
 }
 
-fn raw(sectors: &mut dyn Sectors, geometry: &FatGeometry, cluster: u32) -> Result<u32, FatAbort> {
-    let (sector, at) = entry_position(geometry, cluster);
-    let bytes = sectors.read(sector)?;
-    Ok(match geometry.kind {
+fn raw(fat: &mut FatVolume<'_>, cluster: u32) -> Result<u32, FatAbort> {
+    let (sector, at) = entry_position(fat.geometry, cluster);
+    let bytes = fat.sectors.read(sector)?;
+    Ok(match fat.geometry.kind {
         FatType::Fat32 => u32_at(bytes, at) & FAT32_MASK,
         FatType::Fat16 => u32::from(u16_at(bytes, at)),
         FatType::Fat12 => {
             let low = bytes[at];
             let high = match bytes.get(at + 1) {
                 Some(byte) => *byte,
-                None => sectors.read(sector + 1)?[0],
+                None => fat.sectors.read(sector + 1)?[0],
             };
             let both = u32::from(u16::from_le_bytes([low, high]));
             match cluster % 2 {
@@ -67,14 +67,10 @@ fn raw(sectors: &mut dyn Sectors, geometry: &FatGeometry, cluster: u32) -> Resul
 }
 
 /// Reads the FAT entry of a cluster.
-pub(crate) fn link(
-    sectors: &mut dyn Sectors,
-    geometry: &FatGeometry,
-    cluster: u32,
-) -> Result<FatLink, FatAbort> {
-    geometry.check_cluster(cluster)?;
-    let raw = raw(sectors, geometry, cluster)?;
-    let end = match geometry.kind {
+pub(crate) fn link(fat: &mut FatVolume<'_>, cluster: u32) -> Result<FatLink, FatAbort> {
+    fat.geometry.check_cluster(cluster)?;
+    let raw = raw(fat, cluster)?;
+    let end = match fat.geometry.kind {
         FatType::Fat12 => 0xff8,
         FatType::Fat16 => 0xfff8,
         FatType::Fat32 => 0x0fff_fff8,
@@ -82,34 +78,33 @@ pub(crate) fn link(
     Ok(match raw {
         0 => FatLink::Free,
         raw if raw >= end => FatLink::End,
-        raw if geometry.has_cluster(raw) => FatLink::Next(raw),
+        raw if fat.geometry.has_cluster(raw) => FatLink::Next(raw),
         _ => FatLink::Unusable,
     })
 }
 
 /// Writes an entry into every copy of the table.
 pub(crate) fn set_link(
-    sectors: &mut dyn Sectors,
-    geometry: &FatGeometry,
+    fat: &mut FatVolume<'_>,
     cluster: u32,
     link: FatLink,
     stage: CommitStage,
 ) -> Result<(), FatAbort> {
-    geometry.check_cluster(cluster)?;
+    fat.geometry.check_cluster(cluster)?;
     let value = match link {
         FatLink::Free => 0,
         FatLink::Next(next) => next,
         FatLink::End | FatLink::Unusable => FAT32_MASK,
     };
-    let (sector, at) = entry_position(geometry, cluster);
-    match geometry.kind {
+    let (sector, at) = entry_position(fat.geometry, cluster);
+    match fat.geometry.kind {
         FatType::Fat32 => {
-            let bytes = sectors.modify(sector, stage)?;
+            let bytes = fat.sectors.modify(sector, stage)?;
             let reserved = u32_at(bytes, at) & !FAT32_MASK;
             put(bytes, at, &(reserved | value).to_le_bytes());
         }
         FatType::Fat16 => put(
-            sectors.modify(sector, stage)?,
+            fat.sectors.modify(sector, stage)?,
             at,
             &(value as u16).to_le_bytes(),
         ),
@@ -120,32 +115,32 @@ pub(crate) fn set_link(
             };
             let [low, high] = (((value & 0xfff) as u16) << shift).to_le_bytes();
             let [low_mask, high_mask] = mask.to_le_bytes();
-            let first = &mut sectors.modify(sector, stage)?[at];
+            let first = &mut fat.sectors.modify(sector, stage)?[at];
             *first = (*first & !low_mask) | low;
             let second = match at + 1 < SECTOR_BYTES {
-                true => &mut sectors.modify(sector, stage)?[at + 1],
-                false => &mut sectors.modify(sector + 1, stage)?[0],
+                true => &mut fat.sectors.modify(sector, stage)?[at + 1],
+                false => &mut fat.sectors.modify(sector + 1, stage)?[0],
             };
             *second = (*second & !high_mask) | high;
         }
     }
-    copy(sectors, geometry, sector, stage)?;
-    if is_split(geometry, cluster) {
-        copy(sectors, geometry, sector + 1, stage)?;
+    copy(fat, sector, stage)?;
+    if is_split(fat.geometry, cluster) {
+        copy(fat, sector + 1, stage)?;
     }
     Ok(())
 }
 
 /// Copies this sector of the first table to the other tables. Returns whether any of them differed.
-pub(crate) fn sync_copies(
-    sectors: &mut dyn Sectors,
-    geometry: &FatGeometry,
-    sector: u64,
-) -> Result<bool, FatAbort> {
-    let bytes = *sectors.read(sector)?;
-    for index in 1..u64::from(geometry.tables) {
-        if *sectors.read(sector + index * geometry.table_sectors)? != bytes {
-            copy(sectors, geometry, sector, CommitStage::After)?;
+pub(crate) fn sync_copies(fat: &mut FatVolume<'_>, sector: u64) -> Result<bool, FatAbort> {
+    let bytes = *fat.sectors.read(sector)?;
+    for index in 1..u64::from(fat.geometry.tables) {
+        if *fat
+            .sectors
+            .read(sector + index * fat.geometry.table_sectors)?
+            != bytes
+        {
+            copy(fat, sector, CommitStage::After)?;
             return Ok(true);
         }
     }
@@ -153,15 +148,11 @@ pub(crate) fn sync_copies(
 }
 
 /// Copies a sector of the first table to the others.
-fn copy(
-    sectors: &mut dyn Sectors,
-    geometry: &FatGeometry,
-    sector: u64,
-    stage: CommitStage,
-) -> Result<(), FatAbort> {
-    let bytes = *sectors.read(sector)?;
-    for index in 1..u64::from(geometry.tables) {
-        *sectors.replace(sector + index * geometry.table_sectors, stage)? = bytes;
+fn copy(fat: &mut FatVolume<'_>, sector: u64, stage: CommitStage) -> Result<(), FatAbort> {
+    let bytes = *fat.sectors.read(sector)?;
+    for index in 1..u64::from(fat.geometry.tables) {
+        *fat.sectors
+            .replace(sector + index * fat.geometry.table_sectors, stage)? = bytes;
     }
     Ok(())
 }
@@ -184,17 +175,13 @@ impl FreeClusterCounter {
     const CLUSTERS_PER_CALL: u32 = 2048;
 
     /// Returns the count once all clusters have been scanned.
-    pub(crate) fn step(
-        &mut self,
-        sectors: &mut dyn Sectors,
-        geometry: &FatGeometry,
-    ) -> Result<Option<u32>, FatAbort> {
+    pub(crate) fn step(&mut self, fat: &mut FatVolume<'_>) -> Result<Option<u32>, FatAbort> {
         for _ in 0..Self::CLUSTERS_PER_CALL {
-            if !geometry.has_cluster(self.next) {
+            if !fat.geometry.has_cluster(self.next) {
                 return Ok(Some(self.free));
             }
-            let is_free = link(sectors, geometry, self.next)? == FatLink::Free;
-            self.free += u32::from(is_free && is_usable(geometry, self.next));
+            let is_free = link(fat, self.next)? == FatLink::Free;
+            self.free += u32::from(is_free && is_usable(fat.geometry, self.next));
             self.next += 1;
         }
         Ok(None)
@@ -249,24 +236,20 @@ impl ClusterSearch {
     }
 
     /// Returns a free cluster, or `None` when the transaction's scan budget is used up.
-    pub fn find(
-        &mut self,
-        sectors: &mut dyn Sectors,
-        geometry: &FatGeometry,
-    ) -> Result<Option<u32>, FatAbort> {
+    pub fn find(&mut self, fat: &mut FatVolume<'_>) -> Result<Option<u32>, FatAbort> {
         while self.left > 0 {
-            if self.scanned >= geometry.clusters {
+            if self.scanned >= fat.geometry.clusters {
                 return Err(FatError::Full.into());
             }
-            if !geometry.has_cluster(self.next) {
+            if !fat.geometry.has_cluster(self.next) {
                 self.next = 2;
             }
             let cluster = self.next;
-            let is_free = link(sectors, geometry, cluster)? == FatLink::Free;
+            let is_free = link(fat, cluster)? == FatLink::Free;
             self.next += 1;
             self.scanned = self.scanned.saturating_add(1);
             self.left -= 1;
-            if is_free && is_usable(geometry, cluster) {
+            if is_free && is_usable(fat.geometry, cluster) {
                 self.scanned = 0;
                 return Ok(Some(cluster));
             }
@@ -278,18 +261,17 @@ impl ClusterSearch {
 /// Updates the free cluster count in the FAT32 FSInfo sector, a hint for other systems. Does nothing if the sector is
 /// invalid or the count unknown.
 pub(crate) fn adjust_free_hint(
-    sectors: &mut dyn Sectors,
-    geometry: &FatGeometry,
+    fat: &mut FatVolume<'_>,
     allocated: u32,
     freed: u32,
 ) -> Result<(), FatAbort> {
     if allocated == freed {
         return Ok(());
     }
-    match free_hint(sectors, geometry)? {
-        Some(free) if free <= geometry.clusters => {
+    match free_hint(fat)? {
+        Some(free) if free <= fat.geometry.clusters => {
             let free = free.saturating_sub(allocated).saturating_add(freed);
-            set_free_hint(sectors, geometry, free.min(geometry.clusters))
+            set_free_hint(fat, free.min(fat.geometry.clusters))
         }
         _ => Ok(()),
     }
@@ -297,26 +279,22 @@ pub(crate) fn adjust_free_hint(
 
 const FREE_AT: usize = 488;
 
-fn free_hint(sectors: &mut dyn Sectors, geometry: &FatGeometry) -> Result<Option<u32>, FatAbort> {
-    let Some(info) = geometry.info_sector else {
+fn free_hint(fat: &mut FatVolume<'_>) -> Result<Option<u32>, FatAbort> {
+    let Some(info) = fat.geometry.info_sector else {
         return Ok(None);
     };
-    let bytes = sectors.read(info)?;
+    let bytes = fat.sectors.read(info)?;
     let signatures = (u32_at(bytes, 0), u32_at(bytes, 484), u32_at(bytes, 508));
     let is_valid = signatures == (0x4161_5252, 0x6141_7272, 0xaa55_0000);
     Ok(is_valid.then(|| u32_at(bytes, FREE_AT)))
 }
 
 /// Writes the free cluster count to the FSInfo sector if it differs.
-pub(crate) fn set_free_hint(
-    sectors: &mut dyn Sectors,
-    geometry: &FatGeometry,
-    free: u32,
-) -> Result<(), FatAbort> {
-    if let (Some(info), Some(stored)) = (geometry.info_sector, free_hint(sectors, geometry)?)
+pub(crate) fn set_free_hint(fat: &mut FatVolume<'_>, free: u32) -> Result<(), FatAbort> {
+    if let (Some(info), Some(stored)) = (fat.geometry.info_sector, free_hint(fat)?)
         && stored != free
     {
-        let bytes = sectors.modify(info, CommitStage::Unreferenced)?;
+        let bytes = fat.sectors.modify(info, CommitStage::Unreferenced)?;
         put(bytes, FREE_AT, &free.to_le_bytes());
     }
     Ok(())

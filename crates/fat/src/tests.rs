@@ -1,5 +1,6 @@
 //! Tests of FAT volumes that need no disk.
 
+use crate::FatVolume;
 use crate::geometry::{FatGeometry, RootDirectory};
 use crate::name::{LongName, candidates, checksum, display_name, exact};
 use crate::table::{FatLink, is_split, link, set_link};
@@ -15,6 +16,7 @@ use std::string::String;
 use std::vec::Vec;
 
 /// An in-memory volume without cache misses.
+#[derive(Default)]
 struct Memory {
     sectors: BTreeMap<u64, Sector>,
 }
@@ -124,43 +126,31 @@ fn setting_a_link_preserves_its_neighbours_and_updates_all_tables() {
         let format = FatFormat::of(kind, per_cluster, sectors, 0, 1);
         let geometry = geometry_of(&format).expect("it is one");
         assert_eq!(geometry.kind, kind);
-        let mut memory = Memory {
-            sectors: BTreeMap::new(),
-        };
+        let (sectors, geometry) = (&mut Memory::default(), &geometry);
+        let fat = &mut FatVolume { sectors, geometry };
         let mut model = BTreeMap::new();
         let mut prng = Prng::new(5);
         for _ in 0..20_000 {
             let cluster = 2 + prng.below(u64::from(geometry.clusters)) as u32;
             let next = 2 + prng.below(u64::from(geometry.clusters)) as u32;
             let set = [FatLink::Free, FatLink::End, FatLink::Next(next)][prng.below(3) as usize];
-            set_link(
-                &mut memory,
-                &geometry,
-                cluster,
-                set,
-                CommitStage::Unreferenced,
-            )
-            .unwrap();
+            set_link(fat, cluster, set, CommitStage::Unreferenced).unwrap();
             model.insert(cluster, set);
         }
         for cluster in 2..geometry.clusters + 2 {
             let expected = model.get(&cluster).copied().unwrap_or(FatLink::Free);
-            assert_eq!(
-                link(&mut memory, &geometry, cluster),
-                Ok(expected),
-                "{cluster}"
-            );
+            assert_eq!(link(fat, cluster), Ok(expected), "{cluster}");
         }
         for sector in 0..geometry.table_sectors {
             let at = geometry.table_first + sector;
-            let copy = *memory.read(at + geometry.table_sectors).unwrap();
-            assert_eq!(*memory.read(at).unwrap(), copy);
+            let copy = *fat.sectors.read(at + geometry.table_sectors).unwrap();
+            assert_eq!(*fat.sectors.read(at).unwrap(), copy);
         }
-        let splits = (2..geometry.clusters + 2).filter(|cluster| is_split(&geometry, *cluster));
+        let splits = (2..geometry.clusters + 2).filter(|cluster| is_split(geometry, *cluster));
         assert_eq!(splits.count() > 0, kind == FatType::Fat12);
         let outside = geometry.clusters + 2;
-        assert!(link(&mut memory, &geometry, outside).is_err());
-        assert!(link(&mut memory, &geometry, 0).is_err());
+        assert!(link(fat, outside).is_err());
+        assert!(link(fat, 0).is_err());
     }
 }
 

@@ -23,7 +23,7 @@ const LABELS_AT: [usize; 2] = [43, 71];
 const ENTRIES_AT: [usize; 3] = [446, 462, 478];
 
 #[derive(Clone)]
-pub struct BootImage {
+pub(crate) struct BootImage {
     /// The name of the disk that holds the image.
     pub name: &'static str,
     /// The BIOS loader's second stage, if there is one, and the boot partition.
@@ -36,7 +36,7 @@ impl BootImage {
     pub(crate) const WHAT: &str = "a RayOS boot image";
 
     /// Looks for a boot image in `front`, which holds the first sectors of a disk.
-    pub fn find(disk: usize, facts: &DiskInfo, front: &[u8]) -> Option<Self> {
+    pub(crate) fn find(disk: usize, facts: &DiskInfo, front: &[u8]) -> Option<Self> {
         let sector = |number: u64| front.get(number as usize * SECTOR_BYTES..);
         let record: [u8; SECTOR_BYTES] = *front.first_chunk()?;
         let number =

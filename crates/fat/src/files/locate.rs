@@ -1,8 +1,6 @@
 //! Follows a path to an entry, or to where one could be created.
 
-use crate::{
-    FatAbort, FatError, FatGeometry, FatLookup, FatLookupResult, LongName, Sectors, path_components,
-};
+use crate::{FatAbort, FatError, FatLookup, FatLookupResult, FatVolume, LongName, path_components};
 use alloc::boxed::Box;
 
 /// The result of resolving a path.
@@ -37,15 +35,14 @@ impl PathWalk {
     pub(crate) fn step(
         &mut self,
         path: &str,
-        sectors: &mut dyn Sectors,
-        geometry: &FatGeometry,
+        fat: &mut FatVolume<'_>,
     ) -> Result<Option<ResolvedPath>, FatAbort> {
         let names = path_components(path);
         loop {
             let Some(name) = names.clone().nth(self.at) else {
                 return Ok(None);
             };
-            let directory = self.directory.unwrap_or(geometry.root_cluster());
+            let directory = self.directory.unwrap_or(fat.geometry.root_cluster());
             let lookup = match &mut self.lookup {
                 Some(lookup) => lookup,
                 none => {
@@ -53,7 +50,7 @@ impl PathWalk {
                     none.insert(FatLookup::new(directory, name))
                 }
             };
-            let found = lookup.step(sectors, geometry)?;
+            let found = lookup.step(fat)?;
             if names.clone().count() == self.at + 1 {
                 return Ok(Some(ResolvedPath {
                     name: Box::new(lookup.name().clone()),
@@ -67,7 +64,7 @@ impl PathWalk {
             if !item.is_directory {
                 return Err(FatError::NotADirectory.into());
             }
-            geometry.check_cluster(item.first)?;
+            fat.geometry.check_cluster(item.first)?;
             if item.first == self.avoided {
                 return Err(FatError::IntoItself.into());
             }

@@ -28,8 +28,8 @@ use crate::limits::{
     FILE_LINE_BYTES, FILE_LINES_MAX, FILE_WORKS_MAX, FILE_WRITE_BYTES, FILE_WRITES_MAX,
 };
 use crate::{
-    ClusterSearch, CommitStage, FatAbort, FatGeometry, FatTimestamp, FatType, ReclaimedClusters,
-    Sectors,
+    ClusterSearch, CommitStage, FatAbort, FatGeometry, FatTimestamp, FatType, FatVolume,
+    ReclaimedClusters,
 };
 use alloc::boxed::Box;
 use cache::{LINE_SECTORS, SectorCache};
@@ -478,10 +478,9 @@ impl Files {
                     .at(now)
                     .map_or(FatTimestamp::EPOCH, FatTimestamp::of),
             };
-            let sectors: &mut dyn Sectors = &mut view;
+            let (sectors, geometry) = (&mut view, &mounted.geometry);
             let status = operation.step(&mut FatContext {
-                sectors,
-                geometry: &mounted.geometry,
+                fat: &mut FatVolume { sectors, geometry },
                 search: &mut mounted.search,
                 free: &mut mounted.free,
                 reclaimed: &mut mounted.reclaiming.last_result,

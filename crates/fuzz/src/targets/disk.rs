@@ -81,8 +81,9 @@ impl Sectors for Disk {
 
 /// Lists directories and reads the start of each file. Returns `Some` if any file contains data.
 fn file_system(input: &[u8]) -> Option<()> {
-    let disk = &mut Disk::new(input);
-    let geometry = &FatGeometry::parse(disk.get(0), SECTORS).ok()?;
+    let sectors = &mut Disk::new(input);
+    let geometry = &FatGeometry::parse(sectors.get(0), SECTORS).ok()?;
+    let fat = &mut rayos_fat::FatVolume { sectors, geometry };
     let (mut walks, mut has_data) = (
         vec![rayos_fat::DirectoryWalk::new(geometry.root_cluster())],
         false,
@@ -90,7 +91,7 @@ fn file_system(input: &[u8]) -> Option<()> {
     // The loop is bounded, because directories may form a cycle.
     for _ in 0..64 {
         let Some(walk) = walks.last_mut() else { break };
-        let Some(item) = walk.next(disk, geometry).ok()? else {
+        let Some(item) = walk.next(fat).ok()? else {
             walks.pop();
             continue;
         };
@@ -102,9 +103,7 @@ fn file_system(input: &[u8]) -> Option<()> {
         let mut reading = rayos_fat::FatReader::new(item.first, item.size);
         for _ in 0..16 {
             if !reading.is_done() {
-                reading
-                    .next(disk, geometry, &mut |_| has_data = true)
-                    .ok()?;
+                reading.next(fat, &mut |_| has_data = true).ok()?;
             }
         }
     }

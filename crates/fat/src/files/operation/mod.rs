@@ -12,9 +12,8 @@ use super::locate::{PathWalk, ResolvedPath};
 use crate::files::listing;
 use crate::{
     ChainToFree, ClusterChain, ClusterReclaimer, ClusterSearch, CommitStage, DirectoryWalk,
-    EntryTarget, FatAbort, FatEntry, FatError, FatGeometry, FatLookupResult, FatReader,
-    FreeClusterCounter, LongName, NewChain, ReclaimedClusters, Sectors, SlotLocation,
-    is_directory_path,
+    EntryTarget, FatAbort, FatEntry, FatError, FatGeometry, FatLookupResult, FatReader, FatVolume,
+    FreeClusterCounter, LongName, NewChain, ReclaimedClusters, SlotLocation, is_directory_path,
 };
 use alloc::boxed::Box;
 use rayos_base::buffer::Buffer;
@@ -31,8 +30,7 @@ pub(crate) const CHUNK_BYTES_MAX: usize = 1024;
 
 /// The volume state that a step works on.
 pub(crate) struct FatContext<'a> {
-    pub sectors: &'a mut dyn Sectors,
-    pub geometry: &'a FatGeometry,
+    pub fat: &'a mut FatVolume<'a>,
     /// The shared allocation cursor.
     pub search: &'a mut ClusterSearch,
     pub free: &'a mut Option<u32>,
@@ -288,7 +286,7 @@ impl FileOperation {
                     Some(transfer) => transfer.current_path(&self.request.path),
                     None => &self.request.path,
                 };
-                let located = locate.step(path, cx.sectors, cx.geometry)?;
+                let located = locate.step(path, cx.fat)?;
                 self.on_located(located, cx)?;
             }
             Phase::Listing(_) => self.list(cx)?,
@@ -298,19 +296,19 @@ impl FileOperation {
             Phase::Seeking(..) => self.seek(cx)?,
             Phase::Appending(..) => self.append(cx)?,
             Phase::CheckingEmpty(item, walk) => {
-                if walk.next(cx.sectors, cx.geometry)?.is_some() {
+                if walk.next(cx.fat)?.is_some() {
                     return Err(FatError::NotEmpty.into());
                 }
                 self.phase = Phase::Removing(item.clone());
             }
             Phase::Removing(item) => {
-                crate::remove(cx.sectors, item, CommitStage::Visible)?;
+                crate::remove(cx.fat.sectors, item, CommitStage::Visible)?;
                 self.phase = freeing(item.first);
             }
             &mut Phase::MakingDirectory(parent) => self.make_directory(parent, cx)?,
             Phase::Moving(..) => self.rename(cx)?,
             Phase::EndingMove(at, replaced) => {
-                crate::end_move(cx.sectors, *at)?;
+                crate::end_move(cx.fat.sectors, *at)?;
                 self.phase = freeing(*replaced);
             }
             Phase::Reclaiming(_) => self.reclaim(cx)?,
@@ -319,7 +317,7 @@ impl FileOperation {
                 let known = *cx.free;
                 let counted = match known {
                     Some(_) => known,
-                    None => count.step(cx.sectors, cx.geometry)?,
+                    None => count.step(cx.fat)?,
                 };
                 if counted.is_some() {
                     self.counted = counted;
@@ -331,7 +329,7 @@ impl FileOperation {
                 }
             }
             Phase::Freeing(freeing) => {
-                let (left, freed) = freeing.step(cx.sectors, cx.geometry)?;
+                let (left, freed) = freeing.step(cx.fat)?;
                 *cx.free = cx.free.map(|free| free.saturating_add(freed));
                 let is_done = left.is_done();
                 let restarts = is_done && core::mem::take(&mut self.restarts);
@@ -411,7 +409,8 @@ impl FileOperation {
             if self.request.action != FileAction::List {
                 return Err(FatError::IsADirectory);
             }
-            self.phase = Phase::Listing(Box::new(DirectoryWalk::new(cx.geometry.root_cluster())));
+            self.phase =
+                Phase::Listing(Box::new(DirectoryWalk::new(cx.fat.geometry.root_cluster())));
             return Ok(());
         };
         let is_directory_wanted = is_directory_path(&self.request.path);
@@ -443,7 +442,7 @@ impl FileOperation {
                     self.push_entry(&item);
                     Phase::Ended
                 } else {
-                    cx.geometry.check_cluster(item.first)?;
+                    cx.fat.geometry.check_cluster(item.first)?;
                     Phase::Listing(Box::new(DirectoryWalk::new(item.first)))
                 }
             }
@@ -451,7 +450,7 @@ impl FileOperation {
             (FileAction::MakeDirectory, FatLookupResult::Present(_)) => {
                 return Err(FatError::Exists);
             }
-            (FileAction::Remove, FatLookupResult::Present(item)) => removal(item, cx.geometry)?,
+            (FileAction::Remove, FatLookupResult::Present(item)) => removal(item, cx.fat.geometry)?,
             (_, FatLookupResult::Present(item)) if item.is_directory => {
                 return Err(FatError::IsADirectory);
             }
@@ -472,7 +471,7 @@ impl FileOperation {
             (FileAction::Append { .. }, FatLookupResult::Present(item)) => match item.size {
                 0 => Phase::Appending(item, 0),
                 _ => {
-                    let chain = ClusterChain::new(cx.geometry, item.first)?;
+                    let chain = ClusterChain::new(cx.fat.geometry, item.first)?;
                     Phase::Seeking(item, chain, 0)
                 }
             },
@@ -555,7 +554,7 @@ impl FileOperation {
             if is_full {
                 return Ok(());
             }
-            match walk.next(cx.sectors, cx.geometry)? {
+            match walk.next(cx.fat)? {
                 Some(item) => self.push_entry(&item),
                 None => self.phase = Phase::Ended,
             }
@@ -572,7 +571,7 @@ impl FileOperation {
             let (is_sum, hasher) = (self.request.action == FileAction::Sum, &mut self.hasher);
             let has_space = is_sum || *filled + SECTOR_BYTES <= buffer.capacity();
             let has_more = (has_space || reading.is_at_end())
-                && reading.next(cx.sectors, cx.geometry, &mut |chunk| {
+                && reading.next(cx.fat, &mut |chunk| {
                     if is_sum {
                         return hasher.update(chunk);
                     }
@@ -599,8 +598,7 @@ impl FileOperation {
     fn write(&mut self, cx: &mut FatContext<'_>) -> Result<(), FatAbort> {
         let data = &self.buffer.bytes()[..self.filled];
         let search = self.search.unwrap_or(cx.search.restarted());
-        let geometry = cx.geometry;
-        let extended = crate::extend(cx.sectors, geometry, search, self.new_chain, data)?;
+        let extended = crate::extend(cx.fat, search, self.new_chain, data)?;
         self.search = Some(extended.search);
         *cx.search = extended.search;
         deduct_free(cx.free, extended.clusters);
@@ -632,8 +630,7 @@ impl FileOperation {
             _ => EntryTarget::File { first, size },
         };
         let search = self.search.unwrap_or(cx.search.restarted());
-        let geometry = cx.geometry;
-        let published = crate::publish(cx.sectors, geometry, search, name, found, entry)?;
+        let published = crate::publish(cx.fat, search, name, found, entry)?;
         self.search = Some(published.search);
         *cx.search = published.search;
         if published.at.is_some() {
@@ -653,9 +650,9 @@ impl FileOperation {
         let marks = self.buffer.bytes_mut();
         let reclaim = match reclaim {
             Some(reclaim) => reclaim,
-            none => none.insert(Box::new(ClusterReclaimer::new(cx.geometry, marks))),
+            none => none.insert(Box::new(ClusterReclaimer::new(cx.fat.geometry, marks))),
         };
-        if let Some(found) = reclaim.step(marks, cx.sectors, cx.geometry)? {
+        if let Some(found) = reclaim.step(marks, cx.fat)? {
             *cx.free = Some(found.free);
             *cx.reclaimed = Some(found);
             self.phase = Phase::Ended;
@@ -668,12 +665,12 @@ impl FileOperation {
             let Phase::Seeking(item, chain, last) = &mut self.phase else {
                 return Ok(());
             };
-            let clusters = item.size.div_ceil(cx.geometry.cluster_bytes());
+            let clusters = item.size.div_ceil(cx.fat.geometry.cluster_bytes());
             if chain.walked() == clusters {
                 *last = chain.cluster;
             }
             // Follow the chain to its end to rule out a cycle.
-            if chain.advance(cx.sectors, cx.geometry)? {
+            if chain.advance(cx.fat)? {
                 continue;
             }
             if chain.walked() < clusters {
@@ -691,8 +688,7 @@ impl FileOperation {
         };
         let data = &self.buffer.bytes()[..self.filled];
         let search = self.search.unwrap_or(cx.search.restarted());
-        let geometry = cx.geometry;
-        let appended = crate::append(cx.sectors, geometry, search, item, *last, data)?;
+        let appended = crate::append(cx.fat, search, item, *last, data)?;
         self.search = Some(appended.search);
         *cx.search = appended.search;
         if appended.is_done {
@@ -707,8 +703,7 @@ impl FileOperation {
 
     fn make_directory(&mut self, parent: u32, cx: &mut FatContext<'_>) -> Result<(), FatAbort> {
         let search = self.search.unwrap_or(cx.search.restarted());
-        let geometry = cx.geometry;
-        let (made, search) = crate::make_directory(cx.sectors, geometry, search, parent)?;
+        let (made, search) = crate::make_directory(cx.fat, search, parent)?;
         self.search = Some(search);
         *cx.search = search;
         if let Some(first) = made {

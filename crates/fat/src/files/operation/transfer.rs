@@ -70,7 +70,7 @@ impl FileOperation {
     ) -> Result<Phase, FatError> {
         let source = self.transfer.as_mut().and_then(|it| it.source.take());
         let Some(source) = source else {
-            return self.on_source(located, cx.geometry);
+            return self.on_source(located, cx.fat.geometry);
         };
         let phase = self.on_destination(located, &source, cx);
         if let Some(transfer) = &mut self.transfer {
@@ -175,15 +175,7 @@ impl FileOperation {
             unreachable!("not moving");
         };
         let search = self.search.unwrap_or(cx.search.restarted());
-        let renamed = crate::rename(
-            cx.sectors,
-            cx.geometry,
-            search,
-            source,
-            *parent,
-            name,
-            found,
-        )?;
+        let renamed = crate::rename(cx.fat, search, source, *parent, name, found)?;
         self.search = Some(renamed.search);
         *cx.search = renamed.search;
         if let Some(at) = renamed.at {

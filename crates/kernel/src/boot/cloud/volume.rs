@@ -6,8 +6,8 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_fat::{
-    CommitStage, DirectoryWalk, FatAbort, FatError, FatGeometry, FatReader, FatTimestamp, Sector,
-    Sectors,
+    CommitStage, DirectoryWalk, FatAbort, FatError, FatGeometry, FatReader, FatTimestamp,
+    FatVolume, Sector, Sectors,
 };
 
 const NAMES: [&str; 3] = ["meta-data", "network-config", "user-data"];
@@ -140,11 +140,12 @@ fn read_fat(geometry: &FatGeometry, read: ReadSector<'_>) -> Result<NoCloudFiles
         reads: 0,
         last: None,
     };
+    let fat = &mut FatVolume { sectors, geometry };
     let (mut files, mut walk) = (
         NoCloudFiles::default(),
         DirectoryWalk::new(geometry.root_cluster()),
     );
-    while let Some(item) = walk.next(sectors, geometry).map_err(|_| DAMAGED)? {
+    while let Some(item) = walk.next(fat).map_err(|_| DAMAGED)? {
         let name = item.name.to_string();
         let Some(index) = NAMES.iter().position(|it| it.eq_ignore_ascii_case(&name)) else {
             continue;
@@ -154,7 +155,7 @@ fn read_fat(geometry: &FatGeometry, read: ReadSector<'_>) -> Result<NoCloudFiles
         }
         let (mut reading, mut bytes) = (FatReader::new(item.first, item.size), Vec::new());
         while !reading.is_done() {
-            let read = reading.next(sectors, geometry, &mut |chunk| bytes.extend(chunk));
+            let read = reading.next(fat, &mut |chunk| bytes.extend(chunk));
             read.map_err(|_| DAMAGED)?;
         }
         files[index] = String::from_utf8_lossy(&bytes).into();
