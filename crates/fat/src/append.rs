@@ -7,25 +7,16 @@ use crate::table::{ClusterSearch, FatLink, is_split, set_link};
 use crate::{CommitStage, FatAbort, FatError, FatVolume};
 use rayos_base::disk::SECTOR_BYTES;
 
-/// The result of `append`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Appended {
-    pub search: ClusterSearch,
-    /// Whether the data was appended. If not, nothing was changed and the search for free clusters must continue.
-    pub is_done: bool,
-    pub clusters: u32,
-    pub size: u32,
-}
-
 /// Appends data to a file. `last` is the cluster with the file's last byte, or 0 for an empty file. The data is written
-/// first, then the link to the new clusters, and then the new size.
+/// first, then the link to the new clusters, and then the new size. Returns that size, or `None` if
+/// nothing was changed because the search for free clusters must continue.
 pub(crate) fn append(
     fat: &mut FatVolume<'_>,
-    search: ClusterSearch,
+    search: &mut ClusterSearch,
     item: &FatEntry,
     last: u32,
     data: &[u8],
-) -> Result<Appended, FatAbort> {
+) -> Result<Option<u32>, FatAbort> {
     let used = match (last, item.size % fat.geometry.cluster_bytes()) {
         (0, _) | (_, 0) => fat.geometry.cluster_bytes(),
         (_, used) => used,
@@ -35,26 +26,17 @@ pub(crate) fn append(
     let size = u32::try_from(data.len()).ok();
     let size = size.and_then(|bytes| item.size.checked_add(bytes));
     let size = size.ok_or(FatError::FileTooLong)?;
-    let mut appended = Appended {
-        search,
-        is_done: false,
-        clusters: 0,
-        size,
-    };
     // All or nothing: check that this transaction can find enough free clusters.
-    let mut probe = search.with_new_budget();
+    let mut probe = *search;
     for _ in 0..rest.len().div_ceil(fat.geometry.cluster_bytes() as usize) {
         if probe.find(fat)?.is_none() {
-            appended.search = search.past(probe);
-            return Ok(appended);
+            *search = search.past(probe);
+            return Ok(None);
         }
     }
-    let extended = extend(fat, search, NewChain::default(), rest)?;
-    appended.is_done = true;
-    appended.search = extended.search;
-    appended.clusters = extended.clusters;
+    let (new_chain, _) = extend(fat, search, NewChain::default(), rest)?;
     fill(fat, last, used as usize, slack)?;
-    let next = extended.new_chain.first;
+    let next = new_chain.first;
     let (first, stage) = match (last, next) {
         (0, first) => (first, CommitStage::Visible),
         (_, 0) => (item.first, CommitStage::Visible),
@@ -67,7 +49,7 @@ pub(crate) fn append(
         }
     };
     set_contents(fat.sectors, item.at, first, size, stage)?;
-    Ok(appended)
+    Ok(Some(size))
 }
 
 /// Writes `data` into a cluster at offset `at`.

@@ -149,30 +149,20 @@ impl NewChain {
     }
 }
 
-/// The result of `extend`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Extended {
-    pub new_chain: NewChain,
-    pub search: ClusterSearch,
-    /// Bytes consumed; 0 if the search for free clusters must continue first.
-    pub bytes: usize,
-    pub clusters: u32,
-}
-
-/// Appends `data` to a chain. The data must fill whole sectors, except at the end of the file.
+/// Appends `data` to a chain. The data must fill whole sectors, except at the end of the file. Returns the longer
+/// chain and the number of bytes written, which falls short if the search for free clusters must continue first.
 pub(crate) fn extend(
     fat: &mut FatVolume<'_>,
-    search: ClusterSearch,
+    search: &mut ClusterSearch,
     mut new_chain: NewChain,
     data: &[u8],
-) -> Result<Extended, FatAbort> {
+) -> Result<(NewChain, usize), FatAbort> {
     let size = u32::try_from(data.len()).ok();
     let size = size.and_then(|bytes| new_chain.size.checked_add(bytes));
     if size.is_none() {
         return Err(FatError::FileTooLong.into());
     }
-    let mut search = search.with_new_budget();
-    let (mut left, mut clusters) = (data, 0);
+    let mut left = data;
     while !left.is_empty() {
         if new_chain.first == 0 || new_chain.last_used == fat.geometry.cluster_bytes() {
             let Some(cluster) = search.find(fat)? else {
@@ -187,7 +177,6 @@ pub(crate) fn extend(
                 }
             }
             (new_chain.last, new_chain.last_used) = (cluster, 0);
-            clusters += 1;
         }
         let sector = fat.geometry.sector_of(new_chain.last) + u64::from(new_chain.last_used) / 512;
         let (chunk, rest) = left.split_at(left.len().min(SECTOR_BYTES));
@@ -198,11 +187,6 @@ pub(crate) fn extend(
         new_chain.size += chunk.len() as u32;
         left = rest;
     }
-    adjust_free_hint(fat, clusters, 0)?;
-    Ok(Extended {
-        new_chain,
-        search,
-        bytes: data.len() - left.len(),
-        clusters,
-    })
+    adjust_free_hint(fat, search.found, 0)?;
+    Ok((new_chain, data.len() - left.len()))
 }

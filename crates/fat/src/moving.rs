@@ -6,7 +6,7 @@
 
 use crate::directory::{FatEntry, FatLookupResult, SlotLocation};
 use crate::entry::{ATTRIBUTES_AT, SLOT_BYTES, set_moving};
-use crate::publish::{EntryTarget, Published, publish};
+use crate::publish::{EntryTarget, publish};
 use crate::removal::remove;
 use crate::table::ClusterSearch;
 use crate::{CommitStage, FatAbort, FatVolume, LongName, Sectors, put, u16_at, u32_at};
@@ -19,20 +19,19 @@ const PARENT_NAME: &[u8] = b"..         ";
 /// different sectors, the new one keeps its `MOVING` mark until `end_move`.
 pub(crate) fn rename(
     fat: &mut FatVolume<'_>,
-    search: ClusterSearch,
+    search: &mut ClusterSearch,
     item: &FatEntry,
     parent: u32,
     name: &LongName,
     found: &FatLookupResult,
-) -> Result<Published, FatAbort> {
+) -> Result<Option<SlotLocation>, FatAbort> {
     let (first, size) = (item.first, item.size);
     let entry = match item.is_directory {
         true => EntryTarget::Directory { first },
         false => EntryTarget::File { first, size },
     };
-    let published = publish(fat, search, name, found, entry)?;
-    let Some(at) = published.at else {
-        return Ok(published);
+    let Some(at) = publish(fat, search, name, found, entry)? else {
+        return Ok(None);
     };
     let old = slot_of(fat.sectors, item.at)?;
     let is_one_write = at.sector == item.at.sector;
@@ -51,7 +50,7 @@ pub(crate) fn rename(
     if item.is_directory {
         set_parent(fat, first, parent)?;
     }
-    Ok(published)
+    Ok(Some(at))
 }
 
 /// Clears the mark on the new entry once the old one is gone.

@@ -13,36 +13,19 @@ pub enum EntryTarget {
     Directory { first: u32 },
 }
 
-/// The result of `publish`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Published {
-    pub search: ClusterSearch,
-    /// Clusters allocated to grow the directory.
-    pub clusters: u32,
-    /// The entry; `None` when nothing was done.
-    pub at: Option<SlotLocation>,
-}
-
 /// Points `name` at new contents. `found` is the result of looking up `name`; the directory must not have changed
-/// since.
+/// since. Returns the entry's location, or `None` if the search for a free cluster must continue first.
 pub(crate) fn publish(
     fat: &mut FatVolume<'_>,
-    search: ClusterSearch,
+    search: &mut ClusterSearch,
     name: &LongName,
     found: &FatLookupResult,
     entry: EntryTarget,
-) -> Result<Published, FatAbort> {
-    let mut search = search.with_new_budget();
-    let mut published = Published {
-        search,
-        clusters: 0,
-        at: None,
-    };
+) -> Result<Option<SlotLocation>, FatAbort> {
     let vacancy = match found {
         FatLookupResult::Present(item) => {
             replace(fat.sectors, item, entry)?;
-            published.at = Some(item.at);
-            return Ok(published);
+            return Ok(Some(item.at));
         }
         FatLookupResult::Absent(vacancy) => vacancy,
     };
@@ -53,34 +36,28 @@ pub(crate) fn publish(
         }
         EntryTarget::Directory { first } => ShortEntry::directory(vacancy.short, first, timestamp),
     };
-    if let Some(at) = vacancy.at {
-        published.at = Some(insert(fat.sectors, vacancy, at, name, &short)?);
+    let at = if let Some(at) = vacancy.at {
+        insert(fat.sectors, vacancy, at, name, &short)?
     } else {
         let tail = vacancy.tail.filter(|tail| !is_split(fat.geometry, *tail));
         let tail = tail.ok_or(FatError::DirectoryFull)?;
-        let found = search.find(fat)?;
-        published.search = search;
-        let Some(cluster) = found else {
-            return Ok(published);
+        let Some(cluster) = search.find(fat)? else {
+            return Ok(None);
         };
-        grow(fat, tail, cluster)?;
+        start_chain(fat, cluster)?;
+        set_link(fat, tail, FatLink::Next(cluster), CommitStage::Visible)?;
         let sector = fat.geometry.sector_of(cluster);
-        let index = emit(
-            fat.sectors.modify(sector, CommitStage::Unreferenced)?,
-            0,
-            name,
-            &short,
-        );
-        published.at = Some(SlotLocation { sector, index });
+        let bytes = fat.sectors.modify(sector, CommitStage::Unreferenced)?;
+        let index = emit(bytes, 0, name, &short);
         adjust_free_hint(fat, 1, 0)?;
-        published.clusters = 1;
-    }
+        SlotLocation { sector, index }
+    };
     if let Some(skipped) = vacancy.skipped {
         let sector = fat.sectors.modify(skipped.sector, CommitStage::After)?;
         let slots = sector.chunks_mut(SLOT_BYTES).skip(skipped.index);
         slots.for_each(|slot| slot[0] = DELETED);
     }
-    Ok(published)
+    Ok(Some(at))
 }
 
 /// Updates an existing entry with a single sector write.
@@ -150,35 +127,27 @@ fn emit(sector: &mut Sector, index: usize, name: &LongName, short: &ShortEntry) 
     index + parts
 }
 
-/// Appends an empty cluster to a directory.
-fn grow(fat: &mut FatVolume<'_>, tail: u32, cluster: u32) -> Result<(), FatAbort> {
-    clear(fat, cluster)?;
-    set_link(fat, cluster, FatLink::End, CommitStage::Unreferenced)?;
-    set_link(fat, tail, FatLink::Next(cluster), CommitStage::Visible)
-}
-
-fn clear(fat: &mut FatVolume<'_>, cluster: u32) -> Result<(), FatAbort> {
+/// Zeroes a free cluster and makes it a chain of its own.
+fn start_chain(fat: &mut FatVolume<'_>, cluster: u32) -> Result<(), FatAbort> {
     let first = fat.geometry.sector_of(cluster);
     for index in 0..u64::from(fat.geometry.sectors_per_cluster) {
         fat.sectors
             .replace(first + index, CommitStage::Unreferenced)?;
     }
-    Ok(())
+    set_link(fat, cluster, FatLink::End, CommitStage::Unreferenced)
 }
 
 /// Creates an empty, unreferenced directory and returns its cluster, if a free one was found. `parent` is 0 for the
 /// root.
 pub(crate) fn make_directory(
     fat: &mut FatVolume<'_>,
-    search: ClusterSearch,
+    search: &mut ClusterSearch,
     parent: u32,
-) -> Result<(Option<u32>, ClusterSearch), FatAbort> {
-    let mut search = search.with_new_budget();
+) -> Result<Option<u32>, FatAbort> {
     let Some(cluster) = search.find(fat)? else {
-        return Ok((None, search));
+        return Ok(None);
     };
-    clear(fat, cluster)?;
-    set_link(fat, cluster, FatLink::End, CommitStage::Unreferenced)?;
+    start_chain(fat, cluster)?;
     adjust_free_hint(fat, 1, 0)?;
     let timestamp = fat.sectors.timestamp();
     let first = fat
@@ -191,5 +160,5 @@ pub(crate) fn make_directory(
     );
     let up = ShortEntry::directory(*b"..         ", parent, timestamp);
     put(first, SLOT_BYTES, &up.emit());
-    Ok((Some(cluster), search))
+    Ok(Some(cluster))
 }

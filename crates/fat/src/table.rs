@@ -196,6 +196,8 @@ pub struct ClusterSearch {
     scanned: u32,
     /// The number of clusters that this transaction may still scan.
     left: u32,
+    /// The number of free clusters that this transaction has found.
+    pub found: u32,
 }
 
 impl Default for ClusterSearch {
@@ -204,6 +206,7 @@ impl Default for ClusterSearch {
             next: 2,
             scanned: 0,
             left: SCAN_BUDGET,
+            found: 0,
         }
     }
 }
@@ -211,17 +214,14 @@ impl Default for ClusterSearch {
 impl ClusterSearch {
     /// Starts a new pass at the current position.
     pub(crate) const fn restarted(self) -> Self {
-        Self {
-            next: self.next,
-            scanned: 0,
-            left: SCAN_BUDGET,
-        }
+        Self { scanned: 0, ..self }
     }
 
     /// Renews the scan budget for another transaction.
     pub(crate) const fn with_new_budget(self) -> Self {
         Self {
             left: SCAN_BUDGET,
+            found: 0,
             ..self
         }
     }
@@ -231,7 +231,7 @@ impl ClusterSearch {
         Self {
             next: probe.next,
             scanned: self.scanned.saturating_add(SCAN_BUDGET),
-            left: SCAN_BUDGET,
+            ..self
         }
     }
 
@@ -251,6 +251,7 @@ impl ClusterSearch {
             self.left -= 1;
             if is_free && is_usable(fat.geometry, cluster) {
                 self.scanned = 0;
+                self.found += 1;
                 return Ok(Some(cluster));
             }
         }

@@ -41,6 +41,22 @@ pub(crate) struct FatContext<'a> {
     pub changes: u64,
 }
 
+impl FatContext<'_> {
+    /// Runs a transaction that may allocate clusters, with an operation's `cursor`. The cursors and the free count
+    /// change only if the transaction succeeds.
+    fn allocate<T>(
+        &mut self,
+        cursor: &mut Option<ClusterSearch>,
+        transaction: impl FnOnce(&mut FatVolume<'_>, &mut ClusterSearch) -> Result<T, FatAbort>,
+    ) -> Result<T, FatAbort> {
+        let mut search = cursor.unwrap_or(self.search.restarted()).with_new_budget();
+        let result = transaction(self.fat, &mut search)?;
+        (*cursor, *self.search) = (Some(search), search);
+        *self.free = self.free.map(|free| free.saturating_sub(search.found));
+        Ok(result)
+    }
+}
+
 enum Phase {
     Locating(Box<PathWalk>),
     Listing(Box<DirectoryWalk>),
@@ -597,16 +613,12 @@ impl FileOperation {
 
     fn write(&mut self, cx: &mut FatContext<'_>) -> Result<(), FatAbort> {
         let data = &self.buffer.bytes()[..self.filled];
-        let search = self.search.unwrap_or(cx.search.restarted());
-        let extended = crate::extend(cx.fat, search, self.new_chain, data)?;
-        self.search = Some(extended.search);
-        *cx.search = extended.search;
-        deduct_free(cx.free, extended.clusters);
-        self.new_chain = extended.new_chain;
-        self.buffer
-            .bytes_mut()
-            .copy_within(extended.bytes..self.filled, 0);
-        self.filled -= extended.bytes;
+        let (new_chain, bytes) = cx.allocate(&mut self.search, |fat, search| {
+            crate::extend(fat, search, self.new_chain, data)
+        })?;
+        self.new_chain = new_chain;
+        self.buffer.bytes_mut().copy_within(bytes..self.filled, 0);
+        self.filled -= bytes;
         if self.filled > 0 {
             return Ok(());
         }
@@ -629,12 +641,10 @@ impl FileOperation {
             FileAction::MakeDirectory => EntryTarget::Directory { first },
             _ => EntryTarget::File { first, size },
         };
-        let search = self.search.unwrap_or(cx.search.restarted());
-        let published = crate::publish(cx.fat, search, name, found, entry)?;
-        self.search = Some(published.search);
-        *cx.search = published.search;
-        if published.at.is_some() {
-            deduct_free(cx.free, published.clusters);
+        let published = cx.allocate(&mut self.search, |fat, search| {
+            crate::publish(fat, search, name, found, entry)
+        })?;
+        if published.is_some() {
             self.has_replaced = matches!(found, FatLookupResult::Present(_));
             self.new_chain = NewChain::default();
             self.phase = freeing(found.first_cluster());
@@ -687,13 +697,11 @@ impl FileOperation {
             unreachable!("not appending");
         };
         let data = &self.buffer.bytes()[..self.filled];
-        let search = self.search.unwrap_or(cx.search.restarted());
-        let appended = crate::append(cx.fat, search, item, *last, data)?;
-        self.search = Some(appended.search);
-        *cx.search = appended.search;
-        if appended.is_done {
-            deduct_free(cx.free, appended.clusters);
-            self.size = u64::from(appended.size);
+        let appended = cx.allocate(&mut self.search, |fat, search| {
+            crate::append(fat, search, item, *last, data)
+        })?;
+        if let Some(size) = appended {
+            self.size = u64::from(size);
             // An empty file may still have clusters.
             let unused = if *last == 0 { item.first } else { 0 };
             self.phase = freeing(unused);
@@ -702,12 +710,10 @@ impl FileOperation {
     }
 
     fn make_directory(&mut self, parent: u32, cx: &mut FatContext<'_>) -> Result<(), FatAbort> {
-        let search = self.search.unwrap_or(cx.search.restarted());
-        let (made, search) = crate::make_directory(cx.fat, search, parent)?;
-        self.search = Some(search);
-        *cx.search = search;
+        let made = cx.allocate(&mut self.search, |fat, search| {
+            crate::make_directory(fat, search, parent)
+        })?;
         if let Some(first) = made {
-            deduct_free(cx.free, 1);
             self.new_chain = NewChain::of_directory(first);
             self.begin_publishing(cx.generation);
         }
@@ -726,8 +732,4 @@ fn removal(item: Box<FatEntry>, geometry: &FatGeometry) -> Result<Phase, FatErro
     geometry.check_cluster(item.first)?;
     let walk = Box::new(DirectoryWalk::new(item.first));
     Ok(Phase::CheckingEmpty(item, walk))
-}
-
-pub(crate) fn deduct_free(free: &mut Option<u32>, clusters: u32) {
-    *free = free.map(|free| free.saturating_sub(clusters));
 }

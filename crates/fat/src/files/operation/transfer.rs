@@ -174,12 +174,10 @@ impl FileOperation {
         let (Phase::Moving(parent, name, found), Some(source)) = (&self.phase, source) else {
             unreachable!("not moving");
         };
-        let search = self.search.unwrap_or(cx.search.restarted());
-        let renamed = crate::rename(cx.fat, search, source, *parent, name, found)?;
-        self.search = Some(renamed.search);
-        *cx.search = renamed.search;
-        if let Some(at) = renamed.at {
-            super::deduct_free(cx.free, renamed.clusters);
+        let renamed = cx.allocate(&mut self.search, |fat, search| {
+            crate::rename(fat, search, source, *parent, name, found)
+        })?;
+        if let Some(at) = renamed {
             let replaced = found.first_cluster();
             self.has_replaced = matches!(found, FatLookupResult::Present(_));
             self.phase = match at.sector == source.at.sector {
