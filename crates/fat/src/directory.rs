@@ -6,7 +6,7 @@ use crate::geometry::{FatGeometry, RootDirectory};
 use crate::name::{
     CANDIDATES, LongNameBuilder, PARTS_MAX, ShortName, candidates, display_name, exact,
 };
-use crate::{FatAbort, FatError, FatVolume, LongName};
+use crate::{CommitStage, FatAbort, FatError, FatVolume, LongName, Sectors};
 use alloc::boxed::Box;
 use rayos_base::fixed::Vec;
 
@@ -18,6 +18,20 @@ const SLOTS_MAX: u32 = 65_536;
 pub struct SlotLocation {
     pub sector: u64,
     pub index: usize,
+}
+
+impl SlotLocation {
+    pub(crate) fn read(self, sectors: &mut dyn Sectors) -> Result<[u8; SLOT_BYTES], FatAbort> {
+        Ok(sectors.read(self.sector)?.as_chunks().0[self.index])
+    }
+
+    pub(crate) fn modify(
+        self,
+        sectors: &mut dyn Sectors,
+        stage: CommitStage,
+    ) -> Result<&mut [u8; SLOT_BYTES], FatAbort> {
+        Ok(&mut sectors.modify(self.sector, stage)?.as_chunks_mut().0[self.index])
+    }
 }
 
 /// A cursor over a directory's slots. Cluster 0 is the root of FAT12 and FAT16.
@@ -73,12 +87,11 @@ impl SlotCursor {
             }
         };
         let index = self.next as usize % SLOTS_PER_SECTOR;
-        let bytes = fat.sectors.read(sector)?;
-        let mut slot = [0; SLOT_BYTES];
-        slot.copy_from_slice(&bytes[index * SLOT_BYTES..(index + 1) * SLOT_BYTES]);
+        let at = SlotLocation { sector, index };
+        let slot = at.read(fat.sectors)?;
         self.chain = chain;
         self.next += 1;
-        Ok(Some((SlotLocation { sector, index }, slot)))
+        Ok(Some((at, slot)))
     }
 }
 

@@ -83,10 +83,6 @@ impl FatFormat {
         format
     }
 
-    pub const fn kind(&self) -> FatType {
-        self.kind
-    }
-
     pub const fn sectors(&self) -> u64 {
         self.sectors
     }

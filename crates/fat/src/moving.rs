@@ -5,7 +5,7 @@
 //! `ClusterReclaimer` can find it and finish the move.
 
 use crate::directory::{FatEntry, FatLookupResult, SlotLocation};
-use crate::entry::{ATTRIBUTES_AT, SLOT_BYTES, set_moving};
+use crate::entry::{ATTRIBUTES_AT, set_moving};
 use crate::publish::{EntryTarget, publish};
 use crate::removal::remove;
 use crate::table::ClusterSearch;
@@ -33,15 +33,14 @@ pub(crate) fn rename(
     let Some(at) = publish(fat, search, name, found, entry)? else {
         return Ok(None);
     };
-    let old = slot_of(fat.sectors, item.at)?;
+    let old = item.at.read(fat.sectors)?;
     let is_one_write = at.sector == item.at.sector;
     // Keep the sector's current stage: a new cluster must be written before its link.
-    change_slot(fat.sectors, at, CommitStage::Unreferenced, |slot| {
-        slot[ATTRIBUTES_AT] = old[ATTRIBUTES_AT];
-        slot[CONTENTS_AT..].copy_from_slice(&old[CONTENTS_AT..]);
-        // An empty file has no clusters that two entries could share.
-        set_moving(slot, !is_one_write && first != 0);
-    })?;
+    let slot = at.modify(fat.sectors, CommitStage::Unreferenced)?;
+    slot[ATTRIBUTES_AT] = old[ATTRIBUTES_AT];
+    slot[CONTENTS_AT..].copy_from_slice(&old[CONTENTS_AT..]);
+    // An empty file has no clusters that two entries could share.
+    set_moving(slot, !is_one_write && first != 0);
     let stage = match is_one_write {
         true => CommitStage::Visible,
         false => CommitStage::Last,
@@ -55,9 +54,8 @@ pub(crate) fn rename(
 
 /// Clears the mark on the new entry once the old one is gone.
 pub(crate) fn end_move(sectors: &mut dyn Sectors, at: SlotLocation) -> Result<(), FatAbort> {
-    change_slot(sectors, at, CommitStage::Visible, |slot| {
-        set_moving(slot, false)
-    })
+    set_moving(at.modify(sectors, CommitStage::Visible)?, false);
+    Ok(())
 }
 
 /// Points a directory's `..` entry at `parent`, which is 0 for the root.
@@ -70,34 +68,14 @@ pub(crate) fn set_parent(
         sector: fat.geometry.sector_of(directory),
         index: 1,
     };
-    let slot = slot_of(fat.sectors, at)?;
+    let slot = at.read(fat.sectors)?;
     let is_there = slot.starts_with(PARENT_NAME);
     let current = u32::from(u16_at(&slot, 20)) << 16 | u32_at(&slot, 26) & 0xffff;
     if !is_there || current == parent {
         return Ok(());
     }
-    change_slot(fat.sectors, at, CommitStage::Last, |slot| {
-        put(slot, 20, &((parent >> 16) as u16).to_le_bytes());
-        put(slot, 26, &(parent as u16).to_le_bytes());
-    })
-}
-
-fn slot_of(sectors: &mut dyn Sectors, at: SlotLocation) -> Result<[u8; SLOT_BYTES], FatAbort> {
-    let (slots, _) = sectors.read(at.sector)?.as_chunks::<SLOT_BYTES>();
-    Ok(slots.get(at.index).copied().unwrap_or([0; SLOT_BYTES]))
-}
-
-fn change_slot(
-    sectors: &mut dyn Sectors,
-    at: SlotLocation,
-    stage: CommitStage,
-    change: impl FnOnce(&mut [u8; SLOT_BYTES]),
-) -> Result<(), FatAbort> {
-    let (slots, _) = sectors
-        .modify(at.sector, stage)?
-        .as_chunks_mut::<SLOT_BYTES>();
-    if let Some(slot) = slots.get_mut(at.index) {
-        change(slot);
-    }
+    let slot = at.modify(fat.sectors, CommitStage::Last)?;
+    put(slot, 20, &((parent >> 16) as u16).to_le_bytes());
+    put(slot, 26, &(parent as u16).to_le_bytes());
     Ok(())
 }

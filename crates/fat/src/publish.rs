@@ -80,12 +80,9 @@ pub(crate) fn set_contents(
     stage: CommitStage,
 ) -> Result<(), FatAbort> {
     let timestamp = sectors.timestamp();
-    let sector = sectors.modify(at.sector, stage)?;
-    let slot = sector.chunks_mut(SLOT_BYTES).nth(at.index);
-    if let Some(slot) = slot {
-        ShortEntry::file([b' '; 11], first, size, timestamp).emit_contents(slot);
-        slot[ATTRIBUTES_AT] |= ARCHIVE;
-    }
+    let slot = at.modify(sectors, stage)?;
+    ShortEntry::file([b' '; 11], first, size, timestamp).emit_contents(slot);
+    slot[ATTRIBUTES_AT] |= ARCHIVE;
     Ok(())
 }
 

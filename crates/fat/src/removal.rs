@@ -2,7 +2,7 @@
 
 use crate::chain::NewChain;
 use crate::directory::FatEntry;
-use crate::entry::{DELETED, SLOT_BYTES};
+use crate::entry::DELETED;
 use crate::table::{FatLink, adjust_free_hint, is_usable, link, sector_of_link, set_link};
 use crate::{CommitStage, FatAbort, FatVolume, Sectors};
 
@@ -12,20 +12,13 @@ pub(crate) fn remove(
     item: &FatEntry,
     stage: CommitStage,
 ) -> Result<(), FatAbort> {
-    let mut mark_deleted = |sector, index: usize, stage| {
-        let bytes = sectors.modify(sector, stage)?;
-        if let Some(slot) = bytes.chunks_mut(SLOT_BYTES).nth(index) {
-            slot[0] = DELETED;
-        }
-        Ok::<(), FatAbort>(())
-    };
-    mark_deleted(item.at.sector, item.at.index, stage)?;
+    item.at.modify(sectors, stage)?[0] = DELETED;
     for part in &item.parts {
         let stage = match part.sector == item.at.sector {
             true => stage,
             false => stage.max(CommitStage::After),
         };
-        mark_deleted(part.sector, part.index, stage)?;
+        part.modify(sectors, stage)?[0] = DELETED;
     }
     Ok(())
 }

@@ -119,9 +119,7 @@ impl SectorCache {
         let Some((slot, line)) = oldest else {
             return;
         };
-        let Some(buffer) = line.buffer.take() else {
-            return;
-        };
+        let buffer = invariant!(some line.buffer.take(), "the line is idle");
         line.state = match submit(slot, buffer) {
             Ok(()) => State::Loading(sector / LINE_SECTORS),
             Err(buffer) => {

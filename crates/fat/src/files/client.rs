@@ -365,7 +365,9 @@ impl FileTask {
         action: FileAction,
         max: usize,
     ) -> Result<Self, FileError> {
-        Self::start(files, path, action, Kind::Read(Vec::new(), max))
+        let id = files.start(FileRequest::new(path, action)?, None)?;
+        let kind = Kind::Read(Vec::new(), max);
+        Ok(Self { id, kind })
     }
 
     /// Replaces a file, or runs an action that needs no data.
@@ -375,17 +377,8 @@ impl FileTask {
         action: FileAction,
         bytes: Vec<u8>,
     ) -> Result<Self, FileError> {
-        Self::start(files, path, action, Kind::Write(bytes, 0))
-    }
-
-    fn start(
-        files: &mut Files,
-        path: &str,
-        action: FileAction,
-        kind: Kind,
-    ) -> Result<Self, FileError> {
-        let request = FileRequest::new(path, action)?;
-        let id = files.start(request, None)?;
+        let id = files.start(FileRequest::new(path, action)?, None)?;
+        let kind = Kind::Write(bytes, 0);
         Ok(Self { id, kind })
     }
 

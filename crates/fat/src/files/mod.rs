@@ -28,8 +28,7 @@ use crate::limits::{
     FILE_LINE_BYTES, FILE_LINES_MAX, FILE_WORKS_MAX, FILE_WRITE_BYTES, FILE_WRITES_MAX,
 };
 use crate::{
-    ClusterSearch, CommitStage, FatAbort, FatGeometry, FatTimestamp, FatType, FatVolume,
-    ReclaimedClusters,
+    ClusterSearch, CommitStage, FatAbort, FatGeometry, FatTimestamp, FatVolume, ReclaimedClusters,
 };
 use alloc::boxed::Box;
 use cache::{LINE_SECTORS, SectorCache};
@@ -38,7 +37,7 @@ use operation::{FatContext, FileOperation};
 use partition::{FatPartition, FileIoTag};
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::SECTOR_BYTES;
-use rayos_base::fixed::{Text, Vec};
+use rayos_base::fixed::Vec;
 use rayos_base::limits::FILE_WORK_BYTES;
 use rayos_base::measurement::{Value, Visit, emit};
 use rayos_base::metric::Usage;
@@ -123,11 +122,7 @@ counters! {
 /// Size and usage of a mounted volume.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FatStats {
-    pub region: DiskRegion,
-    pub kind: FatType,
-    pub label: [u8; 11],
-    pub cluster_bytes: u32,
-    pub clusters: u32,
+    pub geometry: FatGeometry,
     /// The number of free clusters, once counted.
     pub free: Option<u32>,
     /// The number of lost clusters freed; `None` until reclaiming has finished.
@@ -135,21 +130,16 @@ pub struct FatStats {
 }
 
 impl FatStats {
-    pub(crate) fn label(&self) -> Text<11> {
-        let label = core::str::from_utf8(&self.label).unwrap_or_default();
-        Text::truncated(label.trim_end())
+    fn bytes(&self, clusters: u32) -> u64 {
+        u64::from(clusters) * u64::from(self.geometry.cluster_bytes())
     }
 
     pub fn total_bytes(&self) -> u64 {
-        u64::from(self.clusters) * u64::from(self.cluster_bytes)
+        self.bytes(self.geometry.clusters)
     }
 
     pub fn free_bytes(&self) -> Option<u64> {
-        Some(u64::from(self.free?) * u64::from(self.cluster_bytes))
-    }
-
-    pub(crate) fn reclaimed_bytes(&self) -> Option<u64> {
-        Some(u64::from(self.reclaimed?) * u64::from(self.cluster_bytes))
+        Some(self.bytes(self.free?))
     }
 }
 
@@ -525,11 +515,7 @@ impl Files {
     /// Frees the slots of finished operations that no caller waits for.
     fn drop_ended(&mut self) {
         for slot in &mut self.operations {
-            if slot
-                .as_ref()
-                .is_some_and(|operation| operation.is_ended() && operation.id.is_none())
-                && let Some(operation) = slot.take()
-            {
+            if let Some(operation) = slot.take_if(|it| it.is_ended() && it.id.is_none()) {
                 // Cannot fail: `spare` holds one buffer per slot.
                 let _ = self.spare.push(operation.buffer);
             }
@@ -540,13 +526,8 @@ impl Files {
         let State::Mounted(mounted) = &self.state else {
             return None;
         };
-        let geometry = &mounted.geometry;
         Some(FatStats {
-            region: mounted.volume.region,
-            kind: geometry.kind,
-            label: geometry.label,
-            cluster_bytes: geometry.sectors_per_cluster * SECTOR_BYTES as u32,
-            clusters: geometry.clusters,
+            geometry: mounted.geometry,
             free: mounted.free,
             reclaimed: mounted.reclaiming.last_result.map(|found| found.clusters),
         })

@@ -34,15 +34,10 @@ impl FatPartition {
         data: Option<Buffer>,
     ) -> Result<(), (IoError, Option<Buffer>)> {
         let (sector, count) = (range.start, range.end - range.start);
+        let first = self.region.absolute_sector(sector, count);
         let (operation, first) = match tag {
-            FileIoTag::Line(_) => (
-                DiskOperation::Read,
-                self.region.absolute_sector(sector, count),
-            ),
-            FileIoTag::Write(_) => (
-                DiskOperation::Write,
-                self.region.absolute_sector(sector, count),
-            ),
+            FileIoTag::Line(_) => (DiskOperation::Read, first),
+            FileIoTag::Write(_) => (DiskOperation::Write, first),
             FileIoTag::Flush => (DiskOperation::Flush, Some(0)),
         };
         let Some(first) = first else {

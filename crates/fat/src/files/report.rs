@@ -171,14 +171,14 @@ fn edited(path: &str, bytes: &[u8], size: u64, report: &mut Report) {
 fn free_space(stats: &FatStats, report: &mut Report) {
     let free = stats.free_bytes();
     let used = free.map(|free| stats.total_bytes().saturating_sub(free));
-    let known = |bytes: Option<u64>| bytes.map_or(Value::Unknown, Value::Count);
+    let reclaimed = stats.reclaimed.map(|clusters| stats.bytes(clusters));
     report
         .fields("")
-        .text("label", &stats.label())
-        .text("kind", stats.kind.name())
+        .text("label", stats.geometry.label())
+        .text("kind", stats.geometry.kind.name())
         .count("total_bytes", stats.total_bytes())
-        .value("used_bytes", known(used))
-        .value("free_bytes", known(free))
-        .count("cluster_bytes", u64::from(stats.cluster_bytes))
-        .value("reclaimed_bytes", known(stats.reclaimed_bytes()));
+        .value("used_bytes", used)
+        .value("free_bytes", free)
+        .count("cluster_bytes", u64::from(stats.geometry.cluster_bytes()))
+        .value("reclaimed_bytes", reclaimed);
 }

@@ -260,11 +260,7 @@ impl FileOperation {
     /// Detaches the caller, and cancels the operation unless it is almost done.
     pub(crate) fn abandon(&mut self) {
         self.id = None;
-        let is_almost_done = matches!(
-            self.phase,
-            Phase::EndingMove(..) | Phase::Freeing(_) | Phase::Ended
-        );
-        if !is_almost_done {
+        if !self.is_almost_done() {
             self.fail(FileError::Cancelled);
         }
     }
@@ -379,22 +375,19 @@ impl FileOperation {
     }
 
     const fn depends_on_directories(&self) -> bool {
-        // A copy has more to read.
-        let is_copying = self.transfer.is_some() && !self.is_input_complete;
-        matches!(self.phase, Phase::Writing) && is_copying
-            || matches!(
-                self.phase,
-                Phase::Locating(_)
-                    | Phase::Listing(_)
-                    | Phase::Reading(_)
-                    | Phase::Publishing(..)
-                    | Phase::Seeking(..)
-                    | Phase::Appending(..)
-                    | Phase::CheckingEmpty(..)
-                    | Phase::Removing(_)
-                    | Phase::MakingDirectory(_)
-                    | Phase::Moving(..)
-            )
+        match self.phase {
+            // A copy that has not read all of its source still depends on the source's entry.
+            Phase::Writing => self.transfer.is_some() && !self.is_input_complete,
+            Phase::Counting(_) | Phase::Reclaiming(_) => false,
+            _ => !self.is_almost_done(),
+        }
+    }
+
+    const fn is_almost_done(&self) -> bool {
+        matches!(
+            self.phase,
+            Phase::EndingMove(..) | Phase::Freeing(_) | Phase::Ended
+        )
     }
 
     fn restart(&mut self) {
@@ -437,15 +430,8 @@ impl FileOperation {
             }
             FatLookupResult::Absent(_)
                 if is_directory_wanted && !makes_directory
-                    || matches!(
-                        self.request.action,
-                        FileAction::List
-                            | FileAction::Show
-                            | FileAction::Sum
-                            | FileAction::Script
-                            | FileAction::Send
-                            | FileAction::Remove
-                    ) =>
+                    || self.request.is_read_only()
+                    || self.request.action == FileAction::Remove =>
             {
                 return Err(FatError::NotFound);
             }

@@ -15,7 +15,7 @@ fn a_file_that_does_not_fit_leaks_no_clusters() {
         let mut bench = Bench::new(kind);
         bench.put("kept", "kept").unwrap();
         let free = bench.free();
-        let cluster = u64::from(bench.files.stats().unwrap().cluster_bytes);
+        let cluster = bench.files.stats().unwrap().bytes(1);
         let full = "no space left; see df";
         let mut all = noise((free * cluster) as usize + 1);
         assert_eq!(bench.receive("huge", &all), Err(full.into()));

@@ -139,7 +139,7 @@ fn an_invalid_copy_or_move_fails_and_changes_nothing() {
 fn a_copy_that_does_not_fit_leaks_no_clusters() {
     let mut bench = Bench::new(FatType::Fat12);
     let free = bench.free();
-    let cluster = u64::from(bench.files.stats().unwrap().cluster_bytes);
+    let cluster = bench.files.stats().unwrap().bytes(1);
     let large = noise((free * cluster) as usize * 2 / 3);
     bench.receive("large", &large).unwrap();
     let free = bench.free();
