@@ -1,6 +1,6 @@
 //! The basic behaviour of file commands.
 
-use super::super::FileAction::{List, MakeDirectory, Remove, Show};
+use super::super::FileAction::{Remove, Show};
 use super::super::{FileAction, FileRequest};
 use super::bench::{Bench, expect, noise};
 use super::checker::check;
@@ -11,31 +11,23 @@ use std::string::String;
 use std::vec;
 use std::vec::Vec;
 
-const KINDS: [FatType; 3] = [FatType::Fat12, FatType::Fat16, FatType::Fat32];
-
 #[test]
 fn a_written_file_can_be_shown_and_listed() {
-    for kind in KINDS {
+    for kind in FatType::ALL {
         let mut bench = Bench::new(kind);
-        assert_eq!(bench.run("", List).unwrap(), "");
+        assert_eq!(bench.ls(""), "");
         assert_eq!(
             bench.put("NOTE.TXT", "hello\n").unwrap(),
             "wrote 6 bytes to NOTE.TXT"
         );
         bench.put("a longer name.text", "two\nlines\n").unwrap();
-        assert_eq!(bench.run("note.txt", Show).unwrap(), "hello");
+        assert_eq!(bench.cat("note.txt"), "hello");
+        assert_eq!(bench.cat("/A Longer Name.TEXT"), "two\nlines");
         assert_eq!(
-            bench.run("/A Longer Name.TEXT", Show).unwrap(),
-            "two\nlines"
-        );
-        assert_eq!(
-            bench.run("", List).unwrap(),
+            bench.ls(""),
             "NOTE.TXT 6 file 1980-01-01 00:00\na longer name.text 10 file 1980-01-01 00:00"
         );
-        assert_eq!(
-            bench.run("note.txt", List).unwrap(),
-            "NOTE.TXT 6 file 1980-01-01 00:00"
-        );
+        assert_eq!(bench.ls("note.txt"), "NOTE.TXT 6 file 1980-01-01 00:00");
         expect(
             &bench,
             &[
@@ -48,7 +40,7 @@ fn a_written_file_can_be_shown_and_listed() {
 
 #[test]
 fn overwriting_a_file_frees_its_old_clusters() {
-    for kind in KINDS {
+    for kind in FatType::ALL {
         let mut bench = Bench::new(kind);
         bench.receive("big", &noise(50_000)).unwrap();
         let free = bench.free();
@@ -66,7 +58,7 @@ fn overwriting_a_file_frees_its_old_clusters() {
 
 #[test]
 fn texts_are_appended_byte_for_byte() {
-    for kind in KINDS {
+    for kind in FatType::ALL {
         let mut bench = Bench::new(kind);
         let mut whole = String::new();
         for count in 0..90 {
@@ -81,7 +73,7 @@ fn texts_are_appended_byte_for_byte() {
 
 #[test]
 fn a_large_file_streamed_in_chunks_is_intact() {
-    for kind in KINDS {
+    for kind in FatType::ALL {
         let mut bench = Bench::new(kind);
         let large = noise(700_123);
         assert_eq!(bench.receive("large.bin", &large), Ok(700_123));
@@ -100,10 +92,10 @@ fn a_large_file_streamed_in_chunks_is_intact() {
 
 #[test]
 fn directories_hold_more_than_fits_a_cluster() {
-    for kind in KINDS {
+    for kind in FatType::ALL {
         let mut bench = Bench::new(kind);
-        bench.run("sub", MakeDirectory).unwrap();
-        bench.run("sub/Deeper one", MakeDirectory).unwrap();
+        bench.mkdir("sub");
+        bench.mkdir("sub/Deeper one");
         let mut expected = vec![
             (String::from("sub/"), vec![]),
             ("sub/Deeper one/".into(), vec![]),
@@ -120,10 +112,7 @@ fn directories_hold_more_than_fits_a_cluster() {
             .map(|(path, bytes)| (&**path, &**bytes))
             .collect();
         expect(&bench, &expected);
-        assert_eq!(
-            bench.run("sub/deeper one", List).unwrap().lines().count(),
-            70
-        );
+        assert_eq!(bench.ls("sub/deeper one").lines().count(), 70);
         assert_eq!(
             bench.run("sub", Remove),
             Err("sub: directory not empty".into())
@@ -163,14 +152,14 @@ fn names_that_begin_alike_get_short_names_of_their_own() {
     }
     let contents = check(bench.volume()).unwrap();
     assert_eq!(contents.files.len(), 60);
-    assert_eq!(bench.run("MEASUR~1.CSV", List).unwrap().lines().count(), 1);
+    assert_eq!(bench.ls("MEASUR~1.CSV").lines().count(), 1);
 }
 
 #[test]
 fn a_directory_may_have_thousands_of_names_that_begin_alike() {
     const COUNT: usize = 1500;
     let mut bench = Bench::new(FatType::Fat32);
-    bench.run("many", MakeDirectory).unwrap();
+    bench.mkdir("many");
     for count in 0..COUNT {
         bench
             .put(&format!("many/measurement {count}.csv"), "")
@@ -179,8 +168,8 @@ fn a_directory_may_have_thousands_of_names_that_begin_alike() {
     let contents = check(bench.volume()).unwrap();
     assert_eq!(contents.files.len(), COUNT + 1);
     let last = format!("many/MEASUREMENT {}.CSV", COUNT - 1);
-    assert_eq!(bench.run(&last, Show).unwrap(), "");
-    let listed = bench.run("many", List).unwrap();
+    assert_eq!(bench.cat(&last), "");
+    let listed = bench.ls("many");
     assert!(listed.lines().count() < COUNT);
     assert!(bench.is_idle());
 }
@@ -190,13 +179,10 @@ fn a_name_may_have_letters_of_any_language() {
     let mut bench = Bench::new(FatType::Fat16);
     for name in ["Grüße an Ömer.txt", "日本語", "😀.md", "ÀÉ"] {
         bench.put(name, name).unwrap();
-        assert_eq!(bench.run(name, Show).unwrap(), name);
+        assert_eq!(bench.cat(name), name);
     }
     assert!(bench.run("grüsse", Show).is_err());
-    assert_eq!(
-        bench.run("GRÜßE AN öMER.TXT", Show).unwrap(),
-        "Grüße an Ömer.txt"
-    );
+    assert_eq!(bench.cat("GRÜßE AN öMER.TXT"), "Grüße an Ömer.txt");
     assert_eq!(check(bench.volume()).unwrap().files.len(), 4);
 }
 
@@ -207,8 +193,7 @@ fn operations_run_concurrently_up_to_the_limit() {
     let mut ids = vec![];
     for path in ["one", "two", "three", "four"] {
         let text = path.into();
-        let request = FileRequest::new(path, FileAction::Put { text }).unwrap();
-        ids.push(bench.files.start(request, None).unwrap());
+        ids.push(bench.start(path, FileAction::Put { text }));
     }
     let request = FileRequest::new("big", Show).unwrap();
     assert_eq!(
@@ -230,8 +215,7 @@ fn one_of_two_concurrent_writes_to_a_file_wins() {
     let mut ids = vec![];
     for text in ["first", "second"] {
         let text = text.into();
-        let request = FileRequest::new("same name", FileAction::Put { text }).unwrap();
-        ids.push(bench.files.start(request, None).unwrap());
+        ids.push(bench.start("same name", FileAction::Put { text }));
     }
     for id in ids {
         bench.wait_for(id).unwrap();
@@ -247,8 +231,7 @@ fn one_of_two_concurrent_writes_to_a_file_wins() {
 fn a_cancelled_write_leaks_no_clusters() {
     let mut bench = Bench::new(FatType::Fat16);
     let free = bench.free();
-    let request = FileRequest::new("half", FileAction::Receive).unwrap();
-    let id = bench.files.start(request, None).unwrap();
+    let id = bench.start("half", FileAction::Receive);
     let chunk = noise(20_000);
     for _ in 0..200 {
         bench.files.write(id, &chunk);
@@ -266,11 +249,11 @@ fn a_cancelled_write_leaks_no_clusters() {
 fn texts_are_shown_whole_and_binary_files_as_bytes() {
     let mut bench = Bench::new(FatType::Fat16);
     bench.receive("binary", &noise(5000)).unwrap();
-    let shown = bench.run("binary", Show).unwrap();
+    let shown = bench.cat("binary");
     assert!(shown.starts_with("binary file; the first 256 of 5000 bytes:"));
     let long = "twenty bytes a line\n".repeat(2000);
     bench.receive("long", long.as_bytes()).unwrap();
-    assert_eq!(bench.run("long", Show).unwrap(), long.trim_end());
+    assert_eq!(bench.cat("long"), long.trim_end());
     let error = bench.run("long", FileAction::Script).unwrap_err();
     assert_eq!(
         error,
@@ -278,11 +261,11 @@ fn texts_are_shown_whole_and_binary_files_as_bytes() {
     );
     // Output stops when the report is full.
     bench.receive("longer", long.repeat(4).as_bytes()).unwrap();
-    let shown = bench.run("longer", Show).unwrap();
+    let shown = bench.cat("longer");
     assert!(shown.len() > 50_000 && long.repeat(4).starts_with(&shown));
     let mixed = [long.as_bytes(), &noise(3000)].concat();
     bench.receive("mixed", &mixed).unwrap();
-    let shown = bench.run("mixed", Show).unwrap();
+    let shown = bench.cat("mixed");
     assert!(shown.ends_with("twenty bytes a line\n... the rest is binary"));
     assert!(bench.run("binary", FileAction::Script).is_err());
 }
@@ -304,8 +287,8 @@ fn case_folding_matches_windows() {
         bench.put(name, name).unwrap();
     }
     bench.run("ısı.txt", Remove).unwrap();
-    assert_eq!(bench.run("ISI.TXT", Show).unwrap(), "isi.txt");
-    assert_eq!(bench.run("kelvin", Show).unwrap(), "Kelvin");
+    assert_eq!(bench.cat("ISI.TXT"), "isi.txt");
+    assert_eq!(bench.cat("kelvin"), "Kelvin");
     bench.put("ΛΌΓΟΣ", "x").unwrap();
-    assert_eq!(bench.run("λόγος", Show).unwrap(), "x");
+    assert_eq!(bench.cat("λόγος"), "x");
 }

@@ -109,6 +109,31 @@ impl Bench {
         }
     }
 
+    pub(crate) fn start(&mut self, path: &str, action: FileAction) -> FileId {
+        let request = FileRequest::new(path, action).unwrap();
+        self.files.start(request, None).unwrap()
+    }
+
+    pub(crate) fn cat(&mut self, path: &str) -> String {
+        self.run(path, FileAction::Show).unwrap()
+    }
+
+    pub(crate) fn ls(&mut self, path: &str) -> String {
+        self.run(path, FileAction::List).unwrap()
+    }
+
+    pub(crate) fn mkdir(&mut self, path: &str) {
+        self.run(path, FileAction::MakeDirectory).unwrap();
+    }
+
+    /// Overwrites two bytes in both tables of a FAT12 or FAT16 volume.
+    pub(crate) fn patch_tables(&mut self, offset: usize, value: u16) {
+        for sector in [1, 1 + usize::from(self.volume()[22])] {
+            let at = (FIRST as usize + sector) * 512 + offset;
+            self.rig.disks[0][at..at + 2].copy_from_slice(&value.to_le_bytes());
+        }
+    }
+
     /// Runs a command to completion and returns its output.
     pub(crate) fn run(&mut self, path: &str, action: FileAction) -> Result<String, String> {
         let request = FileRequest::new(path, action).map_err(|error| error.to_string())?;
@@ -157,10 +182,12 @@ impl Bench {
 
     /// Writes a file as `net fetch` does.
     pub(crate) fn receive(&mut self, path: &str, contents: &[u8]) -> Result<u64, String> {
-        let request =
-            FileRequest::new(path, FileAction::Receive).map_err(|error| error.to_string())?;
-        let id = self.files.start(request, None)?;
-        let mut left = contents;
+        let id = self.start(path, FileAction::Receive);
+        self.finish_write(id, contents)
+    }
+
+    /// Streams the rest of a file, and waits for the outcome.
+    pub(crate) fn finish_write(&mut self, id: FileId, mut left: &[u8]) -> Result<u64, String> {
         for _ in 0..STEPS_MAX {
             let taken = self.files.write(id, left);
             left = &left[taken..];

@@ -16,23 +16,6 @@ use std::format;
 use std::string::String;
 use std::{vec, vec::Vec};
 
-fn start(bench: &mut Bench, path: &str, action: FileAction) -> FileId {
-    let request = FileRequest::new(path, action).unwrap();
-    bench.files.start(request, None).unwrap()
-}
-
-/// Waits for the outcome of a streamed write.
-fn wait_for_outcome(bench: &mut Bench, id: FileId) -> Result<u64, String> {
-    for _ in 0..10_000 {
-        bench.step();
-        if let Some(outcome) = bench.files.outcome(id) {
-            bench.run_until_idle();
-            return outcome.map_err(|error| error.as_str().into());
-        }
-    }
-    panic!("it is never over");
-}
-
 /// Completes disk requests until a commit fails, then clears the bad sectors.
 fn fail(bench: &mut Bench) {
     while bench.files.counts.failures == 0 {
@@ -48,16 +31,11 @@ fn a_torn_commit_does_not_free_clusters_of_other_files() {
     // The last two clusters are in table sectors that are written separately.
     let mut bench = scattered(|cluster| (300..=364).contains(&cluster) || cluster == 1200);
     let other = noise(FILE_WORK_BYTES);
-    let others = start(&mut bench, "other", FileAction::Receive);
+    let others = bench.start("other", FileAction::Receive);
     assert_eq!(bench.files.write(others, &other), FILE_WORK_BYTES);
     bench.run_until_idle();
-    let failing = start(
-        &mut bench,
-        "failing",
-        FileAction::Put {
-            text: "x".repeat(1024).into(),
-        },
-    );
+    let text = "x".repeat(1024).into();
+    let failing = bench.start("failing", FileAction::Put { text });
     let is_table = |bench: &Bench| {
         let mut waiting = bench.rig.waiting.iter();
         waiting.any(|request| request.sector == FIRST + 5 && request.data.is_some())
@@ -71,7 +49,7 @@ fn a_torn_commit_does_not_free_clusters_of_other_files() {
     bench.files.end(others);
     fail(&mut bench);
     assert!(bench.wait_for(failing).is_err());
-    let outcome = wait_for_outcome(&mut bench, others);
+    let outcome = bench.finish_write(others, &[]);
     assert_eq!(outcome, Ok(other.len() as u64 + 4));
     let contents = check(bench.volume()).expect("no cluster of a file is free");
     assert_eq!(contents.files["other"], [&other[..], b"more"].concat());
@@ -81,22 +59,17 @@ fn a_torn_commit_does_not_free_clusters_of_other_files() {
 fn clusters_allocated_before_a_failure_are_freed() {
     let mut bench = Bench::new(FatType::Fat16);
     let free = bench.free();
-    let id = start(&mut bench, "large", FileAction::Receive);
+    let id = bench.start("large", FileAction::Receive);
+    let chunk = noise(FILE_WORK_BYTES);
     for _ in 0..3 {
-        assert_eq!(
-            bench.files.write(id, &noise(FILE_WORK_BYTES)),
-            FILE_WORK_BYTES
-        );
+        assert_eq!(bench.files.write(id, &chunk), FILE_WORK_BYTES);
         bench.run_until_idle();
     }
-    assert_eq!(
-        bench.files.write(id, &noise(FILE_WORK_BYTES)),
-        FILE_WORK_BYTES
-    );
+    assert_eq!(bench.files.write(id, &chunk), FILE_WORK_BYTES);
     bench.files.step(Instant::ZERO, &mut bench.rig);
     bench.rig.bad_sectors = (FIRST..FIRST + 6000).collect();
     fail(&mut bench);
-    assert!(wait_for_outcome(&mut bench, id).is_err());
+    assert!(bench.finish_write(id, &[]).is_err());
     assert_eq!(bench.free(), free);
     assert_eq!(check(bench.volume()).unwrap().lost, 0);
 }
@@ -114,13 +87,13 @@ fn a_large_file_is_read_to_its_end_though_others_write_all_the_time() {
 
 /// Hashes the large file; returns the number of steps needed.
 fn steps(bench: &mut Bench, is_busy: bool) -> usize {
-    let id = start(bench, "large", FileAction::Sum);
+    let id = bench.start("large", FileAction::Sum);
     let mut other = None;
     let mut report = Report::new();
     for step in 0..100_000 {
         if is_busy && other.is_none() {
             let text = "x".into();
-            other = Some(start(bench, "log", FileAction::Put { text }));
+            other = Some(bench.start("log", FileAction::Put { text }));
         }
         bench.step();
         if let Some(writing) = other
@@ -147,9 +120,9 @@ fn a_file_replaced_during_a_read_is_shown_as_old_or_new() {
         let mut bench = Bench::new(FatType::Fat12);
         let (old, new) = ("an old line\n".repeat(1000), "a new one\n".repeat(1000));
         bench.receive("file", old.as_bytes()).unwrap();
-        let id = start(&mut bench, "file", FileAction::Show);
+        let id = bench.start("file", FileAction::Show);
         (0..turns).for_each(|_| bench.step());
-        let other = start(&mut bench, "file", FileAction::Receive);
+        let other = bench.start("file", FileAction::Receive);
         bench.files.write(other, new.as_bytes());
         bench.files.end(other);
         let shown = bench.wait_for(id).unwrap();
@@ -157,7 +130,7 @@ fn a_file_replaced_during_a_read_is_shown_as_old_or_new() {
             [old.trim_end(), new.trim_end()].contains(&&*shown),
             "after {turns} turns"
         );
-        wait_for_outcome(&mut bench, other).unwrap();
+        bench.finish_write(other, &[]).unwrap();
     }
 }
 
@@ -168,9 +141,9 @@ fn concurrent_appends_to_a_new_file_both_take_effect() {
             let mut bench = Bench::new(FatType::Fat16);
             let free = bench.free();
             let append = |text: &str| FileAction::Append { text: text.into() };
-            let first = start(&mut bench, "new log", append(one));
+            let first = bench.start("new log", append(one));
             (0..turns).for_each(|_| bench.step());
-            let second = start(&mut bench, "new log", append(other));
+            let second = bench.start("new log", append(other));
             bench.wait_for(first).unwrap();
             bench.wait_for(second).unwrap();
             bench.run_until_idle();
@@ -188,7 +161,7 @@ fn concurrent_appends_to_a_new_file_both_take_effect() {
 fn a_free_count_that_races_with_writes_is_not_cached() {
     for turns in 0..40 {
         let mut bench = Bench::new(FatType::Fat16);
-        let id = start(&mut bench, "", FileAction::CountFree);
+        let id = bench.start("", FileAction::CountFree);
         (0..turns).for_each(|_| bench.step());
         bench.put("file", "x").unwrap();
         bench.wait_for(id).unwrap();
@@ -237,7 +210,7 @@ fn unplugging_at_any_step_leaks_nothing_and_a_remount_works() {
             bench
                 .receive("file", "echo\n".repeat(600).as_bytes())
                 .unwrap();
-            let id = start(&mut bench, path, action.clone());
+            let id = bench.start(path, action.clone());
             bench.files.write(id, &noise(FILE_WORK_BYTES));
             bench.files.end(id);
             (0..turns).for_each(|_| bench.step());
@@ -262,7 +235,7 @@ fn unplugging_at_any_step_leaks_nothing_and_a_remount_works() {
             assert_eq!(in_use, Vec::<&str>::new(), "{case}");
             bench.remount();
             bench.put("after", "well").unwrap();
-            assert_eq!(bench.run("after", FileAction::Show).unwrap(), "well");
+            assert_eq!(bench.cat("after"), "well");
             assert!(check(bench.volume()).is_ok(), "{case}");
         }
     }
@@ -356,7 +329,7 @@ fn run(kind: FatType, seed: u64, fails: bool) {
 #[test]
 fn concurrent_commands_leave_intact_files_and_no_lost_clusters_for_any_seed() {
     for seed in seeds(0..60) {
-        for kind in [FatType::Fat12, FatType::Fat16, FatType::Fat32] {
+        for kind in FatType::ALL {
             run(kind, seed, false);
         }
     }
@@ -365,7 +338,7 @@ fn concurrent_commands_leave_intact_files_and_no_lost_clusters_for_any_seed() {
 #[test]
 fn concurrent_commands_on_a_failing_disk_leave_intact_files_for_any_seed() {
     for seed in seeds(0..60) {
-        for kind in [FatType::Fat12, FatType::Fat16, FatType::Fat32] {
+        for kind in FatType::ALL {
             run(kind, seed, true);
         }
     }

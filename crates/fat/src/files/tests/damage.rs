@@ -21,12 +21,7 @@ fn first_cluster(bench: &mut Bench, name: &[u8; 11]) -> u16 {
 
 /// Links `cluster` to `next` in both FAT16 tables.
 fn link(bench: &mut Bench, cluster: u16, next: u16) {
-    let table = (FIRST as usize + 1) * 512;
-    let table_bytes = usize::from(bench.volume()[22]) * 512;
-    for copy in 0..2 {
-        let at = table + copy * table_bytes + usize::from(cluster) * 2;
-        bench.rig.disks[0][at..at + 2].copy_from_slice(&next.to_le_bytes());
-    }
+    bench.patch_tables(usize::from(cluster) * 2, next);
     bench.remount();
 }
 
@@ -69,7 +64,7 @@ fn a_cycle_is_reported_anywhere_in_a_chain() {
 #[test]
 fn a_cyclic_directory_is_reported_instead_of_listed_for_ever() {
     let mut bench = Bench::new(FatType::Fat16);
-    bench.run("DIR", FileAction::MakeDirectory).unwrap();
+    bench.mkdir("DIR");
     // Together with `.` and `..`, these fill a cluster.
     for count in 0..14 {
         bench.put(&format!("DIR/{count}"), "").unwrap();
@@ -79,7 +74,7 @@ fn a_cyclic_directory_is_reported_instead_of_listed_for_ever() {
     assert!(is_damage(&bench.run("DIR", FileAction::List)));
     assert!(is_damage(&bench.run("DIR/ANOTHER", FileAction::Show)));
     assert!(is_damage(&bench.put("DIR/ANOTHER", "x")));
-    assert_eq!(bench.run("DIR/3", FileAction::Show).unwrap(), "");
+    assert_eq!(bench.cat("DIR/3"), "");
 }
 
 #[test]
@@ -88,12 +83,7 @@ fn freeing_a_cluster_with_a_split_entry_does_not_raise_the_free_count() {
     const SPLIT: u16 = 341;
     let mut bench = Bench::new(FatType::Fat12);
     bench.put("FOREIGN", "").unwrap();
-    let table = (FIRST as usize + 1) * 512;
-    let table_bytes = usize::from(bench.volume()[22]) * 512;
-    for copy in 0..2 {
-        let at = table + copy * table_bytes + 511;
-        bench.rig.disks[0][at..at + 2].copy_from_slice(&[0xf0, 0xff]);
-    }
+    bench.patch_tables(511, 0xfff0);
     let foreign = slot(&mut bench, b"FOREIGN    ");
     foreign[26..28].copy_from_slice(&SPLIT.to_le_bytes());
     foreign[28] = 9;
@@ -112,12 +102,9 @@ fn fat16_ignores_the_high_word_of_the_first_cluster() {
     bench.put("NOTE", "text").unwrap();
     slot(&mut bench, b"NOTE       ")[20..22].copy_from_slice(&[0x34, 0x12]);
     bench.remount();
-    assert_eq!(bench.run("NOTE", FileAction::Show).unwrap(), "text");
+    assert_eq!(bench.cat("NOTE"), "text");
     bench.append("NOTE", " and more").unwrap();
-    assert_eq!(
-        bench.run("NOTE", FileAction::Show).unwrap(),
-        "text and more"
-    );
+    assert_eq!(bench.cat("NOTE"), "text and more");
 }
 
 #[test]
@@ -128,7 +115,7 @@ fn operations_fail_if_the_disk_disappears_during_the_mount() {
     assert!(bench.run("", FileAction::List).is_err());
     bench.rig.disks = disks;
     bench.remount();
-    assert_eq!(bench.run("", FileAction::List).unwrap(), "");
+    assert_eq!(bench.ls(""), "");
 }
 
 /// An undamaged volume with varied contents, and the locations of its metadata.
@@ -143,7 +130,7 @@ struct Original {
 impl Original {
     fn new(kind: FatType) -> Self {
         let mut bench = Bench::new(kind);
-        bench.run("sub", FileAction::MakeDirectory).unwrap();
+        bench.mkdir("sub");
         for count in 0..20 {
             bench
                 .put(&format!("sub/a long name {count}"), "text")

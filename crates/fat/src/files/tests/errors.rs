@@ -1,17 +1,15 @@
 //! Errors, and the state that they leave.
 
-use super::super::{FatMountError, FileAction, FileError, FileRequest, State};
+use super::super::{FatMountError, FileAction, FileError, State};
 use super::bench::{Bench, expect, noise};
 use super::checker::check;
 use crate::{FatError, FatType};
 use rayos_base::time::Instant;
 use std::format;
 
-const KINDS: [FatType; 3] = [FatType::Fat12, FatType::Fat16, FatType::Fat32];
-
 #[test]
 fn a_file_that_does_not_fit_leaks_no_clusters() {
-    for kind in KINDS {
+    for kind in FatType::ALL {
         let mut bench = Bench::new(kind);
         bench.put("kept", "kept").unwrap();
         let free = bench.free();
@@ -34,13 +32,9 @@ fn a_file_that_does_not_fit_leaks_no_clusters() {
 /// A volume of which only some clusters are free: the others are marked as defective.
 pub(crate) fn scattered(is_free: impl Fn(u32) -> bool) -> Bench {
     let mut bench = Bench::new(FatType::Fat16);
-    let table = (super::bench::FIRST as usize + 1) * 512;
     let table_bytes = usize::from(bench.volume()[22]) * 512;
     for cluster in (2..table_bytes as u32 / 2).filter(|cluster| !is_free(*cluster)) {
-        for copy in 0..2 {
-            let at = table + copy * table_bytes + cluster as usize * 2;
-            bench.rig.disks[0][at..at + 2].copy_from_slice(&[0xf7, 0xff]);
-        }
+        bench.patch_tables(cluster as usize * 2, 0xfff7);
     }
     bench.remount();
     bench
@@ -79,13 +73,7 @@ fn an_append_without_enough_nearby_clusters_fails_cleanly() {
 #[test]
 fn a_full_root_directory_says_so() {
     let mut bench = Bench::new(FatType::Fat16);
-    let mut refused = None;
-    for count in 0..600 {
-        if let Err(error) = bench.put(&format!("{count}"), "") {
-            refused = Some((count, error));
-            break;
-        }
-    }
+    let refused = (0..600).find_map(|it| Some((it, bench.put(&format!("{it}"), "").err()?)));
     let (count, error) = refused.expect("512 entries are the most");
     assert_eq!(count, 511);
     assert!(error.contains("use another one"), "{error}");
@@ -97,7 +85,7 @@ fn a_full_root_directory_says_so() {
 fn every_error_has_a_clear_message() {
     let mut bench = Bench::new(FatType::Fat12);
     bench.put("file", "x").unwrap();
-    bench.run("dir", FileAction::MakeDirectory).unwrap();
+    bench.mkdir("dir");
     let put = || FileAction::Put { text: "x".into() };
     let cases: [(&str, FileAction, &str); 12] = [
         (
@@ -155,7 +143,7 @@ fn device_names_cannot_be_created_but_existing_ones_work() {
     }
     bench.remount();
     bench.put("AUX.TXT", "y").unwrap();
-    assert_eq!(bench.run("aux.txt", FileAction::Show).unwrap(), "y");
+    assert_eq!(bench.cat("aux.txt"), "y");
     bench.run("aux.txt", FileAction::Remove).unwrap();
 }
 
@@ -173,7 +161,7 @@ fn overwriting_preserves_attributes_and_sets_the_archive_bit() {
     // Hidden and system, with the archive attribute clear.
     slot(&mut bench, b"SHY        ")[11] = 0x06;
     bench.remount();
-    assert!(bench.run("", FileAction::List).unwrap().starts_with("SHY "));
+    assert!(bench.ls("").starts_with("SHY "));
     bench.put("SHY", "y").unwrap();
     assert_eq!(slot(&mut bench, b"SHY        ")[11], 0x26);
     slot(&mut bench, b"SHY        ")[11] = 0x07;
@@ -182,7 +170,7 @@ fn overwriting_preserves_attributes_and_sets_the_archive_bit() {
     assert_eq!(bench.put("SHY", "z"), message);
     assert_eq!(bench.append("SHY", "z"), message);
     assert_eq!(bench.run("SHY", FileAction::Remove), message);
-    assert_eq!(bench.run("SHY", FileAction::Show).unwrap(), "y");
+    assert_eq!(bench.cat("SHY"), "y");
 }
 
 #[test]
@@ -242,20 +230,18 @@ fn a_missing_disk_and_a_foreign_one_give_different_errors() {
 fn a_disk_error_is_reported_and_later_operations_succeed() {
     let mut bench = Bench::new(FatType::Fat16);
     bench.put("before", "x").unwrap();
-    let request = || FileRequest::new("before", FileAction::Show).unwrap();
     bench.files.unmount();
     bench.remount();
     // Fail only sectors after the boot sector.
     bench.run_until_idle();
     bench.rig.bad_sectors = (super::bench::FIRST + 40..super::bench::FIRST + 90).collect();
-    let id = bench.files.start(request(), None).unwrap();
-    let message = bench.wait_for(id).unwrap_err();
+    let message = bench.run("before", FileAction::Show).unwrap_err();
     assert!(message.contains("the disk failed at sector"), "{message}");
     let message = bench.put("after", "x").unwrap_err();
     assert!(message.contains("the disk failed at sector"), "{message}");
     bench.rig.bad_sectors.clear();
     bench.put("after", "x").unwrap();
-    assert_eq!(bench.run("before", FileAction::Show).unwrap(), "x");
+    assert_eq!(bench.cat("before"), "x");
     bench.run_until_idle();
     expect(&bench, &[("after", b"x"), ("before", b"x")]);
 }
@@ -263,8 +249,7 @@ fn a_disk_error_is_reported_and_later_operations_succeed() {
 #[test]
 fn unplugging_the_disk_fails_waiting_operations() {
     let mut bench = Bench::new(FatType::Fat16);
-    let request = FileRequest::new("x", FileAction::Show).unwrap();
-    let id = bench.files.start(request, None).unwrap();
+    let id = bench.start("x", FileAction::Show);
     bench.files.step(Instant::ZERO, &mut bench.rig);
     bench.files.unmount();
     let gone = format!("x: {}", FileError::DiskGone);
@@ -272,7 +257,7 @@ fn unplugging_the_disk_fails_waiting_operations() {
     // The new mount discards the old mount's reads.
     bench.remount();
     bench.put("x", "new").unwrap();
-    assert_eq!(bench.run("x", FileAction::Show).unwrap(), "new");
+    assert_eq!(bench.cat("x"), "new");
     assert_eq!(bench.files.counts.answers_ignored, 0);
 }
 
@@ -287,14 +272,13 @@ fn a_mount_is_retried_after_a_disk_error() {
     assert!(matches!(bench.files.state, State::Failed(..)));
     bench.rig.bad_sectors.clear();
     bench.put("x", "well").unwrap();
-    assert_eq!(bench.run("x", FileAction::Show).unwrap(), "well");
+    assert_eq!(bench.cat("x"), "well");
 }
 
 #[test]
 fn a_commit_fails_at_once_when_its_request_is_rejected() {
     let mut bench = Bench::new(FatType::Fat16);
-    let request = FileRequest::new("x", FileAction::Put { text: "x".into() }).unwrap();
-    let id = bench.files.start(request, None).unwrap();
+    let id = bench.start("x", FileAction::Put { text: "x".into() });
     while !matches!(bench.events.last(), Some(super::bench::DiskEvent::Flush)) {
         bench.step();
     }

@@ -125,10 +125,7 @@ fn run(kind: FatType, seed: u64) -> usize {
         refused: 0,
     };
     for path in ["dir", "dir/a directory in it"] {
-        simulation
-            .bench
-            .run(path, FileAction::MakeDirectory)
-            .unwrap();
+        simulation.bench.mkdir(path);
     }
     for step in 0..400 {
         simulation.step();
@@ -142,7 +139,7 @@ fn run(kind: FatType, seed: u64) -> usize {
 
 #[test]
 fn random_commands_match_the_model() {
-    for kind in [FatType::Fat12, FatType::Fat16, FatType::Fat32] {
+    for kind in FatType::ALL {
         let refused: usize = (0..10).map(|seed| run(kind, seed)).sum();
         // The FAT16 volume is large enough never to fill up.
         assert_eq!(refused > 0, kind != FatType::Fat16, "{refused}");

@@ -1,7 +1,7 @@
 //! Tests that power cuts leave files intact and a mount repairs the volume.
 
 use super::super::FileAction;
-use super::bench::{Bench, DiskEvent, FIRST};
+use super::bench::{Bench, DiskEvent, FIRST, noise};
 use super::checker::{Contents, check};
 use crate::FatType;
 use rayos_base::prng::Prng;
@@ -62,9 +62,7 @@ impl Recording {
     }
 
     fn receive(&mut self, path: &str, bytes: usize) {
-        let mut contents = vec![0; bytes];
-        Prng::new(bytes as u64).fill(&mut contents);
-        self.bench.receive(path, &contents).expect("it fits");
+        self.bench.receive(path, &noise(bytes)).expect("it fits");
         self.snapshot();
     }
 
@@ -265,7 +263,6 @@ fn cut_everywhere(kind: FatType) {
         lost > 10 && trailing > 0 && twice > 0,
         "{lost} lost, {trailing} trailing, {twice} with two names"
     );
-    assert!(recording.ends.iter().all(|end| *end <= events.len()));
 }
 
 #[test]

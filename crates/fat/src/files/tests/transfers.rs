@@ -7,8 +7,6 @@ use crate::FatType;
 use std::format;
 use std::string::String;
 
-const KINDS: [FatType; 3] = [FatType::Fat12, FatType::Fat16, FatType::Fat32];
-
 fn copy(bench: &mut Bench, from: &str, to: &str) -> Result<String, String> {
     bench.run(from, FileAction::Copy { to: to.into() })
 }
@@ -19,12 +17,12 @@ fn rename(bench: &mut Bench, from: &str, to: &str) -> Result<String, String> {
 
 #[test]
 fn a_copy_has_the_same_contents_and_clusters_of_its_own() {
-    for kind in KINDS {
+    for kind in FatType::ALL {
         let mut bench = Bench::new(kind);
         let large = noise(100_001);
         bench.receive("large", &large).unwrap();
         bench.put("empty", "").unwrap();
-        bench.run("dir", FileAction::MakeDirectory).unwrap();
+        bench.mkdir("dir");
         assert_eq!(
             copy(&mut bench, "large", "dir").unwrap(),
             "copied large to dir/large"
@@ -49,12 +47,12 @@ fn a_copy_has_the_same_contents_and_clusters_of_its_own() {
 
 #[test]
 fn moving_a_file_or_directory_uses_no_space() {
-    for kind in KINDS {
+    for kind in FatType::ALL {
         let mut bench = Bench::new(kind);
         let large = noise(60_000);
         bench.receive("large", &large).unwrap();
         for path in ["one", "one/two", "three"] {
-            bench.run(path, FileAction::MakeDirectory).unwrap();
+            bench.mkdir(path);
         }
         bench.put("one/two/inner", "x").unwrap();
         let free = bench.free();
@@ -93,7 +91,7 @@ fn an_invalid_copy_or_move_fails_and_changes_nothing() {
     bench.put("file", "x").unwrap();
     bench.put("other", "y").unwrap();
     for path in ["dir", "dir/file", "dir/sub", "full", "full/dir"] {
-        bench.run(path, FileAction::MakeDirectory).unwrap();
+        bench.mkdir(path);
     }
     let before = check(bench.volume()).unwrap();
     let both: [(&str, &str, &str); 9] = [
@@ -167,9 +165,7 @@ fn files_from_other_systems_can_be_read_and_removed() {
     let mut bench = Bench::new(FatType::Fat16);
     let deep = "d/".repeat(60);
     for depth in 1..=60 {
-        bench
-            .run(&deep[..2 * depth], FileAction::MakeDirectory)
-            .unwrap();
+        bench.mkdir(&deep[..2 * depth]);
     }
     let path = format!("{deep}file");
     bench.put(&path, "deep").unwrap();
@@ -180,8 +176,8 @@ fn files_from_other_systems_can_be_read_and_removed() {
         (&"N".repeat(255), "long"),
         (" blank first", "blank"),
     ] {
-        assert_eq!(bench.run(name, FileAction::Show).unwrap(), text);
-        assert!(bench.run("", FileAction::List).unwrap().lines().count() > 1);
+        assert_eq!(bench.cat(name), text);
+        assert!(bench.ls("").lines().count() > 1);
         bench.run(name, FileAction::Remove).unwrap();
     }
     let contents = check(bench.volume()).unwrap();
