@@ -57,6 +57,9 @@ use rayos_base::buffer::Buffer;
 use rayos_base::disk::DiskInfo;
 use rayos_base::time::Instant;
 
+/// The error of a command whose disk has gone.
+pub const UNPLUGGED: &str = "the disk was unplugged; see disk list";
+
 /// Accepts disk requests.
 pub trait SubmitIo {
     /// The features of a disk; `None` if there is none of that index.

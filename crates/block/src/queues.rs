@@ -18,25 +18,6 @@ use rayos_base::time::Instant;
 /// The default scheduler, chosen because no other considers both priorities and deadlines.
 const DEFAULT_POLICY: IoPolicy = IoPolicy::MqDeadline;
 
-/// A change to the queue settings.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum IoSetting {
-    Policy {
-        disk: usize,
-        policy: IoPolicy,
-    },
-    /// Maximum number of requests in flight, if the disk accepts that many.
-    Depth {
-        disk: usize,
-        depth: usize,
-    },
-    /// A tenant's bandwidth limit on each disk; `None` removes it.
-    Limit {
-        tenant: Tenant,
-        bytes_per_s: Option<u64>,
-    },
-}
-
 pub struct BlockQueues {
     /// The queues by disk index. Each is created when its disk first appears.
     queues: [Option<Box<BlockQueue>>; DISKS_MAX],
@@ -72,9 +53,7 @@ impl BlockQueues {
             if self.queues[index].is_none() {
                 self.queues[index] = Some(self.new_queue(now, self.policies[index]));
             }
-            let Some(queue) = &mut self.queues[index] else {
-                continue;
-            };
+            let queue = invariant!(some self.queue_mut(index), "it was just created");
             while let Some(done) = disk.completed() {
                 queue.on_done(now, done);
             }
@@ -110,7 +89,7 @@ impl BlockQueues {
         self.queues.get(disk)?.as_deref()
     }
 
-    pub(crate) fn queue_mut(&mut self, disk: usize) -> Option<&mut BlockQueue> {
+    pub fn queue_mut(&mut self, disk: usize) -> Option<&mut BlockQueue> {
         self.queues.get_mut(disk)?.as_deref_mut()
     }
 
@@ -131,21 +110,11 @@ impl BlockQueues {
         self.policies.get(disk).copied()
     }
 
-    pub fn apply(&mut self, now: Instant, change: IoSetting) -> Result<(), &'static str> {
-        const GONE: &str = "the disk was unplugged; see disk list";
-        match change {
-            IoSetting::Policy { disk, policy } => {
-                let queue = self.queue_mut(disk).ok_or(GONE)?;
-                queue.set_scheduler(now, policy.scheduler());
-                self.policies[disk] = policy;
-            }
-            IoSetting::Depth { disk, depth } => self.queue_mut(disk).ok_or(GONE)?.set_depth(depth),
-            IoSetting::Limit {
-                tenant,
-                bytes_per_s,
-            } => self.set_limit(now, tenant, bytes_per_s),
-        }
-        Ok(())
+    /// Switches a disk's scheduler. Returns `None` if the disk has no queue.
+    pub fn set_policy(&mut self, now: Instant, disk: usize, policy: IoPolicy) -> Option<()> {
+        self.queue_mut(disk)?.set_scheduler(now, policy.scheduler());
+        self.policies[disk] = policy;
+        Some(())
     }
 
     /// A tenant's limit per disk in bytes per second; `None` if unlimited.
@@ -161,7 +130,8 @@ impl BlockQueues {
         }
     }
 
-    fn set_limit(&mut self, now: Instant, tenant: Tenant, bytes_per_s: Option<u64>) {
+    /// Sets a tenant's bandwidth limit on each disk; `None` removes it.
+    pub fn set_limit(&mut self, now: Instant, tenant: Tenant, bytes_per_s: Option<u64>) {
         self.limits[tenant.index()] = bytes_per_s;
         for queue in self.queues.iter_mut().flatten() {
             queue.limits_mut().set(now, tenant, bytes_per_s);

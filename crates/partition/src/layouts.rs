@@ -74,7 +74,6 @@ pub struct DiskLayouts {
 
 impl DiskLayouts {
     pub(crate) const BUSY: &str = "another disk is being formatted or identified; try again";
-    pub(crate) const GONE: &str = "the disk was unplugged; see disk list";
     pub(crate) const NO_MEMORY: &str = "no memory for formatting disks; give the machine more";
 
     pub fn new(seed: u64, memory: &mut dyn IoMemory) -> Self {
@@ -134,7 +133,7 @@ impl DiskLayouts {
                 (disk, code, Some(only_source(&self.shared, disk)?))
             }
         };
-        let facts = io.facts(disk).ok_or(Self::GONE)?;
+        let facts = io.facts(disk).ok_or(rayos_block::UNPLUGGED)?;
         if self.job.is_some() {
             return Err(Self::BUSY);
         }

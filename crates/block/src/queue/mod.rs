@@ -224,7 +224,8 @@ impl BlockQueue {
         }
     }
 
-    pub(crate) fn set_depth(&mut self, depth: usize) {
+    /// Limits the number of transfers in flight. The disk may accept fewer.
+    pub fn set_depth(&mut self, depth: usize) {
         self.depth = depth.clamp(1, BLOCK_REQUESTS_MAX);
     }
 

@@ -53,7 +53,6 @@ struct Slot {
 
 impl RawDiskRunner {
     pub const BUSY: &str = "too many disk commands are running; try again later";
-    pub const UNPLUGGED: &str = "the disk was unplugged; see disk list";
     pub const NO_MEMORY: &str = "no memory for disk commands; give the machine more";
 
     pub fn new(memory: &mut dyn IoMemory) -> Self {
@@ -76,7 +75,7 @@ impl RawDiskRunner {
         bytes: &[u8],
         io: &mut dyn SubmitIo,
     ) -> Result<(), &'static str> {
-        let facts = io.facts(request.disk).ok_or(Self::UNPLUGGED)?;
+        let facts = io.facts(request.disk).ok_or(rayos_block::UNPLUGGED)?;
         let is_free = |slot: &Slot| slot.running.is_none();
         let Some(index) = self.slots.iter().position(is_free) else {
             self.refused += 1;

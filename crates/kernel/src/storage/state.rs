@@ -17,7 +17,7 @@ use rayos_base::limits::DISKS_MAX;
 use rayos_base::log::LogFn;
 use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
-use rayos_block::{BlockQueues, IoDone, IoMemory, IoOwner, queues};
+use rayos_block::{BlockQueues, IoDone, IoMemory, IoOwner};
 use rayos_fat::files::Files;
 use rayos_partition::{DiskLayouts, DiskState};
 use rayos_volumes::Volumes;
@@ -88,9 +88,7 @@ impl Storage {
         self.layouts.step(now, &mut self.queues);
         if let Some((disk, policy)) = self.benchmark.take_scheduler_change() {
             // Fails only if the disk is gone, and then it needs no scheduler.
-            let _ = self
-                .queues
-                .apply(now, queues::IoSetting::Policy { disk, policy });
+            self.queues.set_policy(now, disk, policy);
         }
         let layouts = &self.layouts;
         self.benchmark

@@ -119,7 +119,6 @@ struct TaskResult {
 
 impl DiskBenchmark {
     pub const BUSY: &str = "a benchmark is already running; try again later";
-    pub const UNPLUGGED: &str = "the disk was unplugged; see disk list";
     pub const NO_MEMORY: &str = "no memory for the benchmark; give the machine more";
     pub const TOO_SMALL: &str = "the disk is too small; a benchmark needs 4 MiB";
     pub const BAD_DEPTH: &str = "unsupported depth; omit DEPTH to run all supported depths";
@@ -135,7 +134,7 @@ impl DiskBenchmark {
         io: &dyn SubmitIo,
         memory: &mut dyn IoMemory,
     ) -> Result<(), &'static str> {
-        let facts = io.facts(config.disk).ok_or(Self::UNPLUGGED)?;
+        let facts = io.facts(config.disk).ok_or(rayos_block::UNPLUGGED)?;
         if self.run.is_some() {
             self.refused += 1;
             return Err(Self::BUSY);

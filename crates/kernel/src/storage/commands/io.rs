@@ -1,21 +1,21 @@
 //! `io`: disk queues and their schedulers.
 
 use super::disk::{disk_of, run_benchmark};
+use super::volumes::{limit, none_or};
 use crate::storage::Storage;
 use crate::storage::benchmark;
 use crate::storage::limits::MEASURE_DEPTH_MAX;
 use crate::subsystem::*;
 use rayos_base::histogram::Histogram;
 use rayos_base::limits::BLOCK_REQUESTS_MAX;
-use rayos_base::quantity::Quantity;
 use rayos_base::report::Report;
 use rayos_base::report::Value;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;
 use rayos_base::unit::Unit;
+use rayos_block::UNPLUGGED;
 use rayos_block::limits::IO_REQUESTS_MAX;
 use rayos_block::queue::BlockQueueView;
-use rayos_block::queues::IoSetting;
 use rayos_block::schedulers::IoPolicy;
 use rayos_block::{BlockQueues, IoPriority};
 
@@ -50,8 +50,6 @@ pub const COMMANDS: CommandTable = &[command(
 
 /// Default load of `io bench`.
 const DEFAULT_LOAD: &str = "randread-4k";
-/// The keyword that removes a limit.
-const NONE: &str = "none";
 
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = columns![
@@ -181,15 +179,15 @@ fn visit(cx: &KernelContext, visit: &mut dyn FnMut(&'static str, IoPolicy, &Bloc
 
 fn set_policy(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let disk = disk_of(call, cx)?;
-    let Some(policy) = call.text(1).and_then(IoPolicy::parse) else {
-        // Unreachable: argument validation accepts only scheduler names.
-        return Ok(CommandOutcome::Done);
-    };
+    let policy = call.text(1).and_then(IoPolicy::parse);
+    let policy = invariant!(some policy, "the argument was validated");
     report
         .fields("")
         .text("disk", call.text(0).unwrap_or_default())
         .text("scheduler", policy.name());
-    apply(cx, IoSetting::Policy { disk, policy })
+    let (now, queues) = (cx.now(), &mut cx.get_mut::<Storage>().queues);
+    queues.set_policy(now, disk, policy).ok_or(UNPLUGGED)?;
+    Ok(CommandOutcome::Done)
 }
 
 fn set_depth(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
@@ -199,49 +197,21 @@ fn set_depth(call: &Call, cx: &mut KernelContext, report: &mut Report) -> Comman
         .fields("")
         .text("disk", call.text(0).unwrap_or_default())
         .value("depth", depth);
-    apply(cx, IoSetting::Depth { disk, depth })
-}
-
-fn set_limit(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let Some(tenant) = call.tenant(0) else {
-        // Unreachable: argument validation accepts only valid tenants.
-        return Ok(CommandOutcome::Done);
-    };
-    let word = call.text(1).unwrap_or_default();
-    let bytes_per_s = match word {
-        NONE => None,
-        word => Some(parse_limit(word).ok_or_else(|| Failure::invalid_limit(word, "bytes/s"))?),
-    };
-    report
-        .fields("")
-        .value("tenant", tenant.index())
-        .value("limit_bytes_per_s", limit_value(bytes_per_s));
-    let change = IoSetting::Limit {
-        tenant,
-        bytes_per_s,
-    };
-    apply(cx, change)
-}
-
-fn apply(cx: &mut KernelContext, change: IoSetting) -> CommandResult {
-    let now = cx.now();
-    cx.get_mut::<Storage>().queues.apply(now, change)?;
+    let queue = cx.get_mut::<Storage>().queues.queue_mut(disk);
+    queue.ok_or(UNPLUGGED)?.set_depth(depth);
     Ok(CommandOutcome::Done)
 }
 
-fn limit_value(limit: Option<u64>) -> Value<'static> {
-    limit.map_or(Value::Text(NONE), Value::Count)
-}
-
-/// Parses a positive whole number of bytes. With a limit of zero no request would complete.
-fn parse_limit(word: &str) -> Option<u64> {
-    let Quantity {
-        numerator,
-        denominator,
-    } = Quantity::parse(word, Unit::Bytes)?;
-    let denominator = i128::from(denominator);
-    let is_whole = numerator > 0 && numerator % denominator == 0;
-    is_whole.then(|| u64::try_from(numerator / denominator).ok())?
+fn set_limit(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
+    let tenant = invariant!(some call.tenant(0), "the argument was validated");
+    let bytes_per_s = limit(call, 1, Unit::Bytes, "bytes/s")?;
+    report
+        .fields("")
+        .value("tenant", tenant.index())
+        .value("limit_bytes_per_s", none_or(bytes_per_s));
+    let (now, queues) = (cx.now(), &mut cx.get_mut::<Storage>().queues);
+    queues.set_limit(now, tenant, bytes_per_s);
+    Ok(CommandOutcome::Done)
 }
 
 fn bench(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {

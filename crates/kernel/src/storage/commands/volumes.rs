@@ -85,7 +85,7 @@ pub fn pool(volumes: &Volumes, report: &mut Report) {
 }
 
 /// Shows `None` as "none" rather than as unknown.
-fn none_or(number: Option<u64>) -> Value<'static> {
+pub(super) fn none_or(number: Option<u64>) -> Value<'static> {
     number.map_or("none".into(), Value::from)
 }
 
@@ -347,7 +347,8 @@ fn to_integer(quantity: Quantity) -> Option<u64> {
     is_whole.then(|| u64::try_from(quantity.numerator / denominator).ok())?
 }
 
-fn limit(
+/// Parses a positive whole rate, or `none`. With a limit of zero no request would complete.
+pub(super) fn limit(
     call: &Call,
     index: usize,
     unit: Unit,
