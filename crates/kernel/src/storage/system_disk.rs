@@ -171,7 +171,9 @@ impl SystemDisk {
     /// Discards the lost records of a damaged log.
     pub fn accept_loss(&mut self, name: &str) -> Result<(), &'static str> {
         let logs = self.logs_mut().ok_or(SubsystemLogs::NO_DISK)?;
-        logs.accept_loss(name).map_err(accept_loss_message)
+        let found = logs.entries.iter_mut().find(|it| it.area.name == name);
+        let result = found.map_or(Err(LogError::NotDamaged), |it| it.log.accept_loss());
+        result.map_err(accept_loss_message)
     }
 
     /// Returns the logs even while they are being closed, because they still receive completions.
@@ -272,8 +274,8 @@ impl SubsystemLogs {
 
     /// Returns the log in `area`. Panics if no subsystem has declared it.
     pub fn get(&self, area: &LogArea) -> &Log {
-        let found = self.entries.iter().find(|entries| entries.area == area);
-        found.map_or_else(|| absent(area), |entries| &entries.log)
+        let found = self.entries.iter().find(|it| it.area == area);
+        found.map_or_else(|| absent(area), |it| &it.log)
     }
 
     pub fn get_mut(&mut self, area: &LogArea) -> &mut Log {
@@ -281,7 +283,7 @@ impl SubsystemLogs {
     }
 
     fn entry_mut(&mut self, area: &LogArea) -> &mut OpenLog {
-        let found = self.entries.iter_mut().find(|entries| entries.area == area);
+        let found = self.entries.iter_mut().find(|it| it.area == area);
         found.unwrap_or_else(|| absent(area))
     }
 
@@ -309,31 +311,28 @@ impl SubsystemLogs {
 
     /// Submits the appended records.
     pub fn send(&mut self, now: Instant, io: &mut dyn SubmitIo) {
-        let open = self
-            .entries
-            .iter_mut()
-            .filter(|entries| entries.log.is_open());
-        open.for_each(|entries| entries.log.step(now, io, &mut |_, _| {}));
+        let open = self.entries.iter_mut().filter(|it| it.log.is_open());
+        open.for_each(|it| it.log.step(now, io, &mut |_, _| {}));
     }
 
     /// Releases the buffers of all logs, which must be idle.
     pub fn close(self, release: &mut dyn FnMut(Buffer)) {
         self.entries
             .into_iter()
-            .for_each(|entries| entries.log.close(release));
+            .for_each(|it| it.log.close(release));
     }
 
     pub fn log_events(&mut self, emit: &mut LogFn<'_>) {
-        for entries in &mut self.entries {
-            log_events(&mut entries.log, entries.area.name, emit);
+        for entry in &mut self.entries {
+            log_events(&mut entry.log, entry.area.name, emit);
         }
     }
 
     pub fn on_done(&mut self, now: Instant, done: IoDone) {
         let id = LogId::of_tag(done.request.tag.number);
         let mut entries = self.entries.iter_mut();
-        if let Some(entries) = entries.find(|entries| LogId::of(entries.area) == id) {
-            entries.log.on_done(now, done);
+        if let Some(entry) = entries.find(|it| LogId::of(it.area) == id) {
+            entry.log.on_done(now, done);
         }
     }
 
@@ -341,25 +340,17 @@ impl SubsystemLogs {
         let deadlines = self
             .entries
             .iter()
-            .filter_map(|entries| match entries.log.may_reopen() {
+            .filter_map(|it| match it.log.may_reopen() {
                 // The next step schedules the retry.
-                true => entries.retry.next_deadline().or(Some(Instant::ZERO)),
-                false => entries.log.next_deadline(),
+                true => it.retry.next_deadline().or(Some(Instant::ZERO)),
+                false => it.log.next_deadline(),
             });
         deadlines.min()
     }
 
-    pub fn accept_loss(&mut self, name: &str) -> Result<(), LogError> {
-        let mut entries = self.entries.iter_mut();
-        let found = entries.find(|entries| entries.area.name == name);
-        found.map_or(Err(LogError::NotDamaged), |entries| {
-            entries.log.accept_loss()
-        })
-    }
-
     /// Whether no log has I/O in flight.
     pub fn are_idle(&self) -> bool {
-        self.entries.iter().all(|entries| entries.log.is_idle())
+        self.entries.iter().all(|it| it.log.is_idle())
     }
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
@@ -369,9 +360,7 @@ impl SubsystemLogs {
     }
 
     pub fn all(&self) -> impl Iterator<Item = (&'static LogArea, &Log)> {
-        self.entries
-            .iter()
-            .map(|entries| (entries.area, &*entries.log))
+        self.entries.iter().map(|it| (it.area, &*it.log))
     }
 }
 
@@ -427,6 +416,10 @@ mod tests {
         (layout, logs)
     }
 
+    fn audit(logs: &mut SubsystemLogs) -> &mut Log {
+        logs.get_mut(&LogArea::AUDIT)
+    }
+
     fn step(logs: &mut SubsystemLogs, rig: &mut Rig) {
         if let Some(done) = rig.complete_next() {
             logs.on_done(NOW, done);
@@ -440,13 +433,9 @@ mod tests {
     fn closing_logs_wait_for_the_disk_without_a_deadline() {
         let mut rig = Rig::default();
         let (_, mut logs) = in_use(&mut rig);
-        logs.get_mut(&LogArea::AUDIT)
-            .append(b"on its way")
-            .expect("it is open");
+        audit(&mut logs).append(b"on its way").expect("it is open");
         logs.send(NOW, &mut rig);
-        logs.get_mut(&LogArea::AUDIT)
-            .append(b"not sent")
-            .expect("it is open");
+        audit(&mut logs).append(b"not sent").expect("it is open");
         assert!(!logs.are_idle());
         assert_eq!(SystemDisk::Closing(logs).next_deadline(), None);
     }
@@ -455,25 +444,14 @@ mod tests {
     fn a_log_that_fails_during_a_read_schedules_its_reopening() {
         let mut rig = Rig::default();
         let (layout, mut logs) = in_use(&mut rig);
-        let lsn = logs
-            .get_mut(&LogArea::AUDIT)
-            .append(b"to be read")
-            .expect("it is open");
+        let lsn = audit(&mut logs).append(b"to be read").expect("it is open");
         (0..10).for_each(|_| step(&mut logs, &mut rig));
-        logs.get_mut(&LogArea::AUDIT)
-            .read(lsn, lsn)
-            .expect("it is safe");
+        audit(&mut logs).read(lsn, lsn).expect("it is safe");
         rig.bad_sectors = (0..SECTORS).collect();
-        logs.get_mut(&LogArea::AUDIT)
-            .append(b"lost")
-            .expect("it is open");
+        audit(&mut logs).append(b"lost").expect("it is open");
         (0..10).for_each(|_| step(&mut logs, &mut rig));
         assert!(logs.get(&LogArea::AUDIT).has_failed() && !logs.get(&LogArea::AUDIT).may_reopen());
-        assert!(
-            logs.get_mut(&LogArea::AUDIT)
-                .take_read(&mut |_, _| {})
-                .is_some()
-        );
+        assert!(audit(&mut logs).take_read(&mut |_, _| {}).is_some());
         let system_disk = SystemDisk::InUse { layout, logs };
         assert!(system_disk.next_deadline().is_some());
     }

@@ -9,7 +9,6 @@ use rayos_base::crc32c::extend;
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::report::Report;
 use rayos_base::report::Value;
-use rayos_volumes::VolumeName;
 use rayos_wal::LogArea;
 use rayos_wal::{Log, LogDamage, LogState};
 
@@ -109,11 +108,11 @@ fn accept_loss(call: &Call, cx: &mut KernelContext, report: &mut Report) -> Comm
         return Err(format_args!("no log \"{wanted}\"; see storage logs").into());
     };
     let mut code = None;
-    visit_damaged(storage, name, &mut |log, damage, _| {
+    for (log, damage) in damaged(storage, name) {
         let numbers = [log.identity(), damage.lsn.0, damage.through.0];
         let add = |code, number: &u64| extend(code, &number.to_le_bytes());
         code = Some(numbers.iter().fold(code.unwrap_or(0), add));
-    });
+    }
     match (code, given) {
         (Some(code), None) => {
             show_loss(storage, name, code, report);
@@ -140,14 +139,15 @@ fn accept_loss(call: &Call, cx: &mut KernelContext, report: &mut Report) -> Comm
 fn show_loss(storage: &Storage, name: &str, code: u32, report: &mut Report) {
     let columns = columns![disk first_record last_record records changed];
     let mut table = report.table("lost records", columns);
-    visit_damaged(storage, name, &mut |log, damage, changed| {
+    for (log, damage) in damaged(storage, name) {
+        let changed = storage.pool.affected_by_loss(log.view().region.disk);
         let names: Vec<_> = changed.iter().map(|it| it.as_str()).collect();
         let (first, last) = (damage.lsn.0, damage.through.0);
         table.row(cells! {
             log.view().region.disk as u64, first, last, last + 1 - first,
             &*names.join(", ")
         });
-    });
+    }
     let mut lines = report.text("");
     if name == VOLUMES {
         lines.line(format_args!(
@@ -159,17 +159,8 @@ fn show_loss(storage: &Storage, name: &str, code: u32, report: &mut Report) {
     ));
 }
 
-type VisitDamaged<'a> = dyn FnMut(&Log, &LogDamage, &[VolumeName]) + 'a;
-
-/// Visits each damaged log called `name`, with the volumes and snapshots that lost data.
-fn visit_damaged(storage: &Storage, name: &str, visit: &mut VisitDamaged<'_>) {
-    for (log, _) in logs(storage).filter(|(_, of)| *of == name) {
-        if let Some(damage) = log.damage() {
-            visit(
-                log,
-                damage,
-                storage.pool.affected_by_loss(log.view().region.disk),
-            );
-        }
-    }
+/// Returns each damaged log called `name`.
+fn damaged<'a>(storage: &'a Storage, name: &str) -> impl Iterator<Item = (&'a Log, LogDamage)> {
+    let named = logs(storage).filter(move |(_, of)| *of == name);
+    named.filter_map(|(log, _)| Some((log, *log.damage()?)))
 }

@@ -8,11 +8,10 @@ use rayos_base::oneshot::channel;
 use rayos_base::quantity::Quantity;
 use rayos_base::report::Report;
 use rayos_base::report::Value;
-use rayos_base::tenant::Tenant;
 use rayos_base::unit::Unit;
 use rayos_volumes::{
-    BLOCK_BYTES, DistributedChange, MemberState, ScrubMode, ScrubProgress, VolumeChange,
-    VolumeCommand, VolumeError, VolumeKind, VolumeLimits, VolumeName, Volumes, commands, is_name,
+    BLOCK_BYTES, DistributedChange, MemberState, ScrubMode, VolumeChange, VolumeCommand,
+    VolumeError, VolumeKind, VolumeLimits, VolumeName, Volumes, commands, is_name,
 };
 
 const SIZE: Argument = required("SIZE", ArgumentKind::Text);
@@ -73,9 +72,17 @@ pub fn pool(volumes: &Volumes, report: &mut Report) {
     let walks = [view.running, view.scrubbed];
     let mut table = report.table("scrub", columns![what state checked of repaired lost]);
     for progress in walks.iter().flatten() {
-        walk(progress, view.used_bytes / BLOCK_BYTES as u64, &mut |row| {
-            table.row(row);
-        });
+        let what = match progress.mode {
+            ScrubMode::Count => "count",
+            ScrubMode::Check => "check",
+            ScrubMode::Resync(_) => "fill",
+        };
+        let (state, of) = match progress.ended_at {
+            // A finished walk has checked every block that was in use at the time.
+            Some(_) => ("ended", progress.checked),
+            None => ("runs", view.used_bytes / BLOCK_BYTES as u64),
+        };
+        table.row(cells! { what, state, progress.checked, of, progress.repaired, progress.lost });
     }
     let mut table = report.table("lost", columns![of where]);
     volumes.visit_lost_blocks(&mut |found| {
@@ -100,29 +107,6 @@ fn members(volumes: &Volumes, report: &mut Report) {
         };
         table.row(cells! { member.disk.map(|disk| disk as u64), state, member.errors });
     });
-}
-
-fn walk(progress: &ScrubProgress, of: u64, row: &mut dyn FnMut(&[Value<'_>])) {
-    let what = match progress.mode {
-        ScrubMode::Count => "count",
-        ScrubMode::Check => "check",
-        ScrubMode::Resync(_) => "fill",
-    };
-    let state = if progress.ended_at.is_some() {
-        "ended"
-    } else {
-        "runs"
-    };
-    // A finished walk has checked every block that was in use at the time.
-    let of = progress.ended_at.map_or(of, |_| progress.checked);
-    row(&[
-        what.into(),
-        state.into(),
-        progress.checked.into(),
-        of.into(),
-        progress.repaired.into(),
-        progress.lost.into(),
-    ]);
 }
 
 fn volumes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
@@ -189,29 +173,21 @@ fn snapshots(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
 }
 
 fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let kind = match call.text(1) {
-        Some("object") => VolumeKind::Object,
-        Some("file") => VolumeKind::File,
-        _ => VolumeKind::Block,
-    };
     let word = call.text(2).unwrap_or_default();
     let bytes = bytes(word).ok_or_else(|| not_a_size(word))?;
-    if call.text(1) == Some("distributed") {
-        cx.get::<Storage>().volumes.check_new(&name(call, 0)?)?;
-        return change_distributed(cx, name(call, 0)?, Some(bytes));
-    }
-    submit_change(VolumeChange::Create {
-        name: name(call, 0)?,
-        kind,
-        bytes,
-    })
+    let name = name(call, 0)?;
+    // The only other type is `distributed`.
+    let Some(kind) = call.text(1).and_then(VolumeKind::parse) else {
+        cx.get::<Storage>().volumes.check_new(&name)?;
+        return change_distributed(cx, name, Some(bytes));
+    };
+    submit_change(VolumeChange::Create { name, kind, bytes })
 }
 
 fn attach(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     submit_change(VolumeChange::Attach {
         volume: name(call, 0)?,
-        // The fallback is never used, because argument validation accepts only valid tenants.
-        tenant: call.tenant(1).unwrap_or(Tenant::KERNEL),
+        tenant: invariant!(some call.tenant(1), "the argument was validated"),
     })
 }
 
@@ -243,17 +219,11 @@ fn clone(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
 }
 
 fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    if cx
-        .get::<Storage>()
-        .volumes
-        .distributed_named(&name(call, 0)?)
-        .is_some()
-    {
-        return change_distributed(cx, name(call, 0)?, None);
+    let name = name(call, 0)?;
+    match cx.get::<Storage>().volumes.distributed_named(&name) {
+        Some(_) => change_distributed(cx, name, None),
+        None => submit_change(VolumeChange::Delete { name }),
     }
-    submit_change(VolumeChange::Delete {
-        name: name(call, 0)?,
-    })
 }
 
 fn qos(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
@@ -277,10 +247,8 @@ fn change_distributed(
     name: VolumeName,
     bytes: Option<u64>,
 ) -> CommandResult {
-    let (distributed, (reply, receiver)) = (
-        &mut kernel.get_mut::<Storage>().volumes.distributed,
-        channel(),
-    );
+    let distributed = &mut kernel.get_mut::<Storage>().volumes.distributed;
+    let (reply, receiver) = channel();
     distributed
         .volumes
         .as_ref()
@@ -309,8 +277,7 @@ pub(super) fn submit(request: VolumeCommand) -> CommandResult {
     Ok(CommandOutcome::wait(
         commands::TIMEOUT,
         async move |mut cx| {
-            cx.wait_until(|kernel| !kernel.get::<Storage>().is_preparing())
-                .await;
+            cx.wait_until(super::files::is_ready).await;
             let result = cx.request(|kernel, reply| {
                 let volumes = &mut kernel.get_mut::<Storage>().volumes;
                 volumes.start(reply, Box::new(request))
