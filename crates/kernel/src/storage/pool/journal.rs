@@ -6,6 +6,7 @@
 use super::DiskPool;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use rayos_base::limits::DISKS_MAX;
 use rayos_base::time::Instant;
 use rayos_block::IoMemory;
 use rayos_block::retry::DiskBackoff;
@@ -14,47 +15,41 @@ use rayos_volumes::limits::{VOLUME_SNAPSHOTS_MAX, VOLUMES_MAX};
 use rayos_volumes::{
     Journal, JournalError, Lsn, MemberLocation, PoolRow, RowError, VolumeName, VolumeTable,
 };
-use rayos_wal::{Log, LogArea, LogError, LogState};
+use rayos_wal::{Log, LogArea, LogState};
 
 impl DiskPool {
     /// Returns the logs that receive the pool's records, each with its disk number.
     fn joined(&mut self) -> impl Iterator<Item = (usize, &mut Log, &mut Joined)> {
         let copies = self.copies.iter_mut().enumerate();
-        copies.filter_map(|(disk, copy)| match &mut copy.as_mut()?.state {
-            JournalCopyState::Joined(log, joined) => Some((disk, &mut **log, joined)),
-            _ => None,
+        copies.filter_map(|(disk, copy)| {
+            let JournalCopy { log, state, .. } = copy.as_mut()?;
+            match state {
+                JournalCopyState::Joined(joined) => Some((disk, log.as_deref_mut()?, joined)),
+                _ => None,
+            }
         })
     }
 
     /// Retries the last record on the logs that could not accept it.
     pub(super) fn retry_pending(&mut self) {
         let record = core::mem::take(&mut self.pending_record);
-        let mut lost = [None; rayos_base::limits::DISKS_MAX];
+        let mut lost = [false; DISKS_MAX];
         for (disk, log, joined) in self.joined().filter(|(.., joined)| joined.is_behind) {
-            match Log::append(log, &record) {
+            match Journal::append(log, &record) {
                 Ok(_) => joined.is_behind = false,
-                Err(error) if is_transient(error) => {}
-                Err(error) => lost[disk] = Some(error),
+                Err(JournalError::Full) => {}
+                Err(JournalError::Failed) => lost[disk] = true,
             }
         }
         self.pending_record = record;
         self.drop_copies(lost);
     }
 
-    fn drop_copies(&mut self, lost: [Option<LogError>; rayos_base::limits::DISKS_MAX]) {
-        for (disk, error) in lost.into_iter().enumerate() {
-            if let Some(error) = error {
-                self.drop_copy(disk, Some(error));
-            }
+    fn drop_copies(&mut self, lost: [bool; DISKS_MAX]) {
+        for disk in (0..DISKS_MAX).filter(|disk| lost[*disk]) {
+            self.drop_copy(disk, JournalCopyState::Failed);
         }
     }
-}
-
-const fn is_transient(error: LogError) -> bool {
-    matches!(
-        error,
-        LogError::Full | LogError::Busy | LogError::Recovering
-    )
 }
 
 impl Journal for DiskPool {
@@ -64,13 +59,13 @@ impl Journal for DiskPool {
             return Err(JournalError::Full);
         }
         let next = self.next;
-        let mut lost = [None; rayos_base::limits::DISKS_MAX];
+        let mut lost = [false; DISKS_MAX];
         let (mut appended, mut behind) = (0, 0);
         for (disk, log, joined) in self.joined() {
             let Some(offset) = joined.offset else {
                 continue;
             };
-            match Log::append(log, record) {
+            match Journal::append(log, record) {
                 Ok(lsn) => {
                     invariant!(
                         lsn.0 == next.wrapping_add(offset),
@@ -78,11 +73,11 @@ impl Journal for DiskPool {
                     );
                     appended += 1;
                 }
-                Err(error) if is_transient(error) => {
+                Err(JournalError::Full) => {
                     joined.is_behind = true;
                     behind += 1;
                 }
-                Err(error) => lost[disk] = Some(error),
+                Err(JournalError::Failed) => lost[disk] = true,
             }
         }
         self.drop_copies(lost);
@@ -145,6 +140,8 @@ impl Journal for DiskPool {
 
 pub struct JournalCopy {
     pub layout: DiskLayout,
+    /// The log, or `None` if it could not be opened for lack of memory or space.
+    pub log: Option<Box<Log>>,
     pub state: JournalCopyState,
     /// Schedules reopening after a disk failure.
     pub retry: DiskBackoff,
@@ -152,15 +149,13 @@ pub struct JournalCopy {
 
 pub enum JournalCopyState {
     /// The log is open. It may still be recovering, have recovered, or be damaged.
-    Open(Box<Log>, JournalReplay),
+    Open(JournalReplay),
     /// The log has joined the pool and receives its records.
-    Joined(Box<Log>, Joined),
+    Joined(Joined),
     /// The disk is gone, but requests are still in flight.
-    Closing(Box<Log>),
+    Closing,
     /// Waiting to be reopened.
-    Failed(Box<Log>),
-    /// The log could not be opened for lack of memory or space.
-    OpenFailed,
+    Failed,
 }
 
 /// State built from the recovered records.
@@ -219,70 +214,41 @@ impl JournalReplay {
 impl JournalCopy {
     #[inline(never)]
     pub fn open(layout: DiskLayout, retry: DiskBackoff, memory: &mut dyn IoMemory) -> Self {
-        let state = match Log::open(&setup(&layout, &LogArea::VOLUMES), memory) {
-            Ok(log) => JournalCopyState::Open(Box::new(log), JournalReplay::new()),
-            Err(_) => JournalCopyState::OpenFailed,
+        let log = Log::open(&setup(&layout, &LogArea::VOLUMES), memory);
+        let log = log.ok().map(Box::new);
+        let state = match log {
+            Some(_) => JournalCopyState::Open(JournalReplay::new()),
+            None => JournalCopyState::Failed,
         };
         Self {
             layout,
+            log,
             state,
             retry,
         }
     }
 
-    pub const fn log(&self) -> Option<&Log> {
-        match &self.state {
-            JournalCopyState::Open(log, _) | JournalCopyState::Joined(log, _) => Some(log),
-            JournalCopyState::Closing(_)
-            | JournalCopyState::Failed(..)
-            | JournalCopyState::OpenFailed => None,
-        }
-    }
-
-    /// Like `log`, but includes a failed log.
-    pub const fn visible_log(&self) -> Option<&Log> {
-        match &self.state {
-            JournalCopyState::Failed(log) => Some(log),
-            _ => self.log(),
-        }
-    }
-
-    /// Returns the log, even if it has failed or is closing, because such a log still receives completions.
-    pub const fn log_mut(&mut self) -> Option<&mut Log> {
-        match &mut self.state {
-            JournalCopyState::Open(log, _) | JournalCopyState::Joined(log, _) => Some(log),
-            JournalCopyState::Closing(log) | JournalCopyState::Failed(log) => Some(log),
-            JournalCopyState::OpenFailed => None,
-        }
-    }
-
     /// The log and its replayed state, once recovery is complete.
     pub fn recovered(&self) -> Option<(&Log, &JournalReplay)> {
-        match &self.state {
-            JournalCopyState::Open(log, replay) if log.is_open() => Some((log, replay)),
+        match (&self.state, self.log.as_deref()?) {
+            (JournalCopyState::Open(replay), log) if log.is_open() => Some((log, replay)),
             _ => None,
         }
     }
 
-    /// Volumes and snapshots that the lost records changed.
-    pub fn lost_volumes(&self) -> &[VolumeName] {
-        match &self.state {
-            JournalCopyState::Open(_, replay) => &replay.lost,
-            _ => &[],
-        }
-    }
-
     pub fn is_recovering(&self) -> bool {
-        match &self.state {
-            JournalCopyState::Open(log, _) => matches!(log.view().state, LogState::Recovering),
-            JournalCopyState::Closing(_) => true,
+        match (&self.state, &self.log) {
+            (JournalCopyState::Open(_), Some(log)) => {
+                matches!(log.view().state, LogState::Recovering)
+            }
+            (JournalCopyState::Closing, _) => true,
             _ => false,
         }
     }
 
     pub const fn joined(&self) -> Option<&Joined> {
         match &self.state {
-            JournalCopyState::Joined(_, joined) => Some(joined),
+            JournalCopyState::Joined(joined) => Some(joined),
             _ => None,
         }
     }
@@ -291,82 +257,45 @@ impl JournalCopy {
     pub fn location(&self) -> Option<MemberLocation> {
         Some(MemberLocation {
             region: self.layout.pool,
-            journal: self.log()?.identity(),
+            journal: self.log.as_ref()?.identity(),
         })
     }
 
     /// Starts appending the pool's records to this log.
     pub fn join(&mut self, member: usize, offset: Option<u64>) {
-        self.change(|state| match state {
-            JournalCopyState::Open(log, _) => JournalCopyState::Joined(
-                log,
-                Joined {
-                    member,
-                    offset,
-                    is_behind: false,
-                },
-            ),
-            other => other,
-        });
-    }
-
-    /// Stops reading and appending. `error` is `None` if the disk is gone.
-    pub fn abandon(&mut self, error: Option<LogError>) {
-        self.change(|state| match (state, error) {
-            (JournalCopyState::Open(log, _) | JournalCopyState::Joined(log, _), Some(_)) => {
-                JournalCopyState::Failed(log)
-            }
-            (
-                JournalCopyState::Open(log, _)
-                | JournalCopyState::Joined(log, _)
-                | JournalCopyState::Failed(log),
-                None,
-            ) => JournalCopyState::Closing(log),
-            (other, _) => other,
+        self.state = JournalCopyState::Joined(Joined {
+            member,
+            offset,
+            is_behind: false,
         });
     }
 
     /// Reopens a failed log if a retry is due.
     pub fn maybe_reopen(&mut self, now: Instant) {
-        let may_reopen = match &self.state {
-            JournalCopyState::Failed(log) => log.may_reopen(),
-            _ => false,
-        };
-        if may_reopen && self.retry.is_due(now) {
+        if let (JournalCopyState::Failed, Some(log)) = (&self.state, &mut self.log)
+            && log.may_reopen()
+            && self.retry.is_due(now)
+        {
             let is_strict = self.retry.record_attempt(now);
-            self.change(|state| match state {
-                JournalCopyState::Failed(mut log) => {
-                    log.reopen(is_strict);
-                    JournalCopyState::Open(log, JournalReplay::new())
-                }
-                other => other,
-            });
+            log.reopen(is_strict);
+            self.state = JournalCopyState::Open(JournalReplay::new());
         }
     }
 
     /// Whether it is time to retry a failed open.
     pub fn should_retry_open(&mut self, now: Instant) -> bool {
-        matches!(self.state, JournalCopyState::OpenFailed) && self.retry.is_due(now)
+        self.log.is_none() && self.retry.is_due(now)
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {
-        match &self.state {
-            JournalCopyState::Open(log, _) | JournalCopyState::Joined(log, _) => {
-                log.next_deadline()
-            }
-            JournalCopyState::Closing(_) => None,
+        match (&self.state, &self.log) {
+            (JournalCopyState::Closing, _) => None,
             // I/O is still in flight, or a retry would not help.
-            JournalCopyState::Failed(log) if !log.may_reopen() => None,
+            (JournalCopyState::Failed, Some(log)) if !log.may_reopen() => None,
             // The next step schedules the retry.
-            JournalCopyState::Failed(_) | JournalCopyState::OpenFailed => {
-                self.retry.next_deadline().or(Some(Instant::ZERO))
-            }
+            (JournalCopyState::Failed, _) => self.retry.next_deadline().or(Some(Instant::ZERO)),
+            (_, log) => log.as_ref()?.next_deadline(),
         }
-    }
-
-    fn change(&mut self, to: impl FnOnce(JournalCopyState) -> JournalCopyState) {
-        let placeholder = JournalCopyState::OpenFailed;
-        self.state = to(core::mem::replace(&mut self.state, placeholder));
     }
 }
 
@@ -406,14 +335,14 @@ mod tests {
         rig.bad_sectors = (0..SECTORS).collect();
         let mut copy = JournalCopy::open(layout, DiskBackoff::default(), &mut rig);
         let now = Instant::from_nanos(1);
-        let log = copy.log_mut().expect("there is room for it");
+        let log = copy.log.as_mut().expect("there is room for it");
         while !log.may_reopen() {
             log.step(now, &mut rig, &mut |_, _| {});
             if let Some(done) = rig.complete_next() {
                 log.on_done(now, done);
             }
         }
-        copy.abandon(Some(LogError::NotFormatted));
+        copy.state = JournalCopyState::Failed;
         assert!(copy.next_deadline().is_some());
         copy.maybe_reopen(now);
         let due = copy.next_deadline().expect("it is tried again");

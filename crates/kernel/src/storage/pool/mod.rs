@@ -66,7 +66,7 @@ impl DiskPool {
         for disk in 0..DISKS_MAX {
             let layout = layouts.state(disk).layout().copied();
             if self.copies[disk].as_ref().map(|copy| copy.layout) != layout {
-                self.drop_copy(disk, None);
+                self.drop_copy(disk, JournalCopyState::Closing);
             }
             self.close_or_retry(disk, now, buffers);
             let retry = match &mut self.copies[disk] {
@@ -84,23 +84,23 @@ impl DiskPool {
     }
 
     fn step_log(&mut self, disk: usize, now: Instant, io: &mut dyn SubmitIo) {
-        let failed = match self.copies[disk].as_mut().map(|copy| &mut copy.state) {
-            Some(JournalCopyState::Open(log, replay)) => {
+        let Some(copy) = &mut self.copies[disk] else {
+            return;
+        };
+        let Some(log) = &mut copy.log else { return };
+        match &mut copy.state {
+            JournalCopyState::Open(replay) => {
                 let is_lost = log.damage().is_some();
                 log.step(now, io, &mut |_, record| match is_lost {
                     true => replay.record_loss(record),
                     false => replay.replay(record),
                 });
-                failure(log)
             }
-            Some(JournalCopyState::Joined(log, _)) => {
-                log.step(now, io, &mut |_, _| {});
-                failure(log)
-            }
-            _ => None,
-        };
-        if failed.is_some() {
-            self.drop_copy(disk, failed);
+            JournalCopyState::Joined(_) => log.step(now, io, &mut |_, _| {}),
+            JournalCopyState::Closing | JournalCopyState::Failed => return,
+        }
+        if let LogState::Failed(_) = log.view().state {
+            self.drop_copy(disk, JournalCopyState::Failed);
         }
     }
 
@@ -109,16 +109,16 @@ impl DiskPool {
         (0..DISKS_MAX).for_each(|disk| self.step_log(disk, now, io));
     }
 
-    /// Stops using a disk's log. `error` is `None` if the disk is gone.
-    fn drop_copy(&mut self, disk: usize, error: Option<LogError>) {
+    /// Stops using a disk's log. `state` is `Failed`, or `Closing` if the disk is gone.
+    fn drop_copy(&mut self, disk: usize, state: JournalCopyState) {
         let Some(copy) = &mut self.copies[disk] else {
             return;
         };
         if let Some(joined) = copy.joined() {
             self.lost |= 1 << joined.member;
         }
-        copy.abandon(error);
-        if matches!((&copy.state, error), (JournalCopyState::OpenFailed, None)) {
+        copy.state = state;
+        if copy.log.is_none() {
             self.copies[disk] = None;
         }
     }
@@ -127,7 +127,7 @@ impl DiskPool {
     fn leave(&mut self, disk: usize) {
         let copy = self.copies[disk].as_ref();
         if copy.is_some_and(|copy| copy.joined().is_some()) {
-            self.drop_copy(disk, None);
+            self.drop_copy(disk, JournalCopyState::Closing);
         }
     }
 
@@ -137,10 +137,10 @@ impl DiskPool {
             return;
         };
         copy.maybe_reopen(now);
-        if matches!(&copy.state, JournalCopyState::Closing(log) if log.is_idle())
-            && let Some(copy) = self.copies[disk].take()
-            && let JournalCopyState::Closing(log) = copy.state
+        if matches!(copy.state, JournalCopyState::Closing)
+            && let Some(log) = copy.log.take_if(|log| log.is_idle())
         {
+            self.copies[disk] = None;
             log.close(&mut |buffer| buffers.put(buffer));
         }
     }
@@ -148,7 +148,7 @@ impl DiskPool {
     pub fn on_done(&mut self, now: Instant, done: IoDone) {
         let disk = LogId::of_tag(done.request.tag.number).disk();
         let copy = disk.and_then(|disk| self.copies.get_mut(disk)?.as_mut());
-        if let Some(log) = copy.and_then(JournalCopy::log_mut) {
+        if let Some(log) = copy.and_then(|copy| copy.log.as_mut()) {
             log.on_done(now, done);
         }
     }
@@ -246,8 +246,11 @@ impl DiskPool {
             | MountDecision::AllStale
             | MountDecision::SplitBrain => return,
         };
-        let Some(JournalCopyState::Open(log, replay)) =
-            self.copies[source].as_mut().map(|copy| &mut copy.state)
+        let Some(JournalCopy {
+            log: Some(log),
+            state: JournalCopyState::Open(replay),
+            ..
+        }) = &mut self.copies[source]
         else {
             return;
         };
@@ -340,7 +343,7 @@ impl DiskPool {
 
     fn all_joined(&self) -> impl Iterator<Item = (&Log, &Joined)> {
         let copies = self.copies.iter().flatten();
-        copies.filter_map(|copy| copy.log().zip(copy.joined()))
+        copies.filter_map(|copy| copy.log.as_deref().zip(copy.joined()))
     }
 
     /// A disk whose log is damaged.
@@ -351,28 +354,20 @@ impl DiskPool {
 
     /// Returns the volumes and snapshots changed by those of the disk's lost records that are still readable.
     pub fn affected_by_loss(&self, disk: usize) -> &[VolumeName] {
-        match self.copies.get(disk).and_then(Option::as_ref) {
-            Some(copy) => copy.lost_volumes(),
-            None => &[],
+        match self.copies[disk].as_ref().map(|copy| &copy.state) {
+            Some(JournalCopyState::Open(replay)) => &replay.lost,
+            _ => &[],
         }
     }
 
     pub fn log_events(&mut self, emit: &mut LogFn<'_>) {
-        let logs = self
-            .copies
-            .iter_mut()
-            .flatten()
-            .filter_map(JournalCopy::log_mut);
+        let logs = self.copies.iter_mut().flatten().flat_map(|it| &mut it.log);
         logs.for_each(|log| log_events(log, LogArea::VOLUMES.name, emit));
     }
 
     /// Discards the lost records of all damaged logs.
     pub fn accept_loss(&mut self) -> Result<(), &'static str> {
-        let logs = self
-            .copies
-            .iter_mut()
-            .flatten()
-            .filter_map(JournalCopy::log_mut);
+        let logs = self.copies.iter_mut().flatten().flat_map(|it| &mut it.log);
         let damaged = logs.filter(|log| log.damage().is_some());
         let results = damaged.map(|log| log.accept_loss().map_err(accept_loss_message));
         results
@@ -387,10 +382,9 @@ impl DiskPool {
 
     /// All logs, including failed ones.
     pub fn logs(&self) -> impl Iterator<Item = &Log> {
-        self.copies
-            .iter()
-            .flatten()
-            .filter_map(JournalCopy::visible_log)
+        let copies = self.copies.iter().flatten();
+        let present = copies.filter(|copy| !matches!(copy.state, JournalCopyState::Closing));
+        present.filter_map(|copy| copy.log.as_deref())
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {
@@ -405,13 +399,6 @@ impl DiskPool {
 
 const fn member_mask(members: u8) -> u8 {
     (1 << members) - 1
-}
-
-fn failure(log: &Log) -> Option<LogError> {
-    match log.view().state {
-        LogState::Failed(error) => Some(error),
-        _ => None,
-    }
 }
 
 /// The state replayed from one disk's journal.
@@ -466,7 +453,12 @@ pub fn choose(entries: &JournalSummaries, allow_degraded: bool) -> MountDecision
     let is_current = |entry: &JournalSummary| !ours().any(|(_, by)| marks_stale(by, entry));
     let current = || ours().filter(|(_, entry)| is_current(entry));
     let Some((source, newest)) = current().max_by_key(|(_, entry)| entry.generation) else {
-        return classify_all_stale(&ours);
+        // If two disks each consider themselves current, they have diverged. If only one does, it was marked as stale
+        // by another disk, which is itself stale but may have newer data.
+        return match ours().filter(|(_, it)| !marks_stale(it, it)).count() {
+            0 | 1 => MountDecision::AllStale,
+            _ => MountDecision::SplitBrain,
+        };
     };
     let stale = current().fold(0, |bits, (_, entry)| bits | entry.pool.stale);
     let find_member = |member: usize| {
@@ -490,24 +482,6 @@ pub fn choose(entries: &JournalSummaries, allow_degraded: bool) -> MountDecision
             members,
             stale,
         },
-    }
-}
-
-/// Decides the case where every present disk is marked as stale by some log.
-fn classify_all_stale<'a, I>(ours: &dyn Fn() -> I) -> MountDecision
-where
-    I: Iterator<Item = (usize, &'a JournalSummary)>,
-{
-    let marks_itself_stale = |entry: &JournalSummary| {
-        let member = entry.pool.disks.iter().position(|it| *it == entry.journal);
-        member.is_none_or(|member| entry.pool.stale >> member & 1 != 0)
-    };
-    let own = ours().filter(|(_, entry)| !marks_itself_stale(entry));
-    // If two disks each consider themselves current, they have diverged. If only one does, it was marked as stale by
-    // another disk, which is itself stale but may have newer data.
-    match own.count() > 1 {
-        true => MountDecision::SplitBrain,
-        false => MountDecision::AllStale,
     }
 }
 
