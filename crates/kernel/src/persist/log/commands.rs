@@ -95,12 +95,12 @@ fn report_persisted(cx: &KernelContext, report: &mut Report) {
     };
     fields
         .value("boot", writer.boot())
-        .count("entries_of_earlier_boots", writer.past().entries)
-        .count("earlier_boots", writer.past().boots)
-        .count("entries_of_this_boot", writer.persisted())
-        .count("entries_missed", writer.missed())
+        .count("entries_of_earlier_boots", writer.past.entries)
+        .count("earlier_boots", writer.past.boots)
+        .count("entries_of_this_boot", writer.persisted)
+        .count("entries_missed", writer.missed)
         .count("records_that_made_room", log.counters.given_up)
-        .count("records_unreadable", writer.past().malformed);
+        .count("records_unreadable", writer.past.malformed);
 }
 
 fn earlier(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {

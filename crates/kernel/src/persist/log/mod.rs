@@ -77,7 +77,7 @@ impl PersistentLog {
         if let Some(query) = &mut self.query {
             query.cancel_if_abandoned();
             let boot = self.trail.boot().unwrap_or(0);
-            let range = range(query.request(), &self.trail, &self.messages, logs);
+            let range = range(query.request, &self.trail, &self.messages, logs);
             query.step(logs, range, boot, trail);
         }
         self.complete_query();
@@ -93,7 +93,7 @@ impl PersistentLog {
         let is_due = self.trail.is_due(logs.get(&LogArea::AUDIT), trail)
             || self.messages.is_due(logs.get(&LogArea::MESSAGES), messages)
             || self.query.as_ref().is_some_and(|query| {
-                let range = range(query.request(), &self.trail, &self.messages, logs);
+                let range = range(query.request, &self.trail, &self.messages, logs);
                 query.is_due(logs, range)
             });
         is_due.then_some(Instant::ZERO)
@@ -115,7 +115,7 @@ impl PersistentLog {
             && !(logs.get(&LogArea::AUDIT).is_open()
                 && self.trail.next_number() < trail.head().entries)
             && !(logs.get(&LogArea::MESSAGES).is_open()
-                && self.messages.next_number() < messages.view().written)
+                && self.messages.next < messages.view().written)
     }
 
     fn complete_query(&mut self) {
@@ -158,7 +158,7 @@ fn range(
             trail.earlier_range(logs.get(&LogArea::AUDIT), count),
         ),
         LogQueryRequest::Messages => (
-            messages.is_replayed(),
+            messages.boot.is_some(),
             messages.previous_boot_range(logs.get(&LogArea::MESSAGES)),
         ),
         LogQueryRequest::Check => {
@@ -324,11 +324,6 @@ impl KernelLogWriter {
         log.is_open() && !self.is_blocked && self.next < messages.view().written
     }
 
-    /// The number of the next message to write.
-    pub const fn next_number(&self) -> u64 {
-        self.next
-    }
-
     /// The newest messages of the boot before this one.
     pub fn previous_boot_range(&self, log: &Log) -> Option<(Lsn, Lsn)> {
         let last = self.last?;
@@ -336,11 +331,6 @@ impl KernelLogWriter {
         // The oldest of that boot's messages may have been overwritten in the meantime.
         let first = last.first.max(Lsn(shown)).max(log.first_lsn());
         (first <= last.last).then_some((first, last.last))
-    }
-
-    /// Whether the records of earlier boots have been replayed.
-    pub const fn is_replayed(&self) -> bool {
-        self.boot.is_some()
     }
 }
 
@@ -453,36 +443,22 @@ impl AuditTrailWriter {
 
     /// Tries to append the next record; returns whether there was one.
     fn write_next(&mut self, log: &mut Log, trail: &AuditTrail) -> bool {
-        let Some(current) = self.current else {
+        let Some(mut current) = self.current else {
             return false;
         };
-        let (boot, base) = (current.boot, trail.chain().base());
-        if current.at.entries < base.entries {
-            let before = TrailPosition {
-                boot,
-                link: current.at,
-            };
-            let from = TrailPosition { boot, link: base };
-            if let Some(marker_lsn) = self.append(log, &encode_start(&from, Some(&before))) {
-                self.miss(base.entries);
-                let at = base;
-                self.current = Some(CurrentBoot {
-                    marker_lsn,
-                    at,
-                    ..current
-                });
-            }
-            return true;
-        }
-        // The record with this boot's number was overwritten, so write it again.
-        if current.marker_lsn < log.first_lsn() {
-            let link = current.at;
-            let here = TrailPosition { boot, link };
-            if let Some(marker_lsn) = self.append(log, &encode_start(&here, Some(&here))) {
-                self.current = Some(CurrentBoot {
-                    marker_lsn,
-                    ..current
-                });
+        let (boot, link, base) = (current.boot, current.at, trail.chain().base());
+        let has_gap = link.entries < base.entries;
+        // Write a new start record if entries were missed, or if the last one with this boot's number was overwritten.
+        if has_gap || current.marker_lsn < log.first_lsn() {
+            let before = TrailPosition { boot, link };
+            let link = if has_gap { base } else { link };
+            let record = encode_start(&TrailPosition { boot, link }, Some(&before));
+            if let Some(marker_lsn) = self.append(log, &record) {
+                if has_gap {
+                    self.miss(base.entries);
+                }
+                (current.marker_lsn, current.at) = (marker_lsn, link);
+                self.current = Some(current);
             }
             return true;
         }
@@ -530,17 +506,5 @@ impl AuditTrailWriter {
 
     pub fn boot(&self) -> Option<u64> {
         Some(self.current?.boot)
-    }
-
-    pub const fn past(&self) -> &StoredTrailSummary {
-        &self.past
-    }
-
-    pub const fn persisted(&self) -> u64 {
-        self.persisted
-    }
-
-    pub const fn missed(&self) -> u64 {
-        self.missed
     }
 }

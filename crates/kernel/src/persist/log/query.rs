@@ -32,24 +32,26 @@ pub enum LogQueryRange {
     Records(Lsn, Lsn),
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, Debug, thiserror::Error)]
 enum QueryError {
+    #[error("{}", PersistentLog::NO_RECORDS)]
     NoRecords,
+    #[error("the stored log cannot be read: {0}")]
     Log(LogError),
+    #[error("the stored log is damaged: {0}")]
+    Damaged(LogDamage),
 }
 
 pub struct LogQuery {
     /// The channel for the result, or `None` once the result was sent or the caller has left.
     pub(super) reply: Option<Sender<Self>>,
-    request: LogQueryRequest,
+    pub(super) request: LogQueryRequest,
     is_reading: bool,
     /// Length-prefixed records.
     records: Vec<u8>,
     check: StoredTrailCheck,
     finding: Option<StoredTrailFinding>,
     end: Option<Result<(), QueryError>>,
-    /// The damage that ended the read, if any.
-    damage: Option<LogDamage>,
 }
 
 impl LogQuery {
@@ -62,12 +64,7 @@ impl LogQuery {
             check: StoredTrailCheck::default(),
             finding: None,
             end: None,
-            damage: None,
         }
-    }
-
-    pub const fn request(&self) -> LogQueryRequest {
-        self.request
     }
 
     const fn area(&self) -> &'static LogArea {
@@ -124,10 +121,7 @@ impl LogQuery {
                 }
                 self.end = Some(Ok(()));
             }
-            Some(ReadEnd::Damaged(damage)) => {
-                self.damage = Some(damage);
-                self.end = Some(Err(QueryError::Log(LogError::Damaged)));
-            }
+            Some(ReadEnd::Damaged(damage)) => self.end = Some(Err(QueryError::Damaged(damage))),
             Some(ReadEnd::Failed(error)) => self.end = Some(Err(QueryError::Log(error))),
             Some(ReadEnd::Truncated | ReadEnd::Compacted) => {
                 self.end = Some(Err(QueryError::Log(LogError::OutOfRange)));
@@ -180,13 +174,7 @@ impl LogQuery {
 
     pub fn report(&self, report: &mut Report) {
         match (self.end, &self.finding) {
-            (Some(Err(QueryError::NoRecords)), _) => {
-                report.fail(format_args!("{}", PersistentLog::NO_RECORDS))
-            }
-            (Some(Err(QueryError::Log(error))), _) => match self.damage {
-                Some(damage) => report.fail(format_args!("the stored log is damaged: {damage}")),
-                None => report.fail(format_args!("the stored log cannot be read: {error}")),
-            },
+            (Some(Err(error)), _) => report.fail(format_args!("{error}")),
             (_, Some(finding)) => {
                 report.fail(format_args!("the stored audit trail is invalid: {finding}"));
             }
