@@ -1,14 +1,12 @@
 //! The control loop: the thread that owns the kernel and runs its ticks.
 
 use super::machine::Metal;
-use super::notes::LOG;
 use super::screen;
 use crate::kernel::Kernel;
 use crate::sched::{self, PRIORITY_NORMAL, SpawnOptions, ThreadId};
 use crate::subsystem::Machine;
 use alloc::boxed::Box;
 use core::sync::atomic::{AtomicU64, Ordering::*};
-use rayos_base::log::Level;
 use rayos_base::time::Instant;
 use rayos_platform::arch::clock;
 use rayos_platform::limits::LARGE_STACK_BYTES;
@@ -37,14 +35,7 @@ pub fn start(metal: MakeMetal) {
 }
 
 fn run(_: usize) {
-    let Some(metal) = START.lock().take() else {
-        return LOG.write(
-            clock::now(),
-            Level::Error,
-            "boot",
-            format_args!("the machine state is missing"),
-        );
-    };
+    let metal = invariant!(some START.lock().take(), "`start` has stored the machine");
     // Set before the first tick, so that any later event can wake this thread.
     THREAD.call_once(sched::current);
     let mut kernel = Kernel::new(metal());

@@ -52,16 +52,14 @@ pub fn start_others(acpi: &Acpi, missing: &mut Missing) {
         return;
     }
     match start_listed(&ids) {
-        Ok(()) => {
-            let is_up = |core: usize| {
-                core_local::of(core).is_some_and(|local| local.is_online.load(Acquire))
-            };
-            if !(1..ids.len()).all(is_up) {
-                note_missing(missing, "cores", "some did not start; see cpu");
-            }
-        }
+        Ok(()) if (1..ids.len()).all(is_online) => {}
+        Ok(()) => note_missing(missing, "cores", "some did not start; see cpu"),
         Err(_) => note_missing(missing, "cores", "not enough memory to start them"),
     }
+}
+
+fn is_online(core: usize) -> bool {
+    core_local::of(core).is_some_and(|local| local.is_online.load(Acquire))
 }
 
 fn start_listed(ids: &[u32]) -> Result<(), MemoryError> {
@@ -89,8 +87,7 @@ fn start_listed(ids: &[u32]) -> Result<(), MemoryError> {
         .for_each(|id| apic::send_start(*id, page.physical()));
     if !wait_for(others.len(), Duration::from_millis(20)) {
         for (core, id) in ids.iter().enumerate().skip(1) {
-            let is_up = core_local::of(core).is_some_and(|local| local.is_online.load(Acquire));
-            if !is_up {
+            if !is_online(core) {
                 apic::send_start(*id, page.physical());
             }
         }

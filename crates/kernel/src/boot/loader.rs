@@ -49,20 +49,12 @@ pub fn describe(info: &mut BootInfo) -> Result<BootDescription, BootError> {
     Ok(description)
 }
 
-const fn kind_of(kind: MemoryRegionKind) -> RangeKind {
+fn kind_of(kind: MemoryRegionKind) -> RangeKind {
     match kind {
         MemoryRegionKind::Usable => RangeKind::Usable,
         MemoryRegionKind::Bootloader => RangeKind::Loader,
-        MemoryRegionKind::UnknownUefi(number)
-            if number == UEFI_ACPI[0] || number == UEFI_ACPI[1] =>
-        {
-            RangeKind::Acpi
-        }
-        MemoryRegionKind::UnknownBios(number)
-            if number == BIOS_ACPI[0] || number == BIOS_ACPI[1] =>
-        {
-            RangeKind::Acpi
-        }
+        MemoryRegionKind::UnknownUefi(number) if UEFI_ACPI.contains(&number) => RangeKind::Acpi,
+        MemoryRegionKind::UnknownBios(number) if BIOS_ACPI.contains(&number) => RangeKind::Acpi,
         _ => RangeKind::Reserved,
     }
 }

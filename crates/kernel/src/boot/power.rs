@@ -23,17 +23,9 @@ enum Target {
 
 struct PowerMethods {
     reset: Option<(Target, u8)>,
-    off: Option<PowerOffMethod>,
-}
-
-enum PowerOffMethod {
-    Control {
-        a: u16,
-        value_a: u16,
-        b: Option<u16>,
-        value_b: u16,
-    },
-    Sleep(Target, u8),
+    off: Option<PowerOff>,
+    /// The mapped register of `PowerOff::Sleep`, and its value.
+    sleep: Option<(Target, u8)>,
 }
 
 static METHODS: Once<PowerMethods> = Once::new();
@@ -44,22 +36,11 @@ pub fn init(acpi: &Acpi) {
         reset: acpi
             .reset
             .and_then(|Reset { register, value }| Some((target(register)?, value))),
-        off: acpi.power_off.and_then(|off| match off {
-            PowerOff::Control {
-                a,
-                value_a,
-                b,
-                value_b,
-            } => Some(PowerOffMethod::Control {
-                a,
-                value_a,
-                b,
-                value_b,
-            }),
-            PowerOff::Sleep { register, value } => {
-                Some(PowerOffMethod::Sleep(target(register)?, value))
-            }
-        }),
+        off: acpi.power_off,
+        sleep: match acpi.power_off {
+            Some(PowerOff::Sleep { register, value }) => target(register).zip(Some(value)),
+            _ => None,
+        },
     });
 }
 
@@ -108,20 +89,20 @@ pub fn reboot() -> ! {
 
 /// Powers the machine off; if that fails, prints a message and halts.
 pub fn power_off() -> ! {
-    match METHODS.get().and_then(|methods| methods.off.as_ref()) {
-        Some(PowerOffMethod::Control {
-            a,
-            value_a,
-            b,
-            value_b,
-        }) => {
-            port::write_u16(*a, *value_a);
-            if let Some(b) = b {
-                port::write_u16(*b, *value_b);
-            }
+    if let Some(PowerOff::Control {
+        a,
+        value_a,
+        b,
+        value_b,
+    }) = METHODS.get().and_then(|methods| methods.off)
+    {
+        port::write_u16(a, value_a);
+        if let Some(b) = b {
+            port::write_u16(b, value_b);
         }
-        Some(PowerOffMethod::Sleep(register, value)) => register.write(*value),
-        None => {}
+    }
+    if let Some((register, value)) = METHODS.get().and_then(|methods| methods.sleep.as_ref()) {
+        register.write(*value);
     }
     io_delay();
     rayos_drivers::serial::write_in_emergency(b"\r\ncannot power off this machine; halted\r\n");

@@ -42,20 +42,11 @@ pub fn start(
         note_missing(missing, "screen", "no frame buffer; use the serial line");
         return None;
     };
-    let memory = match memory::map_framebuffer(display.physical, display.bytes) {
-        Ok(memory) => memory,
-        Err(_) => {
-            note_missing(missing, "screen", "its memory cannot be mapped");
-            return None;
-        }
-    };
-    let framebuffer = match Framebuffer::new(display.geometry, memory) {
-        Ok(framebuffer) => framebuffer,
-        Err(error) => {
-            note_missing(missing, "screen", error.reason());
-            return None;
-        }
-    };
+    let framebuffer = memory::map_framebuffer(display.physical, display.bytes)
+        .map_err(|_| "its memory cannot be mapped")
+        .and_then(|memory| Framebuffer::new(display.geometry, memory).map_err(|it| it.reason()))
+        .map_err(|reason| note_missing(missing, "screen", reason))
+        .ok()?;
     let mut console = ScreenConsole::new(framebuffer, keymap);
     start_keyboard(&mut console, acpi, missing);
     CONSOLE.lock().set(console);

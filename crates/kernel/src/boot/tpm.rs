@@ -19,18 +19,9 @@ pub fn start(
         note_missing(missing, "tpm", "disabled by tpm=off");
         return None;
     }
-    let registers = match DeviceRegisters::map(REGISTERS_ADDRESS, REGISTERS_BYTES, "tpm") {
-        Ok(registers) => registers,
-        Err(_) => {
-            note_missing(missing, "tpm", "its registers cannot be mapped");
-            return None;
-        }
-    };
-    match rayos_tpm::open(registers, &table) {
-        Ok(port) => Some(port),
-        Err(reason) => {
-            note_missing(missing, "tpm", reason);
-            None
-        }
-    }
+    let registers = DeviceRegisters::map(REGISTERS_ADDRESS, REGISTERS_BYTES, "tpm");
+    let registers = registers.map_err(|_| "its registers cannot be mapped");
+    let port = registers.and_then(|registers| rayos_tpm::open(registers, &table));
+    port.map_err(|reason| note_missing(missing, "tpm", reason))
+        .ok()
 }

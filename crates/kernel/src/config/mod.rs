@@ -44,19 +44,23 @@ const SSH_KEY_SETTINGS_MAX: usize = 8;
 const MMIO_SETTINGS_MAX: usize = 16;
 const SYSLOG_BYTES_MAX: usize = 160;
 
-/// The action taken after a panic.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum OnPanic {
-    Reboot,
-    Halt,
+named_enum! {
+    /// The action taken after a panic.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum OnPanic {
+        Reboot => "reboot",
+        Halt => "halt",
+    }
 }
 
-/// The shell protocol on the serial line: interactive for people, framed for programs.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ShellMode {
-    Interactive,
-    Framed,
-    FramedJson,
+named_enum! {
+    /// The shell protocol on the serial line: interactive for people, framed for programs.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum ShellMode {
+        Interactive => "interactive",
+        Framed => "framed",
+        FramedJson => "framed-json",
+    }
 }
 
 /// Where the IPv4 address of the first network port comes from.
@@ -152,8 +156,8 @@ pub struct ConfigProblem {
     pub reason: &'static str,
 }
 
-impl Config {
-    pub const fn new() -> Self {
+impl Default for Config {
+    fn default() -> Self {
         Self {
             is_debug: false,
             on_panic: OnPanic::Reboot,
@@ -199,10 +203,12 @@ impl Config {
             problems_dropped: 0,
         }
     }
+}
 
+impl Config {
     /// Parses whitespace-separated settings; `#` starts a line comment.
     pub fn parse(text: &str) -> Self {
-        let mut config = Self::new();
+        let mut config = Self::default();
         for line in text.lines() {
             let line = line.split('#').next().unwrap_or_default();
             line.split_whitespace().for_each(|word| config.apply(word));
@@ -244,7 +250,7 @@ impl Config {
     fn set(&mut self, key: &str, value: &str) -> Result<(), &'static str> {
         match key {
             "debug" => self.is_debug = parse_switch(value)?,
-            "panic" => self.on_panic = parse_on_panic(value)?,
+            "panic" => self.on_panic = OnPanic::parse(value).ok_or("must be reboot or halt")?,
             "foresight" => self.foresight.is_on = parse_on_off(value)?,
             "reserve" => self.foresight.reserve = ReservePolicy::parse(value)?,
             "recover" => self.foresight.automatic = StrategySet::parse(value)?,
@@ -253,7 +259,10 @@ impl Config {
             "heap-debug" => self.memory.heap_debug = memory_settings::parse_heap_debug(value)?,
             "compress" => self.memory.compression = CompressionLevel::parse(value)?,
             "overcommit" => self.memory.overcommit_percent = parse_overcommit(value)?,
-            "shell" => self.shell = parse_shell(value)?,
+            "shell" => {
+                self.shell =
+                    ShellMode::parse(value).ok_or("must be interactive, framed or framed-json")?
+            }
             "services" => self.services = TestServiceSet::parse(value)?,
             "log" => self.log_levels = LogFilter::parse(value)?,
             "ip" => self.ip = parse_address_source(value)?,
@@ -330,12 +339,6 @@ impl Config {
     fn add_alert(&mut self, value: &str) -> Result<(), &'static str> {
         let added = self.alerts.push(AlertRule::parse(value)?.line());
         added.map_err(|_| "at most 8 alerts can be set; add others in the shell")
-    }
-}
-
-impl Default for Config {
-    fn default() -> Self {
-        Self::new()
     }
 }
 

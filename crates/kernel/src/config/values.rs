@@ -98,29 +98,12 @@ pub(super) fn parse_syslog(value: &str) -> Result<Text<SYSLOG_BYTES_MAX>, &'stat
     }
 }
 
-pub(super) fn parse_on_panic(value: &str) -> Result<OnPanic, &'static str> {
-    match value {
-        "reboot" => Ok(OnPanic::Reboot),
-        "halt" => Ok(OnPanic::Halt),
-        _ => Err("must be reboot or halt"),
-    }
-}
-
 pub(super) fn parse_keymap(value: &str) -> Result<Keymap, &'static str> {
     match value {
         "us" => Ok(Keymap::Us),
         "de" => Ok(Keymap::De),
         "fr" => Ok(Keymap::Fr),
         _ => Err("must be us, de or fr"),
-    }
-}
-
-pub(super) fn parse_shell(value: &str) -> Result<ShellMode, &'static str> {
-    match value {
-        "interactive" => Ok(ShellMode::Interactive),
-        "framed" => Ok(ShellMode::Framed),
-        "framed-json" => Ok(ShellMode::FramedJson),
-        _ => Err("must be interactive, framed or framed-json"),
     }
 }
 
