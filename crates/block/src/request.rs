@@ -131,7 +131,7 @@ impl IoError {
 /// The priority of a request: 0 is for urgent kernel requests, 1 to 8 are real time, 9 to 16 are best effort, and 17 is
 /// served only when the disk is otherwise idle.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct IoPriority(u8);
+pub struct IoPriority(pub(crate) u8);
 
 impl IoPriority {
     pub const COUNT: usize = 18;
@@ -144,14 +144,6 @@ impl IoPriority {
     pub const DEFAULT: Self = Self(13);
     /// For background work such as scrubbing and resynchronising.
     pub const IDLE: Self = Self(17);
-
-    pub(crate) const fn new(index: usize) -> Option<Self> {
-        if index < Self::COUNT {
-            Some(Self(index as u8))
-        } else {
-            None
-        }
-    }
 
     /// Returns the real-time priority with the given level, from 0 to 7.
     pub(crate) const fn real_time(level: u8) -> Self {
@@ -203,9 +195,7 @@ mod tests {
 
     #[test]
     fn there_are_eighteen_and_each_has_a_class_and_a_weight() {
-        let all: Vec<_> = (0..=IoPriority::COUNT)
-            .filter_map(IoPriority::new)
-            .collect();
+        let all: Vec<_> = (0..IoPriority::COUNT as u8).map(IoPriority).collect();
         assert_eq!(all.len(), 18);
         assert!(all.is_sorted());
         let of = |class| all.iter().filter(|each| each.class() == class).count();

@@ -19,9 +19,7 @@ impl BlockQueue {
             return;
         };
         let mut chain: Option<SlotIndex> = None;
-        let Some(mut transfer) = BlockTransfer::of(&self.slots, first) else {
-            return;
-        };
+        let mut transfer = BlockTransfer::of(&self.slots, first);
         let (suspect, mut requesters) = (self.suspect, WriterSet::NONE);
         for index in (0..IO_REQUESTS_MAX as u16).rev() {
             let slot = SlotIndex(index);

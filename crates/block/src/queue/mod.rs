@@ -140,10 +140,7 @@ impl BlockQueue {
             no_merge: false,
             next: None,
         };
-        let slot = self
-            .slots
-            .insert(queued)
-            .map_err(|request| (IoError::Full, request))?;
+        let slot = self.slots.insert(queued);
         self.counts.submitted += 1;
         self.counts.high_water = self.counts.high_water.max(self.slots.used());
         if stage == IoStage::Scheduled {
@@ -333,7 +330,7 @@ impl BlockQueue {
             };
             self.scheduler.next(now, disk).map(|waiting| waiting.slot)
         })?;
-        let mut transfer = BlockTransfer::of(&self.slots, slot)?;
+        let mut transfer = BlockTransfer::of(&self.slots, slot);
         self.slots.remove_from_index(transfer.sector, slot);
         if !self.spare.is_empty() {
             transfer.merge_adjacent(now, facts, &mut self.slots, self.scheduler.as_mut());
@@ -502,15 +499,12 @@ impl BlockQueue {
                 IoStage::Scheduled => {
                     self.scheduler.take(Instant::ZERO, slot);
                     self.slots.remove_from_index(sector, slot);
-                    self.complete(slot, Err(error));
                 }
-                IoStage::Throttled => {
-                    self.limits.release(queued.request.tenant);
-                    self.complete(slot, Err(error));
-                }
-                IoStage::AwaitingFlush => self.complete(slot, Err(error)),
-                IoStage::Sent | IoStage::Completed(_) => {}
+                IoStage::Throttled => self.limits.release(queued.request.tenant),
+                IoStage::AwaitingFlush => {}
+                IoStage::Sent | IoStage::Completed(_) => continue,
             }
+            self.complete(slot, Err(error));
         }
         self.limits.disarm();
         self.retry_at = None;
@@ -613,7 +607,6 @@ pub struct BlockQueueView<'a> {
 fn finished(now: Instant, queued: &QueuedIo, transfer: &BlockTransfer) -> FinishedIo {
     FinishedIo {
         operation: transfer.operation,
-        sectors: queued.request.sectors,
         priority: queued.request.priority,
         tenant: queued.request.tenant,
         waited: transfer.sent_at.since(queued.waits_since),

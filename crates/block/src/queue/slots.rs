@@ -69,13 +69,10 @@ impl IoSlots {
         IO_REQUESTS_MAX - self.free.len()
     }
 
-    /// Returns the request as the error if there is no free slot.
-    pub(crate) fn insert(&mut self, queued: QueuedIo) -> Result<SlotIndex, IoRequest> {
-        let Some(slot) = self.free.pop() else {
-            return Err(queued.request);
-        };
+    pub(crate) fn insert(&mut self, queued: QueuedIo) -> SlotIndex {
+        let slot = invariant!(some self.free.pop(), "the caller has checked `space`");
         self.queued[usize::from(slot.0)] = Some(queued);
-        Ok(slot)
+        slot
     }
 
     pub(crate) fn remove(&mut self, slot: SlotIndex) -> QueuedIo {

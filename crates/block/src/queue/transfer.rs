@@ -4,6 +4,7 @@ use super::slots::{IoSlots, QueuedIo};
 use crate::limits::{IO_MERGED_BYTES_MAX, IO_MERGES_MAX};
 use crate::schedulers::{IoScheduler, SlotIndex};
 use alloc::boxed::Box;
+use core::mem::replace;
 use rayos_base::disk::{
     DiskError, DiskInfo, DiskOperation, DiskPayload, DiskRequest, DiskSegments, SECTOR_BYTES,
 };
@@ -28,9 +29,9 @@ pub(crate) struct BlockTransfer {
 
 impl BlockTransfer {
     /// A transfer of one request.
-    pub(crate) fn of(slots: &IoSlots, slot: SlotIndex) -> Option<Self> {
-        let request = &slots.get(slot)?.request;
-        Some(Self {
+    pub(crate) fn of(slots: &IoSlots, slot: SlotIndex) -> Self {
+        let request = &invariant!(some slots.get(slot), "the slot is in use").request;
+        Self {
             first: slot,
             last: slot,
             members: 1,
@@ -38,7 +39,7 @@ impl BlockTransfer {
             sector: request.sector,
             sectors: request.sectors,
             sent_at: Instant::ZERO,
-        })
+        }
     }
 
     /// Merges adjacent waiting requests, up to the limits of one transfer.
@@ -68,22 +69,13 @@ impl BlockTransfer {
             }
             scheduler.take(now, slot);
             slots.remove_from_index(waiting.sector, slot);
-            self.chain(slots, slot, waiting.sector < self.sector);
+            match waiting.sector < self.sector {
+                true => slots.occupied(slot).next = Some(replace(&mut self.first, slot)),
+                false => slots.occupied(replace(&mut self.last, slot)).next = Some(slot),
+            }
             self.sector = self.sector.min(waiting.sector);
             self.sectors += waiting.sectors;
             self.members += 1;
-        }
-    }
-
-    fn chain(&mut self, slots: &mut IoSlots, slot: SlotIndex, is_in_front: bool) {
-        let (from, to) = match is_in_front {
-            true => (slot, self.first),
-            false => (self.last, slot),
-        };
-        slots.occupied(from).next = Some(to);
-        match is_in_front {
-            true => self.first = slot,
-            false => self.last = slot,
         }
     }
 

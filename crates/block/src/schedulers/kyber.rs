@@ -177,12 +177,7 @@ impl IoScheduler for Kyber {
     fn on_done(&mut self, now: Instant, finished: &FinishedIo) {
         let index = IoKind::of(finished.operation) as usize;
         let kind = &mut self.kinds[index];
-        let total = Duration::from_nanos(
-            finished
-                .waited
-                .as_nanos()
-                .saturating_add(finished.served.as_nanos()),
-        );
+        let total = finished.waited.saturating_add(finished.served);
         kind.total.add(now, total, TARGETS[index]);
         kind.disk.add(now, finished.served, TARGETS[index]);
         let end = *self.window_end.get_or_insert(now + WINDOW);

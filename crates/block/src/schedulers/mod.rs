@@ -86,7 +86,6 @@ impl IoKind {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FinishedIo {
     pub operation: DiskOperation,
-    pub sectors: u64,
     pub priority: IoPriority,
     pub tenant: Tenant,
     /// Time from arrival to dispatch; `served` is the time from dispatch to completion.

@@ -41,27 +41,19 @@ impl IoFlow {
 
     /// The table index, ordered by tenant so that tables stay short while few tenants are in use.
     pub(crate) const fn index(self) -> usize {
-        self.0 as usize % TENANTS_MAX * IoPriority::COUNT + self.priority_index()
+        self.0 as usize % TENANTS_MAX * IoPriority::COUNT + self.priority().index()
     }
 
-    const fn priority_index(self) -> usize {
-        self.0 as usize / TENANTS_MAX
+    const fn priority(self) -> IoPriority {
+        IoPriority((self.0 as usize / TENANTS_MAX) as u8)
     }
 
     pub(crate) const fn weight(self) -> u64 {
-        match IoPriority::new(self.priority_index()) {
-            Some(priority) => priority.weight() as u64,
-            None => 1,
-        }
+        self.priority().weight() as u64
     }
 
     pub(crate) const fn class(self) -> u16 {
-        match self.priority_index() {
-            0 => 0,
-            1..=8 => 1,
-            9..=16 => 2,
-            _ => 3,
-        }
+        self.priority().class_index() as u16
     }
 }
 
@@ -74,13 +66,12 @@ pub(super) struct IoFlows {
 }
 
 impl IoFlows {
-    pub(crate) fn add(&mut self, now: Instant, waiting: WaitingIo) -> IoFlow {
+    pub(crate) fn add(&mut self, now: Instant, waiting: WaitingIo) {
         let flow = IoFlow::of(waiting.tenant, waiting.priority);
         self.table.add(waiting);
         self.by_sector.insert(flow.0, waiting.sector, waiting.slot);
         self.starvation.add(flow.class(), &waiting);
         self.patterns[flow.index()].on_add(now, &waiting);
-        flow
     }
 
     /// Removes a request for dispatch.
@@ -97,7 +88,9 @@ impl IoFlows {
 
     pub(crate) fn on_done(&mut self, now: Instant, finished: &FinishedIo) {
         let flow = IoFlow::of(finished.tenant, finished.priority);
-        self.patterns[flow.index()].on_done(now, finished);
+        let pattern = &mut self.patterns[flow.index()];
+        pattern.in_flight = pattern.in_flight.saturating_sub(1);
+        pattern.done_at = Some(now);
     }
 
     /// The next request in the flow's own sweep over the disk.
@@ -204,14 +197,6 @@ impl AccessPattern {
         {
             let sample = now.since(done_at).as_nanos().min(4 * IDLE_MAX.as_nanos());
             self.think_time = Duration::from_nanos((self.think_time.as_nanos() * 7 + sample) / 8);
-        }
-    }
-
-    pub(crate) fn on_done(&mut self, now: Instant, finished: &FinishedIo) {
-        // Flushes bypass the scheduler.
-        if finished.operation != DiskOperation::Flush {
-            self.in_flight = self.in_flight.saturating_sub(1);
-            self.done_at = Some(now);
         }
     }
 

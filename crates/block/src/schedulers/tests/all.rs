@@ -40,8 +40,7 @@ impl Simulation {
             operation: operations[prng.below(operations.len() as u64) as usize],
             sector: if prng.one_in(4) { self.head } else { sector },
             sectors: 1 + prng.below(256),
-            priority: IoPriority::new(prng.below(IoPriority::COUNT as u64) as usize)
-                .expect("below"),
+            priority: IoPriority(prng.below(IoPriority::COUNT as u64) as u8),
             tenant: Tenant::new(prng.below(TENANTS_MAX as u64) as usize).expect("below"),
             arrived: self.now,
             deadline: prng.one_in(4).then(|| self.now + slack),

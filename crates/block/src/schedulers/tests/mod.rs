@@ -57,7 +57,6 @@ pub(crate) fn reader(tenant: u16, priority: IoPriority, sectors: u64) -> Waiting
 pub(crate) fn done(of: &WaitingIo) -> FinishedIo {
     FinishedIo {
         operation: of.operation,
-        sectors: of.sectors,
         priority: of.priority,
         tenant: of.tenant,
         waited: Duration::ZERO,
