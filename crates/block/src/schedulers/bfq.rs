@@ -202,7 +202,7 @@ impl IoScheduler for Bfq {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{DISK, at, done, read, reader, served};
+    use super::super::tests::{DISK, at, done, read, read_by, reader, served};
     use super::*;
     use crate::IoPriority;
     use rayos_base::disk::DiskOperation;
@@ -253,13 +253,7 @@ mod tests {
         bfq.on_done(at(0), &done(&discard));
         bfq.add(at(0), read(200, 0));
         for slot in 0..100 {
-            bfq.add(
-                at(0),
-                WaitingIo {
-                    slot: SlotIndex(slot),
-                    ..reader(1, IoPriority::DEFAULT, 8)
-                },
-            );
+            bfq.add(at(0), read_by(slot, 1, IoPriority::DEFAULT));
         }
         let picks = (0..600).filter_map(|_| {
             let picked = bfq.next(at(1), DISK)?;

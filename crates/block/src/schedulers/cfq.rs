@@ -132,7 +132,7 @@ impl IoScheduler for Cfq {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{DISK, at, reader, served};
+    use super::super::tests::{DISK, at, read_by, reader, served};
     use super::*;
     use crate::IoPriority;
 
@@ -152,16 +152,12 @@ mod tests {
     #[test]
     fn a_preempted_slice_resumes() {
         let mut cfq = Cfq::default();
-        let of = |slot, tenant, priority| WaitingIo {
-            slot: SlotIndex(slot),
-            ..reader(tenant, priority, 8)
-        };
         for slot in 0..20 {
-            cfq.add(at(0), of(slot, 1 + slot % 2, IoPriority::DEFAULT));
+            cfq.add(at(0), read_by(slot, 1 + slot % 2, IoPriority::DEFAULT));
         }
         let tenant = |picked: Option<WaitingIo>| picked.map(|it| it.tenant.index());
         assert_eq!(tenant(cfq.next(at(0), DISK)), Some(1));
-        cfq.add(at(10), of(30, 3, IoPriority::URGENT));
+        cfq.add(at(10), read_by(30, 3, IoPriority::URGENT));
         assert_eq!(tenant(cfq.next(at(10), DISK)), Some(3));
         assert_eq!(tenant(cfq.next(at(20), DISK)), Some(1));
         assert_eq!(tenant(cfq.next(at(109), DISK)), Some(1));

@@ -205,10 +205,10 @@ mod tests {
     }
 
     /// Reports three seconds of reads and writes with the given latencies.
-    fn run(kyber: &mut Kyber, read_takes: Duration, write_takes: Duration) {
+    fn run(kyber: &mut Kyber, read_us: u64, write_us: u64) {
         for millis in 0..3_000 {
-            complete(kyber, millis, &read(0, 0), read_takes);
-            complete(kyber, millis, &write(1, 0), write_takes);
+            complete(kyber, millis, &read(0, 0), Duration::from_micros(read_us));
+            complete(kyber, millis, &write(1, 0), Duration::from_micros(write_us));
         }
     }
 
@@ -228,11 +228,7 @@ mod tests {
     fn writes_make_way_when_the_disk_is_slow_for_reads() {
         let mut kyber = Kyber::default();
         assert!(kyber.next(at(0), DEEP).is_none());
-        run(
-            &mut kyber,
-            Duration::from_millis(5),
-            Duration::from_millis(4),
-        );
+        run(&mut kyber, 5_000, 4_000);
         let few = writes_at_once(&mut kyber);
         assert!((1..=16).contains(&few), "{few}");
     }
@@ -241,11 +237,7 @@ mod tests {
     fn all_kinds_get_the_full_depth_while_targets_are_met() {
         let mut kyber = Kyber::default();
         assert!(kyber.next(at(0), DEEP).is_none());
-        run(
-            &mut kyber,
-            Duration::from_micros(400),
-            Duration::from_millis(2),
-        );
+        run(&mut kyber, 400, 2_000);
         assert_eq!(writes_at_once(&mut kyber), 32);
     }
 
@@ -254,11 +246,7 @@ mod tests {
         let mut kyber = Kyber::default();
         assert!(kyber.next(at(0), DEEP).is_none());
         kyber.kinds[1].tokens = 1;
-        run(
-            &mut kyber,
-            Duration::from_micros(400),
-            Duration::from_millis(30),
-        );
+        run(&mut kyber, 400, 30_000);
         assert!(writes_at_once(&mut kyber) >= 16);
     }
 

@@ -140,6 +140,13 @@ mod tests {
     use super::*;
     use rayos_base::prng::Prng;
 
+    const VARIANTS: [fn() -> Elevator; 4] = [
+        Elevator::scan,
+        Elevator::c_scan,
+        Elevator::look,
+        Elevator::c_look,
+    ];
+
     fn filled(mut scheduler: Elevator, sectors: &[u64]) -> Elevator {
         for (slot, sector) in sectors.iter().enumerate() {
             let sectors = 1;
@@ -195,12 +202,7 @@ mod tests {
     /// Repeated requests for the same sector do not hold the sweep there.
     #[test]
     fn a_request_at_the_current_position_waits_for_the_next_sweep() {
-        for make in [
-            Elevator::scan,
-            Elevator::c_scan,
-            Elevator::look,
-            Elevator::c_look,
-        ] {
+        for make in VARIANTS {
             for head in [0, 900] {
                 // With the higher head position, some variants meet the other requests on the way down.
                 let mut scheduler = filled(make(), &[1_000, 500, 10]);
@@ -219,12 +221,7 @@ mod tests {
     #[test]
     fn each_sweep_goes_one_way_and_a_request_waits_for_two_at_most() {
         let mut prng = Prng::new(11);
-        for make in [
-            Elevator::scan,
-            Elevator::c_scan,
-            Elevator::look,
-            Elevator::c_look,
-        ] {
+        for make in VARIANTS {
             let mut scheduler = make();
             let mut turns_at_arrival = [0; 200];
             let (mut turns, mut before, mut position) = (0, 0, Position::Unknown);

@@ -4,8 +4,8 @@ mod flushes;
 mod wakes;
 
 use super::*;
+use crate::IoOwner;
 use crate::schedulers::{FirstCome, IoPolicy, WaitingIo, WaitingTable};
-use crate::{IoOwner, IoPriority, IoTag};
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::DiskOperation::{Discard, Flush, Read, Write};
 use rayos_base::disk::{DiskRequest, DiskView, SECTOR_BYTES};
@@ -143,20 +143,14 @@ fn request(operation: DiskOperation, number: u64, sector: u64, sectors: u64) -> 
     let has_data = matches!(operation, Read | Write);
     let bytes = sectors as usize * SECTOR_BYTES;
     let data = has_data.then(|| Buffer::new(vec![number as u8; bytes].leak(), 0));
-    IoRequest {
-        disk: 0,
-        tag: IoTag {
-            owner: IoOwner::Bench(None),
-            number,
-        },
-        operation,
-        sector,
-        sectors,
-        data,
-        priority: IoPriority::DEFAULT,
-        deadline: None,
-        tenant: Tenant::KERNEL,
-    }
+    let mut request = IoRequest::kernel(IoOwner::Bench(None), 0, operation, sector, sectors);
+    (request.tag.number, request.data) = (number, data);
+    request
+}
+
+fn read_by(tenant: Tenant, number: u64, sector: u64, sectors: u64) -> IoRequest {
+    let read = request(Read, number, sector, sectors);
+    IoRequest { tenant, ..read }
 }
 
 fn flush(owner: IoOwner) -> IoRequest {
@@ -264,11 +258,7 @@ fn a_tenant_over_its_bandwidth_waits_and_others_do_not() {
     let (mut queue, mut disk) = (queue(), FakeDisk::new());
     let tenant = Tenant::new(2).unwrap();
     queue.limits_mut().set(at(0), tenant, Some(1 << 20));
-    let read = |number: u64, tenant| {
-        let mut read = request(Read, number, number * 1024, 1024);
-        read.tenant = tenant;
-        read
-    };
+    let read = |number: u64, tenant| read_by(tenant, number, number * 1024, 1024);
     // Each read is 512 KiB: two fit in the burst, and then one is admitted every 500 ms.
     for number in 0..4 {
         queue.submit(at(0), read(number, tenant)).unwrap();

@@ -23,8 +23,7 @@ fn without_a_disk_nothing_is_due() {
     let tenant = Tenant::new(1).unwrap();
     queue.limits_mut().set(at(0), tenant, Some(1));
     for number in 0..3 {
-        let mut read = request(Read, number, 0, 2048);
-        read.tenant = tenant;
+        let read = read_by(tenant, number, 0, 2048);
         queue.submit(at(0), read).unwrap();
     }
     disk.refuses = Some(DiskError::Busy);
@@ -100,8 +99,7 @@ fn throttling_does_not_make_a_request_overdue() {
     let tenant = Tenant::new(1).unwrap();
     queue.limits_mut().set(at(0), tenant, Some(128 << 10));
     for number in 0..3 {
-        let mut read = request(Read, number, 64 + number * 1100, 1024);
-        read.tenant = tenant;
+        let read = read_by(tenant, number, 64 + number * 1100, 1024);
         queue.submit(at(0), read).unwrap();
     }
     // The first two reads fit in the burst; the third must wait four seconds for another 512 KiB of tokens.
@@ -130,11 +128,7 @@ fn a_tenant_is_not_charged_when_the_queue_is_full() {
         let read = request(Read, number, number * 2, 1);
         queue.submit(at(0), read).unwrap();
     }
-    let read = || {
-        let mut read = request(Read, 999, 0, 2048);
-        read.tenant = tenant;
-        read
-    };
+    let read = || read_by(tenant, 999, 0, 2048);
     for _ in 0..3 {
         assert!(queue.submit(at(0), read()).is_err());
     }
@@ -143,11 +137,11 @@ fn a_tenant_is_not_charged_when_the_queue_is_full() {
     assert_eq!(queue.view().throttled, 0);
 }
 
-/// Records the completions that it is notified of.
+/// Checks the latencies and the in-flight counts that the queue reports.
 #[derive(Default)]
-struct Recorder(FirstCome, Vec<FinishedIo>);
+struct Checker(FirstCome);
 
-impl IoScheduler for Recorder {
+impl IoScheduler for Checker {
     fn add(&mut self, now: Instant, waiting: WaitingIo) {
         self.0.add(now, waiting);
     }
@@ -163,7 +157,6 @@ impl IoScheduler for Recorder {
 
     fn on_done(&mut self, _: Instant, finished: &FinishedIo) {
         assert!(finished.served < Duration::from_secs(1), "{finished:?}");
-        self.1.push(*finished);
     }
 
     /// Always due.
@@ -178,7 +171,7 @@ impl IoScheduler for Recorder {
 
 #[test]
 fn the_scheduler_sees_correct_latencies_and_in_flight_counts() {
-    let mut queue = BlockQueue::new(Box::new(Recorder::default()));
+    let mut queue = BlockQueue::new(Box::new(Checker::default()));
     let mut disk = FakeDisk::new();
     let hours = 3_600_000;
     for number in 0..40 {
@@ -249,7 +242,7 @@ fn a_failed_request_is_not_merged() {
 
 #[test]
 fn the_scheduler_deadline_is_ignored_while_the_disk_is_saturated() {
-    let mut queue = BlockQueue::new(Box::new(Recorder::default()));
+    let mut queue = BlockQueue::new(Box::new(Checker::default()));
     let mut disk = FakeDisk::new();
     queue.set_depth(1);
     for number in 0..2 {
@@ -267,8 +260,7 @@ fn a_tenants_own_requests_do_not_overtake_each_other_at_its_limit() {
     let tenant = Tenant::new(1).unwrap();
     queue.limits_mut().set(at(0), tenant, Some(1 << 20));
     for (number, sectors) in [(0, 1024), (1, 2048), (2, 8), (3, 8)] {
-        let mut read = request(Read, number, 64, sectors);
-        read.tenant = tenant;
+        let read = read_by(tenant, number, 64, sectors);
         queue.submit(at(0), read).unwrap();
     }
     queue.step(at(0), Some(&mut disk));

@@ -54,6 +54,13 @@ pub(crate) fn reader(tenant: u16, priority: IoPriority, sectors: u64) -> Waiting
     }
 }
 
+pub(crate) fn read_by(slot: u16, tenant: u16, priority: IoPriority) -> WaitingIo {
+    WaitingIo {
+        slot: SlotIndex(slot),
+        ..reader(tenant, priority, 8)
+    }
+}
+
 pub(crate) fn done(of: &WaitingIo) -> FinishedIo {
     FinishedIo {
         operation: of.operation,

@@ -59,15 +59,9 @@ fn starved_requests_get_one_pick_in_eight() {
     for policy in SHARING {
         let mut scheduler = policy.scheduler();
         for slot in 0..100 {
-            let low = WaitingIo {
-                slot: SlotIndex(slot),
-                ..reader(1, IoPriority::IDLE, 8)
-            };
+            let low = read_by(slot, 1, IoPriority::IDLE);
             scheduler.add(at(0), low);
-            let high = WaitingIo {
-                slot: SlotIndex(100 + slot),
-                ..reader(2, IoPriority::URGENT, 8)
-            };
+            let high = read_by(100 + slot, 2, IoPriority::URGENT);
             scheduler.add(at(0), high);
         }
         let picks = (0..80).filter_map(|_| scheduler.next(at(3_000), DISK));
@@ -144,10 +138,7 @@ fn bfq_ends_the_turn_of_a_slow_flow() {
 fn cfq_takes_from_the_next_slice_what_the_last_one_overran() {
     let mut cfq = IoPolicy::Cfq.scheduler();
     for slot in 0..40 {
-        let one = WaitingIo {
-            slot: SlotIndex(slot),
-            ..reader(1 + slot % 2, IoPriority::DEFAULT, 8)
-        };
+        let one = read_by(slot, 1 + slot % 2, IoPriority::DEFAULT);
         cfq.add(at(0), one);
     }
     // The first flow uses 160 ms of its 100 ms slice; the second stays within its own.
