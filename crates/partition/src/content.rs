@@ -287,14 +287,17 @@ mod tests {
 
     const SECTORS: u64 = 65_536;
 
-    fn content(bytes: &[u8]) -> DiskContents {
-        let gpt_sectors = GptSectors {
-            disk: 1,
-            sectors: SECTORS,
+    fn tables(disk: usize, sectors: u64, bytes: &[u8]) -> GptSectors<'_> {
+        GptSectors {
+            disk,
+            sectors,
             bytes,
             other_data: OtherData::default(),
-        };
-        gpt_sectors.content()
+        }
+    }
+
+    fn content(bytes: &[u8]) -> DiskContents {
+        tables(1, SECTORS, bytes).content()
     }
 
     fn formatted() -> (DiskLayout, Vec<u8>) {
@@ -345,19 +348,9 @@ mod tests {
                 "{at}"
             );
         }
-        let gpt_sectors = GptSectors {
-            disk: 1,
-            sectors: SECTORS,
-            bytes: &bytes,
-            other_data: OtherData {
-                is_used: true,
-                ..OtherData::default()
-            },
-        };
-        assert!(matches!(
-            gpt_sectors.content(),
-            DiskContents::Foreign { .. }
-        ));
+        let mut used = tables(1, SECTORS, &bytes);
+        used.other_data.is_used = true;
+        assert!(matches!(used.content(), DiskContents::Foreign { .. }));
         // A missing header counts as a damaged table.
         let mut bytes = whole;
         bytes[SECTOR_BYTES..2 * SECTOR_BYTES].fill(0);
@@ -375,15 +368,7 @@ mod tests {
     #[test]
     fn the_code_depends_on_the_disk_and_its_contents() {
         let (_, bytes) = formatted();
-        let code = |disk, sectors, bytes| {
-            let gpt_sectors = GptSectors {
-                disk,
-                sectors,
-                bytes,
-                other_data: OtherData::default(),
-            };
-            gpt_sectors.code()
-        };
+        let code = |disk, sectors, bytes| tables(disk, sectors, bytes).code();
         let own = code(1, SECTORS, &bytes);
         assert_eq!(own, code(1, SECTORS, &bytes));
         assert_ne!(own, code(0, SECTORS, &bytes));

@@ -291,15 +291,18 @@ impl LayoutJob {
     /// Formats the disk if `code` matches the disk's contents. If `code` is `None`, only reports the plan.
     pub(crate) async fn format(mut self, code: Option<u32>, reply: Sender<FormatOutcome>) {
         let result = self.try_format(code, &reply).await;
-        let facts = self.facts;
-        reply.send(result.unwrap_or_else(|error| FormatOutcome::Failed { facts, error }));
+        reply.send(FormatOutcome {
+            facts: self.facts,
+            image: self.image,
+            result,
+        });
     }
 
     async fn try_format(
         &mut self,
         given: Option<u32>,
         reply: &Sender<FormatOutcome>,
-    ) -> Result<FormatOutcome> {
+    ) -> Result<FormatStage> {
         loop {
             let (content, code) = self.identify().await?;
             if reply.is_closed() {
@@ -309,14 +312,7 @@ impl LayoutJob {
             let layout = plan_format(self, content)?;
             let facts = self.facts;
             let Some(given) = given else {
-                let image = self.image.take();
-                return Ok(FormatOutcome::Plan {
-                    facts,
-                    content,
-                    layout,
-                    code,
-                    image,
-                });
+                return Ok(FormatStage::Planned(layout, content, code));
             };
             if given != code {
                 return Err(LayoutError::WrongCode);
@@ -332,12 +328,7 @@ impl LayoutJob {
                 // From here on, formatting completes even if the caller goes away.
                 self.write_layout(&layout).await?;
                 self.set_state(DiskState::Probing);
-                let image = self.image.take();
-                return Ok(FormatOutcome::Done {
-                    facts,
-                    layout,
-                    image,
-                });
+                return Ok(FormatStage::Done(layout));
             }
             let gone = || self.fail(IoError::Disk(DiskError::Gone));
             self.facts = shared.facts.get().ok_or_else(gone)?;
@@ -483,24 +474,16 @@ const fn can_format(facts: &DiskInfo) -> bool {
 }
 
 /// The outcome of `storage format` or `install`.
-pub enum FormatOutcome {
-    /// A dry run: the current contents, the new layout and the confirmation code.
-    Plan {
-        facts: DiskInfo,
-        content: DiskContents,
-        layout: DiskLayout,
-        code: u32,
-        image: Option<Box<BootImage>>,
-    },
-    Done {
-        facts: DiskInfo,
-        layout: DiskLayout,
-        image: Option<Box<BootImage>>,
-    },
-    Failed {
-        facts: DiskInfo,
-        error: LayoutError,
-    },
+pub struct FormatOutcome {
+    facts: DiskInfo,
+    image: Option<Box<BootImage>>,
+    result: Result<FormatStage>,
+}
+
+enum FormatStage {
+    /// A dry run: the new layout, the current contents and their confirmation code.
+    Planned(DiskLayout, DiskContents, u32),
+    Done(DiskLayout),
 }
 
 /// Returns the new layout of a disk that may be formatted.
@@ -530,53 +513,46 @@ pub(crate) fn plan_format(
 
 impl FormatOutcome {
     pub fn report(&self, report: &mut Report) {
-        match self {
-            Self::Plan {
-                facts,
-                content,
-                layout,
-                code,
-                image,
-            } => {
+        let DiskInfo { name, sectors, .. } = self.facts;
+        match (&self.result, &self.image) {
+            (Ok(FormatStage::Planned(layout, content, code)), image) => {
                 let now = match content {
                     DiskContents::Unpartitioned { what } | DiskContents::Foreign { what } => what,
                     content => DiskState::Known(*content).name(),
                 };
                 let mut fields = report.fields("");
-                fields.text("disk", facts.name).text("holds_now", now);
+                fields.text("disk", name).text("holds_now", now);
                 if let Some(image) = image {
                     fields
-                        .count("size_bytes", facts.sectors * SECTOR_BYTES as u64)
+                        .count("size_bytes", sectors * SECTOR_BYTES as u64)
                         .text("source", image.name)
                         .text("firmware", image.firmware())
                         .count("image_bytes", image.region.sectors * SECTOR_BYTES as u64);
                 }
                 let command = image.as_ref().map_or("storage format", |_| "install");
                 layout.report(report);
-                let name = facts.name;
                 report.text("").line(format_args!(
                     "this erases everything on {name}; to continue, run: {command} {name} {code:08x}"
                 ));
             }
-            Self::Done { facts, image: Some(image), .. } => {
+            (Ok(FormatStage::Done(_)), Some(image)) => {
                 report.text("").line(format_args!(
-                    "installed RayOS on {}; remove {} and reboot",
-                    facts.name, image.name
+                    "installed RayOS on {name}; remove {} and reboot",
+                    image.name
                 ));
             }
-            Self::Done { facts, layout, .. } => {
-                let name = facts.name;
+            (Ok(FormatStage::Done(layout)), None) => {
                 report.text("").line(format_args!("formatted {name}"));
                 layout.report(report);
             }
-            Self::Failed {
-                facts: DiskInfo { name, sectors, .. },
-                error: error @ LayoutError::Foreign(DiskContents::Foreign { .. } | DiskContents::Damaged(_)),
-            } => report.fail(format_args!(
+            (
+                Err(error @ LayoutError::Foreign(DiskContents::Foreign { .. } | DiskContents::Damaged(_))),
+                _,
+            ) => report.fail(format_args!(
                 "{name}: {error}; to erase it first, run: disk zero {name} 0 {PROBE_SECTORS} force; disk zero {name} {} {BACKUP_SECTORS} force",
                 sectors.saturating_sub(BACKUP_SECTORS)
             )),
-            Self::Failed { facts, error } => report.fail(format_args!("{}: {error}", facts.name)),
+            (Err(error), _) => report.fail(format_args!("{name}: {error}")),
         }
     }
 }

@@ -4,7 +4,7 @@ use super::*;
 use crate::gpt::PRIMARY_SECTORS;
 use crate::layouts::FormatOutcome;
 use rayos_base::disk::{DiskError, DiskOperation, SECTOR_BYTES};
-use rayos_base::oneshot::channel;
+use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::report::Report;
 use rayos_base::time::Instant;
 use rayos_block::rig::Rig;
@@ -40,10 +40,7 @@ impl Fixture {
         assert!((0..1000).any(|_| self.step().is_none()), "it never ends");
     }
 
-    fn open(
-        &mut self,
-        code: Option<u32>,
-    ) -> Result<rayos_base::oneshot::Receiver<FormatOutcome>, &'static str> {
+    fn open(&mut self, code: Option<u32>) -> Result<Receiver<FormatOutcome>, &'static str> {
         let (reply, response) = channel();
         let request = FormatRequest::Format { disk: 0, code };
         self.layouts.start(reply, request, &self.rig)?;
@@ -81,10 +78,7 @@ impl Fixture {
 fn formatting_a_blank_disk_shows_a_plan_and_needs_the_code() {
     let mut fixture = Fixture::new();
     fixture.run_until_idle();
-    assert_eq!(
-        fixture.layouts.state(0),
-        DiskState::Known(DiskContents::Blank)
-    );
+    assert_eq!(fixture.layouts.state(0).name(), "blank");
     assert_eq!(fixture.format(None), Ok(3));
     assert!(!fixture.has_written());
     let code = fixture.code();
@@ -188,7 +182,7 @@ fn a_power_cut_during_formatting_leaves_the_disk_blank_or_complete() {
     assert!(whole > 0);
 }
 
-fn outcome(response: &rayos_base::oneshot::Receiver<FormatOutcome>) -> Result<usize, String> {
+fn outcome(response: &Receiver<FormatOutcome>) -> Result<usize, String> {
     let mut report = Report::new();
     let response = response.try_recv().expect("it has ended");
     response.expect("it was not cancelled").report(&mut report);
@@ -199,7 +193,7 @@ fn outcome(response: &rayos_base::oneshot::Receiver<FormatOutcome>) -> Result<us
 }
 
 /// Starts a confirmed format that waits for another owner's request to complete.
-fn start_blocked_format(fixture: &mut Fixture) -> rayos_base::oneshot::Receiver<FormatOutcome> {
+fn start_blocked_format(fixture: &mut Fixture) -> Receiver<FormatOutcome> {
     fixture.run_until_idle();
     let code = fixture.code();
     let id = fixture.open(Some(code)).unwrap();
@@ -291,10 +285,7 @@ fn cancelling_before_the_first_write_leaves_the_disk_untouched() {
     drop(id);
     fixture.run_until_idle();
     assert!(!fixture.has_written());
-    assert_eq!(
-        fixture.layouts.state(0),
-        DiskState::Known(DiskContents::Blank)
-    );
+    assert_eq!(fixture.layouts.state(0).name(), "blank");
     // Cancelling after the first write does not stop the format.
     let id = fixture.open(Some(code)).unwrap();
     for _ in 0..4 {

@@ -7,7 +7,6 @@
 
 use crate::limits::PARTITIONS_MAX;
 use alloc::vec::Vec;
-use core::fmt;
 use rayos_base::crc32::crc32;
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::fixed::Text;
@@ -192,29 +191,12 @@ impl Guid {
     pub fn read(bytes: &[u8], at: usize) -> Self {
         Self(bytes[at..].first_chunk().copied().unwrap_or_default())
     }
-
-    pub const fn bytes(&self) -> &[u8; 16] {
-        &self.0
-    }
-}
-
-impl fmt::Display for Guid {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [a0, a1, a2, a3, b0, b1, c0, c1, rest @ ..] = self.0;
-        let a = u32::from_le_bytes([a0, a1, a2, a3]);
-        let (b, c) = (u16::from_le_bytes([b0, b1]), u16::from_le_bytes([c0, c1]));
-        write!(f, "{a:08x}-{b:04x}-{c:04x}-{:02x}{:02x}-", rest[0], rest[1])?;
-        rest[2..]
-            .iter()
-            .try_for_each(|byte| write!(f, "{byte:02x}"))
-    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct GptHeader {
-    /// The sectors of this header and of the other copy.
+    /// The sector of this header.
     pub my_lba: u64,
-    pub alternate_lba: u64,
     pub first_usable: u64,
     pub last_usable: u64,
     pub disk: Guid,
@@ -254,7 +236,6 @@ impl GptHeader {
         }
         let header = Self {
             my_lba: read_u64(sector, 24),
-            alternate_lba: read_u64(sector, 32),
             first_usable: read_u64(sector, 40),
             last_usable: read_u64(sector, 48),
             disk: Guid::read(sector, 56),
@@ -345,7 +326,7 @@ fn emit_header(
     write_u64(header, 32, other);
     write_u64(header, 40, PRIMARY_SECTORS);
     write_u64(header, 48, sectors - BACKUP_SECTORS - 1);
-    header[56..72].copy_from_slice(table.disk.bytes());
+    header[56..72].copy_from_slice(&table.disk.0);
     write_u64(header, 72, entries_at);
     write_u32(header, 80, ENTRIES as u32);
     write_u32(header, 84, ENTRY_BYTES as u32);
@@ -355,8 +336,8 @@ fn emit_header(
 }
 
 fn emit_entry(partition: &GptPartition, entry: &mut [u8]) {
-    entry[..16].copy_from_slice(partition.kind.bytes());
-    entry[16..32].copy_from_slice(partition.id.bytes());
+    entry[..16].copy_from_slice(&partition.kind.0);
+    entry[16..32].copy_from_slice(&partition.id.0);
     write_u64(entry, 32, partition.first);
     write_u64(entry, 40, partition.first + partition.sectors - 1);
     let name = partition.name.as_str().encode_utf16();

@@ -52,12 +52,9 @@ fn both_copies_round_trip() {
 }
 
 #[test]
-fn a_guid_is_displayed_in_the_standard_form() {
-    let basic = table().partitions[0].kind;
-    assert_eq!(
-        std::format!("{basic}"),
-        "ebd0a0a2-b9e5-4433-87c0-68b6b72699c7"
-    );
+fn a_guid_is_stored_in_mixed_endian_order() {
+    let stored = u128::from_be_bytes(table().partitions[0].kind.0);
+    assert_eq!(stored, 0xa2a0d0eb_e5b93344_87c068b6_b72699c7);
 }
 
 #[test]
