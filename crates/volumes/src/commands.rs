@@ -40,23 +40,6 @@ pub enum VolumeCommand {
         offset: u64,
         text: Box<str>,
     },
-    Put {
-        volume: VolumeName,
-        key: VolumeKey,
-        text: Box<str>,
-    },
-    Get {
-        volume: VolumeName,
-        key: VolumeKey,
-    },
-    List {
-        volume: VolumeName,
-        prefix: VolumeKey,
-    },
-    Remove {
-        volume: VolumeName,
-        key: VolumeKey,
-    },
     Scrub,
     /// Writes a whole block of raw bytes.
     WriteBlock {
@@ -65,23 +48,13 @@ pub enum VolumeCommand {
         bytes: Box<[u8]>,
         is_synced: bool,
     },
+    /// Runs an operation on a key, or on a prefix for `List`. `bytes` is the data of a `Put`.
     Object {
         volume: VolumeName,
         key: VolumeKey,
         operation: KeyOperation,
         bytes: Box<[u8]>,
     },
-}
-
-impl VolumeCommand {
-    /// Whether the command needs exclusive use of the object directory.
-    const fn needs_directory(&self) -> bool {
-        use VolumeCommand::{Get, List, Object, Put, Remove};
-        matches!(
-            self,
-            Put { .. } | Get { .. } | List { .. } | Remove { .. } | Object { .. }
-        )
-    }
 }
 
 pub(crate) struct VolumeCommands {
@@ -152,9 +125,8 @@ impl VolumeCommands {
     fn has_earlier(&self, index: usize) -> bool {
         let own = self.slots[index].number;
         let waits = |slot: &Slot| {
-            let command = slot.command.as_deref();
             matches!(slot.state, SlotState::Starting)
-                && command.is_some_and(VolumeCommand::needs_directory)
+                && matches!(slot.command.as_deref(), Some(VolumeCommand::Object { .. }))
         };
         let mut slots = self.slots.iter();
         slots.any(|slot| slot.number < own && waits(slot))
@@ -192,12 +164,9 @@ impl VolumeCommands {
         let listing = core::mem::take(&mut slot.listing);
         if let (Some(reply), Some(command)) = (slot.reply.take(), slot.command.take()) {
             let bytes = match (&*command, &slot.buffer) {
-                (
-                    VolumeCommand::Read { .. }
-                    | VolumeCommand::Get { .. }
-                    | VolumeCommand::Object { .. },
-                    Some(buffer),
-                ) => buffer.bytes().into(),
+                (VolumeCommand::Read { .. } | VolumeCommand::Object { .. }, Some(buffer)) => {
+                    buffer.bytes().into()
+                }
                 _ => Box::default(),
             };
             reply.send(CompletedVolumeCommand {
@@ -340,9 +309,8 @@ impl Volumes {
         if matches!(self.pool.check_ready(), Err(VolumeError::Mounting)) {
             return false;
         }
-        let Some(command) = self.commands.slots[index].command.take() else {
-            return false;
-        };
+        let command = self.commands.slots[index].command.take();
+        let command = invariant!(some command, "a slot in use has a command");
         let result = self.try_command(index, &command);
         self.commands.slots[index].command = Some(command);
         match result {
@@ -371,24 +339,6 @@ impl Volumes {
                     return Err(VolumeError::Busy);
                 }
                 self.submit_command_io(index, volume, *offset, VolumeOperation::Read)
-            }
-            VolumeCommand::Put { volume, key, text } => {
-                self.commands.slots[index].fill(text.as_bytes());
-                let operation = KeyOperation::Put {
-                    offset: 0,
-                    bytes: text.len(),
-                    is_last: true,
-                };
-                self.submit_command_object(index, volume, key, operation)
-            }
-            VolumeCommand::Get { volume, key } => {
-                self.submit_command_object(index, volume, key, KeyOperation::Get { offset: 0 })
-            }
-            VolumeCommand::List { volume, prefix } => {
-                self.submit_command_object(index, volume, prefix, KeyOperation::List)
-            }
-            VolumeCommand::Remove { volume, key } => {
-                self.submit_command_object(index, volume, key, KeyOperation::Remove)
             }
             VolumeCommand::WriteBlock {
                 volume,
@@ -474,14 +424,10 @@ impl Volumes {
 
     pub(crate) fn on_command_io(&mut self, done: VolumeDone) {
         let index = done.request.tag as usize;
-        let Some(slot) = self.commands.slots.get_mut(index) else {
-            return;
-        };
+        let slot = &mut self.commands.slots[index];
         slot.buffer = done.request.data;
         let is_read = matches!(slot.state, SlotState::Reading);
-        let Some(command) = slot.command.take() else {
-            return;
-        };
+        let command = invariant!(some slot.command.take(), "a command outlives its request");
         let result = match (done.result, &*command) {
             (
                 Ok(()),
@@ -496,20 +442,16 @@ impl Volumes {
                     buffer.bytes_mut()[at..at + text.len()].copy_from_slice(text.as_bytes());
                 }
                 let write = VolumeOperation::Write { is_synced: true };
-                match self.submit_command_io(index, volume, *offset, write) {
-                    Ok(state) => {
-                        self.commands.slots[index].state = state;
-                        None
-                    }
-                    Err(error) => Some(Err(error)),
-                }
+                self.submit_command_io(index, volume, *offset, write)
+                    .map(Some)
             }
-            (result, _) => Some(result),
+            (result, _) => result.map(|()| None),
         };
         self.commands.slots[index].command = Some(command);
-        if let Some(result) = result {
-            self.commands
-                .finish(index, result.map(|()| KeyOutcome::default()));
+        match result {
+            Ok(Some(state)) => self.commands.slots[index].state = state,
+            Ok(None) => self.commands.finish(index, Ok(KeyOutcome::default())),
+            Err(error) => self.commands.finish(index, Err(error)),
         }
     }
 
@@ -519,10 +461,9 @@ impl Volumes {
             Ok(value) => value,
             Err(error) => return report.fail(format_args!("{error}")),
         };
+        let mut line = |text: core::fmt::Arguments<'_>| drop(report.text("").line(text));
         match &*completed.command {
-            VolumeCommand::Change(change) => {
-                report.text("").line(format_args!("{}", Done(change)));
-            }
+            VolumeCommand::Change(change) => line(format_args!("{}", Done(change))),
             VolumeCommand::Read {
                 volume,
                 offset,
@@ -540,48 +481,50 @@ impl Volumes {
                 volume,
                 offset,
                 text,
-            } => drop(report.text("").line(format_args!(
+            } => line(format_args!(
                 "wrote {} bytes to {volume} at offset {offset}",
                 text.len()
-            ))),
-            VolumeCommand::Put { volume, key, text } => drop(report.text("").line(format_args!(
-                "stored {key} in {volume}: {} bytes",
-                text.len()
-            ))),
-            VolumeCommand::Get { volume, key } => {
-                report
-                    .fields("")
-                    .text("volume", volume.as_str())
-                    .text("key", key.as_str())
-                    .count("size_bytes", value.bytes);
-                let shown = bytes.get(..value.transferred).unwrap_or_default();
-                match core::str::from_utf8(shown) {
-                    Ok(text) if !text.contains(|c: char| c.is_control() && c != '\n') => {
-                        report.text("value").line(text);
+            )),
+            VolumeCommand::Object {
+                volume,
+                key,
+                operation,
+                ..
+            } => match operation {
+                KeyOperation::Put { bytes, .. } => {
+                    line(format_args!("stored {key} in {volume}: {bytes} bytes"))
+                }
+                KeyOperation::Get { .. } => {
+                    report
+                        .fields("")
+                        .text("volume", volume.as_str())
+                        .text("key", key.as_str())
+                        .count("size_bytes", value.bytes);
+                    let shown = bytes.get(..value.transferred).unwrap_or_default();
+                    match core::str::from_utf8(shown) {
+                        Ok(text) if !text.contains(|c: char| c.is_control() && c != '\n') => {
+                            report.text("value").line(text);
+                        }
+                        _ => hex_dump_from(0, shown, report),
                     }
-                    _ => hex_dump_from(0, shown, report),
+                    if value.transferred as u64 != value.bytes {
+                        let more = value.bytes - value.transferred as u64;
+                        report.text("").line(format_args!("and {more} more bytes"));
+                    }
                 }
-                if value.transferred as u64 != value.bytes {
-                    let more = value.bytes - value.transferred as u64;
-                    report.text("").line(format_args!("and {more} more bytes"));
+                KeyOperation::List => {
+                    let mut table = report.table("keys", &["key", "size_bytes"]);
+                    for (key, bytes) in &listing.keys {
+                        table.row(&[key.as_str().into(), (*bytes).into()]);
+                    }
+                    report
+                        .fields("all")
+                        .count("keys", listing.count)
+                        .count("size_bytes", listing.bytes);
                 }
-            }
-            VolumeCommand::List { .. } => {
-                let mut table = report.table("keys", &["key", "size_bytes"]);
-                for (key, bytes) in &listing.keys {
-                    table.row(&[key.as_str().into(), (*bytes).into()]);
-                }
-                report
-                    .fields("all")
-                    .count("keys", listing.count)
-                    .count("size_bytes", listing.bytes);
-            }
-            VolumeCommand::Remove { volume, key } => drop(
-                report
-                    .text("")
-                    .line(format_args!("deleted {key} from {volume}")),
-            ),
-            VolumeCommand::WriteBlock { .. } | VolumeCommand::Object { .. } => {}
+                KeyOperation::Remove => line(format_args!("deleted {key} from {volume}")),
+            },
+            VolumeCommand::WriteBlock { .. } => {}
             VolumeCommand::Scrub => self.report_scrub(report),
         }
     }

@@ -47,6 +47,17 @@ pub enum KeyOperation {
     Remove,
 }
 
+impl KeyOperation {
+    /// Writes a whole value of the given size.
+    pub const fn put(bytes: usize) -> Self {
+        Self::Put {
+            offset: 0,
+            bytes,
+            is_last: true,
+        }
+    }
+}
+
 /// Result of an object operation.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(crate) struct KeyOutcome {

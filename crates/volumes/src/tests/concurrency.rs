@@ -254,10 +254,15 @@ impl Consoles {
     }
 
     fn put(&mut self, key: &str) -> PendingCommand {
-        self.start(VolumeCommand::Put {
+        self.object(key, KeyOperation::put(5), b"value")
+    }
+
+    fn object(&mut self, key: &str, operation: KeyOperation, bytes: &[u8]) -> PendingCommand {
+        self.start(VolumeCommand::Object {
             volume: name("db"),
             key: VolumeKey::truncated(key),
-            text: "value".into(),
+            operation,
+            bytes: bytes.into(),
         })
     }
 }
@@ -283,10 +288,7 @@ fn a_listing_is_unaffected_by_later_commands() {
     let mut consoles = Consoles::new(VolumeKind::Object);
     let id = consoles.put("alpha");
     consoles.answer(id);
-    let listed = consoles.start(VolumeCommand::List {
-        volume: name("db"),
-        prefix: VolumeKey::truncated(""),
-    });
+    let listed = consoles.object("", KeyOperation::List, &[]);
     let other = consoles.put("beta");
     consoles.answer(other);
     let shown = consoles.answer(listed);

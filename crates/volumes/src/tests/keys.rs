@@ -34,11 +34,7 @@ impl Rig {
     }
 
     fn put(&mut self, key: &str, bytes: &[u8]) -> Result<(), VolumeError> {
-        let operation = KeyOperation::Put {
-            offset: 0,
-            bytes: bytes.len(),
-            is_last: true,
-        };
+        let operation = KeyOperation::put(bytes.len());
         self.object(key, operation, bytes).map(drop)
     }
 
@@ -143,11 +139,7 @@ fn after_a_power_cut_a_key_has_its_old_or_its_new_value() {
         let is_removal = prng.one_in(4) && known.contains_key(&key);
         let operation = match is_removal {
             true => KeyOperation::Remove,
-            false => KeyOperation::Put {
-                offset: 0,
-                bytes: value.len(),
-                is_last: true,
-            },
+            false => KeyOperation::put(value.len()),
         };
         rig.start(&key, operation, &value);
         rig.step();
@@ -254,11 +246,7 @@ fn a_put_during_a_restore_does_not_resurrect_other_keys() {
         let mut near = near.filter(|key| crate::directory::bucket_of(key) == bucket);
         let other = near.next().expect("there are many keys");
         assert_eq!(rig.put(&other, b"old"), Ok(()));
-        let operation = KeyOperation::Put {
-            offset: 0,
-            bytes: 3,
-            is_last: true,
-        };
+        let operation = KeyOperation::put(3);
         rig.start("a", operation, b"new");
         for _ in 0..events {
             rig.run_event();

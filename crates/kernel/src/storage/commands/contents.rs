@@ -5,7 +5,7 @@ use super::volumes::{VOLUME, bytes, name, not_a_size, submit};
 use crate::subsystem::*;
 use rayos_base::report::Report;
 use rayos_volumes::limits::VOLUME_KEY_MAX;
-use rayos_volumes::{BLOCK_BYTES, VolumeCommand, VolumeError, VolumeKey};
+use rayos_volumes::{BLOCK_BYTES, KeyOperation, VolumeCommand, VolumeError, VolumeKey};
 
 const COUNT: ArgumentKind = ArgumentKind::Number {
     min: 1,
@@ -23,9 +23,9 @@ pub const COMMANDS: CommandTable = &[extend_command(
             DISK_WRITE, change(write);
         "put" [VOLUME, KEY, required("TEXT", ArgumentKind::Text)] "store text under a key",
             DISK_WRITE, change(put);
-        "get" [VOLUME, KEY] "show the value of a key", DISK_READ, change(get);
-        "list" [VOLUME, optional("PREFIX", ArgumentKind::Text)] "list keys", DISK_READ, change(list);
-        "remove" [VOLUME, KEY] "delete a key", DISK_WRITE, change(remove);
+        "get" [VOLUME, KEY] "show the value of a key", DISK_READ, change(|call, _, _| submit_key(call, KeyOperation::Get { offset: 0 }, &[]));
+        "list" [VOLUME, optional("PREFIX", ArgumentKind::Text)] "list keys", DISK_READ, change(|call, _, _| submit_key(call, KeyOperation::List, &[]));
+        "remove" [VOLUME, KEY] "delete a key", DISK_WRITE, change(|call, _, _| submit_key(call, KeyOperation::Remove, &[]));
     },
 )];
 
@@ -56,31 +56,16 @@ fn write(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
 }
 
 fn put(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
-    submit(VolumeCommand::Put {
-        volume: name(call, 0)?,
-        key: key(call)?,
-        text: call.text(2).unwrap_or_default().into(),
-    })
+    let text = call.text(2).unwrap_or_default().as_bytes();
+    submit_key(call, KeyOperation::put(text.len()), text)
 }
 
-fn get(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
-    submit(VolumeCommand::Get {
+fn submit_key(call: &Call, operation: KeyOperation, bytes: &[u8]) -> CommandResult {
+    submit(VolumeCommand::Object {
         volume: name(call, 0)?,
         key: key(call)?,
-    })
-}
-
-fn list(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
-    submit(VolumeCommand::List {
-        volume: name(call, 0)?,
-        prefix: key(call)?,
-    })
-}
-
-fn remove(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
-    submit(VolumeCommand::Remove {
-        volume: name(call, 0)?,
-        key: key(call)?,
+        operation,
+        bytes: bytes.into(),
     })
 }
 
