@@ -66,6 +66,7 @@ struct Frame {
     used_at: u64,
 }
 
+#[derive(Default)]
 pub(crate) struct MapCache {
     frames: Vec<Frame>,
     clock: u64,
@@ -78,10 +79,7 @@ impl MapCache {
     pub(crate) fn new() -> Self {
         Self {
             frames: Vec::with_capacity(VOLUME_MAP_PAGES),
-            clock: 0,
-            dirty: 0,
-            dirty_high_water: 0,
-            misses: 0,
+            ..Self::default()
         }
     }
 
@@ -255,10 +253,8 @@ impl MapCache {
             matches!(frame.state, FrameState::Dirty(_)),
             "a page that is not ours is changed"
         );
-        match frame.buffer.as_mut() {
-            Some(buffer) => &mut buffer.bytes_mut()[..BLOCK_BYTES],
-            None => &mut [],
-        }
+        let buffer = invariant!(some frame.buffer.as_mut(), "a dirty page is not in flight");
+        &mut buffer.bytes_mut()[..BLOCK_BYTES]
     }
 
     pub(crate) fn entry(&self, index: usize, entry: usize) -> BlockPointer {

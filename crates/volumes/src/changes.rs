@@ -140,19 +140,13 @@ impl Volumes {
 
     /// Takes the result of a change; `None` while it is in progress.
     pub fn poll_change(&mut self, id: ChangeId) -> Option<Result<(), VolumeError>> {
-        let index = self
-            .changes
-            .pending
-            .iter()
-            .position(|pending| pending.id == id)?;
-        match &self.changes.pending[index].progress {
-            ChangeProgress::Done(result) => {
-                let result = result.clone();
-                self.changes.pending.remove(index);
-                Some(result)
-            }
-            _ => None,
-        }
+        let pending = &mut self.changes.pending;
+        let index = pending.iter().position(|it| it.id == id)?;
+        let ChangeProgress::Done(result) = pending[index].progress.clone() else {
+            return None;
+        };
+        pending.remove(index);
+        Some(result)
     }
 
     /// Discards the result of a change, without cancelling it.

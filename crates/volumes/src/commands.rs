@@ -57,8 +57,9 @@ pub enum VolumeCommand {
     },
 }
 
+#[derive(Default)]
 pub(crate) struct VolumeCommands {
-    slots: Vec<Slot>,
+    slots: Box<[Slot; VOLUME_ERRANDS_MAX]>,
     high_water: usize,
     refused: u64,
     /// The slot of the command that has exclusive use of the object directory.
@@ -111,16 +112,6 @@ pub struct CompletedVolumeCommand {
 }
 
 impl VolumeCommands {
-    pub(crate) fn new() -> Self {
-        Self {
-            slots: (0..VOLUME_ERRANDS_MAX).map(|_| Slot::default()).collect(),
-            high_water: 0,
-            refused: 0,
-            directory_owner: None,
-            count: 0,
-        }
-    }
-
     /// Whether a command older than the one in slot `index` is waiting for the directory.
     fn has_earlier(&self, index: usize) -> bool {
         let own = self.slots[index].number;
@@ -252,7 +243,7 @@ impl Volumes {
     /// Drops commands whose caller has gone, unless they have I/O in flight.
     fn drop_abandoned(&mut self) {
         let mut abandoned = Vec::new();
-        for slot in &mut self.commands.slots {
+        for slot in self.commands.slots.iter_mut() {
             if slot.reply.take_if(|reply| reply.is_closed()).is_none() {
                 continue;
             }
@@ -461,7 +452,9 @@ impl Volumes {
             Ok(value) => value,
             Err(error) => return report.fail(format_args!("{error}")),
         };
-        let mut line = |text: core::fmt::Arguments<'_>| drop(report.text("").line(text));
+        let mut line = |text: core::fmt::Arguments<'_>| {
+            report.text("").line(text);
+        };
         match &*completed.command {
             VolumeCommand::Change(change) => line(format_args!("{}", Done(change))),
             VolumeCommand::Read {

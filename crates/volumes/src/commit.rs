@@ -33,6 +33,7 @@ pub(crate) struct OpenTransaction {
 }
 
 /// The transaction being committed.
+#[derive(Default)]
 pub(crate) struct CommittingTransaction {
     stage: Stage,
     generation: u64,
@@ -44,8 +45,7 @@ pub(crate) struct CommittingTransaction {
     /// Generation of the last durable transaction.
     pub durable: u64,
     pub count: u64,
-    /// Total and maximum time from seal to durable record.
-    pub latency_total: Duration,
+    /// The longest time from seal to durable record.
     pub latency_max: Duration,
     /// First record of the checkpoint being appended.
     table: Option<Lsn>,
@@ -53,8 +53,9 @@ pub(crate) struct CommittingTransaction {
     pub checkpoints: u64,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Stage {
+    #[default]
     Idle,
     Pages,
     Flushing,
@@ -70,7 +71,7 @@ impl OpenTransaction {
     pub(crate) fn new() -> Self {
         Self {
             generation: 1,
-            released: DeferredFrees::new(),
+            released: DeferredFrees::default(),
             since: None,
             is_commit_requested: false,
             is_pool_changed: false,
@@ -107,24 +108,6 @@ impl OpenTransaction {
 }
 
 impl CommittingTransaction {
-    pub(crate) fn new() -> Self {
-        Self {
-            stage: Stage::Idle,
-            generation: 0,
-            released: DeferredFrees::new(),
-            record: Box::new(JournalRecord::new(0)),
-            writing: 0,
-            started_at: Instant::ZERO,
-            durable: 0,
-            count: 0,
-            latency_total: Duration::ZERO,
-            latency_max: Duration::ZERO,
-            table: None,
-            table_rows: 0,
-            checkpoints: 0,
-        }
-    }
-
     pub(crate) fn is_idle(&self) -> bool {
         self.stage == Stage::Idle
     }
@@ -302,12 +285,6 @@ impl BlockPool {
         self.commit.durable = self.commit.generation;
         self.commit.count += 1;
         let took = self.now.since(self.commit.started_at);
-        self.commit.latency_total = Duration::from_nanos(
-            self.commit
-                .latency_total
-                .as_nanos()
-                .saturating_add(took.as_nanos()),
-        );
         self.commit.latency_max = self.commit.latency_max.max(took);
         self.commit.stage = Stage::Releasing;
     }

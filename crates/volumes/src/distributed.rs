@@ -52,13 +52,8 @@ impl DistributedVolumes {
     }
 
     pub(crate) fn get(&self, volume: VolumeId) -> Option<&DistributedVolume> {
-        self.volumes.iter().flatten().find(|it| {
-            volume
-                == VolumeId {
-                    slot: SLOT,
-                    id: it.id,
-                }
-        })
+        let mut volumes = self.volumes.iter().flatten();
+        volumes.find(|it| volume.slot == SLOT && volume.id == it.id)
     }
 
     pub(crate) fn check(&self, request: &VolumeRequest) -> Result<(), VolumeError> {

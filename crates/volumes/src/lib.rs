@@ -74,7 +74,7 @@ pub use error::{DamageKind, PoolFailure, VolumeDamage, VolumeError};
 pub use journal::{Journal, JournalError, Lsn};
 pub use live::VolumeCounters;
 pub use live::VolumeState;
-pub use members::MemberState;
+pub use members::{MemberState, PoolMember};
 pub use mount::{MemberLocation, MemberLocations};
 pub use objects::{KeyListing, KeyOperation, VolumeKey};
 pub use page::{BLOCK_BYTES, BLOCK_SECTORS};
@@ -82,7 +82,7 @@ pub use request::{VolumeCaller, VolumeDone, VolumeId, VolumeOperation, VolumeReq
 pub use row::{PoolRow, RowError, VolumeKind, VolumeLimits, VolumeName, is_name};
 pub use scrub::{LostBlock, ScrubMode, ScrubProgress};
 pub use table::VolumeTable;
-pub use view::{MemberView, PoolView, SnapshotView, VolumeView};
+pub use view::{PoolView, SnapshotView, VolumeView};
 
 use crate::limits::VOLUMES_MAX;
 use alloc::boxed::Box;
@@ -169,13 +169,13 @@ impl Volumes {
         let pool = BlockPool {
             phase: Phase::Unmounted,
             table: VolumeTable::new(),
-            members: PoolMembers::new(),
+            members: PoolMembers::default(),
             transfers: PoolTransfers::new(),
             cache: MapCache::new(),
             counts: RefCounts::default(),
             live: (0..VOLUMES_MAX).map(|_| None).collect(),
             open: OpenTransaction::new(),
-            commit: CommittingTransaction::new(),
+            commit: CommittingTransaction::default(),
             reaper: Reaper::default(),
             bounce_buffers: Vec::new(),
             lost_pages: 0,
@@ -192,7 +192,7 @@ impl Volumes {
             requests: VolumeRequests::new(),
             scrub: Scrub::new(),
             objects: Objects::default(),
-            commands: VolumeCommands::new(),
+            commands: VolumeCommands::default(),
             is_loss_logged: false,
             has_more_work: false,
         }
@@ -428,13 +428,8 @@ impl Volumes {
         buffers.extend(self.pool.transfers.into_buffers());
         let requests = self.requests.slots.iter_mut().flatten();
         buffers.extend(requests.filter_map(|running| running.request.data.take()));
-        while let Some(done) = self
-            .requests
-            .done
-            .pop()
-            .or_else(|| self.requests.internal_done.pop())
-        {
-            buffers.extend(done.request.data);
+        for queue in [&mut self.requests.done, &mut self.requests.internal_done] {
+            buffers.extend(core::iter::from_fn(|| queue.pop()).flat_map(|it| it.request.data));
         }
         buffers.extend(self.objects.buffer);
         buffers.extend(self.commands.into_buffers());

@@ -20,42 +20,35 @@ const MAGIC: &[u8; 8] = b"RAYPOOL1";
 /// Length of the fields, which are followed by their checksum.
 const FIELDS_BYTES: usize = 22;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum MemberState {
-    Healthy,
-    /// The member receives writes, but is only read to compare its contents.
-    Resyncing,
-    /// The member has missed a write or has failed.
-    Stale,
-    /// The index is unused, or its disk is missing.
-    Absent,
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+    pub enum MemberState {
+        Healthy => "healthy",
+        /// The member receives writes, but is only read to compare its contents.
+        Resyncing => "filling",
+        /// The member has missed a write or has failed.
+        Stale => "stale",
+        /// The index is unused, or its disk is missing.
+        #[default]
+        Absent => "absent",
+    }
 }
 
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct PoolMember {
+#[derive(Clone, Copy, Debug, Default)]
+pub struct PoolMember {
+    /// The member's copy of the pool, or `None` if its disk is missing.
     pub region: Option<DiskRegion>,
     pub state: MemberState,
     /// Failed requests.
     pub errors: u64,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct PoolMembers {
     all: [PoolMember; VOLUME_REPLICAS_MAX],
 }
 
 impl PoolMembers {
-    pub(crate) const fn new() -> Self {
-        let absent = PoolMember {
-            region: None,
-            state: MemberState::Absent,
-            errors: 0,
-        };
-        Self {
-            all: [absent; VOLUME_REPLICAS_MAX],
-        }
-    }
-
     pub(crate) fn set(&mut self, member: usize, region: DiskRegion, state: MemberState) {
         self.all[member] = PoolMember {
             region: Some(region),

@@ -1,15 +1,17 @@
 //! Mounting: reads the headers, then walks all maps to count references.
 
+use crate::cache::BadPage;
 use crate::error::{PoolFailure, VolumeError};
 use crate::limits::{VOLUME_BOUNCES, VOLUME_POOL_BLOCKS_MAX, VOLUME_REPLICAS_MAX};
 use crate::live::{LiveVolume, VolumeEvent, VolumeState};
 use crate::members::{MemberHeader, MemberState, PoolMembers};
 use crate::objects::DIRECTORY_READ_BLOCKS;
+use crate::page::PagePosition;
 use crate::page::{BLOCK_BYTES, BLOCK_SECTORS};
 use crate::ref_counts::CHUNK_BYTES;
 use crate::row::PoolRow;
 use crate::scrub::Scrub;
-use crate::table::{TreeRoot, VolumeTable};
+use crate::table::TreeRoot;
 use crate::transfers::{CompletedTransfer, TransferPurpose};
 use crate::walk::{TreeItem, TreeWalk};
 use crate::{BlockPool, Phase, Volumes};
@@ -104,7 +106,7 @@ impl Volumes {
             None if u64::from(counted) < BLOCKS_MIN => return Err(PoolFailure::Memory),
             _ => {}
         }
-        pool.members = PoolMembers::new();
+        pool.members = PoolMembers::default();
         for (member, location) in locations.iter().enumerate() {
             if let Some(location) = location {
                 pool.members
@@ -277,7 +279,13 @@ impl MountProgress {
                     return true;
                 };
                 self.root += 1;
-                enter_root(&mut self.walk, &pool.table, root, &mut pool.counts);
+                // Descend into a shared tree only on the first reference to it.
+                if let Some((tree, levels)) = pool.table.tree(root)
+                    && !tree.root.is_none()
+                    && pool.counts.increment(tree.root.block) == 1
+                {
+                    self.walk.enter(tree.root, PagePosition::root(levels));
+                }
                 continue;
             }
             match self.walk.next(&mut pool.cache) {
@@ -303,15 +311,10 @@ impl MountProgress {
         true
     }
 
-    fn on_lost_page(
-        &mut self,
-        pool: &mut BlockPool,
-        position: crate::page::PagePosition,
-        bad: crate::cache::BadPage,
-    ) {
+    fn on_lost_page(&mut self, pool: &mut BlockPool, position: PagePosition, bad: BadPage) {
         pool.lost_pages += 1;
         let root = TreeRoot::at(self.root - 1);
-        let at = self.walk.leave().map_or(0, |(pointer, _)| pointer.block);
+        let at = self.walk.leave().map_or(0, |pointer| pointer.block);
         let damage = pool.damage(position.first, at, bad.member, bad.kind);
         if let Some(TreeRoot::Volume(slot)) = root
             && let Some(live) = &mut pool.live[slot]
@@ -386,20 +389,5 @@ impl BlockPool {
         let mut pool = self.table.pool()?.clone();
         pool.stale = self.stale_members();
         Some(pool)
-    }
-}
-
-/// Counts a reference to a root. If it is the first reference, descends into the tree.
-fn enter_root(
-    walk: &mut TreeWalk,
-    table: &VolumeTable,
-    root: TreeRoot,
-    counts: &mut crate::RefCounts,
-) {
-    if let Some((tree, levels)) = table.tree(root)
-        && !tree.root.is_none()
-        && counts.increment(tree.root.block) == 1
-    {
-        walk.enter(tree.root, crate::page::PagePosition::root(levels));
     }
 }

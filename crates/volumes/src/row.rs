@@ -124,15 +124,6 @@ impl VolumeKind {
     pub(crate) const fn has_keys(self) -> bool {
         matches!(self, Self::Object | Self::File)
     }
-
-    const fn of(code: u8) -> Option<Self> {
-        Some(match code {
-            0 => Self::Block,
-            1 => Self::Object,
-            2 => Self::File,
-            _ => return None,
-        })
-    }
 }
 
 /// Tree height of a volume. Keyed volumes use the maximum, as values may be anywhere in that range.
@@ -147,6 +138,12 @@ pub fn is_name(text: &str) -> bool {
     text.len() <= VOLUME_NAME_MAX
         && text.starts_with(|first: char| first.is_ascii_alphabetic())
         && text.bytes().all(fits)
+}
+
+impl Default for JournalRecord {
+    fn default() -> Self {
+        Self::new(0)
+    }
 }
 
 impl JournalRecord {
@@ -291,7 +288,8 @@ fn read_slot(reader: &mut Reader<'_>, limit: usize) -> Result<usize, RowError> {
 }
 
 fn read_kind(reader: &mut Reader<'_>) -> Result<VolumeKind, RowError> {
-    VolumeKind::of(reader.u8()?).ok_or(RowError::Value)
+    let kind = VolumeKind::ALL.get(usize::from(reader.u8()?));
+    kind.copied().ok_or(RowError::Value)
 }
 
 fn read_name(reader: &mut Reader<'_>) -> Result<VolumeName, RowError> {

@@ -41,7 +41,6 @@ pub enum ScrubMode {
 #[derive(Clone, Copy, Debug)]
 pub struct ScrubProgress {
     pub mode: ScrubMode,
-    pub started_at: Instant,
     pub ended_at: Option<Instant>,
     pub checked: u64,
     /// Blocks of which no intact copy could be read.
@@ -196,7 +195,6 @@ impl Scrub {
         self.run = Some(ScrubRun {
             progress: ScrubProgress {
                 mode,
-                started_at: pool.now,
                 ended_at: None,
                 checked: 0,
                 lost: 0,
@@ -303,7 +301,7 @@ impl ScrubRun {
                 Err(miss) => match pool.fetch_for(&self.walk, miss, IoPriority::IDLE) {
                     Ok(()) => return false,
                     Err((position, bad)) => {
-                        let at = self.walk.leave().map_or(0, |(pointer, _)| pointer.block);
+                        let at = self.walk.leave().map_or(0, |pointer| pointer.block);
                         self.on_lost(pool, position.first, at, bad.member, bad.kind);
                     }
                 },
@@ -327,15 +325,20 @@ impl ScrubRun {
         self.map_pages += u64::from(is_page);
         self.progress.checked += 1;
         let first = pool.members.healthy().next().unwrap_or(0);
-        match self.progress.mode {
-            ScrubMode::Count => {}
-            ScrubMode::Check => {
-                self.begin_job(pool, pointer, block, ScrubJobStage::Checking(first))
-            }
-            ScrubMode::Resync(to) => {
-                self.begin_job(pool, pointer, block, ScrubJobStage::Reading(to))
-            }
-        }
+        let stage = match self.progress.mode {
+            ScrubMode::Count => return,
+            ScrubMode::Check => ScrubJobStage::Checking(first),
+            ScrubMode::Resync(to) => ScrubJobStage::Reading(to),
+        };
+        let free = self.jobs.iter().position(Option::is_none);
+        let at = invariant!(some free, "the walk waits for a free job");
+        self.jobs[at] = Some(ScrubJob {
+            pointer,
+            block,
+            stage,
+            is_submitted: false,
+        });
+        self.submit_job(pool, at);
     }
 
     /// Records a block with no intact copy.
@@ -400,24 +403,6 @@ impl ScrubRun {
         }
     }
 
-    pub(crate) fn begin_job(
-        &mut self,
-        pool: &mut BlockPool,
-        pointer: BlockPointer,
-        block: u64,
-        stage: ScrubJobStage,
-    ) {
-        let free = self.jobs.iter().position(Option::is_none);
-        let at = invariant!(some free, "the walk waits for a free job");
-        self.jobs[at] = Some(ScrubJob {
-            pointer,
-            block,
-            stage,
-            is_submitted: false,
-        });
-        self.submit_job(pool, at);
-    }
-
     /// Starts the read for a job's current stage.
     pub(crate) fn submit_job(&mut self, pool: &mut BlockPool, at: usize) {
         let Some(job) = self.jobs[at].as_mut().filter(|job| !job.is_submitted) else {
@@ -448,12 +433,7 @@ impl ScrubRun {
         }
     }
 
-    pub(crate) fn on_scrubbed(
-        &mut self,
-        pool: &mut BlockPool,
-        at: usize,
-        completed: CompletedTransfer,
-    ) {
+    fn on_scrubbed(&mut self, pool: &mut BlockPool, at: usize, completed: CompletedTransfer) {
         let job = invariant!(some self.jobs[at], "a job outlives its transfer");
         if job.stage == ScrubJobStage::Writing {
             self.progress.repaired += u64::from(completed.result.is_ok());

@@ -496,11 +496,7 @@ impl RunningRequest {
         })
     }
 
-    pub(crate) fn begin_read(
-        &mut self,
-        pool: &mut BlockPool,
-        io: &mut dyn SubmitIo,
-    ) -> RequestStep {
+    fn begin_read(&mut self, pool: &mut BlockPool, io: &mut dyn SubmitIo) -> RequestStep {
         let blocks = self.request.blocks as usize;
         self.is_split |= !is_run(&self.pointers[..blocks]) || !self.fits_one_transfer(pool, io);
         self.next_segment = 0;
@@ -540,11 +536,7 @@ impl RunningRequest {
     }
 
     /// Allocates blocks for a write and starts it.
-    pub(crate) fn begin_write(
-        &mut self,
-        pool: &mut BlockPool,
-        io: &mut dyn SubmitIo,
-    ) -> RequestStep {
+    fn begin_write(&mut self, pool: &mut BlockPool, io: &mut dyn SubmitIo) -> RequestStep {
         let blocks = self.request.blocks;
         let is_split = !self.fits_one_transfer(pool, io);
         let run = pool.counts.allocate_run(blocks as u32);
@@ -663,9 +655,7 @@ impl RunningRequest {
         let first = completed
             .failed_members()
             .find(|member| pool.members.healthy().any(|healthy| healthy == *member));
-        let Some(buffer) = completed.buffer else {
-            return;
-        };
+        let buffer = invariant!(some completed.buffer, "the block was verified");
         let Some(member) = first else {
             pool.bounce_buffers.push(buffer);
             return;
@@ -701,7 +691,7 @@ fn count(
         return;
     }
     let bytes = request.blocks.saturating_mul(BLOCK_BYTES as u64);
-    counters.busy = Duration::from_nanos(counters.busy.as_nanos().saturating_add(took.as_nanos()));
+    counters.busy = counters.busy.saturating_add(took);
     match request.operation {
         VolumeOperation::Read => {
             counters.reads += 1;
@@ -717,13 +707,8 @@ fn count(
 }
 
 fn is_run(pointers: &[BlockPointer]) -> bool {
-    let Some(first) = pointers.first().filter(|first| !first.is_none()) else {
-        return false;
-    };
-    let entries = pointers.iter().enumerate();
-    let mut entries =
-        entries.map(|(at, pointer)| first.block.checked_add(at as u32) == Some(pointer.block));
-    entries.all(|is_next| is_next)
+    pointers.first().is_some_and(|first| !first.is_none())
+        && pointers.is_sorted_by(|a, b| a.block.checked_add(1) == Some(b.block))
 }
 
 pub(crate) fn block_of(data: &Buffer, segment: usize) -> &[u8] {

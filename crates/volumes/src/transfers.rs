@@ -86,13 +86,9 @@ struct Transfer {
     /// Whether the write succeeded on at least one member.
     is_written: bool,
     error: Option<IoError>,
-    progress: Progress,
-}
-
-enum Progress {
-    /// Ready to be submitted to the member's disk.
-    Ready(Option<Buffer>),
-    InFlight,
+    buffer: Option<Buffer>,
+    /// Whether a disk has the request, and with it the buffer.
+    is_in_flight: bool,
 }
 
 pub(crate) struct PoolTransfers {
@@ -101,7 +97,7 @@ pub(crate) struct PoolTransfers {
     completed: Box<Queue<CompletedTransfer, VOLUME_TRANSFERS_MAX>>,
     used: usize,
     high_water: usize,
-    stray_completions: u64,
+    pub stray_completions: u64,
     /// Round-robin counter that spreads reads over the members.
     read_cursor: usize,
     /// When a disk whose queue was full is tried again.
@@ -197,7 +193,8 @@ impl PoolTransfers {
             tried,
             is_written: false,
             error: None,
-            progress: Progress::Ready(buffer),
+            buffer,
+            is_in_flight: false,
         });
     }
 
@@ -242,10 +239,7 @@ impl PoolTransfers {
         members: &mut PoolMembers,
         io: &mut dyn SubmitIo,
     ) -> bool {
-        let Some(transfer) = self.slots[slot].as_mut() else {
-            return false;
-        };
-        let Progress::Ready(buffer) = &mut transfer.progress else {
+        let Some(transfer) = self.slots[slot].as_mut().filter(|it| !it.is_in_flight) else {
             return false;
         };
         let spec = &transfer.spec;
@@ -269,16 +263,16 @@ impl PoolTransfers {
                 sector
             },
             sectors: u64::from(spec.blocks) * BLOCK_SECTORS,
-            data: buffer.take(),
+            data: transfer.buffer.take(),
             priority: spec.priority,
             deadline: None,
             tenant: spec.tenant,
         };
-        transfer.progress = Progress::InFlight;
+        transfer.is_in_flight = true;
         match io.submit(now, request) {
             Ok(()) => false,
             Err((error, request)) => {
-                transfer.progress = Progress::Ready(request.data);
+                (transfer.buffer, transfer.is_in_flight) = (request.data, false);
                 if error == IoError::Full {
                     self.paused_until = Some(now + RETRY_DELAY);
                     return false;
@@ -290,26 +284,15 @@ impl PoolTransfers {
 
     /// Handles a completed disk request.
     pub(crate) fn on_done(&mut self, done: IoDone, members: &mut PoolMembers) {
-        let (slot, serial) = (
-            (done.request.tag.number & 0xffff_ffff) as usize,
-            done.request.tag.number >> 32,
-        );
-        let is_ours = self
-            .serials
-            .get(slot)
-            .is_some_and(|own| u64::from(*own) == serial);
-        let transfer = self
-            .slots
-            .get_mut(slot)
-            .and_then(Option::as_mut)
-            .filter(|_| is_ours);
-        match transfer.filter(|transfer| matches!(transfer.progress, Progress::InFlight)) {
-            Some(transfer) => transfer.progress = Progress::Ready(done.request.data),
-            None => {
-                self.stray_completions += 1;
-                return;
-            }
-        }
+        let number = done.request.tag.number;
+        let (slot, serial) = (number as u32 as usize, (number >> 32) as u32);
+        let transfer = self.slots.get_mut(slot).and_then(Option::as_mut);
+        let Some(transfer) = transfer.filter(|it| it.is_in_flight && self.serials[slot] == serial)
+        else {
+            self.stray_completions += 1;
+            return;
+        };
+        (transfer.buffer, transfer.is_in_flight) = (done.request.data, false);
         self.on_member_result(slot, done.result, members);
     }
 
@@ -320,9 +303,7 @@ impl PoolTransfers {
         result: Result<(), IoError>,
         members: &mut PoolMembers,
     ) -> bool {
-        let Some(transfer) = self.slots[slot].as_mut() else {
-            return false;
-        };
+        let transfer = invariant!(some self.slots[slot].as_mut(), "the transfer is running");
         let member = transfer.member;
         let is_read = transfer.spec.operation == DiskOperation::Read;
         transfer.tried |= 1 << member;
@@ -363,20 +344,15 @@ impl PoolTransfers {
     }
 
     fn finish(&mut self, slot: usize, result: Result<(), IoError>) -> bool {
-        if let Some(transfer) = self.slots[slot].take() {
-            self.used -= 1;
-            let buffer = match transfer.progress {
-                Progress::Ready(buffer) => buffer,
-                Progress::InFlight => None,
-            };
-            self.end(CompletedTransfer {
-                spec: transfer.spec,
-                buffer,
-                result,
-                member: transfer.member,
-                tried: transfer.tried,
-            });
-        }
+        let transfer = invariant!(some self.slots[slot].take(), "the transfer is running");
+        self.used -= 1;
+        self.end(CompletedTransfer {
+            spec: transfer.spec,
+            buffer: transfer.buffer,
+            result,
+            member: transfer.member,
+            tried: transfer.tried,
+        });
         false
     }
 
@@ -391,10 +367,6 @@ impl PoolTransfers {
 
     pub(crate) const fn next_deadline(&self) -> Option<Instant> {
         self.paused_until
-    }
-
-    pub(crate) const fn stray_completions(&self) -> u64 {
-        self.stray_completions
     }
 
     pub(crate) fn usage(&self) -> Usage {
@@ -419,16 +391,8 @@ impl CompletedTransfer {
 
 #[cfg(test)]
 impl PoolTransfers {
-    pub(crate) fn into_buffers(mut self) -> Vec<Buffer> {
-        let mut buffers = Vec::new();
-        for transfer in self.slots.iter_mut().flatten() {
-            if let Progress::Ready(buffer) = &mut transfer.progress {
-                buffers.extend(buffer.take());
-            }
-        }
-        while let Some(completed) = self.completed.pop() {
-            buffers.extend(completed.buffer);
-        }
-        buffers
+    pub(crate) fn into_buffers(mut self) -> impl Iterator<Item = Buffer> {
+        let running = self.slots.into_iter().flat_map(|it| it?.buffer);
+        running.chain(core::iter::from_fn(move || self.completed.pop()).flat_map(|it| it.buffer))
     }
 }

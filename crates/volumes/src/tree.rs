@@ -70,14 +70,16 @@ pub(crate) struct TreeWriter<'a> {
     pub generation: u64,
 }
 
-impl DeferredFrees {
-    pub(crate) fn new() -> Self {
+impl Default for DeferredFrees {
+    fn default() -> Self {
         Self {
             blocks: Vec::with_capacity(VOLUME_FREED_MAX),
             trees: Vec::with_capacity(2 * VOLUME_DIRTY_PAGES_MAX),
         }
     }
+}
 
+impl DeferredFrees {
     pub(crate) fn is_empty(&self) -> bool {
         self.blocks.is_empty() && self.trees.is_empty()
     }
@@ -100,19 +102,9 @@ pub(crate) fn look_up(
     levels: u8,
     block: u64,
 ) -> Result<BlockPointer, TreeMiss> {
-    let (mut pointer, mut position) = (root, PagePosition::root(levels));
-    loop {
-        if pointer.is_none() {
-            return Ok(BlockPointer::NONE);
-        }
-        let frame = cache.find(pointer, position)?;
-        let index = position.index_of(block);
-        pointer = cache.entry(frame, index);
-        if position.level == 0 {
-            return Ok(pointer);
-        }
-        position = position.child(index);
-    }
+    let mut found = [BlockPointer::NONE];
+    look_up_run(cache, root, levels, block, &mut found)?;
+    Ok(found[0])
 }
 
 /// Like `look_up`, for consecutive blocks.
@@ -405,7 +397,7 @@ impl BlockPool {
                 Ok(TreeItem::Page(pointer, position)) => {
                     self.enter_or_decrement(DroppedTree { pointer, position })
                 }
-                Ok(TreeItem::PageEnd(pointer, _)) => {
+                Ok(TreeItem::PageEnd(pointer)) => {
                     self.counts.decrement(pointer.block);
                     self.on_reaped();
                 }
@@ -435,7 +427,7 @@ impl BlockPool {
             return false;
         }
         // Blocks that only this page refers to are freed at the next mount.
-        if let Some((pointer, _)) = self.reaper.walk.leave() {
+        if let Some(pointer) = self.reaper.walk.leave() {
             self.counts.decrement(pointer.block);
         }
         self.on_reaped();

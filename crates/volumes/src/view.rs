@@ -2,11 +2,11 @@
 
 use crate::limits::{VOLUME_SNAPSHOTS_MAX, VOLUMES_MAX};
 use crate::live::{VolumeCounters, VolumeState};
-use crate::members::MemberState;
+use crate::members::PoolMember;
 use crate::page::BLOCK_BYTES;
 use crate::row::{VolumeKind, VolumeLimits, VolumeName};
 use crate::scrub::{LostBlock, ScrubProgress};
-use crate::{Phase, PoolFailure, VolumeDamage, Volumes};
+use crate::{Phase, PoolFailure, Volumes};
 use rayos_base::log::{Level, LogFn};
 use rayos_base::metric::Usage;
 use rayos_base::tenant::Tenant;
@@ -25,7 +25,6 @@ pub struct PoolView {
     pub is_reclaiming: bool,
     pub lost_pages: u64,
     pub transactions: u64,
-    pub commit_latency_total: Duration,
     pub commit_latency_max: Duration,
     pub checkpoints: u64,
     pub page_misses: u64,
@@ -50,27 +49,17 @@ pub struct VolumeView<'a> {
     pub limits: VolumeLimits,
     pub counters: VolumeCounters,
     pub latest_snapshot: Option<&'a VolumeName>,
-    pub damage: Option<VolumeDamage>,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub struct SnapshotView<'a> {
     pub name: &'a VolumeName,
-    pub kind: VolumeKind,
     /// The name of the snapshot's source volume, or `None` if that volume was deleted.
     pub volume: Option<&'a VolumeName>,
     pub parent: Option<&'a VolumeName>,
     pub size_bytes: u64,
     pub referenced_bytes: u64,
     pub exclusive_bytes: Option<u64>,
-}
-
-#[derive(Clone, Copy, Debug)]
-pub struct MemberView {
-    /// The member's disk, or `None` if the disk is missing.
-    pub disk: Option<usize>,
-    pub state: MemberState,
-    pub errors: u64,
 }
 
 const MAP_LOST: &str = "read-only, because part of a block map is lost; see storage status";
@@ -107,11 +96,10 @@ impl Volumes {
             is_reclaiming: !pool.reaper.is_idle(),
             lost_pages: pool.lost_pages,
             transactions: pool.commit.count,
-            commit_latency_total: pool.commit.latency_total,
             commit_latency_max: pool.commit.latency_max,
             checkpoints: pool.commit.checkpoints,
             page_misses: pool.cache.misses,
-            stray_completions: pool.transfers.stray_completions(),
+            stray_completions: pool.transfers.stray_completions,
             underflows: pool.counts.underflows(),
             running: self.scrub.progress(),
             scrubbed: self.scrub.last,
@@ -170,7 +158,6 @@ impl Volumes {
                 counters: live.counters,
                 latest_snapshot: row
                     .and_then(|row| pool.table.name_of_snapshot(row.latest_snapshot)),
-                damage: live.last_damage,
             });
         }
     }
@@ -181,7 +168,6 @@ impl Volumes {
         for (slot, row) in pool.table.snapshots() {
             visit(&SnapshotView {
                 name: &row.name,
-                kind: row.kind,
                 volume: pool.table.name_of_volume(row.volume),
                 parent: pool.table.name_of_snapshot(row.parent),
                 size_bytes: bytes(row.blocks),
@@ -194,19 +180,9 @@ impl Volumes {
         }
     }
 
-    pub fn visit_members(&self, visit: &mut dyn FnMut(&MemberView)) {
-        let count = self
-            .pool
-            .table
-            .pool()
-            .map_or(0, |pool| usize::from(pool.members));
-        for member in (0..count).map(|member| self.pool.members.get(member)) {
-            visit(&MemberView {
-                disk: member.region.map(|region| region.disk),
-                state: member.state,
-                errors: member.errors,
-            });
-        }
+    pub fn members(&self) -> impl Iterator<Item = &PoolMember> {
+        let count = self.pool().map_or(0, |pool| usize::from(pool.members));
+        (0..count).map(|member| self.pool.members.get(member))
     }
 
     /// Visits the lost blocks found by recent walks, oldest first.

@@ -28,7 +28,7 @@ pub(crate) enum TreeItem {
     /// A data block, and its number within the volume.
     Data(BlockPointer, u64),
     /// All entries of a page have been visited.
-    PageEnd(BlockPointer, PagePosition),
+    PageEnd(BlockPointer),
     End,
 }
 
@@ -49,9 +49,8 @@ impl TreeWalk {
     }
 
     /// Skips the rest of the current page.
-    pub(crate) fn leave(&mut self) -> Option<(BlockPointer, PagePosition)> {
-        let cursor = self.path.pop()?;
-        Some((cursor.pointer, cursor.position))
+    pub(crate) fn leave(&mut self) -> Option<BlockPointer> {
+        Some(self.path.pop()?.pointer)
     }
 
     /// The pages from the root down to the current one.
@@ -79,9 +78,7 @@ impl TreeWalk {
                 });
             }
         }
-        let (pointer, position) = (cursor.pointer, cursor.position);
-        self.path.pop();
-        Ok(TreeItem::PageEnd(pointer, position))
+        Ok(self.leave().map_or(TreeItem::End, TreeItem::PageEnd))
     }
 
     /// Visits the current page's later siblings, for read-ahead.

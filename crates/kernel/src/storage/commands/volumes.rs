@@ -10,8 +10,8 @@ use rayos_base::report::Report;
 use rayos_base::report::Value;
 use rayos_base::unit::Unit;
 use rayos_volumes::{
-    BLOCK_BYTES, DistributedChange, MemberState, ScrubMode, VolumeChange, VolumeCommand,
-    VolumeError, VolumeKind, VolumeLimits, VolumeName, Volumes, commands, is_name,
+    BLOCK_BYTES, DistributedChange, ScrubMode, VolumeChange, VolumeCommand, VolumeError,
+    VolumeKind, VolumeLimits, VolumeName, Volumes, commands, is_name,
 };
 
 const SIZE: Argument = required("SIZE", ArgumentKind::Text);
@@ -98,15 +98,10 @@ pub(super) fn none_or(number: Option<u64>) -> Value<'static> {
 
 fn members(volumes: &Volumes, report: &mut Report) {
     let mut table = report.table("members", columns![disk state errors]);
-    volumes.visit_members(&mut |member| {
-        let state = match member.state {
-            MemberState::Healthy => "healthy",
-            MemberState::Resyncing => "filling",
-            MemberState::Stale => "stale",
-            MemberState::Absent => "absent",
-        };
-        table.row(cells! { member.disk.map(|disk| disk as u64), state, member.errors });
-    });
+    for member in volumes.members() {
+        let disk = member.region.map(|region| region.disk as u64);
+        table.row(cells! { disk, member.state.name(), member.errors });
+    }
 }
 
 fn volumes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
