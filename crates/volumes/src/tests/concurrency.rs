@@ -8,7 +8,7 @@ use rayos_base::disk::DiskOperation;
 use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::report::{Report, Value};
 use rayos_base::tenant::Tenant;
-use rayos_block::{IoPriority, IoRequest};
+use rayos_block::IoRequest;
 use std::collections::BTreeMap;
 use std::format;
 use std::string::{String, ToString};
@@ -16,20 +16,14 @@ use std::vec::Vec;
 
 #[test]
 fn a_throttled_volume_does_not_delay_others() {
-    let mut rig = Rig::new(1, 512, 1);
-    assert_eq!(rig.create("db", 600), Ok(()));
+    let mut rig = Rig::with_db(1, 512, 600);
     assert_eq!(rig.create("other", 600), Ok(()));
     limit(&mut rig, Some(1), None);
     for _ in 0..20 {
-        let data = rig.buffer();
-        assert!(
-            rig.submit("db", VolumeOperation::Read, 0, 1, Some(data))
-                .is_ok()
-        );
+        assert!(rig.start_read("db", 0).is_ok());
     }
     let began = rig.now;
-    let data = rig.buffer();
-    let own = rig.submit("other", VolumeOperation::Read, 0, 1, Some(data));
+    let own = rig.start_read("other", 0);
     let own = own.expect("there is room");
     while rig.wait().request.tag != own {}
     assert!(rig.now.since(began) < Duration::from_secs(1));
@@ -37,25 +31,14 @@ fn a_throttled_volume_does_not_delay_others() {
 
 #[test]
 fn detach_waits_for_the_last_request() {
-    let mut rig = Rig::new(2, 512, 1);
-    assert_eq!(rig.create("db", 600), Ok(()));
+    let mut rig = Rig::with_db(2, 512, 600);
     limit(&mut rig, Some(1), None);
     let tenant = Tenant::new(1).expect("one");
     let volume = name("db");
     assert_eq!(rig.change(VolumeChange::Attach { volume, tenant }), Ok(()));
-    let volume = rig.volumes.volume_named("db").expect("it is there");
-    for number in 0..3 {
-        let request = VolumeRequest {
-            volume,
-            caller: VolumeCaller::Tenant(tenant),
-            tag: number,
-            operation: VolumeOperation::Read,
-            block: 0,
-            blocks: 1,
-            data: Some(rig.buffer()),
-            priority: IoPriority::DEFAULT,
-        };
-        assert!(rig.volumes.submit(request).is_ok());
+    rig.caller = VolumeCaller::Tenant(tenant);
+    for _ in 0..3 {
+        assert!(rig.start_read("db", 0).is_ok());
     }
     let volume = name("db");
     assert_eq!(rig.change(VolumeChange::Detach { volume }), Ok(()));
@@ -67,8 +50,7 @@ fn detach_waits_for_the_last_request() {
 fn a_read_racing_with_writes_returns_a_written_value() {
     for seed in 0..30 {
         // The pool is small enough that freed blocks are soon reused.
-        let mut rig = Rig::new(seed, 256, 1);
-        assert_eq!(rig.create("db", 200), Ok(()));
+        let mut rig = Rig::with_db(seed, 256, 200);
         let mut values: BTreeMap<u64, std::vec::Vec<u64>> = BTreeMap::new();
         let mut tag = 0;
         for _ in 0..600 {
@@ -137,18 +119,13 @@ fn run_event_except_reads(rig: &mut Rig) {
 
 #[test]
 fn reusing_a_block_during_a_read_is_not_damage() {
-    let mut rig = Rig::new(3, 256, 1);
-    assert_eq!(rig.create("db", 1000), Ok(()));
-    let mut blocks = 0;
-    while rig.write("db", blocks, &[blocks + 1], false).is_ok() {
-        blocks += 1;
-    }
+    let mut rig = Rig::with_db(3, 256, 1000);
+    rig.fill_pool();
     let discard = VolumeOperation::Discard;
     assert_eq!(rig.execute("db", discard, 0, 8), Ok(()));
     assert_eq!(rig.flush("db"), Ok(()));
     rig.run_until_idle();
-    let data = rig.buffer();
-    let read = rig.submit("db", VolumeOperation::Read, 20, 1, Some(data));
+    let read = rig.start_read("db", 20);
     let read = read.expect("there is room");
     rig.step();
     for round in 0..60 {
@@ -202,13 +179,7 @@ struct Consoles {
 impl Consoles {
     fn new(kind: VolumeKind) -> Self {
         let mut rig = Rig::new(1, 512, 1);
-        let bytes = 1 << 20;
-        let change = VolumeChange::Create {
-            name: name("db"),
-            kind,
-            bytes,
-        };
-        assert_eq!(rig.change(change), Ok(()));
+        assert_eq!(rig.create_as("db", kind, 256), Ok(()));
         Self { rig }
     }
 

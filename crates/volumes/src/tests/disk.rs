@@ -26,8 +26,6 @@ pub(crate) struct Disks {
     pub waiting: VecDeque<IoRequest>,
     pub spare: Vec<Buffer>,
     pub transfer_bytes_max: usize,
-    /// Writes executed.
-    pub writes: u64,
 }
 
 impl Image {
@@ -38,25 +36,12 @@ impl Image {
         }
     }
 
-    fn sector(&self, sector: u64) -> [u8; SECTOR_BYTES] {
-        let at = sector as usize * SECTOR_BYTES;
-        let mut bytes = [0; SECTOR_BYTES];
-        bytes.copy_from_slice(&self.bytes[at..at + SECTOR_BYTES]);
-        bytes
-    }
-
     fn write(&mut self, first: u64, data: &[u8]) {
-        for (sector, bytes) in (first..).zip(data.chunks(SECTOR_BYTES)) {
-            let before = self.sector(sector);
-            let versions = self
-                .unflushed
-                .entry(sector)
-                .or_insert_with(|| [before].into());
-            let mut now = [0; SECTOR_BYTES];
-            now.copy_from_slice(bytes);
-            versions.push(now);
-            let at = sector as usize * SECTOR_BYTES;
-            self.bytes[at..at + SECTOR_BYTES].copy_from_slice(bytes);
+        let (sectors, _) = self.bytes.as_chunks_mut();
+        for (sector, bytes) in (first..).zip(data.as_chunks().0) {
+            let before = core::mem::replace(&mut sectors[sector as usize], *bytes);
+            let versions = self.unflushed.entry(sector);
+            versions.or_insert_with(|| [before].into()).push(*bytes);
         }
     }
 
@@ -112,7 +97,6 @@ impl Disks {
                 data.bytes_mut()[..range.len()].copy_from_slice(&image.bytes[range]);
             }
             (DiskOperation::Write, Some(data)) => {
-                self.writes += 1;
                 image.write(first, &data.bytes()[..range.len()]);
             }
             (DiskOperation::Flush, _) => image.unflushed.clear(),

@@ -181,7 +181,6 @@ fn a_forged_map_gives_errors_and_no_panic_and_no_endless_walk() {
         };
         let mut forged = Rig::with(images, journal, prng, spare);
         forged.mount();
-        forged.run_until_idle();
         try_everything(&mut forged);
         spare = forged.into_memory();
     }

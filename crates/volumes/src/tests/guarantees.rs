@@ -7,8 +7,7 @@ use std::vec::Vec;
 
 #[test]
 fn reads_return_written_data_and_zeroes_elsewhere() {
-    let mut rig = Rig::new(1, 1024, 1);
-    assert_eq!(rig.create("db", 600), Ok(()));
+    let mut rig = Rig::with_db(1, 1024, 600);
     assert_eq!(rig.read("db", 0, 3), Ok([0, 0, 0].into()));
     assert_eq!(rig.write("db", 250, &[7, 8, 9, 10], false), Ok(()));
     assert_eq!(rig.read("db", 249, 6), Ok([0, 7, 8, 9, 10, 0].into()));
@@ -20,19 +19,8 @@ fn reads_return_written_data_and_zeroes_elsewhere() {
 }
 
 #[test]
-fn durable_data_survives_a_power_cut() {
-    let mut rig = Rig::new(2, 1024, 1);
-    assert_eq!(rig.create("db", 600), Ok(()));
-    assert_eq!(rig.write("db", 5, &[7, 8], true), Ok(()));
-    let mut rig = rig.cut();
-    assert_eq!(rig.read("db", 5, 2), Ok([7, 8].into()));
-    audit(&rig, 0);
-}
-
-#[test]
 fn a_snapshot_preserves_data_for_restore_and_clone() {
-    let mut rig = Rig::new(3, 1024, 1);
-    assert_eq!(rig.create("db", 600), Ok(()));
+    let mut rig = Rig::with_db(3, 1024, 600);
     assert_eq!(rig.write("db", 5, &[7, 8], false), Ok(()));
     assert_eq!(rig.snapshot("db", "monday"), Ok(()));
     assert_eq!(rig.write("db", 6, &[9, 9], false), Ok(()));
@@ -106,16 +94,9 @@ fn discarded_blocks_are_zero_and_free() {
 
 #[test]
 fn a_full_pool_rejects_writes_until_space_is_freed() {
-    let mut rig = Rig::new(6, 256, 1);
-    assert_eq!(rig.create("db", 1000), Ok(()));
+    let mut rig = Rig::with_db(6, 256, 1000);
     let tags: Vec<u64> = (1..33).collect();
-    let mut refused = None;
-    for round in 0..10 {
-        if let Err(error) = rig.write("db", round * 32, &tags, false) {
-            refused = Some((round, error));
-            break;
-        }
-    }
+    let refused = (0..10).find_map(|it| Some((it, rig.write("db", it * 32, &tags, false).err()?)));
     let (round, error) = refused.expect("the pool is smaller than that");
     assert_eq!(error, VolumeError::NoSpace);
     assert!(round > 4, "only {round} rounds");
@@ -132,12 +113,8 @@ fn a_full_pool_rejects_writes_until_space_is_freed() {
 #[test]
 fn discard_and_delete_work_in_a_completely_full_pool() {
     for has_snapshot in [false, true] {
-        let mut rig = Rig::new(6, 256, 1);
-        assert_eq!(rig.create("db", 1000), Ok(()));
-        let mut blocks = 0;
-        while rig.write("db", blocks, &[blocks + 1], false).is_ok() {
-            blocks += 1;
-        }
+        let mut rig = Rig::with_db(6, 256, 1000);
+        let blocks = rig.fill_pool();
         if has_snapshot {
             assert_eq!(rig.snapshot("db", "all"), Ok(()));
         }
@@ -160,8 +137,7 @@ fn discard_and_delete_work_in_a_completely_full_pool() {
 
 #[test]
 fn a_flush_waits_for_the_committing_transaction() {
-    let mut rig = Rig::new(8, 512, 1);
-    assert_eq!(rig.create("db", 600), Ok(()));
+    let mut rig = Rig::with_db(8, 512, 600);
     assert_eq!(rig.write("db", 5, &[7], false), Ok(()));
     let generation = loop {
         if let Some(generation) = rig.volumes.pool.commit.generation() {
@@ -175,8 +151,7 @@ fn a_flush_waits_for_the_committing_transaction() {
 
 #[test]
 fn a_partial_replay_is_discarded_when_the_disk_is_removed() {
-    let mut rig = Rig::new(9, 512, 1);
-    assert_eq!(rig.create("db", 600), Ok(()));
+    let mut rig = Rig::with_db(9, 512, 600);
     assert_eq!(rig.create("other", 600), Ok(()));
     rig.volumes.force_unmount();
     rig.run_until_idle();
@@ -187,15 +162,13 @@ fn a_partial_replay_is_discarded_when_the_disk_is_removed() {
     }
     rig.volumes.force_unmount();
     rig.mount();
-    rig.run_until_idle();
     assert_eq!(rig.read("other", 0, 1), Ok([0].into()));
 }
 
 #[test]
 fn disk_removal_at_any_point_completes_all_requests_and_corrupts_nothing() {
     for seed in 0..30 {
-        let mut rig = Rig::new(seed, 512, 1);
-        assert_eq!(rig.create("db", 70_000), Ok(()));
+        let mut rig = Rig::with_db(seed, 512, 70_000);
         assert_eq!(rig.write("db", 3, &[7, 8], true), Ok(()));
         let mut submitted = 0;
         for block in 0..6 {
@@ -230,7 +203,6 @@ fn disk_removal_at_any_point_completes_all_requests_and_corrupts_nothing() {
         assert_eq!(used, 0);
         rig.disks.images[0].is_gone = false;
         rig.mount();
-        rig.run_until_idle();
         assert_eq!(rig.read("db", 3, 2), Ok([7, 8].into()));
         audit(&rig, 0);
     }

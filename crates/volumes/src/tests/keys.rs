@@ -44,6 +44,10 @@ impl Rig {
         Ok(bytes)
     }
 
+    fn remove(&mut self, key: &str) -> Result<(), VolumeError> {
+        self.object(key, KeyOperation::Remove, &[]).map(drop)
+    }
+
     fn keys(&mut self) -> Vec<String> {
         self.start("", KeyOperation::List, &[]);
         let (task, result) = self.run_until(|it| it.objects.completed.take());
@@ -56,12 +60,7 @@ impl Rig {
 
 fn rig(blocks: u64) -> Rig {
     let mut rig = Rig::new(1, 1024, 1);
-    let change = VolumeChange::Create {
-        name: VolumeName::truncated("bag"),
-        kind: VolumeKind::Object,
-        bytes: blocks * BLOCK_BYTES as u64,
-    };
-    assert_eq!(rig.change(change), Ok(()));
+    assert_eq!(rig.create_as("bag", VolumeKind::Object, blocks), Ok(()));
     rig
 }
 
@@ -82,12 +81,9 @@ fn a_value_persists_until_removed_and_its_blocks_are_freed() {
     assert_eq!(rig.put("a/b", b"world"), Ok(()));
     assert_eq!(rig.get("a/b"), Ok(b"world".to_vec()));
     for key in ["a/b", "empty", "large"] {
-        assert_eq!(rig.object(key, KeyOperation::Remove, &[]).map(drop), Ok(()));
+        assert_eq!(rig.remove(key), Ok(()));
     }
-    assert_eq!(
-        rig.object("a/b", KeyOperation::Remove, &[]).map(drop),
-        Err(VolumeError::NoObject)
-    );
+    assert_eq!(rig.remove("a/b"), Err(VolumeError::NoObject));
     assert!(rig.keys().is_empty());
     rig.run_until_idle();
     // Only directory blocks (at most one per key) and their map pages remain allocated.
@@ -121,7 +117,7 @@ fn a_volume_with_keys_holds_no_more_than_its_size() {
     assert_eq!(rig.put("a", &[1; 100_000]), Ok(()));
     assert_eq!(rig.put("b", &[1; 100_000]), Err(VolumeError::VolumeFull));
     assert_eq!(rig.keys(), ["a"]);
-    assert_eq!(rig.object("a", KeyOperation::Remove, &[]).map(drop), Ok(()));
+    assert_eq!(rig.remove("a"), Ok(()));
     assert_eq!(rig.put("b", &[1; 100_000]), Ok(()));
     let out = rig.read("bag", 0, 1);
     assert!(matches!(out, Err(VolumeError::WrongKind { .. })));
@@ -199,10 +195,7 @@ fn a_full_volume_reuses_the_space_of_removed_keys() {
     }
     for number in 0..first {
         let key = format!("key{number}");
-        assert_eq!(
-            rig.object(&key, KeyOperation::Remove, &[]).map(drop),
-            Ok(())
-        );
+        assert_eq!(rig.remove(&key), Ok(()));
     }
     assert!(rig.keys().is_empty());
     let (second, _) = fill_up(&mut rig);
@@ -212,25 +205,16 @@ fn a_full_volume_reuses_the_space_of_removed_keys() {
 #[test]
 fn a_key_can_be_removed_from_a_full_pool() {
     let mut rig = Rig::new(1, 256, 1);
-    let change = VolumeChange::Create {
-        name: VolumeName::truncated("bag"),
-        kind: VolumeKind::Object,
-        bytes: 4 << 20,
-    };
-    assert_eq!(rig.change(change), Ok(()));
+    assert_eq!(rig.create_as("bag", VolumeKind::Object, 1024), Ok(()));
     let (first, error) = fill_up(&mut rig);
     assert_eq!(error, VolumeError::NoSpace);
     assert!(first > 20);
     // Another volume takes all remaining space.
     assert_eq!(rig.create("db", 1000), Ok(()));
-    let mut taken = 0;
-    while rig.write("db", taken, &[taken + 1], false).is_ok() {
-        taken += 1;
-    }
+    let taken = rig.fill_pool();
     for number in 0..first {
         let key = format!("key{number}");
-        let result = rig.object(&key, KeyOperation::Remove, &[]);
-        assert_eq!(result.map(drop), Ok(()), "{key}");
+        assert_eq!(rig.remove(&key), Ok(()), "{key}");
     }
     let (second, _) = fill_up(&mut rig);
     assert!(second + taken + 10 > first, "{first} and {second}");
@@ -272,7 +256,7 @@ fn removing_a_key_frees_the_parts_of_an_abandoned_put() {
             is_last: false,
         };
         assert_eq!(rig.object("a", operation, &part).map(drop), Ok(()));
-        assert_eq!(rig.object("a", KeyOperation::Remove, &[]).map(drop), Ok(()));
+        assert_eq!(rig.remove("a"), Ok(()));
         assert_eq!(rig.put("b", &part), Ok(()));
     }
 }

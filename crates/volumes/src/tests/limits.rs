@@ -5,7 +5,6 @@ use super::audit::audit;
 use super::{Rig, fill, name};
 use crate::limits::VOLUME_REQUESTS_MAX;
 use rayos_base::tenant::Tenant;
-use rayos_block::IoPriority;
 use std::vec::Vec;
 
 pub(super) fn limit(rig: &mut Rig, requests_per_s: Option<u64>, bytes_per_s: Option<u64>) {
@@ -28,8 +27,7 @@ fn seconds_for(rig: &mut Rig, volume: &str, reads: u64) -> f64 {
 
 #[test]
 fn a_rate_limit_applies_only_to_its_volume() {
-    let mut rig = Rig::new(1, 512, 1);
-    assert_eq!(rig.create("db", 600), Ok(()));
+    let mut rig = Rig::with_db(1, 512, 600);
     assert_eq!(rig.create("other", 600), Ok(()));
     limit(&mut rig, Some(50), None);
     rig.run_until_idle();
@@ -52,8 +50,7 @@ fn a_rate_limit_applies_only_to_its_volume() {
 
 #[test]
 fn an_attachment_is_exclusive_and_survives_a_power_cut() {
-    let mut rig = Rig::new(2, 512, 1);
-    assert_eq!(rig.create("db", 600), Ok(()));
+    let mut rig = Rig::with_db(2, 512, 600);
     let (one, two) = (Tenant::new(1).expect("one"), Tenant::new(2).expect("two"));
     let attach = |tenant| VolumeChange::Attach {
         volume: name("db"),
@@ -68,22 +65,11 @@ fn an_attachment_is_exclusive_and_survives_a_power_cut() {
     assert_eq!(rig.change(attach(two)), Err(taken.clone()));
     assert_eq!(rig.delete("db"), Err(taken.clone()));
     assert_eq!(rig.read("db", 0, 1), Err(taken));
-    let volume = rig.volumes.volume_named("db").expect("it is there");
-    let mut submit = |caller| {
-        let request = VolumeRequest {
-            volume,
-            caller,
-            tag: 1,
-            operation: VolumeOperation::Read,
-            block: 0,
-            blocks: 1,
-            data: Some(rig.buffer()),
-            priority: IoPriority::DEFAULT,
-        };
-        rig.volumes.submit(request).map_err(|(error, _)| error)
-    };
-    assert!(submit(VolumeCaller::Tenant(two)).is_err());
-    assert_eq!(submit(VolumeCaller::Tenant(one)), Ok(()));
+    for tenant in [two, one] {
+        rig.caller = VolumeCaller::Tenant(tenant);
+        assert_eq!(rig.start_read("db", 0).is_ok(), tenant == one);
+    }
+    rig.caller = VolumeCaller::Kernel;
     let detach = VolumeChange::Detach { volume: name("db") };
     assert_eq!(rig.change(detach.clone()), Ok(()));
     assert!(
@@ -143,8 +129,7 @@ fn all_accepted_requests_complete_and_excess_ones_are_rejected() {
 
 #[test]
 fn invalid_names_and_ranges_are_rejected() {
-    let mut rig = Rig::new(3, 512, 1);
-    assert_eq!(rig.create("db", 600), Ok(()));
+    let mut rig = Rig::with_db(3, 512, 600);
     assert_eq!(
         rig.create("db", 600),
         Err(VolumeError::NameTaken { name: name("db") })

@@ -48,6 +48,7 @@ pub(crate) struct Rig {
     pub now: Instant,
     pub data: Vec<Buffer>,
     pub number: u64,
+    pub caller: VolumeCaller,
     /// States that recovery may produce after a power cut.
     pub allowed_states: Vec<PoolContents>,
     pub cutter: Option<PowerCutter>,
@@ -99,15 +100,19 @@ impl Rig {
     pub(crate) fn new(seed: u64, blocks: u64, members: usize) -> Self {
         let image = || Image::new(FIRST + blocks * BLOCK_SECTORS);
         let images = (0..members).map(|_| image()).collect();
-        let mut rig = Self::with(
-            images,
-            MemoryJournal::default(),
-            Prng::new(seed),
-            Vec::new(),
-        );
-        rig.journal.checkpoint_every = 40;
+        let journal = MemoryJournal {
+            checkpoint_every: 40,
+            ..MemoryJournal::default()
+        };
+        let mut rig = Self::with(images, journal, Prng::new(seed), Vec::new());
         rig.mount();
-        rig.run_until_idle();
+        rig
+    }
+
+    /// Creates a pool on one disk, with the block volume `db`.
+    pub(crate) fn with_db(seed: u64, pool_blocks: u64, blocks: u64) -> Self {
+        let mut rig = Self::new(seed, pool_blocks, 1);
+        assert_eq!(rig.create("db", blocks), Ok(()));
         rig
     }
 
@@ -127,6 +132,7 @@ impl Rig {
             now: Instant::ZERO,
             data: Vec::new(),
             number: 0,
+            caller: VolumeCaller::Kernel,
             allowed_states: [PoolContents::default()].into(),
             cutter: None,
         }
@@ -187,6 +193,7 @@ impl Rig {
             .volumes
             .mount(self.now, &locations, 0xfeed, &mut self.disks);
         assert_eq!(result, Ok(()));
+        self.run_until_idle();
     }
 
     /// Consumes the rig and returns its buffers.
@@ -257,7 +264,7 @@ impl Rig {
         self.number += 1;
         let request = VolumeRequest {
             volume,
-            caller: VolumeCaller::Kernel,
+            caller: self.caller,
             tag: self.number,
             operation,
             block,
@@ -272,6 +279,17 @@ impl Rig {
                 Err(error)
             }
         }
+    }
+
+    pub(crate) fn start_read(&mut self, volume: &str, block: u64) -> Result<u64, VolumeError> {
+        let data = self.buffer();
+        self.submit(volume, VolumeOperation::Read, block, 1, Some(data))
+    }
+
+    /// Writes to `db` until the pool is full, and returns the number of blocks written.
+    pub(crate) fn fill_pool(&mut self) -> u64 {
+        let is_refused = |block: &u64| self.write("db", *block, &[block + 1], false).is_err();
+        (0..).find(is_refused).unwrap()
     }
 
     /// Runs until a request completes.
@@ -320,15 +338,10 @@ impl Rig {
         self.submit(volume, VolumeOperation::Read, block, blocks, Some(data))?;
         let done = self.wait();
         let data = done.request.data.expect("it comes back");
-        if let Err(error) = done.result {
-            self.data.push(data);
-            return Err(error);
-        }
-        let tags =
-            (0..blocks as usize).map(|segment| tag_of(crate::serve::block_of(&data, segment)));
-        let tags = tags.collect();
+        let blocks = data.bytes().chunks(BLOCK_BYTES).take(blocks as usize);
+        let tags = done.result.map(|()| blocks.map(tag_of).collect());
         self.data.push(data);
-        Ok(tags)
+        tags
     }
 
     pub(crate) fn execute(
@@ -378,12 +391,13 @@ impl Rig {
         self.volumes.pool.live[slot].as_ref().expect("it is there")
     }
 
-    pub(crate) fn create(&mut self, name: &str, blocks: u64) -> Result<(), VolumeError> {
-        self.change(VolumeChange::Create {
-            name: VolumeName::truncated(name),
-            kind: VolumeKind::Block,
-            bytes: blocks * BLOCK_BYTES as u64,
-        })
+    pub(crate) fn create(&mut self, volume: &str, blocks: u64) -> Result<(), VolumeError> {
+        self.create_as(volume, VolumeKind::Block, blocks)
+    }
+
+    fn create_as(&mut self, text: &str, kind: VolumeKind, blocks: u64) -> Result<(), VolumeError> {
+        let (name, bytes) = (name(text), blocks * BLOCK_BYTES as u64);
+        self.change(VolumeChange::Create { name, kind, bytes })
     }
 
     /// Cuts the power and remounts.
@@ -398,7 +412,6 @@ impl Rig {
         next.now = now;
         next.allowed_states = allowed_states;
         next.mount();
-        next.run_until_idle();
         next
     }
 }

@@ -179,8 +179,7 @@ impl Model {
             all.volumes.remove(&name);
             all.snapshots.remove(&name);
         });
-        let name = VolumeName::truncated(&name);
-        assert_eq!(rig.change(VolumeChange::Delete { name }), Ok(()));
+        assert_eq!(rig.delete(&name), Ok(()));
         rig.mark_durable();
     }
 }
@@ -210,7 +209,6 @@ fn a_random_workload_with_power_cuts_and_remounts_matches_the_model_for_any_seed
                     assert!(!rig.volumes.is_mounted());
                     rig.mark_durable();
                     rig.mount();
-                    rig.run_until_idle();
                 }
             }
             let found = audit(&rig, 0);

@@ -33,7 +33,6 @@ impl PowerCutter {
         let spare = core::mem::take(&mut self.spare);
         let mut after = Rig::with(images, journal, self.prng.clone(), spare);
         after.mount();
-        after.run_until_idle();
         rig.check(&audit(&after, 0));
         self.spare = after.into_memory();
         self.cuts += 1;
@@ -72,8 +71,7 @@ fn write(rig: &mut Rig, block: u64, tag: u64) -> bool {
 
 #[test]
 fn replaced_blocks_are_not_reused_before_the_commit_is_durable() {
-    let mut rig = Rig::new(1, 256, 1);
-    assert_eq!(rig.create("db", 1000), Ok(()));
+    let mut rig = Rig::with_db(1, 256, 1000);
     rig.push_state(|all| drop(all.volumes.insert("db".into(), Default::default())));
     let mut blocks = 0;
     while write(&mut rig, blocks, blocks + 1) {

@@ -76,20 +76,12 @@ fn parse(bytes: &[u8]) -> Result<(u64, vec::Vec<JournalRow>), RowError> {
 }
 
 #[test]
-fn rows_round_trip() {
+fn rows_round_trip_unless_truncated_or_followed_by_bytes() {
     let mut record = JournalRecord::new(77);
     for row in rows() {
         assert_eq!(record.push(&row), Ok(()));
     }
     assert_eq!(parse(record.bytes()), Ok((77, rows())));
-}
-
-#[test]
-fn truncated_records_and_trailing_bytes_are_rejected() {
-    let mut record = JournalRecord::new(77);
-    for row in rows() {
-        assert_eq!(record.push(&row), Ok(()));
-    }
     for end in 0..record.bytes().len() {
         assert!(parse(&record.bytes()[..end]).is_err(), "{end}");
     }
