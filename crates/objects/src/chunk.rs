@@ -72,12 +72,16 @@ pub(crate) const fn mix(mut value: u64) -> u64 {
 }
 
 impl ChunkSpan {
-    pub(crate) const fn whole(chunk: u64) -> Self {
+    pub(crate) const fn new(chunk: u64, first: usize, count: usize) -> Self {
         Self {
             chunk,
-            first: 0,
-            count: CHUNK_BLOCKS,
+            first,
+            count,
         }
+    }
+
+    pub(crate) const fn whole(chunk: u64) -> Self {
+        Self::new(chunk, 0, CHUNK_BLOCKS)
     }
 
     /// Splits a range of blocks into one span per chunk. Blocks are counted from the start of chunk `base`.
@@ -89,11 +93,7 @@ impl ChunkSpan {
             );
             let count = (CHUNK_BLOCKS - first).min((blocks.end - blocks.start) as usize);
             blocks.start += count as u64;
-            (count > 0).then_some(Self {
-                chunk,
-                first,
-                count,
-            })
+            (count > 0).then_some(Self::new(chunk, first, count))
         })
     }
 

@@ -65,11 +65,13 @@ pub struct ReplicatedVolume {
     pub consistency: Consistency,
 }
 
-#[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
-pub enum Consistency {
-    Strong,
-    Causal,
-    Eventual,
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
+    pub enum Consistency {
+        Strong => "strong",
+        Causal => "causal",
+        Eventual => "eventual",
+    }
 }
 
 /// A node and its disk. A node with a new disk is a different member, as it has lost its acknowledged writes.
@@ -99,20 +101,6 @@ pub struct ShardSet([u128; DISTSTORE_SHARDS / 128]);
 fn at_most<'a, const MAX: u64, D: Deserializer<'a>>(record: D) -> Result<u64, D::Error> {
     let number = Some(u64::deserialize(record)?).filter(|it| *it <= MAX);
     number.ok_or_else(|| D::Error::custom("out of range"))
-}
-
-impl Consistency {
-    pub const NAMES: &[&str] = &["strong", "causal", "eventual"];
-
-    pub fn parse(word: &str) -> Option<Self> {
-        [Self::Strong, Self::Causal, Self::Eventual]
-            .into_iter()
-            .find(|it| it.name() == word)
-    }
-
-    pub const fn name(self) -> &'static str {
-        Self::NAMES[self as usize]
-    }
 }
 
 impl ChunkExtent {

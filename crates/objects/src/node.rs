@@ -100,32 +100,22 @@ pub struct ObjectStoreEngine {
     tasks: LocalSet,
 }
 
-#[derive(Clone, Copy, PartialEq, Debug)]
-pub enum ReplicaState {
-    Healthy,
-    /// The replica is being compared with the other replicas.
-    Syncing,
-    /// The replica has damaged chunks, or may have missed writes.
-    Degraded,
-    Failed,
-    /// The replica is being filled to replace a lost or missing one.
-    Recovering,
-    /// The replica is being filled to replace a working one on another node.
-    Rebalancing,
-    /// The replica has moved to another node, but its old data has not been freed yet.
-    Archived,
-}
-
-impl ReplicaState {
-    pub const NAMES: [&str; 7] = [
-        "healthy",
-        "syncing",
-        "degraded",
-        "failed",
-        "recovering",
-        "rebalancing",
-        "archived",
-    ];
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Debug)]
+    pub enum ReplicaState {
+        Healthy => "healthy",
+        /// The replica is being compared with the other replicas.
+        Syncing => "syncing",
+        /// The replica has damaged chunks, or may have missed writes.
+        Degraded => "degraded",
+        Failed => "failed",
+        /// The replica is being filled to replace a lost or missing one.
+        Recovering => "recovering",
+        /// The replica is being filled to replace a working one on another node.
+        Rebalancing => "rebalancing",
+        /// The replica has moved to another node, but its old data has not been freed yet.
+        Archived => "archived",
+    }
 }
 
 impl ObjectNode {

@@ -8,7 +8,7 @@
 //! replica is repeated once all replicas are up.
 
 use crate::catalog::{SpaceMap, object_at};
-use crate::chunk::{ChunkSpan, stripes};
+use crate::chunk::{CHUNK_BLOCKS, ChunkSpan, stripes};
 use crate::map::{ReplicaMove, ShardMember};
 use crate::node::ObjectNode;
 use crate::peer::ChunkOperation;
@@ -243,15 +243,7 @@ impl Repairer {
         if !round.intersects_quorums() && !self.has_final_version(&round, chunk).await? {
             return None;
         }
-        let span = if replaces {
-            ChunkSpan::whole(chunk)
-        } else {
-            ChunkSpan {
-                chunk,
-                first: 0,
-                count: used,
-            }
-        };
+        let span = ChunkSpan::new(chunk, 0, if replaces { CHUNK_BLOCKS } else { used });
         let is_current = |member| {
             let stamps = round.response_of(member).map(|it| &it.blocks.stamps);
             stamps.is_some_and(|stamps| {

@@ -1,10 +1,9 @@
 //! S3 requests on buckets.
 
-use super::exchange::{S3Request, decode as unescape, encode};
+use super::exchange::{S3Call, S3Request, decode as unescape, encode};
 use super::xml::{XmlWriter, elements, text_of};
 use crate::catalog::{Catalog, CatalogEdit, decode};
 use crate::error::ObjectStoreResult;
-use crate::node::ObjectNode;
 use crate::objects::ListingPage;
 
 pub(crate) fn list_buckets(_: &S3Request, catalog: &Catalog) -> ObjectStoreResult<XmlWriter> {
@@ -35,42 +34,30 @@ pub(crate) fn location(request: &S3Request, catalog: &Catalog) -> ObjectStoreRes
         .map(|()| XmlWriter::new("LocationConstraint"))
 }
 
-pub(crate) fn create(
-    node: &ObjectNode,
-    request: &S3Request,
-    _: &str,
-    edit: &mut CatalogEdit<'_>,
-) -> ObjectStoreResult<XmlWriter> {
-    request
+pub(crate) fn create(call: &S3Call, edit: &mut CatalogEdit<'_>) -> ObjectStoreResult<XmlWriter> {
+    call.request
         .name
-        .create_bucket(edit, node.state().wall_secs)
+        .create_bucket(edit, call.node.state().wall_secs)
         .map(|()| XmlWriter::default())
 }
 
-pub(crate) fn delete(
-    _: &ObjectNode,
-    request: &S3Request,
-    _: &str,
-    edit: &mut CatalogEdit<'_>,
-) -> ObjectStoreResult<XmlWriter> {
-    request
+pub(crate) fn delete(call: &S3Call, edit: &mut CatalogEdit<'_>) -> ObjectStoreResult<XmlWriter> {
+    call.request
         .name
         .delete_bucket(edit)
         .map(|()| XmlWriter::default())
 }
 
 pub(crate) fn delete_objects(
-    _: &ObjectNode,
-    request: &S3Request,
-    body: &str,
+    call: &S3Call,
     edit: &mut CatalogEdit<'_>,
 ) -> ObjectStoreResult<XmlWriter> {
-    request.name.check_bucket(edit.catalog)?;
+    call.request.name.check_bucket(edit.catalog)?;
     let (mut xml, is_quiet) = (
         XmlWriter::new("DeleteResult"),
-        elements(body, "Quiet") == ["true"],
+        elements(&call.body, "Quiet") == ["true"],
     );
-    for object in elements(body, "Object") {
+    for object in elements(&call.body, "Object") {
         let Some(key) = text_of(object, "Key") else {
             continue;
         };
@@ -80,7 +67,7 @@ pub(crate) fn delete_objects(
             error.add("Code", &"NoSuchVersion").close();
             continue;
         }
-        edit.remove(&(request.name.field() + &key));
+        edit.remove(&(call.request.name.field() + &key));
         if !is_quiet {
             xml.open("Deleted").add("Key", &key).close();
         }

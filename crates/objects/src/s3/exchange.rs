@@ -50,9 +50,14 @@ pub(crate) struct S3Exchange {
     has_responded: bool,
 }
 
-/// Applies a request and its body to the catalog.
-type Mutation =
-    fn(&ObjectNode, &S3Request, &str, &mut CatalogEdit<'_>) -> ObjectStoreResult<XmlWriter>;
+/// A request that changes the catalog, with its body.
+pub(crate) struct S3Call {
+    pub node: ObjectNode,
+    pub request: Rc<S3Request>,
+    pub body: String,
+}
+
+type Mutation = fn(&S3Call, &mut CatalogEdit<'_>) -> ObjectStoreResult<XmlWriter>;
 
 impl S3Exchange {
     /// Serves the requests received so far; returns whether the connection can be reused.
@@ -282,10 +287,15 @@ impl S3Exchange {
             String::from_utf8(self.read(self.unread as usize).await?).map_err(|_| MALFORMED)?;
         self.check_body()?;
         let xml = Rc::<Cell<XmlWriter>>::default();
-        let (node, request, result) = (self.node.clone(), self.request.clone(), xml.clone());
+        let call = S3Call {
+            node: self.node.clone(),
+            request: self.request.clone(),
+            body,
+        };
+        let result = xml.clone();
         self.node
             .catalog
-            .edit(move |edit| mutate(&node, &request, &body, edit).map(|it| result.set(it)))
+            .edit(move |edit| mutate(&call, edit).map(|it| result.set(it)))
             .await?;
         self.send_xml(
             if self.request.method == "DELETE" {

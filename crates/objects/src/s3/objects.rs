@@ -1,6 +1,6 @@
 //! S3 requests on objects.
 
-use super::exchange::{S3Exchange, S3Request, decode};
+use super::exchange::{S3Call, S3Exchange, S3Request, decode};
 use super::xml::XmlWriter;
 use super::{S3Error, S3Result};
 use crate::catalog::CatalogEdit;
@@ -43,15 +43,14 @@ pub(crate) fn put(
     request.name.put(node, edit, object)
 }
 
-pub(crate) fn delete(
-    _: &ObjectNode,
-    request: &S3Request,
-    _: &str,
-    edit: &mut CatalogEdit<'_>,
-) -> ObjectStoreResult<XmlWriter> {
-    request.name.check_bucket(edit.catalog)?;
-    check_conditions(request, "", edit.get(&request.name.field())?.as_ref())?;
-    edit.remove(&request.name.field());
+pub(crate) fn delete(call: &S3Call, edit: &mut CatalogEdit<'_>) -> ObjectStoreResult<XmlWriter> {
+    call.request.name.check_bucket(edit.catalog)?;
+    check_conditions(
+        &call.request,
+        "",
+        edit.get(&call.request.name.field())?.as_ref(),
+    )?;
+    edit.remove(&call.request.name.field());
     Ok(XmlWriter::default())
 }
 
@@ -65,23 +64,18 @@ fn source(request: &S3Request) -> ObjectStoreResult<ObjectName> {
 }
 
 /// Copies an object. The copy shares its data with the source.
-pub(crate) fn copy(
-    node: &ObjectNode,
-    request: &S3Request,
-    _: &str,
-    edit: &mut CatalogEdit<'_>,
-) -> ObjectStoreResult<XmlWriter> {
+pub(crate) fn copy(call: &S3Call, edit: &mut CatalogEdit<'_>) -> ObjectStoreResult<XmlWriter> {
     let mut object: ObjectRecord = edit
-        .get(&source(request)?.field())?
+        .get(&source(&call.request)?.field())?
         .ok_or(ObjectStoreError::NoObject)?;
-    check_conditions(request, "x-amz-copy-source-", Some(&object))?;
-    object.modified_secs = node.state().wall_secs;
-    if request.header("x-amz-metadata-directive") == Some("REPLACE") {
-        object.headers = request.stored_headers();
+    check_conditions(&call.request, "x-amz-copy-source-", Some(&object))?;
+    object.modified_secs = call.node.state().wall_secs;
+    if call.request.header("x-amz-metadata-directive") == Some("REPLACE") {
+        object.headers = call.request.stored_headers();
     }
     let mut xml = XmlWriter::new("CopyObjectResult");
     xml.object(&object);
-    put(node, request, edit, &object).map(|()| xml)
+    put(&call.node, &call.request, edit, &object).map(|()| xml)
 }
 
 /// Parses a `Range` header. Anything but a single range of bytes is ignored (RFC 9110, 14.2).

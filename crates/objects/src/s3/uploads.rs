@@ -1,6 +1,6 @@
 //! Multipart uploads. Completing one joins the extents and moves no data.
 
-use super::exchange::S3Request;
+use super::exchange::{S3Call, S3Request};
 use super::objects;
 use super::xml::{XmlWriter, elements, text_of};
 use crate::catalog::{self, Catalog, CatalogEdit, decode};
@@ -33,21 +33,19 @@ fn result_xml(root: &'static str, request: &S3Request) -> XmlWriter {
     xml
 }
 
-pub(crate) fn create(
-    node: &ObjectNode,
-    request: &S3Request,
-    _: &str,
-    edit: &mut CatalogEdit<'_>,
-) -> ObjectStoreResult<XmlWriter> {
-    let id = format!("{:016x}", node.state().unique_id());
-    edit.require(&request.name.bucket_field(), ObjectStoreError::NoBucket)?;
+pub(crate) fn create(call: &S3Call, edit: &mut CatalogEdit<'_>) -> ObjectStoreResult<XmlWriter> {
+    let id = format!("{:016x}", call.node.state().unique_id());
+    edit.require(
+        &call.request.name.bucket_field(),
+        ObjectStoreError::NoBucket,
+    )?;
     let object = ObjectRecord {
-        modified_secs: node.state().wall_secs,
-        headers: request.stored_headers(),
+        modified_secs: call.node.state().wall_secs,
+        headers: call.request.stored_headers(),
         ..ObjectRecord::default()
     };
-    edit.set(&field(request, &id), &object);
-    let mut xml = result_xml("InitiateMultipartUploadResult", request);
+    edit.set(&field(&call.request, &id), &object);
+    let mut xml = result_xml("InitiateMultipartUploadResult", &call.request);
     xml.add("UploadId", &id);
     Ok(xml)
 }
@@ -70,14 +68,13 @@ pub(crate) fn put_part(
     edit.require(&upload(request), ObjectStoreError::NoUpload)
 }
 
-pub(crate) fn complete(
-    node: &ObjectNode,
-    request: &S3Request,
-    body: &str,
-    edit: &mut CatalogEdit<'_>,
-) -> ObjectStoreResult<XmlWriter> {
-    let (upload, parts, mut md5, mut last) =
-        (upload(request), elements(body, "Part"), Md5::new(), 0);
+pub(crate) fn complete(call: &S3Call, edit: &mut CatalogEdit<'_>) -> ObjectStoreResult<XmlWriter> {
+    let (upload, parts, mut md5, mut last) = (
+        upload(&call.request),
+        elements(&call.body, "Part"),
+        Md5::new(),
+        0,
+    );
     let mut object: ObjectRecord = edit.get(&upload)?.ok_or(ObjectStoreError::NoUpload)?;
     parts.first().ok_or(ObjectStoreError::BadPart)?;
     object.is_replicated = true;
@@ -97,23 +94,18 @@ pub(crate) fn complete(
     }
     (object.etag, object.modified_secs) = (
         format!("{}-{}", Hex(&md5.finalize()), parts.len()),
-        node.state().wall_secs,
+        call.node.state().wall_secs,
     );
     // The garbage collector removes the records of the upload's parts.
     edit.remove(&upload);
-    let mut xml = result_xml("CompleteMultipartUploadResult", request);
+    let mut xml = result_xml("CompleteMultipartUploadResult", &call.request);
     xml.object(&object);
-    objects::put(node, request, edit, &object).map(|()| xml)
+    objects::put(&call.node, &call.request, edit, &object).map(|()| xml)
 }
 
-pub(crate) fn abort(
-    _: &ObjectNode,
-    request: &S3Request,
-    _: &str,
-    edit: &mut CatalogEdit<'_>,
-) -> ObjectStoreResult<XmlWriter> {
-    edit.remove(&upload(request));
-    edit.require(&upload(request), ObjectStoreError::NoUpload)
+pub(crate) fn abort(call: &S3Call, edit: &mut CatalogEdit<'_>) -> ObjectStoreResult<XmlWriter> {
+    edit.remove(&upload(&call.request));
+    edit.require(&upload(&call.request), ObjectStoreError::NoUpload)
         .map(|()| XmlWriter::default())
 }
 
