@@ -212,10 +212,8 @@ impl CatalogEdit<'_> {
         map: &mut PlacementMap,
         bytes: u64,
     ) -> ObjectStoreResult<ChunkExtent> {
-        let (mut first, count) = (
-            self.get(NEXT)?.unwrap_or(0),
-            bytes.div_ceil(CHUNK_BYTES as u64),
-        );
+        let mut first = self.get(NEXT)?.unwrap_or(0);
+        let count = bytes.div_ceil(CHUNK_BYTES as u64);
         if count
             .checked_add(first)
             .is_none_or(|end| end > map.arena.end)

@@ -87,10 +87,8 @@ impl ChunkSpan {
     /// Splits a range of blocks into one span per chunk. Blocks are counted from the start of chunk `base`.
     pub(crate) fn split(base: u64, mut blocks: Range<u64>) -> impl Iterator<Item = Self> {
         core::iter::from_fn(move || {
-            let (chunk, first) = (
-                base + blocks.start / CHUNK_BLOCKS as u64,
-                blocks.start as usize % CHUNK_BLOCKS,
-            );
+            let chunk = base + blocks.start / CHUNK_BLOCKS as u64;
+            let first = blocks.start as usize % CHUNK_BLOCKS;
             let count = (CHUNK_BLOCKS - first).min((blocks.end - blocks.start) as usize);
             blocks.start += count as u64;
             (count > 0).then_some(Self::new(chunk, first, count))

@@ -252,10 +252,8 @@ impl ObjectWriter {
         };
         self.written += data.len() as u64;
         self.md5.update(&data);
-        let (blocks, field) = (
-            StampedBlocks::stamped(self.extent.epoch, 0, data),
-            self.field.clone(),
-        );
+        let blocks = StampedBlocks::stamped(self.extent.epoch, 0, data);
+        let field = self.field.clone();
         self.writes.push_back(self.node.spawn(async move |node| {
             let result = node
                 .quorum()

@@ -86,10 +86,8 @@ impl Repairer {
         let (mut moved, mut commit_at, mut is_done) =
             (Vec::new(), self.node.now() + COMMIT_INTERVAL, true);
         for (index, shard) in map.shards.iter().enumerate() {
-            let (moving, scrubs) = (
-                shard.moving.filter(|it| it.to == member),
-                before.unscrubbed.contains(index),
-            );
+            let moving = shard.moving.filter(|it| it.to == member);
+            let scrubs = before.unscrubbed.contains(index);
             let visited = match shard.is_on(self.node.number) {
                 false => self.drop_shard(index, &space.used).await,
                 true if moving.is_some() || scrubs => {

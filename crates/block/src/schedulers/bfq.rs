@@ -228,10 +228,8 @@ mod tests {
     #[test]
     fn an_idle_flow_gains_no_credit() {
         let mut bfq = Bfq::default();
-        let (busy, sleeper) = (
-            reader(1, IoPriority::DEFAULT, 8),
-            reader(2, IoPriority::DEFAULT, 8),
-        );
+        let busy = reader(1, IoPriority::DEFAULT, 8);
+        let sleeper = reader(2, IoPriority::DEFAULT, 8);
         let takes = |_| Duration::from_micros(500);
         served(&mut bfq, &[busy], takes, 10_000);
         while bfq.drain().is_some() {}

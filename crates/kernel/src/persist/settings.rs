@@ -107,10 +107,8 @@ impl SettingsStore {
         else {
             return;
         };
-        let (bytes, log) = (
-            postcard::to_allocvec(&saved).unwrap_or_default(),
-            logs.get(&LOG).view(),
-        );
+        let bytes = postcard::to_allocvec(&saved).unwrap_or_default();
+        let log = logs.get(&LOG).view();
         if bytes.len() as u64 * log.copies * SNAPSHOTS_IN_LOG
             > log.area_sectors * SECTOR_BYTES as u64
         {

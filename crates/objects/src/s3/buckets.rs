@@ -53,10 +53,8 @@ pub(crate) fn delete_objects(
     edit: &mut CatalogEdit<'_>,
 ) -> ObjectStoreResult<XmlWriter> {
     call.request.name.check_bucket(edit.catalog)?;
-    let (mut xml, is_quiet) = (
-        XmlWriter::new("DeleteResult"),
-        elements(&call.body, "Quiet") == ["true"],
-    );
+    let mut xml = XmlWriter::new("DeleteResult");
+    let is_quiet = elements(&call.body, "Quiet") == ["true"];
     for object in elements(&call.body, "Object") {
         let Some(key) = text_of(object, "Key") else {
             continue;

@@ -101,11 +101,9 @@ impl S3Exchange {
     pub(crate) async fn get(&mut self) -> S3Result {
         let request = self.request.clone();
         let object = self.node.find(request.name.clone()).await?;
-        let (size, etag, modified) = (
-            object.bytes(),
-            Some(&*object.etag),
-            HttpDate(WallTime::from_secs(object.modified_secs)),
-        );
+        let size = object.bytes();
+        let etag = Some(&*object.etag);
+        let modified = HttpDate(WallTime::from_secs(object.modified_secs));
         let mut headers = format!(
             "ETag: \"{}\"\r\nLast-Modified: {modified}\r\nAccept-Ranges: bytes\r\n{}",
             object.etag, object.headers

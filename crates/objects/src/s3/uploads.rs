@@ -69,12 +69,10 @@ pub(crate) fn put_part(
 }
 
 pub(crate) fn complete(call: &S3Call, edit: &mut CatalogEdit<'_>) -> ObjectStoreResult<XmlWriter> {
-    let (upload, parts, mut md5, mut last) = (
-        upload(&call.request),
-        elements(&call.body, "Part"),
-        Md5::new(),
-        0,
-    );
+    let upload = upload(&call.request);
+    let parts = elements(&call.body, "Part");
+    let mut md5 = Md5::new();
+    let mut last = 0;
     let mut object: ObjectRecord = edit.get(&upload)?.ok_or(ObjectStoreError::NoUpload)?;
     parts.first().ok_or(ObjectStoreError::BadPart)?;
     object.is_replicated = true;

@@ -49,10 +49,8 @@ impl User {
             .copied()
             .filter(|it| it.writer == self.node.number)
             .ok_or(ObjectStoreError::NotAttached)?;
-        let (value, registers) = (
-            self.now(),
-            [first, first + 1].map(|it| volume.id * 1000 + it),
-        );
+        let value = self.now();
+        let registers = [first, first + 1].map(|it| volume.id * 1000 + it);
         registers
             .iter()
             .for_each(|it| self.history.borrow_mut().begin_write(*it, value));
@@ -80,15 +78,13 @@ impl User {
     }
 
     async fn read(&self, name: &str, first: u64, is_healed: bool) -> ObjectStoreResult<()> {
-        let (volume, start) = (
-            *self
-                .node
-                .map()
-                .volumes
-                .get(name)
-                .ok_or(ObjectStoreError::NoVolume)?,
-            self.now(),
-        );
+        let volume = *self
+            .node
+            .map()
+            .volumes
+            .get(name)
+            .ok_or(ObjectStoreError::NoVolume)?;
+        let start = self.now();
         let data = self
             .node
             .volumes()
@@ -157,11 +153,9 @@ impl Run {
 
     fn start_users(&mut self, host: usize) {
         for role in 0..4 {
-            let (user, fault_phase, mut prng) = (
-                self.user(host),
-                Rc::downgrade(&self.fault_phase),
-                Prng::new(self.sim.prng.next_u64()),
-            );
+            let user = self.user(host);
+            let fault_phase = Rc::downgrade(&self.fault_phase);
+            let mut prng = Prng::new(self.sim.prng.next_u64());
             self.sim.node(host).spawn(async move |node| {
                 while fault_phase.strong_count() > 0 {
                     let (offset, key) = (OFFSETS[prng.below(3) as usize], prng.below(OBJECTS));

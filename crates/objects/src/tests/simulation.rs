@@ -249,10 +249,8 @@ impl Simulation {
         for (swap, reply) in node.catalog.swaps.take() {
             self.schedule(host, 10, move |sim| {
                 let result = (!sim.hosts[host].is_cut_from_store).then(|| sim.commit(swap));
-                let (result, length) = (
-                    result.filter(|_| !(sim.is_lossy && sim.prng.one_in(30))),
-                    sim.log.len(),
-                );
+                let result = result.filter(|_| !(sim.is_lossy && sim.prng.one_in(30)));
+                let length = sim.log.len();
                 sim.schedule(host, 10, move |sim| {
                     sim.catch_up(host, result.map_or(0, |_| length));
                     reply.send(result.ok_or(ObjectStoreError::NoCatalog));

@@ -274,10 +274,8 @@ fn a_scrub_command_reports_its_result() {
     let mut consoles = Consoles::new(VolumeKind::Block);
     let id = consoles.write(0, "x");
     consoles.answer(id);
-    let (first, second) = (
-        consoles.start(VolumeCommand::Scrub),
-        consoles.start(VolumeCommand::Scrub),
-    );
+    let first = consoles.start(VolumeCommand::Scrub);
+    let second = consoles.start(VolumeCommand::Scrub);
     // The scrub continues when a caller goes away.
     drop(first);
     let shown = consoles.answer(second);

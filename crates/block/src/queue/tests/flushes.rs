@@ -145,10 +145,8 @@ fn a_flush_that_a_disk_refuses_does_not_block_the_next_ones() {
 #[test]
 fn flushed_writes_survive_a_restart_and_a_new_disk_starts_clean() {
     let (mut queue, mut disk) = (queue(), FakeDisk::new());
-    let (write, pending) = (
-        |number| write_of(IoOwner::File, number),
-        || flush(IoOwner::File),
-    );
+    let write = |number| write_of(IoOwner::File, number);
+    let pending = || flush(IoOwner::File);
     assert_eq!(result_of(&mut queue, &mut disk, write(1)), Ok(()));
     assert_eq!(result_of(&mut queue, &mut disk, pending()), Ok(()));
     disk.starts += 1;

@@ -141,10 +141,8 @@ fn read_fat(geometry: &FatGeometry, read: ReadSector<'_>) -> Result<NoCloudFiles
         last: None,
     };
     let fat = &mut FatVolume { sectors, geometry };
-    let (mut files, mut walk) = (
-        NoCloudFiles::default(),
-        DirectoryWalk::new(geometry.root_cluster()),
-    );
+    let mut files = NoCloudFiles::default();
+    let mut walk = DirectoryWalk::new(geometry.root_cluster());
     while let Some(item) = walk.next(fat).map_err(|_| DAMAGED)? {
         let name = item.name.to_string();
         let Some(index) = NAMES.iter().position(|it| it.eq_ignore_ascii_case(&name)) else {

@@ -82,10 +82,8 @@ fn report_persisted(cx: &KernelContext, report: &mut Report) {
     let Some(logs) = cx.get::<Storage>().system_disk.logs() else {
         return;
     };
-    let (log, writer) = (
-        logs.get(&LogArea::AUDIT).view(),
-        &cx.get::<PersistentLog>().trail,
-    );
+    let log = logs.get(&LogArea::AUDIT).view();
+    let writer = &cx.get::<PersistentLog>().trail;
     let mut fields = report.fields("on disk");
     fields.text("log", log.state.name());
     match log.state {
