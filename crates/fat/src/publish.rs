@@ -2,10 +2,9 @@
 
 use crate::directory::{FatEntry, FatLookupResult, SlotLocation, VacantSlots};
 use crate::entry::{ARCHIVE, ATTRIBUTES_AT, DELETED, SLOT_BYTES, SLOTS_PER_SECTOR, ShortEntry};
-use crate::geometry::FatGeometry;
 use crate::name::{checksum, exact, part};
 use crate::table::{ClusterSearch, FatLink, adjust_free_hint, is_split, set_link};
-use crate::{CommitStage, FatAbort, FatError, LongName, Sector, Sectors, put};
+use crate::{CommitStage, FatAbort, FatError, FatVolume, LongName, Sector, Sectors, put};
 
 /// The contents that a directory entry points to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -14,75 +13,51 @@ pub enum EntryTarget {
     Directory { first: u32 },
 }
 
-/// The result of `publish`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Published {
-    pub search: ClusterSearch,
-    /// Clusters allocated to grow the directory.
-    pub clusters: u32,
-    /// The entry; `None` when nothing was done.
-    pub at: Option<SlotLocation>,
-}
-
 /// Points `name` at new contents. `found` is the result of looking up `name`; the directory must not have changed
-/// since.
+/// since. Returns the entry's location, or `None` if the search for a free cluster must continue first.
 pub(crate) fn publish(
-    sectors: &mut dyn Sectors,
-    geometry: &FatGeometry,
-    search: ClusterSearch,
+    fat: &mut FatVolume<'_>,
+    search: &mut ClusterSearch,
     name: &LongName,
     found: &FatLookupResult,
     entry: EntryTarget,
-) -> Result<Published, FatAbort> {
-    let mut search = search.with_new_budget();
-    let mut published = Published {
-        search,
-        clusters: 0,
-        at: None,
-    };
+) -> Result<Option<SlotLocation>, FatAbort> {
     let vacancy = match found {
         FatLookupResult::Present(item) => {
-            replace(sectors, item, entry)?;
-            published.at = Some(item.at);
-            return Ok(published);
+            replace(fat.sectors, item, entry)?;
+            return Ok(Some(item.at));
         }
         FatLookupResult::Absent(vacancy) => vacancy,
     };
-    let timestamp = sectors.timestamp();
+    let timestamp = fat.sectors.timestamp();
     let short = match entry {
         EntryTarget::File { first, size } => {
             ShortEntry::file(vacancy.short, first, size, timestamp)
         }
         EntryTarget::Directory { first } => ShortEntry::directory(vacancy.short, first, timestamp),
     };
-    if let Some(at) = vacancy.at {
-        published.at = Some(insert(sectors, vacancy, at, name, &short)?);
+    let at = if let Some(at) = vacancy.at {
+        insert(fat.sectors, vacancy, at, name, &short)?
     } else {
-        let tail = vacancy.tail.filter(|tail| !is_split(geometry, *tail));
+        let tail = vacancy.tail.filter(|tail| !is_split(fat.geometry, *tail));
         let tail = tail.ok_or(FatError::DirectoryFull)?;
-        let found = search.find(sectors, geometry)?;
-        published.search = search;
-        let Some(cluster) = found else {
-            return Ok(published);
+        let Some(cluster) = search.find(fat)? else {
+            return Ok(None);
         };
-        grow(sectors, geometry, tail, cluster)?;
-        let sector = geometry.sector_of(cluster);
-        let index = emit(
-            sectors.modify(sector, CommitStage::Unreferenced)?,
-            0,
-            name,
-            &short,
-        );
-        published.at = Some(SlotLocation { sector, index });
-        adjust_free_hint(sectors, geometry, 1, 0)?;
-        published.clusters = 1;
-    }
+        start_chain(fat, cluster)?;
+        set_link(fat, tail, FatLink::Next(cluster), CommitStage::Visible)?;
+        let sector = fat.geometry.sector_of(cluster);
+        let bytes = fat.sectors.modify(sector, CommitStage::Unreferenced)?;
+        let index = emit(bytes, 0, name, &short);
+        adjust_free_hint(fat, 1, 0)?;
+        SlotLocation { sector, index }
+    };
     if let Some(skipped) = vacancy.skipped {
-        let sector = sectors.modify(skipped.sector, CommitStage::After)?;
+        let sector = fat.sectors.modify(skipped.sector, CommitStage::After)?;
         let slots = sector.chunks_mut(SLOT_BYTES).skip(skipped.index);
         slots.for_each(|slot| slot[0] = DELETED);
     }
-    Ok(published)
+    Ok(Some(at))
 }
 
 /// Updates an existing entry with a single sector write.
@@ -105,12 +80,9 @@ pub(crate) fn set_contents(
     stage: CommitStage,
 ) -> Result<(), FatAbort> {
     let timestamp = sectors.timestamp();
-    let sector = sectors.modify(at.sector, stage)?;
-    let slot = sector.chunks_mut(SLOT_BYTES).nth(at.index);
-    if let Some(slot) = slot {
-        ShortEntry::file([b' '; 11], first, size, timestamp).emit_contents(slot);
-        slot[ATTRIBUTES_AT] |= ARCHIVE;
-    }
+    let slot = at.modify(sectors, stage)?;
+    ShortEntry::file([b' '; 11], first, size, timestamp).emit_contents(slot);
+    slot[ATTRIBUTES_AT] |= ARCHIVE;
     Ok(())
 }
 
@@ -152,61 +124,32 @@ fn emit(sector: &mut Sector, index: usize, name: &LongName, short: &ShortEntry) 
     index + parts
 }
 
-/// Appends an empty cluster to a directory.
-fn grow(
-    sectors: &mut dyn Sectors,
-    geometry: &FatGeometry,
-    tail: u32,
-    cluster: u32,
-) -> Result<(), FatAbort> {
-    clear(sectors, geometry, cluster)?;
-    set_link(
-        sectors,
-        geometry,
-        cluster,
-        FatLink::End,
-        CommitStage::Unreferenced,
-    )?;
-    set_link(
-        sectors,
-        geometry,
-        tail,
-        FatLink::Next(cluster),
-        CommitStage::Visible,
-    )
-}
-
-fn clear(sectors: &mut dyn Sectors, geometry: &FatGeometry, cluster: u32) -> Result<(), FatAbort> {
-    let first = geometry.sector_of(cluster);
-    for index in 0..u64::from(geometry.sectors_per_cluster) {
-        sectors.replace(first + index, CommitStage::Unreferenced)?;
+/// Zeroes a free cluster and makes it a chain of its own.
+fn start_chain(fat: &mut FatVolume<'_>, cluster: u32) -> Result<(), FatAbort> {
+    let first = fat.geometry.sector_of(cluster);
+    for index in 0..u64::from(fat.geometry.sectors_per_cluster) {
+        fat.sectors
+            .replace(first + index, CommitStage::Unreferenced)?;
     }
-    Ok(())
+    set_link(fat, cluster, FatLink::End, CommitStage::Unreferenced)
 }
 
 /// Creates an empty, unreferenced directory and returns its cluster, if a free one was found. `parent` is 0 for the
 /// root.
 pub(crate) fn make_directory(
-    sectors: &mut dyn Sectors,
-    geometry: &FatGeometry,
-    search: ClusterSearch,
+    fat: &mut FatVolume<'_>,
+    search: &mut ClusterSearch,
     parent: u32,
-) -> Result<(Option<u32>, ClusterSearch), FatAbort> {
-    let mut search = search.with_new_budget();
-    let Some(cluster) = search.find(sectors, geometry)? else {
-        return Ok((None, search));
+) -> Result<Option<u32>, FatAbort> {
+    let Some(cluster) = search.find(fat)? else {
+        return Ok(None);
     };
-    clear(sectors, geometry, cluster)?;
-    set_link(
-        sectors,
-        geometry,
-        cluster,
-        FatLink::End,
-        CommitStage::Unreferenced,
-    )?;
-    adjust_free_hint(sectors, geometry, 1, 0)?;
-    let timestamp = sectors.timestamp();
-    let first = sectors.modify(geometry.sector_of(cluster), CommitStage::Unreferenced)?;
+    start_chain(fat, cluster)?;
+    adjust_free_hint(fat, 1, 0)?;
+    let timestamp = fat.sectors.timestamp();
+    let first = fat
+        .sectors
+        .modify(fat.geometry.sector_of(cluster), CommitStage::Unreferenced)?;
     put(
         first,
         0,
@@ -214,5 +157,5 @@ pub(crate) fn make_directory(
     );
     let up = ShortEntry::directory(*b"..         ", parent, timestamp);
     put(first, SLOT_BYTES, &up.emit());
-    Ok((Some(cluster), search))
+    Ok(Some(cluster))
 }

@@ -177,12 +177,7 @@ impl IoScheduler for Kyber {
     fn on_done(&mut self, now: Instant, finished: &FinishedIo) {
         let index = IoKind::of(finished.operation) as usize;
         let kind = &mut self.kinds[index];
-        let total = Duration::from_nanos(
-            finished
-                .waited
-                .as_nanos()
-                .saturating_add(finished.served.as_nanos()),
-        );
+        let total = finished.waited.saturating_add(finished.served);
         kind.total.add(now, total, TARGETS[index]);
         kind.disk.add(now, finished.served, TARGETS[index]);
         let end = *self.window_end.get_or_insert(now + WINDOW);
@@ -210,10 +205,10 @@ mod tests {
     }
 
     /// Reports three seconds of reads and writes with the given latencies.
-    fn run(kyber: &mut Kyber, read_takes: Duration, write_takes: Duration) {
+    fn run(kyber: &mut Kyber, read_us: u64, write_us: u64) {
         for millis in 0..3_000 {
-            complete(kyber, millis, &read(0, 0), read_takes);
-            complete(kyber, millis, &write(1, 0), write_takes);
+            complete(kyber, millis, &read(0, 0), Duration::from_micros(read_us));
+            complete(kyber, millis, &write(1, 0), Duration::from_micros(write_us));
         }
     }
 
@@ -233,11 +228,7 @@ mod tests {
     fn writes_make_way_when_the_disk_is_slow_for_reads() {
         let mut kyber = Kyber::default();
         assert!(kyber.next(at(0), DEEP).is_none());
-        run(
-            &mut kyber,
-            Duration::from_millis(5),
-            Duration::from_millis(4),
-        );
+        run(&mut kyber, 5_000, 4_000);
         let few = writes_at_once(&mut kyber);
         assert!((1..=16).contains(&few), "{few}");
     }
@@ -246,11 +237,7 @@ mod tests {
     fn all_kinds_get_the_full_depth_while_targets_are_met() {
         let mut kyber = Kyber::default();
         assert!(kyber.next(at(0), DEEP).is_none());
-        run(
-            &mut kyber,
-            Duration::from_micros(400),
-            Duration::from_millis(2),
-        );
+        run(&mut kyber, 400, 2_000);
         assert_eq!(writes_at_once(&mut kyber), 32);
     }
 
@@ -259,11 +246,7 @@ mod tests {
         let mut kyber = Kyber::default();
         assert!(kyber.next(at(0), DEEP).is_none());
         kyber.kinds[1].tokens = 1;
-        run(
-            &mut kyber,
-            Duration::from_micros(400),
-            Duration::from_millis(30),
-        );
+        run(&mut kyber, 400, 30_000);
         assert!(writes_at_once(&mut kyber) >= 16);
     }
 

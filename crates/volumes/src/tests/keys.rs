@@ -34,11 +34,7 @@ impl Rig {
     }
 
     fn put(&mut self, key: &str, bytes: &[u8]) -> Result<(), VolumeError> {
-        let operation = KeyOperation::Put {
-            offset: 0,
-            bytes: bytes.len(),
-            is_last: true,
-        };
+        let operation = KeyOperation::put(bytes.len());
         self.object(key, operation, bytes).map(drop)
     }
 
@@ -46,6 +42,10 @@ impl Rig {
         let (value, bytes) = self.object(key, KeyOperation::Get { offset: 0 }, &[])?;
         assert_eq!(value.bytes, bytes.len() as u64);
         Ok(bytes)
+    }
+
+    fn remove(&mut self, key: &str) -> Result<(), VolumeError> {
+        self.object(key, KeyOperation::Remove, &[]).map(drop)
     }
 
     fn keys(&mut self) -> Vec<String> {
@@ -60,12 +60,7 @@ impl Rig {
 
 fn rig(blocks: u64) -> Rig {
     let mut rig = Rig::new(1, 1024, 1);
-    let change = VolumeChange::Create {
-        name: VolumeName::truncated("bag"),
-        kind: VolumeKind::Object,
-        bytes: blocks * BLOCK_BYTES as u64,
-    };
-    assert_eq!(rig.change(change), Ok(()));
+    assert_eq!(rig.create_as("bag", VolumeKind::Object, blocks), Ok(()));
     rig
 }
 
@@ -86,12 +81,9 @@ fn a_value_persists_until_removed_and_its_blocks_are_freed() {
     assert_eq!(rig.put("a/b", b"world"), Ok(()));
     assert_eq!(rig.get("a/b"), Ok(b"world".to_vec()));
     for key in ["a/b", "empty", "large"] {
-        assert_eq!(rig.object(key, KeyOperation::Remove, &[]).map(drop), Ok(()));
+        assert_eq!(rig.remove(key), Ok(()));
     }
-    assert_eq!(
-        rig.object("a/b", KeyOperation::Remove, &[]).map(drop),
-        Err(VolumeError::NoObject)
-    );
+    assert_eq!(rig.remove("a/b"), Err(VolumeError::NoObject));
     assert!(rig.keys().is_empty());
     rig.run_until_idle();
     // Only directory blocks (at most one per key) and their map pages remain allocated.
@@ -125,7 +117,7 @@ fn a_volume_with_keys_holds_no_more_than_its_size() {
     assert_eq!(rig.put("a", &[1; 100_000]), Ok(()));
     assert_eq!(rig.put("b", &[1; 100_000]), Err(VolumeError::VolumeFull));
     assert_eq!(rig.keys(), ["a"]);
-    assert_eq!(rig.object("a", KeyOperation::Remove, &[]).map(drop), Ok(()));
+    assert_eq!(rig.remove("a"), Ok(()));
     assert_eq!(rig.put("b", &[1; 100_000]), Ok(()));
     let out = rig.read("bag", 0, 1);
     assert!(matches!(out, Err(VolumeError::WrongKind { .. })));
@@ -143,11 +135,7 @@ fn after_a_power_cut_a_key_has_its_old_or_its_new_value() {
         let is_removal = prng.one_in(4) && known.contains_key(&key);
         let operation = match is_removal {
             true => KeyOperation::Remove,
-            false => KeyOperation::Put {
-                offset: 0,
-                bytes: value.len(),
-                is_last: true,
-            },
+            false => KeyOperation::put(value.len()),
         };
         rig.start(&key, operation, &value);
         rig.step();
@@ -207,10 +195,7 @@ fn a_full_volume_reuses_the_space_of_removed_keys() {
     }
     for number in 0..first {
         let key = format!("key{number}");
-        assert_eq!(
-            rig.object(&key, KeyOperation::Remove, &[]).map(drop),
-            Ok(())
-        );
+        assert_eq!(rig.remove(&key), Ok(()));
     }
     assert!(rig.keys().is_empty());
     let (second, _) = fill_up(&mut rig);
@@ -220,25 +205,16 @@ fn a_full_volume_reuses_the_space_of_removed_keys() {
 #[test]
 fn a_key_can_be_removed_from_a_full_pool() {
     let mut rig = Rig::new(1, 256, 1);
-    let change = VolumeChange::Create {
-        name: VolumeName::truncated("bag"),
-        kind: VolumeKind::Object,
-        bytes: 4 << 20,
-    };
-    assert_eq!(rig.change(change), Ok(()));
+    assert_eq!(rig.create_as("bag", VolumeKind::Object, 1024), Ok(()));
     let (first, error) = fill_up(&mut rig);
     assert_eq!(error, VolumeError::NoSpace);
     assert!(first > 20);
     // Another volume takes all remaining space.
     assert_eq!(rig.create("db", 1000), Ok(()));
-    let mut taken = 0;
-    while rig.write("db", taken, &[taken + 1], false).is_ok() {
-        taken += 1;
-    }
+    let taken = rig.fill_pool();
     for number in 0..first {
         let key = format!("key{number}");
-        let result = rig.object(&key, KeyOperation::Remove, &[]);
-        assert_eq!(result.map(drop), Ok(()), "{key}");
+        assert_eq!(rig.remove(&key), Ok(()), "{key}");
     }
     let (second, _) = fill_up(&mut rig);
     assert!(second + taken + 10 > first, "{first} and {second}");
@@ -254,11 +230,7 @@ fn a_put_during_a_restore_does_not_resurrect_other_keys() {
         let mut near = near.filter(|key| crate::directory::bucket_of(key) == bucket);
         let other = near.next().expect("there are many keys");
         assert_eq!(rig.put(&other, b"old"), Ok(()));
-        let operation = KeyOperation::Put {
-            offset: 0,
-            bytes: 3,
-            is_last: true,
-        };
+        let operation = KeyOperation::put(3);
         rig.start("a", operation, b"new");
         for _ in 0..events {
             rig.run_event();
@@ -284,7 +256,7 @@ fn removing_a_key_frees_the_parts_of_an_abandoned_put() {
             is_last: false,
         };
         assert_eq!(rig.object("a", operation, &part).map(drop), Ok(()));
-        assert_eq!(rig.object("a", KeyOperation::Remove, &[]).map(drop), Ok(()));
+        assert_eq!(rig.remove("a"), Ok(()));
         assert_eq!(rig.put("b", &part), Ok(()));
     }
 }

@@ -12,9 +12,8 @@ use super::locate::{PathWalk, ResolvedPath};
 use crate::files::listing;
 use crate::{
     ChainToFree, ClusterChain, ClusterReclaimer, ClusterSearch, CommitStage, DirectoryWalk,
-    EntryTarget, FatAbort, FatEntry, FatError, FatGeometry, FatLookupResult, FatReader,
-    FreeClusterCounter, LongName, NewChain, ReclaimedClusters, Sectors, SlotLocation,
-    is_directory_path,
+    EntryTarget, FatAbort, FatEntry, FatError, FatGeometry, FatLookupResult, FatReader, FatVolume,
+    FreeClusterCounter, LongName, NewChain, ReclaimedClusters, SlotLocation, is_directory_path,
 };
 use alloc::boxed::Box;
 use rayos_base::buffer::Buffer;
@@ -31,8 +30,7 @@ pub(crate) const CHUNK_BYTES_MAX: usize = 1024;
 
 /// The volume state that a step works on.
 pub(crate) struct FatContext<'a> {
-    pub sectors: &'a mut dyn Sectors,
-    pub geometry: &'a FatGeometry,
+    pub fat: &'a mut FatVolume<'a>,
     /// The shared allocation cursor.
     pub search: &'a mut ClusterSearch,
     pub free: &'a mut Option<u32>,
@@ -41,6 +39,22 @@ pub(crate) struct FatContext<'a> {
     pub generation: u64,
     /// A counter that is incremented by every change to the volume.
     pub changes: u64,
+}
+
+impl FatContext<'_> {
+    /// Runs a transaction that may allocate clusters, with an operation's `cursor`. The cursors and the free count
+    /// change only if the transaction succeeds.
+    fn allocate<T>(
+        &mut self,
+        cursor: &mut Option<ClusterSearch>,
+        transaction: impl FnOnce(&mut FatVolume<'_>, &mut ClusterSearch) -> Result<T, FatAbort>,
+    ) -> Result<T, FatAbort> {
+        let mut search = cursor.unwrap_or(self.search.restarted()).with_new_budget();
+        let result = transaction(self.fat, &mut search)?;
+        (*cursor, *self.search) = (Some(search), search);
+        *self.free = self.free.map(|free| free.saturating_sub(search.found));
+        Ok(result)
+    }
 }
 
 enum Phase {
@@ -246,11 +260,7 @@ impl FileOperation {
     /// Detaches the caller, and cancels the operation unless it is almost done.
     pub(crate) fn abandon(&mut self) {
         self.id = None;
-        let is_almost_done = matches!(
-            self.phase,
-            Phase::EndingMove(..) | Phase::Freeing(_) | Phase::Ended
-        );
-        if !is_almost_done {
+        if !self.is_almost_done() {
             self.fail(FileError::Cancelled);
         }
     }
@@ -288,7 +298,7 @@ impl FileOperation {
                     Some(transfer) => transfer.current_path(&self.request.path),
                     None => &self.request.path,
                 };
-                let located = locate.step(path, cx.sectors, cx.geometry)?;
+                let located = locate.step(path, cx.fat)?;
                 self.on_located(located, cx)?;
             }
             Phase::Listing(_) => self.list(cx)?,
@@ -298,19 +308,19 @@ impl FileOperation {
             Phase::Seeking(..) => self.seek(cx)?,
             Phase::Appending(..) => self.append(cx)?,
             Phase::CheckingEmpty(item, walk) => {
-                if walk.next(cx.sectors, cx.geometry)?.is_some() {
+                if walk.next(cx.fat)?.is_some() {
                     return Err(FatError::NotEmpty.into());
                 }
                 self.phase = Phase::Removing(item.clone());
             }
             Phase::Removing(item) => {
-                crate::remove(cx.sectors, item, CommitStage::Visible)?;
+                crate::remove(cx.fat.sectors, item, CommitStage::Visible)?;
                 self.phase = freeing(item.first);
             }
             &mut Phase::MakingDirectory(parent) => self.make_directory(parent, cx)?,
             Phase::Moving(..) => self.rename(cx)?,
             Phase::EndingMove(at, replaced) => {
-                crate::end_move(cx.sectors, *at)?;
+                crate::end_move(cx.fat.sectors, *at)?;
                 self.phase = freeing(*replaced);
             }
             Phase::Reclaiming(_) => self.reclaim(cx)?,
@@ -319,7 +329,7 @@ impl FileOperation {
                 let known = *cx.free;
                 let counted = match known {
                     Some(_) => known,
-                    None => count.step(cx.sectors, cx.geometry)?,
+                    None => count.step(cx.fat)?,
                 };
                 if counted.is_some() {
                     self.counted = counted;
@@ -331,7 +341,7 @@ impl FileOperation {
                 }
             }
             Phase::Freeing(freeing) => {
-                let (left, freed) = freeing.step(cx.sectors, cx.geometry)?;
+                let (left, freed) = freeing.step(cx.fat)?;
                 *cx.free = cx.free.map(|free| free.saturating_add(freed));
                 let is_done = left.is_done();
                 let restarts = is_done && core::mem::take(&mut self.restarts);
@@ -365,22 +375,19 @@ impl FileOperation {
     }
 
     const fn depends_on_directories(&self) -> bool {
-        // A copy has more to read.
-        let is_copying = self.transfer.is_some() && !self.is_input_complete;
-        matches!(self.phase, Phase::Writing) && is_copying
-            || matches!(
-                self.phase,
-                Phase::Locating(_)
-                    | Phase::Listing(_)
-                    | Phase::Reading(_)
-                    | Phase::Publishing(..)
-                    | Phase::Seeking(..)
-                    | Phase::Appending(..)
-                    | Phase::CheckingEmpty(..)
-                    | Phase::Removing(_)
-                    | Phase::MakingDirectory(_)
-                    | Phase::Moving(..)
-            )
+        match self.phase {
+            // A copy that has not read all of its source still depends on the source's entry.
+            Phase::Writing => self.transfer.is_some() && !self.is_input_complete,
+            Phase::Counting(_) | Phase::Reclaiming(_) => false,
+            _ => !self.is_almost_done(),
+        }
+    }
+
+    const fn is_almost_done(&self) -> bool {
+        matches!(
+            self.phase,
+            Phase::EndingMove(..) | Phase::Freeing(_) | Phase::Ended
+        )
     }
 
     fn restart(&mut self) {
@@ -411,7 +418,8 @@ impl FileOperation {
             if self.request.action != FileAction::List {
                 return Err(FatError::IsADirectory);
             }
-            self.phase = Phase::Listing(Box::new(DirectoryWalk::new(cx.geometry.root_cluster())));
+            self.phase =
+                Phase::Listing(Box::new(DirectoryWalk::new(cx.fat.geometry.root_cluster())));
             return Ok(());
         };
         let is_directory_wanted = is_directory_path(&self.request.path);
@@ -422,15 +430,8 @@ impl FileOperation {
             }
             FatLookupResult::Absent(_)
                 if is_directory_wanted && !makes_directory
-                    || matches!(
-                        self.request.action,
-                        FileAction::List
-                            | FileAction::Show
-                            | FileAction::Sum
-                            | FileAction::Script
-                            | FileAction::Send
-                            | FileAction::Remove
-                    ) =>
+                    || self.request.is_read_only()
+                    || self.request.action == FileAction::Remove =>
             {
                 return Err(FatError::NotFound);
             }
@@ -443,7 +444,7 @@ impl FileOperation {
                     self.push_entry(&item);
                     Phase::Ended
                 } else {
-                    cx.geometry.check_cluster(item.first)?;
+                    cx.fat.geometry.check_cluster(item.first)?;
                     Phase::Listing(Box::new(DirectoryWalk::new(item.first)))
                 }
             }
@@ -451,7 +452,7 @@ impl FileOperation {
             (FileAction::MakeDirectory, FatLookupResult::Present(_)) => {
                 return Err(FatError::Exists);
             }
-            (FileAction::Remove, FatLookupResult::Present(item)) => removal(item, cx.geometry)?,
+            (FileAction::Remove, FatLookupResult::Present(item)) => removal(item, cx.fat.geometry)?,
             (_, FatLookupResult::Present(item)) if item.is_directory => {
                 return Err(FatError::IsADirectory);
             }
@@ -472,7 +473,7 @@ impl FileOperation {
             (FileAction::Append { .. }, FatLookupResult::Present(item)) => match item.size {
                 0 => Phase::Appending(item, 0),
                 _ => {
-                    let chain = ClusterChain::new(cx.geometry, item.first)?;
+                    let chain = ClusterChain::new(cx.fat.geometry, item.first)?;
                     Phase::Seeking(item, chain, 0)
                 }
             },
@@ -555,7 +556,7 @@ impl FileOperation {
             if is_full {
                 return Ok(());
             }
-            match walk.next(cx.sectors, cx.geometry)? {
+            match walk.next(cx.fat)? {
                 Some(item) => self.push_entry(&item),
                 None => self.phase = Phase::Ended,
             }
@@ -572,7 +573,7 @@ impl FileOperation {
             let (is_sum, hasher) = (self.request.action == FileAction::Sum, &mut self.hasher);
             let has_space = is_sum || *filled + SECTOR_BYTES <= buffer.capacity();
             let has_more = (has_space || reading.is_at_end())
-                && reading.next(cx.sectors, cx.geometry, &mut |chunk| {
+                && reading.next(cx.fat, &mut |chunk| {
                     if is_sum {
                         return hasher.update(chunk);
                     }
@@ -598,17 +599,12 @@ impl FileOperation {
 
     fn write(&mut self, cx: &mut FatContext<'_>) -> Result<(), FatAbort> {
         let data = &self.buffer.bytes()[..self.filled];
-        let search = self.search.unwrap_or(cx.search.restarted());
-        let geometry = cx.geometry;
-        let extended = crate::extend(cx.sectors, geometry, search, self.new_chain, data)?;
-        self.search = Some(extended.search);
-        *cx.search = extended.search;
-        deduct_free(cx.free, extended.clusters);
-        self.new_chain = extended.new_chain;
-        self.buffer
-            .bytes_mut()
-            .copy_within(extended.bytes..self.filled, 0);
-        self.filled -= extended.bytes;
+        let (new_chain, bytes) = cx.allocate(&mut self.search, |fat, search| {
+            crate::extend(fat, search, self.new_chain, data)
+        })?;
+        self.new_chain = new_chain;
+        self.buffer.bytes_mut().copy_within(bytes..self.filled, 0);
+        self.filled -= bytes;
         if self.filled > 0 {
             return Ok(());
         }
@@ -631,13 +627,10 @@ impl FileOperation {
             FileAction::MakeDirectory => EntryTarget::Directory { first },
             _ => EntryTarget::File { first, size },
         };
-        let search = self.search.unwrap_or(cx.search.restarted());
-        let geometry = cx.geometry;
-        let published = crate::publish(cx.sectors, geometry, search, name, found, entry)?;
-        self.search = Some(published.search);
-        *cx.search = published.search;
-        if published.at.is_some() {
-            deduct_free(cx.free, published.clusters);
+        let published = cx.allocate(&mut self.search, |fat, search| {
+            crate::publish(fat, search, name, found, entry)
+        })?;
+        if published.is_some() {
             self.has_replaced = matches!(found, FatLookupResult::Present(_));
             self.new_chain = NewChain::default();
             self.phase = freeing(found.first_cluster());
@@ -653,9 +646,9 @@ impl FileOperation {
         let marks = self.buffer.bytes_mut();
         let reclaim = match reclaim {
             Some(reclaim) => reclaim,
-            none => none.insert(Box::new(ClusterReclaimer::new(cx.geometry, marks))),
+            none => none.insert(Box::new(ClusterReclaimer::new(cx.fat.geometry, marks))),
         };
-        if let Some(found) = reclaim.step(marks, cx.sectors, cx.geometry)? {
+        if let Some(found) = reclaim.step(marks, cx.fat)? {
             *cx.free = Some(found.free);
             *cx.reclaimed = Some(found);
             self.phase = Phase::Ended;
@@ -668,12 +661,12 @@ impl FileOperation {
             let Phase::Seeking(item, chain, last) = &mut self.phase else {
                 return Ok(());
             };
-            let clusters = item.size.div_ceil(cx.geometry.cluster_bytes());
+            let clusters = item.size.div_ceil(cx.fat.geometry.cluster_bytes());
             if chain.walked() == clusters {
                 *last = chain.cluster;
             }
             // Follow the chain to its end to rule out a cycle.
-            if chain.advance(cx.sectors, cx.geometry)? {
+            if chain.advance(cx.fat)? {
                 continue;
             }
             if chain.walked() < clusters {
@@ -690,14 +683,11 @@ impl FileOperation {
             unreachable!("not appending");
         };
         let data = &self.buffer.bytes()[..self.filled];
-        let search = self.search.unwrap_or(cx.search.restarted());
-        let geometry = cx.geometry;
-        let appended = crate::append(cx.sectors, geometry, search, item, *last, data)?;
-        self.search = Some(appended.search);
-        *cx.search = appended.search;
-        if appended.is_done {
-            deduct_free(cx.free, appended.clusters);
-            self.size = u64::from(appended.size);
+        let appended = cx.allocate(&mut self.search, |fat, search| {
+            crate::append(fat, search, item, *last, data)
+        })?;
+        if let Some(size) = appended {
+            self.size = u64::from(size);
             // An empty file may still have clusters.
             let unused = if *last == 0 { item.first } else { 0 };
             self.phase = freeing(unused);
@@ -706,13 +696,10 @@ impl FileOperation {
     }
 
     fn make_directory(&mut self, parent: u32, cx: &mut FatContext<'_>) -> Result<(), FatAbort> {
-        let search = self.search.unwrap_or(cx.search.restarted());
-        let geometry = cx.geometry;
-        let (made, search) = crate::make_directory(cx.sectors, geometry, search, parent)?;
-        self.search = Some(search);
-        *cx.search = search;
+        let made = cx.allocate(&mut self.search, |fat, search| {
+            crate::make_directory(fat, search, parent)
+        })?;
         if let Some(first) = made {
-            deduct_free(cx.free, 1);
             self.new_chain = NewChain::of_directory(first);
             self.begin_publishing(cx.generation);
         }
@@ -731,8 +718,4 @@ fn removal(item: Box<FatEntry>, geometry: &FatGeometry) -> Result<Phase, FatErro
     geometry.check_cluster(item.first)?;
     let walk = Box::new(DirectoryWalk::new(item.first));
     Ok(Phase::CheckingEmpty(item, walk))
-}
-
-pub(crate) fn deduct_free(free: &mut Option<u32>, clusters: u32) {
-    *free = free.map(|free| free.saturating_sub(clusters));
 }

@@ -70,7 +70,7 @@ impl FileOperation {
     ) -> Result<Phase, FatError> {
         let source = self.transfer.as_mut().and_then(|it| it.source.take());
         let Some(source) = source else {
-            return self.on_source(located, cx.geometry);
+            return self.on_source(located, cx.fat.geometry);
         };
         let phase = self.on_destination(located, &source, cx);
         if let Some(transfer) = &mut self.transfer {
@@ -174,20 +174,10 @@ impl FileOperation {
         let (Phase::Moving(parent, name, found), Some(source)) = (&self.phase, source) else {
             unreachable!("not moving");
         };
-        let search = self.search.unwrap_or(cx.search.restarted());
-        let renamed = crate::rename(
-            cx.sectors,
-            cx.geometry,
-            search,
-            source,
-            *parent,
-            name,
-            found,
-        )?;
-        self.search = Some(renamed.search);
-        *cx.search = renamed.search;
-        if let Some(at) = renamed.at {
-            super::deduct_free(cx.free, renamed.clusters);
+        let renamed = cx.allocate(&mut self.search, |fat, search| {
+            crate::rename(fat, search, source, *parent, name, found)
+        })?;
+        if let Some(at) = renamed {
             let replaced = found.first_cluster();
             self.has_replaced = matches!(found, FatLookupResult::Present(_));
             self.phase = match at.sector == source.at.sector {

@@ -82,10 +82,8 @@ fn report_persisted(cx: &KernelContext, report: &mut Report) {
     let Some(logs) = cx.get::<Storage>().system_disk.logs() else {
         return;
     };
-    let (log, writer) = (
-        logs.get(&LogArea::AUDIT).view(),
-        &cx.get::<PersistentLog>().trail,
-    );
+    let log = logs.get(&LogArea::AUDIT).view();
+    let writer = &cx.get::<PersistentLog>().trail;
     let mut fields = report.fields("on disk");
     fields.text("log", log.state.name());
     match log.state {
@@ -95,12 +93,12 @@ fn report_persisted(cx: &KernelContext, report: &mut Report) {
     };
     fields
         .value("boot", writer.boot())
-        .count("entries_of_earlier_boots", writer.past().entries)
-        .count("earlier_boots", writer.past().boots)
-        .count("entries_of_this_boot", writer.persisted())
-        .count("entries_missed", writer.missed())
+        .count("entries_of_earlier_boots", writer.past.entries)
+        .count("earlier_boots", writer.past.boots)
+        .count("entries_of_this_boot", writer.persisted)
+        .count("entries_missed", writer.missed)
         .count("records_that_made_room", log.counters.given_up)
-        .count("records_unreadable", writer.past().malformed);
+        .count("records_unreadable", writer.past.malformed);
 }
 
 fn earlier(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
