@@ -489,7 +489,6 @@ pub(crate) struct BftOutbox {
     waiting: VecDeque<Waiting>,
     ready: VecDeque<(Recipients, Arc<[u8]>)>,
     scratch: Vec<u8>,
-    pub replies_dropped: u64,
 }
 
 struct Waiting {
@@ -530,9 +529,8 @@ impl BftOutbox {
 
     /// Sends a message that promises nothing new. It is dropped if the queue is full.
     pub(crate) fn send_now(&mut self, to: Recipients, message: &BftMessage) {
-        match self.ready.len() < BFT_REPLIES_MAX {
-            true => self.ready.push_back((to, message.to_bytes())),
-            false => self.replies_dropped += 1,
+        if self.ready.len() < BFT_REPLIES_MAX {
+            self.ready.push_back((to, message.to_bytes()));
         }
     }
 

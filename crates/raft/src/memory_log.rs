@@ -111,10 +111,6 @@ impl RaftLog {
         self.end_at(through).saturating_sub(self.end_at(after))
     }
 
-    pub(crate) fn len(&self) -> usize {
-        self.slots.len()
-    }
-
     pub(crate) fn bytes(&self) -> u64 {
         self.end_at(self.last().index) - self.base_end
     }
@@ -128,7 +124,7 @@ impl RaftLog {
     ) -> bool {
         let bytes = (SLOT_BYTES + entry.encoded_bytes()) as u64;
         loop {
-            if self.len() < RAFT_ENTRIES_MAX && self.bytes() + bytes <= bytes_max as u64 {
+            if self.slots.len() < RAFT_ENTRIES_MAX && self.bytes() + bytes <= bytes_max as u64 {
                 return true;
             }
             if self.base.index >= compactable || !self.drop_first() {

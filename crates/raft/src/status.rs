@@ -18,8 +18,6 @@ pub struct RaftStatus {
     pub stored: Index,
     pub commit: Index,
     pub applied: Index,
-    /// Number of entries in the in-memory log.
-    pub entries: usize,
     pub bytes: u64,
     pub snapshot: Option<RaftSnapshotStatus>,
     /// Progress of a snapshot being saved or received: chunks done and total.
@@ -170,7 +168,6 @@ impl Raft {
             stored: self.log.stored(self.durable).map_or(0, |it| it.get()),
             commit: self.commit,
             applied: self.applied,
-            entries: self.log.len(),
             bytes: self.log.bytes(),
             snapshot: latest.map(|snapshot| RaftSnapshotStatus {
                 at: snapshot.at,

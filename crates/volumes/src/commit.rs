@@ -44,8 +44,7 @@ pub(crate) struct CommittingTransaction {
     /// Generation of the last durable transaction.
     pub durable: u64,
     pub count: u64,
-    /// Total and maximum time from seal to durable record.
-    pub latency_total: Duration,
+    /// Maximum time from seal to durable record.
     pub latency_max: Duration,
     /// First record of the checkpoint being appended.
     table: Option<Lsn>,
@@ -117,7 +116,6 @@ impl CommittingTransaction {
             started_at: Instant::ZERO,
             durable: 0,
             count: 0,
-            latency_total: Duration::ZERO,
             latency_max: Duration::ZERO,
             table: None,
             table_rows: 0,
@@ -302,12 +300,6 @@ impl BlockPool {
         self.commit.durable = self.commit.generation;
         self.commit.count += 1;
         let took = self.now.since(self.commit.started_at);
-        self.commit.latency_total = Duration::from_nanos(
-            self.commit
-                .latency_total
-                .as_nanos()
-                .saturating_add(took.as_nanos()),
-        );
         self.commit.latency_max = self.commit.latency_max.max(took);
         self.commit.stage = Stage::Releasing;
     }

@@ -10,7 +10,7 @@ use crate::superblock::{Superblock, SuperblockWriter};
 use crate::truncation::Truncation;
 use crate::view::Counters;
 use crate::walk::{ChainRules, ChainWalk};
-use crate::{Durable, LogId, Lsn, WalEvent};
+use crate::{Durable, Lsn, WalEvent};
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::{DiskOperation, SECTOR_BYTES};
 use rayos_base::fixed::Vec;
@@ -27,7 +27,6 @@ const FREED_DIVISOR: u64 = 8;
 const EVICTION_DIVISOR: u64 = 8;
 
 pub struct Log {
-    pub(crate) id: LogId,
     pub(crate) area: LogGeometry,
     /// Identity for a new log, if one may be created.
     pub(crate) new_identity: Option<u64>,
@@ -110,7 +109,6 @@ impl Log {
         let (buffers, block) = allocate_buffers(&area, memory)?;
         let blank = Superblock::fresh(0, &area);
         Ok(Self {
-            id: setup.id,
             area,
             new_identity: setup.new_identity,
             state: LogState::Recovering,

@@ -151,12 +151,7 @@ impl LogReader {
         self.end = match step {
             WalkStep::Read => None,
             WalkStep::Stopped(_) => Some(ReadEnd::Through(Lsn(next))),
-            WalkStep::Broken(broken) => Some(ReadEnd::Damaged(broken.damage(
-                &rules.area,
-                broken.part,
-                0,
-                0,
-            ))),
+            WalkStep::Broken(broken) => Some(ReadEnd::Damaged(broken.damage(&rules.area, 0))),
         };
     }
 }

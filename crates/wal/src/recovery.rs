@@ -361,7 +361,7 @@ impl Log {
         };
         match classify(&evidence) {
             BreakVerdict::Damaged(part) => {
-                let damage = broken.damage(&self.area, part, scan.later, scan.through);
+                let damage = ChainBreak { part, ..broken }.damage(&self.area, scan.through);
                 recovery.stage = Stage::Classified(broken);
                 self.state = LogState::Damaged(damage);
                 self.event = Some(WalEvent::Damaged(damage));
@@ -462,7 +462,6 @@ pub(crate) struct ChainBreak {
     pub part: DamagedPart,
     /// The number of records according to the batch's header, or `None` if the header is unreadable.
     pub records: Option<u32>,
-    pub bytes: Option<u32>,
     /// Offset of the batch's first invalid byte, and the LSN of the first lost record.
     pub offset: usize,
     pub lsn: u64,
@@ -538,13 +537,8 @@ pub struct LogDamage {
     pub part: DamagedPart,
     /// Absolute disk sector.
     pub sector: u64,
-    pub batch: u64,
     /// The first record that is lost.
     pub lsn: Lsn,
-    /// Size of the batch, if its header is readable.
-    pub bytes: Option<u32>,
-    /// Valid batches after the damage, which are lost too.
-    pub later_batches: u64,
     /// The last record that is known to be lost.
     pub through: Lsn,
 }
@@ -555,7 +549,6 @@ impl ChainBreak {
             at,
             part,
             records: None,
-            bytes: None,
             offset: 0,
             lsn: at.lsn,
         }
@@ -566,28 +559,18 @@ impl ChainBreak {
             at,
             part: DamagedPart::Records,
             records: Some(header.records),
-            bytes: Some(header.bytes),
             offset: bad.at,
             lsn: bad.lsn,
         }
     }
 
-    /// Describes the damage. `later_batches` batches were found after the break, and their last LSN is `later_lsn`.
-    pub(crate) fn damage(
-        &self,
-        area: &LogGeometry,
-        part: DamagedPart,
-        later_batches: u64,
-        later_lsn: u64,
-    ) -> LogDamage {
+    /// Describes the damage. `later_lsn` is the last LSN that was found after the break.
+    pub(crate) fn damage(&self, area: &LogGeometry, later_lsn: u64) -> LogDamage {
         let own = self.at.lsn + u64::from(self.records.unwrap_or(1)) - 1;
         LogDamage {
-            part,
+            part: self.part,
             sector: area.sector(0, self.at.position) + (self.offset / SECTOR_BYTES) as u64,
-            batch: self.at.number,
             lsn: Lsn(self.lsn),
-            bytes: self.bytes,
-            later_batches,
             through: Lsn(own.max(later_lsn).max(self.lsn)),
         }
     }

@@ -36,8 +36,6 @@ pub(crate) struct LogRequests {
     pending: Vec<(u64, LogIoPurpose), LOG_REQUESTS_MAX>,
     /// The last step found a queue full; wait for a completion before retrying.
     pub is_blocked: bool,
-    /// Completions that match no request.
-    pub stray_completions: u64,
 }
 
 /// Parameters of a disk request.
@@ -76,7 +74,6 @@ impl LogRequests {
             next: 1,
             pending: Vec::new(),
             is_blocked: false,
-            stray_completions: 0,
         }
     }
 
@@ -135,20 +132,13 @@ impl LogRequests {
     pub(crate) fn take(&mut self, done: &IoDone) -> Option<LogIoPurpose> {
         let number = done.request.tag.number;
         let index = self.pending.iter().position(|(tag, _)| *tag == number);
-        let Some((_, purpose)) = index.and_then(|index| self.pending.remove(index)) else {
-            self.stray_completions += 1;
-            return None;
-        };
+        let (_, purpose) = self.pending.remove(index?)?;
         self.is_blocked = false;
         Some(purpose)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
         self.pending.is_empty()
-    }
-
-    pub(crate) fn in_flight(&self) -> usize {
-        self.pending.len()
     }
 }
 

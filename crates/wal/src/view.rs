@@ -2,7 +2,7 @@
 
 use crate::limits::{LOG_BATCHES_MAX, LOG_INDEX_MAX};
 use crate::machine::{Log, LogState};
-use crate::{LogDamage, LogId, Lsn};
+use crate::{LogDamage, Lsn};
 use rayos_base::metric::Usage;
 use rayos_block::region::DiskRegion;
 
@@ -53,7 +53,6 @@ counters! {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogView {
-    pub id: LogId,
     pub region: DiskRegion,
     pub state: LogState,
     /// The oldest retained, the next and the last durable LSN; not meaningful before recovery.
@@ -64,10 +63,6 @@ pub struct LogView {
     pub area_sectors: u64,
     /// Copies of each batch.
     pub copies: u64,
-    pub epoch: u64,
-    pub batches_in_flight: usize,
-    pub requests_in_flight: usize,
-    pub stray_completions: u64,
     pub counters: Counters,
 }
 
@@ -96,7 +91,6 @@ impl Log {
     pub fn view(&self) -> LogView {
         let end = self.next.position;
         LogView {
-            id: self.id,
             region: self.area.region,
             state: self.state,
             first: self.first_lsn(),
@@ -105,10 +99,6 @@ impl Log {
             used_sectors: end.saturating_sub(self.persisted.head.position),
             area_sectors: self.area.sectors,
             copies: self.area.copies,
-            epoch: self.superblock.epoch,
-            batches_in_flight: self.in_flight.len(),
-            requests_in_flight: self.requests.in_flight(),
-            stray_completions: self.requests.stray_completions,
             counters: self.counters,
         }
     }

@@ -94,7 +94,6 @@ pub struct EditorView {
     /// Bytes dropped because the output queue was full.
     pub lost_output_bytes: u64,
     pub history_lines: usize,
-    pub history_evicted: u64,
 }
 
 #[derive(Debug)]
@@ -309,7 +308,6 @@ impl LineEditor {
         EditorView {
             keys: self.decoder.view(),
             history_lines: self.history.len(),
-            history_evicted: self.history.evicted_count(),
             ..self.view
         }
     }

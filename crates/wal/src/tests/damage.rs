@@ -73,13 +73,8 @@ fn damage_to_acknowledged_records_is_reported() {
     bench.damage(4, |bytes| bytes[90] ^= 1);
     let mut bench = bench.reopened();
     let found = damage(&bench);
-    assert_eq!(
-        (found.part, found.lsn, found.batch),
-        (DamagedPart::Records, Lsn(5), 5)
-    );
+    assert_eq!((found.part, found.lsn), (DamagedPart::Records, Lsn(5)));
     assert_eq!(found.sector, FIRST + 16 + 4);
-    assert_eq!(found.later_batches, 4);
-    assert!(found.bytes.is_some());
     assert_eq!(bench.recovered, records(1..=4), "what is whole comes out");
     assert_eq!((found.through, &bench.lost), (Lsn(9), &records(6..=9)));
     assert_eq!(bench.log.append(b"x"), Err(LogError::Damaged));

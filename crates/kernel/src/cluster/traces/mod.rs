@@ -55,7 +55,6 @@ pub struct ClusterTraces {
     queries: FixedVec<Query, TRACE_QUESTIONS_MAX>,
     last_query: u64,
     refused: u64,
-    pub decode_errors: u64,
 }
 
 impl ClusterTraces {
@@ -146,7 +145,7 @@ impl ClusterTraces {
                         query.collected.spans.extend(spans);
                     }
                 }
-                Err(_) => self.decode_errors += 1,
+                Err(_) => {}
             }
         }
     }
