@@ -3,6 +3,7 @@
 use crate::area::{LogCursor, LogGeometry, NUMBER_MAX};
 use crate::bytes::Emitter;
 use crate::limits::LOG_BATCHES_MAX;
+use crate::requests::LogIo;
 use rayos_base::buffer::Buffer;
 use rayos_base::codec::WireReader;
 use rayos_base::crc32c::{crc32c, extend};
@@ -262,14 +263,8 @@ struct InFlightBatch {
     after: LogCursor,
     step: Step,
     /// The second copy, ready to be sent.
-    next_copy: Option<NextCopy>,
+    next_copy: Option<(LogIo, Buffer)>,
     has_lost_copy: bool,
-}
-
-pub(crate) struct NextCopy {
-    pub sector: u64,
-    pub sectors: u64,
-    pub buffer: Buffer,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -318,9 +313,9 @@ impl InFlightBatches {
     }
 
     /// Queues the second copy, once the first has completed.
-    pub(crate) fn send_next(&mut self, number: u64, next: NextCopy) {
+    pub(crate) fn send_next(&mut self, number: u64, job: LogIo, buffer: Buffer) {
         let batch = self.find(number);
-        invariant!(some batch, "a written batch is in flight").next_copy = Some(next);
+        invariant!(some batch, "a written batch is in flight").next_copy = Some((job, buffer));
     }
 
     /// Records that writing one copy of a batch failed. Returns whether another copy remains.
@@ -335,7 +330,7 @@ impl InFlightBatches {
     }
 
     /// Takes a queued second copy, with its batch number.
-    pub(crate) fn take_next_copy(&mut self) -> Option<(u64, NextCopy)> {
+    pub(crate) fn take_next_copy(&mut self) -> Option<(u64, (LogIo, Buffer))> {
         let mut batches = self.batches.iter_mut();
         batches.find_map(|batch| Some((batch.number, batch.next_copy.take()?)))
     }

@@ -150,31 +150,22 @@ impl SectorFetch {
         };
         let is_salvage = matches!(self.state, State::Salvaging(_));
         let target = if is_salvage { block } else { &mut self.buffer };
-        let Some(data) = target.take() else {
+        if target.is_none() {
             return;
-        };
+        }
         let job = LogIo {
             purpose,
             operation,
             sector,
             sectors,
-            data: Some(data),
         };
-        match requests.submit(now, io, job) {
-            Ok(()) => {
-                self.state = match self.state {
-                    State::Salvaging(index) => State::SalvageSubmitted(index),
-                    State::Copying => State::CopySubmitted,
-                    _ => State::Submitted,
-                };
-            }
-            Err(refused) => {
-                *target = refused.data;
-                if let Some(error) = refused.error {
-                    self.state = State::Failed(error);
-                }
-            }
-        }
+        self.state = match (requests.submit(now, io, job, target), self.state) {
+            (Ok(true), State::Salvaging(index)) => State::SalvageSubmitted(index),
+            (Ok(true), State::Copying) => State::CopySubmitted,
+            (Ok(true), _) => State::Submitted,
+            (Ok(false), state) => state,
+            (Err(error), _) => State::Failed(error),
+        };
     }
 
     /// Handles a completed request. A failed read is retried on the other copy, or else sector by sector.

@@ -1,7 +1,7 @@
 //! The log: appends records, sends batches, reports what is durable.
 
 use crate::area::{LogCursor, LogGeometry, LogSetup};
-use crate::batch::{FRAME_BYTES, HEADER_BYTES, InFlightBatches, LogBatch, NextCopy};
+use crate::batch::{FRAME_BYTES, HEADER_BYTES, InFlightBatches, LogBatch};
 use crate::limits::{LOG_BUFFERS_MAX, LOG_RECORD_BYTES_MAX};
 use crate::reader::{LogIndex, LogReader};
 use crate::recovery::{LogDamage, LogRecovery};
@@ -12,7 +12,7 @@ use crate::view::Counters;
 use crate::walk::{ChainRules, ChainWalk};
 use crate::{Durable, Lsn, WalEvent};
 use rayos_base::buffer::Buffer;
-use rayos_base::disk::{DiskOperation, SECTOR_BYTES};
+use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::fixed::Vec;
 use rayos_base::time::{Duration, Instant};
 use rayos_block::{IoDone, IoError, IoMemory, SubmitIo};
@@ -370,42 +370,37 @@ impl Log {
         if self.may_send() && self.requests.may_submit(io) {
             self.send_batch(now, io);
         }
-        if self.in_flight.wants_flush() {
-            match self
-                .requests
-                .submit(now, io, LogIo::flush(LogIoPurpose::Flush))
-            {
-                Ok(()) => {
-                    self.in_flight.on_flush_sent();
-                    self.counters.flushes += 1;
-                }
-                Err(refused) => self.fail_if(refused.error),
-            }
+        let flush = LogIo::flush(LogIoPurpose::Flush);
+        if self.in_flight.wants_flush() && self.submit(now, io, flush, &mut None) {
+            self.in_flight.on_flush_sent();
+            self.counters.flushes += 1;
         }
+    }
+
+    /// Returns whether the disk accepted the request. A permanent error fails the log.
+    fn submit(
+        &mut self,
+        now: Instant,
+        io: &mut dyn SubmitIo,
+        job: LogIo,
+        data: &mut Option<Buffer>,
+    ) -> bool {
+        let result = self.requests.submit(now, io, job, data);
+        self.fail_if(result.err());
+        result == Ok(true)
     }
 
     /// Sends the queued second copy of a batch, if any. Returns whether a copy was sent.
     fn send_next_copy(&mut self, now: Instant, io: &mut dyn SubmitIo) -> bool {
-        let Some((number, copy)) = self.in_flight.take_next_copy() else {
+        let Some((number, (job, buffer))) = self.in_flight.take_next_copy() else {
             return false;
         };
-        let (sector, sectors) = (copy.sector, copy.sectors);
-        let job = LogIo {
-            purpose: LogIoPurpose::Batch(number),
-            operation: DiskOperation::Write,
-            sector,
-            sectors,
-            data: Some(copy.buffer),
-        };
-        let Err(refused) = self.requests.submit(now, io, job) else {
-            return true;
-        };
-        if let Some(buffer) = refused.data {
-            let copy = NextCopy { buffer, ..copy };
-            self.in_flight.send_next(number, copy);
+        let mut data = Some(buffer);
+        let is_sent = self.submit(now, io, job, &mut data);
+        if let Some(buffer) = data {
+            self.in_flight.send_next(number, job, buffer);
         }
-        self.fail_if(refused.error);
-        false
+        is_sent
     }
 
     fn may_send(&self) -> bool {
@@ -425,32 +420,17 @@ impl Log {
         }
         let (identity, epoch) = (self.superblock.identity, self.superblock.epoch);
         let header = batch.seal(identity, epoch, self.next, self.synced.number);
-        let job = LogIo {
-            purpose: LogIoPurpose::Batch(header.number),
-            operation: DiskOperation::Write,
-            sector: self.area.sector(0, header.position),
-            sectors: header.sectors(),
-            data: Some(batch.buffer),
-        };
-        match self.requests.submit(now, io, job) {
-            Ok(()) => {
-                let cursor = LogCursor {
-                    lsn: header.lsn,
-                    ..self.next
-                };
-                self.index.push(cursor);
-                self.next = header.after(&self.area);
-                self.in_flight.push(header.number, self.next);
-                self.counters.batches += 1;
-                self.counters.sectors += header.sectors();
-            }
-            Err(refused) => {
-                if let Some(buffer) = refused.data {
-                    self.filling = Some(LogBatch { buffer, ..batch });
-                }
-                self.fail_if(refused.error);
-            }
+        let sector = self.area.sector(0, header.position);
+        let job = LogIo::write(LogIoPurpose::Batch(header.number), sector, header.sectors());
+        let mut data = Some(batch.buffer);
+        if self.submit(now, io, job, &mut data) {
+            self.index.push(header.cursor());
+            self.next = header.after(&self.area);
+            self.in_flight.push(header.number, self.next);
+            self.counters.batches += 1;
+            self.counters.sectors += header.sectors();
         }
+        self.filling = data.map(|buffer| LogBatch { buffer, ..batch });
     }
 
     /// Starts a superblock update if one is due.
@@ -584,12 +564,8 @@ impl Log {
         }
         match (self.area.sector_of_next_copy(sector), buffer) {
             (Some(sector), Some(buffer)) => {
-                let next = NextCopy {
-                    sector,
-                    sectors,
-                    buffer,
-                };
-                self.in_flight.send_next(number, next);
+                let job = LogIo::write(LogIoPurpose::Batch(number), sector, sectors);
+                self.in_flight.send_next(number, job, buffer);
             }
             (_, buffer) => {
                 self.maybe_release_buffer(buffer);
@@ -676,8 +652,8 @@ impl Log {
         if let Some(walk) = self.survey.take() {
             self.release_walk(walk);
         }
-        while let Some((_, copy)) = self.in_flight.take_next_copy() {
-            self.release_buffer(copy.buffer);
+        while let Some((_, (_, buffer))) = self.in_flight.take_next_copy() {
+            self.release_buffer(buffer);
         }
         let filling = self.filling.take();
         self.maybe_release_buffer(filling.map(|batch| batch.buffer));

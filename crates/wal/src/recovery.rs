@@ -193,28 +193,18 @@ impl Log {
         slot: usize,
         io: &mut dyn SubmitIo,
     ) -> Result<(), LogError> {
-        let Some(block) = self.block.take() else {
+        if self.block.is_none() {
             return Ok(());
-        };
+        }
         let job = LogIo {
             purpose: LogIoPurpose::Superblock(slot),
             operation: DiskOperation::Read,
             sector: self.area.superblock(slot),
             sectors: 1,
-            data: Some(block),
         };
-        match self.requests.submit(now, io, job) {
-            Ok(()) => {
-                let is_submitted = true;
-                recovery.stage = Stage::Superblock { slot, is_submitted };
-            }
-            Err(refused) => {
-                self.block = refused.data;
-                if let Some(error) = refused.error {
-                    return Err(LogError::Disk(error));
-                }
-            }
-        }
+        let submitted = self.requests.submit(now, io, job, &mut self.block);
+        let is_submitted = submitted.map_err(LogError::Disk)?;
+        recovery.stage = Stage::Superblock { slot, is_submitted };
         Ok(())
     }
 

@@ -39,31 +39,32 @@ pub(crate) struct LogRequests {
 }
 
 /// Parameters of a disk request.
+#[derive(Clone, Copy)]
 pub(crate) struct LogIo {
     pub purpose: LogIoPurpose,
     pub operation: DiskOperation,
     pub sector: u64,
     pub sectors: u64,
-    pub data: Option<Buffer>,
 }
 
 impl LogIo {
+    pub(crate) const fn write(purpose: LogIoPurpose, sector: u64, sectors: u64) -> Self {
+        Self {
+            purpose,
+            operation: DiskOperation::Write,
+            sector,
+            sectors,
+        }
+    }
+
     pub(crate) const fn flush(purpose: LogIoPurpose) -> Self {
         Self {
             purpose,
             operation: DiskOperation::Flush,
             sector: 0,
             sectors: 0,
-            data: None,
         }
     }
-}
-
-/// A rejected request's error and buffer.
-pub(crate) struct RejectedLogIo {
-    /// The error, or `None` if the request can be tried again.
-    pub error: Option<IoError>,
-    pub data: Option<Buffer>,
 }
 
 impl LogRequests {
@@ -77,17 +78,16 @@ impl LogRequests {
         }
     }
 
+    /// Submits a request, and takes `data` only if it is accepted. Returns `Ok(false)` if it must be tried again.
     pub(crate) fn submit(
         &mut self,
         now: Instant,
         io: &mut dyn SubmitIo,
         job: LogIo,
-    ) -> Result<(), RejectedLogIo> {
+        data: &mut Option<Buffer>,
+    ) -> Result<bool, IoError> {
         if !self.may_submit(io) {
-            return Err(RejectedLogIo {
-                error: None,
-                data: job.data,
-            });
+            return Ok(false);
         }
         let request = IoRequest {
             disk: self.disk,
@@ -98,7 +98,7 @@ impl LogRequests {
             operation: job.operation,
             sector: job.sector,
             sectors: job.sectors,
-            data: job.data,
+            data: data.take(),
             priority: IoPriority::URGENT,
             deadline: None,
             tenant: Tenant::KERNEL,
@@ -108,15 +108,13 @@ impl LogRequests {
                 let pushed = self.pending.push((self.id.tag(self.next), job.purpose));
                 invariant!(pushed.is_ok(), "a request of a log has no place");
                 self.next += 1;
-                Ok(())
+                Ok(true)
             }
             Err((error, request)) => {
                 let is_busy = is_transient(&error);
                 self.is_blocked |= is_busy;
-                Err(RejectedLogIo {
-                    error: (!is_busy).then_some(error),
-                    data: request.data,
-                })
+                *data = request.data;
+                if is_busy { Ok(false) } else { Err(error) }
             }
         }
     }

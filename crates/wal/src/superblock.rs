@@ -2,12 +2,12 @@
 
 use crate::area::{LogCursor, LogGeometry, NUMBER_MAX, SUPERBLOCK_SECTORS};
 use crate::bytes::Emitter;
-use crate::requests::{LogIo, LogIoPurpose, LogRequests, RejectedLogIo};
+use crate::requests::{LogIo, LogIoPurpose, LogRequests};
 use crate::{Log, LogError, LogSetup};
 use rayos_base::buffer::Buffer;
 use rayos_base::codec::WireReader;
 use rayos_base::crc32c::crc32c;
-use rayos_base::disk::{DiskOperation, SECTOR_BYTES};
+use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::time::Instant;
 use rayos_block::image::FormatImage;
 use rayos_block::{IoError, SubmitIo};
@@ -216,11 +216,12 @@ impl SuperblockWriter {
         if !has_cache && STEPS.get(update.at) == Some(&Step::Flush) {
             update.at += 1;
         }
-        let job = match STEPS.get(update.at) {
+        let purpose = LogIoPurpose::SuperblockUpdate;
+        update.is_submitted = match STEPS.get(update.at) {
             None => return Ok(()),
-            Some(Step::Flush) => LogIo::flush(LogIoPurpose::SuperblockUpdate),
+            Some(Step::Flush) => requests.submit(now, io, LogIo::flush(purpose), &mut None)?,
             Some(Step::Write { is_second }) => {
-                let Some(mut buffer) = block.take() else {
+                let Some(buffer) = block else {
                     return Ok(());
                 };
                 let mut superblock = update.superblock;
@@ -229,24 +230,10 @@ impl SuperblockWriter {
                 superblock.emit(&mut sector);
                 buffer.bytes_mut()[..SECTOR_BYTES].copy_from_slice(&sector);
                 let slot = if *is_second { newest } else { 1 - newest };
-                LogIo {
-                    purpose: LogIoPurpose::SuperblockUpdate,
-                    operation: DiskOperation::Write,
-                    sector: area.superblock(slot),
-                    sectors: 1,
-                    data: Some(buffer),
-                }
+                let job = LogIo::write(purpose, area.superblock(slot), 1);
+                requests.submit(now, io, job, block)?
             }
         };
-        match requests.submit(now, io, job) {
-            Ok(()) => update.is_submitted = true,
-            Err(RejectedLogIo { error, data }) => {
-                *block = data.or(block.take());
-                if let Some(error) = error {
-                    return Err(error);
-                }
-            }
-        }
         Ok(())
     }
 
