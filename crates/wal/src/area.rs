@@ -73,10 +73,8 @@ impl LogSetup {
     /// Sets up a log for records of a few hundred bytes.
     pub const fn small(id: LogId, region: DiskRegion) -> Self {
         Self {
-            id,
-            region,
             batch_bytes: LOG_SMALL_BATCH_BYTES,
-            new_identity: None,
+            ..Self::large(id, region)
         }
     }
 
@@ -230,21 +228,12 @@ mod tests {
             sectors: 16 + 2 * 40,
         };
         let setup = LogSetup {
-            id: LogId(0),
-            region,
             batch_bytes: 8 * SECTOR_BYTES,
-            new_identity: None,
+            ..LogSetup::large(LogId(0), region)
         };
         let area = setup.area().expect("it is large enough");
-        assert_eq!(
-            (
-                area.batch_start(32),
-                area.batch_start(33),
-                area.batch_start(39)
-            ),
-            (32, 40, 40)
-        );
-        assert_eq!((area.batch_start(40), area.batch_start(72 + 1)), (40, 80));
+        let starts = [32, 33, 39, 40, 72 + 1].map(|position| area.batch_start(position));
+        assert_eq!(starts, [32, 40, 40, 40, 80]);
         assert_eq!(
             (area.sector(0, 0), area.sector(0, 40), area.sector(1, 41)),
             (1016, 1016, 1057)

@@ -99,10 +99,8 @@ impl LogBatch {
         };
         let mut from = HEADER_BYTES;
         for index in 0..u64::from(self.records) {
-            let (front, end) = (
-                from + FRAME_BYTES,
-                from + FRAME_BYTES + self.length_at(from),
-            );
+            let front = from + FRAME_BYTES;
+            let end = front + self.length_at(from);
             let bytes = self.buffer.bytes_mut();
             let checksum = record_checksum(&header, self.lsn + index, &bytes[front..end]);
             bytes[from + 4..front].copy_from_slice(&checksum.to_le_bytes());

@@ -121,7 +121,7 @@ impl Log {
             next: LogCursor::FIRST,
             synced: LogCursor::FIRST,
             in_flight: InFlightBatches::default(),
-            superblock_writer: SuperblockWriter::new(),
+            superblock_writer: SuperblockWriter::default(),
             truncate_after: None,
             truncation: None,
             recovery: Some(LogRecovery::new()),
@@ -165,15 +165,13 @@ impl Log {
         }
         self.check_space(bytes)?;
         if self.filling.is_none() {
-            let Some(buffer) = self.buffers.pop() else {
-                self.counters.busy += 1;
-                return Err(LogError::Busy);
-            };
-            self.filling = Some(LogBatch::new(buffer, lsn));
+            self.filling = self.buffers.pop().map(|it| LogBatch::new(it, lsn));
         }
-        if let Some(batch) = &mut self.filling {
-            batch.push(parts, bytes);
-        }
+        let Some(batch) = &mut self.filling else {
+            self.counters.busy += 1;
+            return Err(LogError::Busy);
+        };
+        batch.push(parts, bytes);
         self.counters.records += 1;
         self.counters.record_bytes += bytes as u64;
         Ok(Lsn(lsn))
@@ -253,11 +251,10 @@ impl Log {
         let head = match is_all {
             true => Some(self.next),
             // The head must not move past a pending truncation.
-            false => self.index.find(
-                keep_from
-                    .0
-                    .min(self.truncate_after.unwrap_or(u64::MAX - 1) + 1),
-            ),
+            false => {
+                let end = self.truncate_after.map_or(u64::MAX, |last| last + 1);
+                self.index.find(keep_from.0.min(end))
+            }
         };
         if let Some(head) = head.filter(|head| head.number > self.superblock.head.number) {
             self.superblock.head = head;
@@ -310,7 +307,12 @@ impl Log {
     }
 
     pub(crate) const fn rules(&self) -> ChainRules {
-        ChainRules::of(self.area, &self.superblock)
+        ChainRules {
+            area: self.area,
+            identity: self.superblock.identity,
+            epoch: self.superblock.epoch,
+            fork: self.superblock.fork,
+        }
     }
 
     pub(crate) fn fail(&mut self, error: LogError) {
@@ -336,8 +338,8 @@ impl Log {
         }
     }
 
-    pub(crate) fn release_walk(&mut self, walk: ChainWalk) {
-        for buffer in walk.into_buffers() {
+    pub(crate) fn release_walk(&mut self, walk: Option<ChainWalk>) {
+        for buffer in walk.into_iter().flat_map(ChainWalk::into_buffers) {
             self.maybe_release_buffer(buffer);
         }
     }
@@ -460,7 +462,7 @@ impl Log {
 
     /// Time of the next step if no request completes.
     pub fn next_deadline(&self) -> Option<Instant> {
-        let can_submit = !self.requests.is_blocked;
+        let is_update_possible = self.superblock_writer.is_idle() && self.truncation.is_none();
         let is_pending = match self.state {
             LogState::Recovering => {
                 let recovery = self.recovery.as_ref().is_some_and(LogRecovery::is_pending);
@@ -474,27 +476,20 @@ impl Log {
                     || self.in_flight.has_next_copy()
                     || self.in_flight.wants_flush()
                     || self.superblock_writer.is_pending()
-                    || self.needs_seal
-                        && self.superblock_writer.is_idle()
-                        && self.truncation.is_none()
+                    || self.needs_seal && is_update_possible
             }
             LogState::Failed(LogError::Damaged) => {
                 self.superblock_writer.is_pending()
                     || self.needs_seal && self.superblock_writer.is_idle()
             }
-            LogState::Damaged(_) => {
-                let survey = self.survey.as_ref();
-                survey.is_some_and(|walk| walk.is_pending() || !walk.is_waiting())
-            }
+            LogState::Damaged(_) => self.survey.as_ref().is_some_and(ChainWalk::can_advance),
             LogState::Failed(_) => return None,
         };
-        if is_pending && can_submit {
+        if is_pending && !self.requests.is_blocked {
             return Some(Instant::ZERO);
         }
-        let is_update_possible = self.superblock_writer.is_idle() && self.truncation.is_none();
-        let is_open = self.state == LogState::Open;
         self.update_due_at()
-            .filter(|_| is_open && is_update_possible)
+            .filter(|_| self.is_open() && is_update_possible)
     }
 
     /// Handles a completed disk request.
@@ -574,7 +569,7 @@ impl Log {
         }
     }
 
-    fn walk_of(&mut self, walker: Walker) -> Option<&mut ChainWalk> {
+    pub(crate) fn walk_of(&mut self, walker: Walker) -> Option<&mut ChainWalk> {
         match walker {
             Walker::Recovery => self.recovery.as_mut()?.walk.as_mut(),
             Walker::Truncation => self.truncation.as_mut()?.walk_mut(),
@@ -628,7 +623,7 @@ impl Log {
         self.next = LogCursor::FIRST;
         self.synced = LogCursor::FIRST;
         self.in_flight = InFlightBatches::default();
-        self.superblock_writer = SuperblockWriter::new();
+        self.superblock_writer = SuperblockWriter::default();
         self.truncate_after = None;
         self.index.clear();
         self.needs_seal = false;
@@ -640,18 +635,13 @@ impl Log {
 
     /// Reclaims all buffers that are not in flight.
     fn reclaim_buffers(&mut self) {
-        if let Some(walk) = self.recovery.take().and_then(|it| it.walk) {
-            self.release_walk(walk);
-        }
-        if let Some(walk) = self.truncation.take().and_then(Truncation::into_walk) {
-            self.release_walk(walk);
-        }
-        if let Some(reader) = self.reader.take() {
-            self.release_walk(reader.walk);
-        }
-        if let Some(walk) = self.survey.take() {
-            self.release_walk(walk);
-        }
+        let walks = [
+            self.recovery.take().and_then(|it| it.walk),
+            self.truncation.take().and_then(Truncation::into_walk),
+            self.reader.take().map(|it| it.walk),
+            self.survey.take(),
+        ];
+        walks.into_iter().for_each(|walk| self.release_walk(walk));
         while let Some((_, (_, buffer))) = self.in_flight.take_next_copy() {
             self.release_buffer(buffer);
         }

@@ -100,7 +100,7 @@ impl Log {
             self.counters.damaged_reads += 1;
         }
         if let Some(reader) = self.reader.take() {
-            self.release_walk(reader.walk);
+            self.release_walk(Some(reader.walk));
         }
         Some(end)
     }

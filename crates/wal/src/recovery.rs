@@ -105,7 +105,7 @@ impl LogRecovery {
         match self.stage {
             Stage::Superblock { is_submitted, .. } => !is_submitted,
             Stage::Walking | Stage::Scanning(_) | Stage::Repairing(_) => {
-                walk.is_some_and(|walk| walk.is_pending() || !walk.is_waiting())
+                walk.is_some_and(ChainWalk::can_advance)
             }
             Stage::Classified(_) => false,
         }
@@ -152,28 +152,24 @@ impl Log {
         recovered: &mut dyn FnMut(Lsn, &[u8]),
     ) {
         // Failed reads are not retried.
-        let broken = self
-            .recovery
-            .as_ref()
-            .and_then(|recovery| recovery.walk.as_ref());
-        if let Some(error) = broken.and_then(ChainWalk::error) {
-            self.fail(LogError::Disk(error));
-            return;
+        if let Some(error) = self.walk_of(Walker::Recovery).and_then(|it| it.error()) {
+            return self.fail(LogError::Disk(error));
         }
         let Some(mut recovery) = self.recovery.take() else {
             return;
         };
-        let result = match recovery.stage {
+        let mut result = Ok(());
+        match recovery.stage {
             Stage::Superblock { slot, is_submitted } => match (slot, is_submitted) {
-                (2.., _) => self.select_superblock(&mut recovery),
-                (_, false) => self.read_superblock(now, &mut recovery, slot, io),
-                _ => Ok(()),
+                (2.., _) => result = self.select_superblock(&mut recovery),
+                (_, false) => result = self.read_superblock(now, &mut recovery, slot, io),
+                _ => {}
             },
             Stage::Walking => self.advance_walk(&mut recovery, recovered),
             Stage::Scanning(broken) => self.advance_scan(&mut recovery, broken),
             Stage::Repairing(broken) => self.advance_repair(&mut recovery, broken),
-            Stage::Classified(_) => Ok(()),
-        };
+            Stage::Classified(_) => {}
+        }
         if let Some(walk) = &mut recovery.walk {
             let rules = self.rules();
             let (requests, block) = (&mut self.requests, &mut self.block);
@@ -253,21 +249,17 @@ impl Log {
         self.counters.superblocks_bad += bad.count() as u64;
         self.superblock = superblock;
         self.persisted = superblock;
-        self.superblock_writer.set_newest(slot);
+        self.superblock_writer.newest = slot;
         let walk = self.walk_from(superblock.head, WalkLimit::Never);
         recovery.walk = Some(walk.ok_or(LogError::NoMemory)?);
         recovery.stage = Stage::Walking;
         Ok(())
     }
 
-    fn advance_walk(
-        &mut self,
-        recovery: &mut LogRecovery,
-        recovered: &mut dyn FnMut(Lsn, &[u8]),
-    ) -> Result<(), LogError> {
+    fn advance_walk(&mut self, recovery: &mut LogRecovery, recovered: &mut dyn FnMut(Lsn, &[u8])) {
         let rules = self.rules();
         let Some(walk) = recovery.walk.as_mut().filter(|walk| !walk.is_waiting()) else {
-            return Ok(());
+            return;
         };
         let (index, counters) = (&mut self.index, &mut self.counters);
         let repairs = &mut recovery.repairs;
@@ -275,7 +267,7 @@ impl Log {
         let step = walk.advance(
             &rules,
             &mut |batch| {
-                index.push(batch.cursor);
+                index.push(batch.header.cursor());
                 repairs.on_valid_batch(batch, &rules.area);
             },
             &mut |lsn, record| {
@@ -295,7 +287,6 @@ impl Log {
             recovery.stage = Stage::Scanning(broken);
             self.request_scan(recovery);
         }
-        Ok(())
     }
 
     fn request_scan(&self, recovery: &mut LogRecovery) {
@@ -306,14 +297,10 @@ impl Log {
         }
     }
 
-    fn advance_scan(
-        &mut self,
-        recovery: &mut LogRecovery,
-        broken: ChainBreak,
-    ) -> Result<(), LogError> {
+    fn advance_scan(&mut self, recovery: &mut LogRecovery, broken: ChainBreak) {
         let rules = self.rules();
         let Some(walk) = recovery.walk.as_mut().filter(|walk| !walk.is_waiting()) else {
-            return Ok(());
+            return;
         };
         let scan = &mut recovery.scan;
         if let Some(bytes) = walk.newest_mut().bytes_at(scan.position) {
@@ -327,7 +314,6 @@ impl Log {
             0 => self.classify_break(recovery, broken),
             _ => self.request_scan(recovery),
         }
-        Ok(())
     }
 
     fn classify_break(&mut self, recovery: &mut LogRecovery, broken: ChainBreak) {
@@ -389,7 +375,7 @@ impl Log {
 
     /// Reads the valid records after the damage, so that users can see what those records changed.
     pub(crate) fn begin_survey(&mut self, before: Option<ChainWalk>, from: Option<LogCursor>) {
-        before.into_iter().for_each(|walk| self.release_walk(walk));
+        self.release_walk(before);
         self.survey = from.and_then(|from| self.walk_from(from, WalkLimit::Never));
     }
 
@@ -419,7 +405,7 @@ impl Log {
             let (requests, block) = (&mut self.requests, &mut self.block);
             walk.step(now, &rules, Walker::Survey, requests, block, io);
         } else if let Some(walk) = self.survey.take() {
-            self.release_walk(walk);
+            self.release_walk(Some(walk));
         }
     }
 
@@ -494,29 +480,12 @@ pub(crate) enum BreakVerdict {
 
 /// Classifies a break in the chain. This is the truth table of recovery.
 pub(crate) const fn classify(evidence: &BreakEvidence) -> BreakVerdict {
-    match evidence {
-        BreakEvidence {
-            has_newer_epoch: true,
-            ..
-        } => BreakVerdict::Damaged(DamagedPart::Superblock),
-        BreakEvidence {
-            part: DamagedPart::Link | DamagedPart::Superblock,
-            ..
-        }
-        | BreakEvidence {
-            was_durable: true, ..
-        } => BreakVerdict::Damaged(evidence.part),
-        BreakEvidence {
-            part: DamagedPart::Records,
-            ..
-        }
-        | BreakEvidence {
-            has_later: true, ..
-        } => BreakVerdict::Dropped,
-        BreakEvidence {
-            part: DamagedPart::Header,
-            ..
-        } => BreakVerdict::End,
+    match evidence.part {
+        _ if evidence.has_newer_epoch => BreakVerdict::Damaged(DamagedPart::Superblock),
+        part @ (DamagedPart::Link | DamagedPart::Superblock) => BreakVerdict::Damaged(part),
+        part if evidence.was_durable => BreakVerdict::Damaged(part),
+        DamagedPart::Header if !evidence.has_later => BreakVerdict::End,
+        DamagedPart::Header | DamagedPart::Records => BreakVerdict::Dropped,
     }
 }
 

@@ -2,13 +2,13 @@
 //!
 //! Limits: `RUNS_MAX` runs of adjacent batches per recovery; the next recovery repairs more.
 
+use crate::WalEvent;
 use crate::area::LogGeometry;
 use crate::fetch::SectorRun;
 use crate::limits::LOG_BATCHES_MAX;
 use crate::machine::Log;
 use crate::recovery::{ChainBreak, LogRecovery, Stage};
 use crate::walk::ValidBatch;
-use crate::{LogError, WalEvent};
 use rayos_base::fixed::Vec;
 
 const RUNS_MAX: usize = 32;
@@ -17,47 +17,37 @@ const RUNS_MAX: usize = 32;
 pub(crate) struct LogRepairs {
     runs: Vec<SectorRun, RUNS_MAX>,
     /// The newest batches. A power cut may have left them in one copy only.
-    recent: Vec<RecentBatch, LOG_BATCHES_MAX>,
+    recent: Vec<ValidBatch, LOG_BATCHES_MAX>,
     /// Durable batches that were damaged in one copy.
     pub damaged: u64,
 }
 
-struct RecentBatch {
-    number: u64,
-    run: SectorRun,
-    is_last_copy: bool,
-    is_fallback: bool,
-}
-
 impl LogRepairs {
     /// Records the next valid batch of the chain.
-    pub(crate) fn on_valid_batch(&mut self, batch: &ValidBatch, area: &LogGeometry) {
+    pub(crate) fn on_valid_batch(&mut self, batch: ValidBatch, area: &LogGeometry) {
         if area.copies < 2 {
             return;
         }
         self.retire(batch.header.synced, area);
         if self.recent.is_full() {
             // A log never has more batches in flight than `recent` holds, so the oldest can be retired.
-            self.retire(self.recent[0].number + 1, area);
+            self.retire(self.recent[0].header.number + 1, area);
         }
-        let pushed = self.recent.push(RecentBatch {
-            number: batch.header.number,
-            run: batch.run,
-            is_last_copy: batch.is_last_copy,
-            is_fallback: batch.is_fallback,
-        });
+        let pushed = self.recent.push(batch);
         invariant!(pushed.is_ok(), "a batch has no place among the newest");
     }
 
     /// Removes the batches before `below` from `recent`, and queues those with a bad copy for repair.
     fn retire(&mut self, below: u64, area: &LogGeometry) {
-        while let Some(oldest) = self.recent.first().filter(|oldest| oldest.number < below) {
-            let (run, is_damaged, is_fallback) =
-                (oldest.run, oldest.is_last_copy, oldest.is_fallback);
-            self.recent.remove(0);
-            self.damaged += u64::from(is_damaged);
-            if is_damaged || is_fallback {
-                self.add(run, area);
+        while self
+            .recent
+            .first()
+            .is_some_and(|it| it.header.number < below)
+            && let Some(oldest) = self.recent.remove(0)
+        {
+            self.damaged += u64::from(oldest.is_last_copy);
+            if oldest.is_last_copy || oldest.is_fallback {
+                self.add(oldest.run, area);
             }
         }
     }
@@ -82,10 +72,6 @@ impl LogRepairs {
         // Runs that do not fit are found by the next recovery.
         let _ = self.runs.push(run);
     }
-
-    pub(crate) fn next(&mut self) -> Option<SectorRun> {
-        self.runs.pop()
-    }
 }
 
 impl Log {
@@ -102,31 +88,24 @@ impl Log {
     }
 
     /// Advances the repair: each run is read from the good copy, then written to the other.
-    pub(crate) fn advance_repair(
-        &mut self,
-        recovery: &mut LogRecovery,
-        broken: ChainBreak,
-    ) -> Result<(), LogError> {
+    pub(crate) fn advance_repair(&mut self, recovery: &mut LogRecovery, broken: ChainBreak) {
         let Some(walk) = recovery.walk.as_mut().filter(|walk| !walk.is_waiting()) else {
-            return Ok(());
+            return;
         };
         match core::mem::take(&mut recovery.is_repair_read) {
             true => walk.newest_mut().copy_over(),
             false => self.repair_next(recovery, broken),
         }
-        Ok(())
     }
 
     fn repair_next(&mut self, recovery: &mut LogRecovery, broken: ChainBreak) {
-        if let (Some(run), Some(walk)) = (recovery.repairs.next(), &mut recovery.walk) {
+        if let (Some(run), Some(walk)) = (recovery.repairs.runs.pop(), &mut recovery.walk) {
             let fetch = walk.newest_mut();
             fetch.request_from(&self.area, run.copy, run.position, run.sectors);
             recovery.is_repair_read = true;
             return;
         }
-        if let Some(walk) = recovery.walk.take() {
-            self.release_walk(walk);
-        }
+        self.release_walk(recovery.walk.take());
         recovery.stage = Stage::Classified(broken);
         let epoch = self.superblock.epoch.max(recovery.scan.newest_epoch);
         self.begin_epoch(broken.at, epoch);

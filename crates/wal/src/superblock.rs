@@ -136,10 +136,11 @@ impl Superblock {
     }
 }
 
+#[derive(Default)]
 pub(crate) struct SuperblockWriter {
     update: Option<Update>,
     /// Slot of the newest valid superblock.
-    newest: usize,
+    pub newest: usize,
 }
 
 struct Update {
@@ -168,17 +169,6 @@ const STEPS: [Step; 5] = [
 ];
 
 impl SuperblockWriter {
-    pub(crate) const fn new() -> Self {
-        Self {
-            update: None,
-            newest: 1,
-        }
-    }
-
-    pub(crate) const fn set_newest(&mut self, slot: usize) {
-        self.newest = slot;
-    }
-
     pub(crate) const fn is_idle(&self) -> bool {
         self.update.is_none()
     }

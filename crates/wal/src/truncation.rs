@@ -67,7 +67,7 @@ impl Log {
     pub(crate) fn is_truncation_pending(&self) -> bool {
         match &self.truncation {
             None => self.can_begin_truncation(),
-            Some(Truncation::Walking(walk, _)) => walk.is_pending() || !walk.is_waiting(),
+            Some(Truncation::Walking(walk, _)) => walk.can_advance(),
             Some(Truncation::Writing(_)) => false,
         }
     }
@@ -96,34 +96,23 @@ impl Log {
             return;
         }
         if !walk.is_waiting() {
-            let keep = *keep;
+            let lsn = *keep + 1;
             match walk.advance(&rules, &mut |_| {}, &mut |_, _| {}) {
                 WalkStep::Read => {}
-                WalkStep::Stopped(cursor) => {
-                    self.fork_at(LogCursor {
-                        lsn: keep + 1,
-                        ..cursor
-                    });
-                    return;
-                }
-                WalkStep::Broken(_) => {
-                    self.fail_damaged();
-                    return;
-                }
+                WalkStep::Stopped(cursor) => return self.fork_at(LogCursor { lsn, ..cursor }),
+                WalkStep::Broken(_) => return self.fail_damaged(),
             }
         }
         let (requests, block) = (&mut self.requests, &mut self.block);
-        if let Some(Truncation::Walking(walk, _)) = &mut self.truncation {
-            walk.step(now, &rules, Walker::Truncation, requests, block, io);
-            let error = walk.error();
-            self.fail_if(error);
-        }
+        walk.step(now, &rules, Walker::Truncation, requests, block, io);
+        let error = walk.error();
+        self.fail_if(error);
     }
 
     /// Fails the log because acknowledged records are lost. A seal lets the next recovery detect and report the loss.
     fn fail_damaged(&mut self) {
         if let Some(Truncation::Walking(walk, _)) = self.truncation.take() {
-            self.release_walk(*walk);
+            self.release_walk(Some(*walk));
         }
         self.fail(LogError::Damaged);
         self.needs_seal = true;
@@ -142,9 +131,7 @@ impl Log {
     fn fork_at(&mut self, fork: LogCursor) {
         let keep = fork.lsn - 1;
         let before = self.truncation.replace(Truncation::Writing(keep));
-        if let Some(Truncation::Walking(walk, _)) = before {
-            self.release_walk(*walk);
-        }
+        self.release_walk(before.and_then(Truncation::into_walk));
         // Keep `next.lsn`: another truncation may have been requested meanwhile.
         self.next = LogCursor {
             lsn: self.next.lsn,

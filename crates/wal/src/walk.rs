@@ -9,7 +9,6 @@ use crate::batch::BatchHeader;
 use crate::fetch::{FetchId, SectorFetch, SectorRun};
 use crate::recovery::{ChainBreak, DamagedPart};
 use crate::requests::{LogRequests, Walker};
-use crate::superblock::Superblock;
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::time::Instant;
@@ -30,7 +29,6 @@ pub(crate) struct ChainWalk {
 
 /// A valid batch of the chain.
 pub(crate) struct ValidBatch {
-    pub cursor: LogCursor,
     pub header: BatchHeader,
     /// The sectors from which the batch was read.
     pub run: SectorRun,
@@ -95,7 +93,7 @@ impl ChainWalk {
     pub(crate) fn advance(
         &mut self,
         rules: &ChainRules,
-        accept: &mut dyn FnMut(&ValidBatch),
+        accept: &mut dyn FnMut(ValidBatch),
         visit: &mut dyn FnMut(Lsn, &[u8]),
     ) -> WalkStep {
         loop {
@@ -105,9 +103,9 @@ impl ChainWalk {
             {
                 return WalkStep::Broken(broken);
             }
-            if let Some(cursor) = self.stopped() {
+            if matches!(self.stop, WalkLimit::Lsn { number, .. } if self.at.number >= number) {
                 self.deliver(u64::MAX, visit);
-                return WalkStep::Stopped(cursor);
+                return WalkStep::Stopped(self.at);
             }
             let header = match self.inspect(rules) {
                 Inspection::Valid(header) => header,
@@ -129,7 +127,7 @@ impl ChainWalk {
             {
                 return WalkStep::Stopped(self.at);
             }
-            accept(&self.valid_batch(rules, header));
+            accept(self.valid_batch(rules, header));
             self.held = Some(Held {
                 header,
                 fetch: self.newest,
@@ -186,10 +184,6 @@ impl ChainWalk {
     fn valid_batch(&self, rules: &ChainRules, header: BatchHeader) -> ValidBatch {
         let copy = self.fetches[self.newest].run().copy;
         ValidBatch {
-            cursor: LogCursor {
-                lsn: header.lsn,
-                ..self.at
-            },
             header,
             run: SectorRun {
                 copy,
@@ -198,13 +192,6 @@ impl ChainWalk {
             },
             is_last_copy: self.has_broken_copy(),
             is_fallback: copy != rules.first_copy(),
-        }
-    }
-
-    fn stopped(&self) -> Option<LogCursor> {
-        match self.stop {
-            WalkLimit::Never => None,
-            WalkLimit::Lsn { number, .. } => (self.at.number >= number).then_some(self.at),
         }
     }
 
@@ -267,6 +254,11 @@ impl ChainWalk {
         !fetch.is_idle() || fetch.is_pending()
     }
 
+    /// Whether the walk can make progress without waiting for the disk.
+    pub(crate) fn can_advance(&self) -> bool {
+        self.is_pending() || !self.is_waiting()
+    }
+
     /// Whether a request is ready to be submitted.
     pub(crate) const fn is_pending(&self) -> bool {
         self.fetches[self.newest].is_pending()
@@ -327,15 +319,6 @@ pub(crate) struct ChainRules {
 }
 
 impl ChainRules {
-    pub(crate) const fn of(area: LogGeometry, superblock: &Superblock) -> Self {
-        Self {
-            area,
-            identity: superblock.identity,
-            epoch: superblock.epoch,
-            fork: superblock.fork,
-        }
-    }
-
     /// The copy that is read first. It alternates with each opening, so that damage in either
     /// copy is found.
     pub(crate) const fn first_copy(&self) -> u64 {
