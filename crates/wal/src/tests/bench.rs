@@ -39,15 +39,28 @@ pub(crate) const fn region_sectors(sectors: u64) -> u64 {
     16 + 2 * (sectors - 16)
 }
 
+pub(crate) fn format(disk: &mut [u8], sectors: u64, identity: u64) {
+    Log::format(&setup(sectors), identity, &mut |sector, bytes| {
+        disk[sector as usize * SECTOR_BYTES..][..SECTOR_BYTES].copy_from_slice(bytes);
+    })
+    .expect("the region is large enough");
+}
+
 impl Bench {
     /// A fresh log, opened.
     pub(crate) fn new(sectors: u64) -> Self {
         let mut rig = Rig::new(&[FIRST + region_sectors(sectors) + 3]);
-        let disk = &mut rig.disks[0];
-        Log::format(&setup(sectors), 0x1234_5678_9abc, &mut |sector, bytes| {
-            disk[sector as usize * SECTOR_BYTES..][..SECTOR_BYTES].copy_from_slice(bytes);
-        })
-        .expect("the region is large enough");
+        format(&mut rig.disks[0], sectors, 0x1234_5678_9abc);
+        Self::opened(rig.disks.remove(0), Vec::new(), sectors)
+    }
+
+    /// Opens the log on `disk`, and runs recovery.
+    pub(crate) fn opened(disk: Vec<u8>, bad_sectors: Vec<u64>, sectors: u64) -> Self {
+        let rig = Rig {
+            disks: std::vec![disk],
+            bad_sectors,
+            ..Rig::default()
+        };
         let mut bench = Self::on(rig, sectors);
         bench.run_until_idle();
         bench
@@ -66,20 +79,15 @@ impl Bench {
     }
 
     /// Reopens the log as after a restart; in-flight requests are lost.
-    pub(crate) fn reopened(self) -> Self {
+    pub(crate) fn reopened(mut self) -> Self {
         let sectors = 16 + (self.log.view().region.sectors - 16) / 2;
-        let disks = self.rig.disks;
-        let bad_sectors = self.rig.bad_sectors;
-        let mut bench = Self::on(
-            Rig {
-                disks,
-                bad_sectors,
-                ..Rig::default()
-            },
-            sectors,
-        );
-        bench.run_until_idle();
-        bench
+        Self::opened(self.rig.disks.remove(0), self.rig.bad_sectors, sectors)
+    }
+
+    /// Completes the oldest disk request. Returns whether there was one.
+    pub(crate) fn complete_next(&mut self) -> bool {
+        let done = self.rig.complete_next();
+        done.map(|done| self.log.on_done(self.now, done)).is_some()
     }
 
     pub(crate) fn step(&mut self) {
@@ -97,9 +105,7 @@ impl Bench {
     pub(crate) fn run_until_idle(&mut self) {
         for _ in 0..1_000_000 {
             self.step();
-            if let Some(done) = self.rig.complete_next() {
-                self.log.on_done(self.now, done);
-            } else if self.log.next_deadline().is_none_or(|at| at > self.now) {
+            if !self.complete_next() && self.log.next_deadline().is_none_or(|at| at > self.now) {
                 return;
             }
         }
@@ -154,6 +160,10 @@ impl Bench {
 
     pub(crate) fn state(&self) -> LogState {
         self.log.view().state
+    }
+
+    pub(crate) fn loss(&self) -> crate::LogDamage {
+        *self.log.damage().expect("the log is damaged")
     }
 
     /// Damages a sector of the log's area in both copies.

@@ -3,7 +3,6 @@
 use super::bench::{BATCH, Bench, FIRST, record, records, region_sectors};
 use crate::{DamagedPart, LogError, LogState, Lsn};
 use rayos_base::disk::SECTOR_BYTES;
-use rayos_block::rig::Rig;
 use std::vec::Vec;
 
 const SECTORS: u64 = 16 + 8 * BATCH;
@@ -11,13 +10,6 @@ const SECTORS: u64 = 16 + 8 * BATCH;
 const RETAINED: core::ops::RangeInclusive<u64> = 36..=60;
 /// Distance in bytes between flipped bits; small enough to hit every header field.
 const STRIDE: usize = 4;
-
-fn damage(bench: &Bench) -> crate::LogDamage {
-    match bench.state() {
-        LogState::Damaged(damage) => damage,
-        state => panic!("it is {state:?}"),
-    }
-}
 
 #[test]
 fn the_rest_of_a_torn_batch_is_dropped() {
@@ -72,7 +64,7 @@ fn damage_to_acknowledged_records_is_reported() {
     let mut bench = Bench::with_batches(200, 9);
     bench.damage(4, |bytes| bytes[90] ^= 1);
     let mut bench = bench.reopened();
-    let found = damage(&bench);
+    let found = bench.loss();
     assert_eq!((found.part, found.lsn), (DamagedPart::Records, Lsn(5)));
     assert_eq!(found.sector, FIRST + 16 + 4);
     assert_eq!(bench.recovered, records(1..=4), "what is whole comes out");
@@ -81,7 +73,7 @@ fn damage_to_acknowledged_records_is_reported() {
     assert_eq!(bench.log.durable().last_lsn(), Lsn(0));
     // The log stays damaged until the loss is accepted.
     bench = bench.reopened();
-    assert_eq!(damage(&bench), found);
+    assert_eq!(bench.loss(), found);
     bench.log.accept_loss().expect("there is a loss");
     bench.run_until_idle();
     assert_eq!(bench.append(b"another 5"), 5);
@@ -96,7 +88,7 @@ fn a_missing_header_is_a_loss_if_a_later_batch_proves_it_durable() {
     let mut bench = Bench::with_batches(200, 9);
     bench.damage(2, |bytes| bytes.fill(0));
     let bench = bench.reopened();
-    let found = damage(&bench);
+    let found = bench.loss();
     assert_eq!((found.part, found.lsn), (DamagedPart::Header, Lsn(3)));
     assert_eq!(bench.recovered, records(1..=2));
 }
@@ -107,7 +99,7 @@ fn damage_of_the_last_batch_is_found_once_it_was_sealed() {
     bench.wait_for_seal();
     bench.damage(2, |bytes| bytes.fill(0));
     let bench = bench.reopened();
-    assert_eq!(damage(&bench).lsn, Lsn(3));
+    assert_eq!(bench.loss().lsn, Lsn(3));
 }
 
 #[test]
@@ -128,7 +120,7 @@ fn a_misdirected_write_is_detected() {
     bench.damage(2, |bytes| bytes.copy_from_slice(&misdirected));
     bench.append_each(2);
     let bench = bench.reopened();
-    assert_eq!(damage(&bench).lsn, Lsn(3));
+    assert_eq!(bench.loss().lsn, Lsn(3));
     assert_eq!(bench.recovered, records(1..=2));
 }
 
@@ -146,7 +138,7 @@ fn a_lost_write_after_wrap_around_is_detected() {
         }
     }
     let bench = bench.reopened();
-    assert_eq!(damage(&bench).lsn, Lsn(29));
+    assert_eq!(bench.loss().lsn, Lsn(29));
     assert_eq!(bench.recovered, records(27..=28));
 }
 
@@ -163,12 +155,12 @@ fn a_lost_write_over_a_truncated_batch_is_detected() {
     // The disk acknowledged the first new batch without writing it.
     bench.damage(3, |bytes| bytes.copy_from_slice(&old));
     let bench = bench.reopened();
-    let found = damage(&bench);
+    let found = bench.loss();
     assert_eq!(found.lsn, Lsn(4));
     assert_eq!(bench.recovered, records(1..=3));
     // The next recovery finds the same damage.
     let bench = bench.reopened();
-    assert_eq!(damage(&bench), found);
+    assert_eq!(bench.loss(), found);
 }
 
 #[test]
@@ -201,7 +193,7 @@ fn superblocks_that_are_older_than_the_batches_are_a_loss() {
     bench.append_each(4);
     bench.rig.disks[0][at..at + 16 * SECTOR_BYTES].copy_from_slice(&old);
     let bench = bench.reopened();
-    assert_eq!(damage(&bench).part, DamagedPart::Superblock);
+    assert_eq!(bench.loss().part, DamagedPart::Superblock);
 }
 
 #[test]
@@ -216,7 +208,7 @@ fn an_unreadable_sector_is_damage_only_if_it_held_records() {
     bench.append_each(1);
     bench.rig.bad_sectors = both(3);
     let bench = bench.reopened();
-    let found = damage(&bench);
+    let found = bench.loss();
     assert_eq!((found.sector, found.lsn), (FIRST + 16 + 3, Lsn(4)));
     assert_eq!(bench.recovered, records(1..=3));
 }
@@ -224,14 +216,7 @@ fn an_unreadable_sector_is_damage_only_if_it_held_records() {
 #[test]
 fn the_remains_of_another_log_are_ignored() {
     let mut bench = Bench::with_batches(200, 8);
-    let rig = core::mem::take(&mut bench.rig);
-    let mut disks = rig.disks;
-    let disk = &mut disks[0];
-    crate::Log::format(&super::bench::setup(200), 99, &mut |sector, bytes| {
-        disk[sector as usize * SECTOR_BYTES..][..SECTOR_BYTES].copy_from_slice(bytes);
-    })
-    .expect("the region is large enough");
-    bench.rig.disks = disks;
+    super::bench::format(&mut bench.rig.disks[0], 200, 99);
     let bench = bench.reopened();
     assert_eq!(bench.state(), LogState::Open);
     assert!(bench.recovered.is_empty());
@@ -245,9 +230,7 @@ fn a_truncation_that_finds_damage_terminates_even_if_the_disk_is_removed() {
     for _ in 0..100 {
         if bench.state() == LogState::Open {
             bench.step();
-            let done = bench.rig.complete_next();
-            done.into_iter()
-                .for_each(|done| bench.log.on_done(bench.now, done));
+            bench.complete_next();
         }
     }
     assert_eq!(bench.state(), LogState::Failed(LogError::Damaged));
@@ -265,10 +248,7 @@ fn damage_found_by_a_truncation_is_reported_after_reopening() {
     assert!(bench.log.may_reopen(), "{:?}", bench.state());
     bench.log.reopen(true);
     bench.run_until_idle();
-    assert_eq!(
-        (damage(&bench).lsn, damage(&bench).through),
-        (Lsn(4), Lsn(10))
-    );
+    assert_eq!((bench.loss().lsn, bench.loss().through), (Lsn(4), Lsn(10)));
 }
 
 /// The image of a log that has wrapped, been truncated and been reopened. Its last records are acknowledged but not
@@ -292,17 +272,6 @@ fn aged_log() -> Vec<u8> {
     core::mem::take(&mut bench.rig.disks[0])
 }
 
-fn opened(disk: Vec<u8>, bad_sectors: Vec<u64>) -> Bench {
-    let rig = Rig {
-        disks: std::vec![disk],
-        bad_sectors,
-        ..Rig::default()
-    };
-    let mut bench = Bench::on(rig, SECTORS);
-    bench.run_until_idle();
-    bench
-}
-
 fn assert_intact(bench: &Bench, case: core::fmt::Arguments<'_>) {
     assert_eq!(bench.state(), LogState::Open, "{case}");
     assert!(bench.recovered.ends_with(&records(RETAINED)), "{case}");
@@ -320,7 +289,7 @@ fn no_single_flipped_bit_loses_anything() {
     {
         let mut flipped = disk.clone();
         flipped[at + at / STRIDE % STRIDE] ^= 1 << (at / 16 % 8);
-        let bench = opened(flipped, Vec::new());
+        let bench = Bench::opened(flipped, Vec::new(), SECTORS);
         assert_intact(&bench, format_args!("byte {at}"));
         repaired += bench.log.view().counters.batches_mended;
     }
@@ -331,7 +300,7 @@ fn no_single_flipped_bit_loses_anything() {
 fn no_single_bad_sector_loses_anything_or_stops_the_log() {
     let disk = aged_log();
     for sector in FIRST..FIRST + region_sectors(SECTORS) {
-        let mut bench = opened(disk.clone(), std::vec![sector]);
+        let mut bench = Bench::opened(disk.clone(), std::vec![sector], SECTORS);
         assert_intact(&bench, format_args!("sector {sector}"));
         let (read, _) = bench.read_all(*RETAINED.start(), *RETAINED.end());
         assert_eq!(read, records(RETAINED), "sector {sector}");
@@ -350,7 +319,7 @@ fn no_single_bad_sector_loses_anything_or_stops_the_log() {
 
 #[test]
 fn a_lost_copy_is_rebuilt_within_two_recoveries() {
-    let mut bench = opened(aged_log(), Vec::new());
+    let mut bench = Bench::opened(aged_log(), Vec::new(), SECTORS);
     let copy = bench.log.area.sectors;
     for round in 0..6 {
         let lost = round % 2 * copy;

@@ -47,9 +47,7 @@ fn a_batch_is_durable_only_after_all_earlier_ones() {
     assert_eq!(bench.rig.waiting.len(), 3);
     let mut first = bench.rig.waiting.pop_front();
     for _ in 0..20 {
-        if let Some(done) = bench.rig.complete_next() {
-            bench.log.on_done(bench.now, done);
-        }
+        bench.complete_next();
         bench.step();
     }
     assert_eq!(bench.log.durable().last_lsn(), Lsn(0));
@@ -224,8 +222,7 @@ fn a_read_ends_when_the_log_is_truncated() {
 
 #[test]
 fn a_read_overtaken_by_a_checkpoint_reports_no_damage() {
-    let mut bench = Bench::new(16 + 5 * BATCH);
-    bench.append_each(10);
+    let mut bench = Bench::with_batches(16 + 5 * BATCH, 10);
     bench.log.read(Lsn(1), Lsn(10)).expect("a read");
     let mut got = 0;
     bench.run_until_idle();
@@ -335,16 +332,12 @@ fn a_disk_without_a_cache_needs_no_flush() {
 
 #[test]
 fn an_unformatted_or_resized_region_is_rejected() {
-    let rig = rayos_block::rig::Rig::new(&[600]);
-    let mut bench = Bench::on(rig, 200);
-    bench.run_until_idle();
+    let mut bench = Bench::opened(std::vec![0; 600 * SECTOR_BYTES], std::vec![], 200);
     assert_eq!(bench.state(), LogState::Failed(LogError::NotFormatted));
     assert_eq!(bench.log.append(b"x"), Err(LogError::NotFormatted));
-    let bench = Bench::new(200);
-    let mut rig = bench.rig;
-    rig.disks[0].resize(800 * SECTOR_BYTES, 0);
-    let mut bench = Bench::on(rig, 300);
-    bench.run_until_idle();
+    let mut disk = Bench::new(200).rig.disks.remove(0);
+    disk.resize(800 * SECTOR_BYTES, 0);
+    let bench = Bench::opened(disk, std::vec![], 300);
     assert_eq!(bench.state(), LogState::Failed(LogError::GeometryMismatch));
 }
 
@@ -362,27 +355,22 @@ fn close_releases_all_buffers_in_any_state() {
     assert_eq!(closed(filling), all);
     // Close between two completions during recovery, a read and a truncation.
     for steps in 0..12 {
-        let mut full = Bench::new(200);
-        full.append_each(30);
+        let full = Bench::with_batches(200, 30);
         let go = |bench: &mut Bench| {
             for _ in 0..steps {
                 bench.step();
-                while let Some(done) = bench.rig.complete_next() {
-                    bench.log.on_done(bench.now, done);
-                }
+                while bench.complete_next() {}
             }
         };
         let mut reading = full.reopened();
         reading.log.read(Lsn(2), Lsn(29)).expect("a read");
         go(&mut reading);
         assert_eq!(closed(reading), all, "reading, {steps}");
-        let mut truncating = Bench::new(200);
-        truncating.append_each(30);
+        let mut truncating = Bench::with_batches(200, 30);
         truncating.log.truncate(Lsn(7)).expect("a cut");
         go(&mut truncating);
         assert_eq!(closed(truncating), all, "cutting, {steps}");
-        let mut written = Bench::new(200);
-        written.append_each(30);
+        let written = Bench::with_batches(200, 30);
         let mut recovering = Bench::on(written.rig, 200);
         go(&mut recovering);
         assert_eq!(closed(recovering), all, "recovering, {steps}");

@@ -5,7 +5,6 @@ use crate::{LogState, Lsn};
 use rayos_base::crc32c::crc32c;
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::prng::Prng;
-use rayos_block::rig::Rig;
 use std::collections::BTreeSet;
 use std::vec::Vec;
 
@@ -108,12 +107,7 @@ fn a_changed_area_gives_no_record_that_was_never_appended() {
         let (disk, known) = &logs[prng.below(20) as usize];
         let mut disk = disk.clone();
         let is_alike = mutate(&mut prng, &mut disk);
-        let rig = Rig {
-            disks: std::vec![disk],
-            ..Rig::default()
-        };
-        let mut bench = Bench::on(rig, SECTORS);
-        bench.run_until_idle();
+        let bench = Bench::opened(disk, Vec::new(), SECTORS);
         for record in &bench.recovered {
             assert!(
                 known.contains(record),

@@ -52,9 +52,7 @@ fn a_missing_durable_record_is_a_loss_even_without_a_seal() {
     bench.rig.bad_sectors.clear();
     bench.damage(4, |bytes| bytes.fill(0));
     reopen(&mut bench, false);
-    let LogState::Damaged(damage) = bench.state() else {
-        panic!("it is {:?}", bench.state());
-    };
+    let damage = bench.loss();
     assert_eq!((damage.part, damage.lsn), (DamagedPart::Header, Lsn(5)));
     // Once the loss is accepted, the record is no longer expected.
     bench.log.accept_loss().expect("it is damaged");
@@ -88,11 +86,7 @@ fn unreadable_superblocks_are_a_disk_error_not_a_missing_log() {
 #[test]
 fn nothing_is_durable_if_the_recovery_flush_fails() {
     let bench = Bench::with_batches(SECTORS, 3);
-    let rig = Rig {
-        disks: bench.rig.disks,
-        ..Rig::default()
-    };
-    let mut bench = Bench::on(rig, SECTORS);
+    let mut bench = Bench::on(bench.rig, SECTORS);
     let flush = loop {
         bench.step();
         let request = bench.rig.waiting.pop_front().expect("it reads on");
