@@ -1,7 +1,6 @@
 //! Sends and receives messages over established sessions.
 
 use crate::datagram::{ClusterDatagram, DatagramBody};
-use crate::reassembly::FragmentOutcome;
 use crate::send_queue::FragmentId;
 use crate::session::{DatagramBytes, MessageFragment, SessionFrame, SessionPayload};
 use crate::{
@@ -45,14 +44,12 @@ impl ClusterTransport {
 
     /// Number of messages queued or in flight to a node.
     pub fn backlog(&self, node: u8) -> usize {
-        let peer = self.peers.iter().find(|peer| peer.node == node);
-        peer.map_or(0, |peer| peer.send_queue.backlog())
+        self.peer(node).map_or(0, |it| it.send_queue.backlog())
     }
 
     /// Like `backlog`, but counts only messages longer than one datagram.
     pub fn long_backlog(&self, node: u8) -> usize {
-        let peer = self.peers.iter().find(|peer| peer.node == node);
-        peer.map_or(0, |peer| peer.send_queue.long_backlog())
+        self.peer(node).map_or(0, |it| it.send_queue.long_backlog())
     }
 
     /// The oldest message of a channel, with its sender's ID; valid until the next call.
@@ -94,11 +91,7 @@ impl ClusterTransport {
             self.counters.damaged += 1;
             return;
         };
-        let is_first = peer
-            .accepted
-            .as_ref()
-            .is_some_and(|it| it.session.id() == session_id);
-        if let Some(responder) = peer.accepted.take_if(|_| is_first) {
+        if let Some(responder) = peer.accepted.take_if(|it| it.session.id() == session_id) {
             self.install_session(now, index, responder.session);
         }
         self.mark_alive(now, index);
@@ -113,18 +106,11 @@ impl ClusterTransport {
         let peer = &mut self.peers[index];
         let acked = &payload.received;
         peer.send_queue.on_ack(now, acked, &mut self.outgoing);
+        peer.must_ack |= payload.frame != SessionFrame::AckOnly;
+        self.counters.unknown += u64::from(payload.frame == SessionFrame::Unknown);
         let is_accepted = match payload.frame {
-            SessionFrame::AckOnly => true,
-            SessionFrame::Ping => {
-                peer.must_ack = true;
-                true
-            }
             SessionFrame::Fragment(fragment) => self.on_fragment(now, index, &fragment),
-            SessionFrame::Unknown => {
-                self.counters.unknown += 1;
-                peer.must_ack = true;
-                true
-            }
+            _ => true,
         };
         let peer = &mut self.peers[index];
         if let Some(session) = peer.session.as_mut().filter(|_| is_accepted) {
@@ -139,20 +125,16 @@ impl ClusterTransport {
     /// Handles a received fragment, and returns whether it may be acknowledged.
     fn on_fragment(&mut self, now: Instant, index: usize, fragment: &MessageFragment<'_>) -> bool {
         let peer = &mut self.peers[index];
-        peer.must_ack = true;
         if peer.completed.contains(fragment.message) != Some(false) {
             return true;
         }
-        match self.reassembler.on_fragment(now, peer.node, fragment) {
-            FragmentOutcome::Buffered => true,
-            FragmentOutcome::Completed => {
-                peer.completed.insert(fragment.message);
-                peer.counters.received += 1;
-                peer.counters.received_bytes += u64::from(fragment.total);
-                true
-            }
-            FragmentOutcome::Dropped => false,
+        let is_complete = self.reassembler.on_fragment(now, peer.node, fragment);
+        if is_complete == Some(true) {
+            peer.completed.insert(fragment.message);
+            peer.counters.received += 1;
+            peer.counters.received_bytes += u64::from(fragment.total);
         }
+        is_complete.is_some()
     }
 
     /// Passes outgoing datagrams to `sink`, round-robin across peers, until `sink` is full.
@@ -184,35 +166,27 @@ impl ClusterTransport {
         let Some(session) = &mut peer.session else {
             return true;
         };
-        while let Some(fragment) = peer.send_queue.next_fragment() {
-            let id = FragmentId {
-                message: fragment.message,
-                index: fragment.index,
+        loop {
+            let fragment = peer.send_queue.next_fragment();
+            let id = fragment.map(|it| FragmentId {
+                message: it.message,
+                index: it.index,
+            });
+            let frame = match fragment {
+                Some(fragment) => SessionFrame::Fragment(fragment),
+                None if peer.must_ping => SessionFrame::Ping,
+                None if peer.must_ack => SessionFrame::AckOnly,
+                None => return true,
             };
-            let (number, datagram) = session.seal(own, peer.node, SessionFrame::Fragment(fragment));
+            let (number, datagram) = session.seal(own, peer.node, frame);
             if !sink(session.address, &datagram) {
                 return false;
             }
-            peer.send_queue.on_sent(now, number, Some(id));
-            peer.must_ack = false;
+            if frame != SessionFrame::AckOnly {
+                peer.send_queue.on_sent(now, number, id);
+            }
             peer.must_ping = false;
+            peer.must_ack = false;
         }
-        if !peer.must_ping && !peer.must_ack {
-            return true;
-        }
-        let frame = match peer.must_ping {
-            true => SessionFrame::Ping,
-            false => SessionFrame::AckOnly,
-        };
-        let (number, datagram) = session.seal(own, peer.node, frame);
-        if !sink(session.address, &datagram) {
-            return false;
-        }
-        if peer.must_ping {
-            peer.send_queue.on_sent(now, number, None);
-        }
-        peer.must_ping = false;
-        peer.must_ack = false;
-        true
     }
 }

@@ -75,7 +75,7 @@ impl ClusterTransport {
         self.peers[index].epoch_min = self.epoch;
     }
 
-    fn peer(&self, node: u8) -> Option<&TransportPeer> {
+    pub(crate) fn peer(&self, node: u8) -> Option<&TransportPeer> {
         self.peers.iter().find(|peer| peer.node == node)
     }
 

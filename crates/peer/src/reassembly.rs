@@ -23,7 +23,6 @@ pub(crate) struct MessageReassembler {
     inboxes: [Box<Queue<Received, CLUSTER_INBOX_MAX>>; ClusterChannel::ALL.len()],
     /// The message lent out by the last `take`.
     taken: Option<PacketBuffer>,
-    dropped: u64,
 }
 
 struct Incomplete {
@@ -40,15 +39,6 @@ struct Received {
     message: PacketBuffer,
 }
 
-/// Result of receiving a fragment.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum FragmentOutcome {
-    Buffered,
-    /// The fragment completed its message.
-    Completed,
-    Dropped,
-}
-
 impl MessageReassembler {
     pub(crate) fn new(memory: PacketPools) -> Self {
         Self {
@@ -56,31 +46,16 @@ impl MessageReassembler {
             partial: Table::default(),
             inboxes: Default::default(),
             taken: None,
-            dropped: 0,
         }
     }
 
-    /// Handles a new fragment of an incomplete message.
+    /// Stores a fragment. Returns whether it completed its message, or `None` if there is no space for it.
     pub(crate) fn on_fragment(
         &mut self,
         now: Instant,
         from: u8,
         fragment: &MessageFragment<'_>,
-    ) -> FragmentOutcome {
-        let outcome = self
-            .store(now, from, fragment)
-            .unwrap_or(FragmentOutcome::Dropped);
-        self.dropped += u64::from(outcome == FragmentOutcome::Dropped);
-        outcome
-    }
-
-    /// Stores a fragment. Returns `None` if there is no space for it.
-    fn store(
-        &mut self,
-        now: Instant,
-        from: u8,
-        fragment: &MessageFragment<'_>,
-    ) -> Option<FragmentOutcome> {
+    ) -> Option<bool> {
         let total = fragment.total as usize;
         let known = |part: &Incomplete| (part.from, part.number) == (from, fragment.message);
         let index = match self.partial.iter().position(known) {
@@ -108,11 +83,11 @@ impl MessageReassembler {
         target.copy_from_slice(fragment.bytes);
         part.missing = missing;
         if missing != 0 {
-            return Some(FragmentOutcome::Buffered);
+            return Some(false);
         }
         let message = self.partial.remove(index)?.message;
         inbox.push(Received { from, message }).ok()?;
-        Some(FragmentOutcome::Completed)
+        Some(true)
     }
 
     /// The oldest message of a channel; its buffer is freed by the next call.
