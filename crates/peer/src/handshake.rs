@@ -13,7 +13,7 @@
 //! Replies go to each datagram's source address, so that a replay from elsewhere cannot divert them.
 
 use crate::datagram::{ANY_NODE, Cookie, Cookies, DatagramBody, PeerRejection, VERSION};
-use crate::peer::{AcceptedHandshake, InitiatedHandshake, PeerEvent, PeerNotice, TransportPeer};
+use crate::peer::{AcceptedHandshake, InitiatedHandshake, PeerEvent, TransportPeer};
 use crate::session::PeerSession;
 use crate::{CLUSTER_PORT, ClusterTransport, noise};
 use core::net::IpAddr;
@@ -107,7 +107,17 @@ impl ClusterTransport {
             self.reject_peer(now, at, node, PeerRejection::DuplicateNodeId);
             return None;
         }
-        self.find_or_insert_peer(now, node, at, sender.boot_id)
+        if let Some(index) = self.peers.iter().position(|peer| peer.node == node) {
+            return Some(index);
+        }
+        // If the table is full, the new node replaces a peer that never joined.
+        if self.peers.is_full() {
+            let index = self.peers.iter().position(|peer| peer.session.is_none());
+            index.and_then(|index| self.peers.remove(index));
+        }
+        let peer = TransportPeer::new(now, node, at, sender.boot_id);
+        self.peers.push(peer).ok()?;
+        Some(self.peers.len() - 1)
     }
 
     pub(crate) fn on_offer(&mut self, now: Instant, at: Endpoint, node: u8, cookies: Cookies) {
@@ -118,28 +128,6 @@ impl ClusterTransport {
         peer.boot_id = cookies.sender.boot_id;
         peer.offer = Some((at, cookies.sender));
         self.maybe_send_hello(index);
-    }
-
-    /// Returns a node's index, adding the node if it is new. If the table is full, replaces a peer that never joined.
-    fn find_or_insert_peer(
-        &mut self,
-        now: Instant,
-        node: u8,
-        at: Endpoint,
-        boot_id: u64,
-    ) -> Option<usize> {
-        if let Some(index) = self.peers.iter().position(|peer| peer.node == node) {
-            return Some(index);
-        }
-        if self.peers.is_full() {
-            let has_no_session = |peer: &TransportPeer| peer.session.is_none();
-            let index = self.peers.iter().position(has_no_session);
-            index.and_then(|index| self.peers.remove(index));
-        }
-        self.peers
-            .push(TransportPeer::new(now, node, at, boot_id))
-            .ok()?;
-        Some(self.peers.len() - 1)
     }
 
     /// Starts a handshake with the next peer that needs one. Each call starts only one, because handshakes are
@@ -245,11 +233,8 @@ impl ClusterTransport {
             self.counters.late += 1;
             return;
         };
-        self.install_session(
-            now,
-            index,
-            PeerSession::new(now, keys, cookies.sender.boot_id, at),
-        );
+        let session = PeerSession::new(now, keys, cookies.sender.boot_id, at);
+        self.install_session(now, index, session);
         // The responder switches to the session once it receives a datagram in it.
         self.peers[index].must_ping = true;
     }
@@ -279,7 +264,8 @@ impl ClusterTransport {
         peer.last_seen = now;
         if !peer.has_joined {
             peer.has_joined = true;
-            self.notices.add(now, notice(peer, PeerEvent::Joined));
+            self.notices
+                .add(now, peer.node, peer.address, PeerEvent::Joined);
         }
     }
 
@@ -295,35 +281,7 @@ impl ClusterTransport {
             // Use an all-zero key: a MAC with the cluster key would let the peer test guesses of it offline.
             self.send_control_with_key([0; 32], at, node, DatagramBody::Reject(reason));
         }
-        self.log_rejection(now, node, at, reason);
-    }
-
-    /// Logs a rejection. Rejections are unauthenticated, so they have no other effect.
-    pub(crate) fn log_rejection(
-        &mut self,
-        now: Instant,
-        node: u8,
-        at: Endpoint,
-        reason: PeerRejection,
-    ) {
-        let event = PeerEvent::Rejected(reason);
-        let address = at;
-        self.notices.add(
-            now,
-            PeerNotice {
-                node,
-                address,
-                event,
-            },
-        );
-    }
-}
-
-pub(crate) fn notice(peer: &TransportPeer, event: PeerEvent) -> PeerNotice {
-    PeerNotice {
-        node: peer.node,
-        address: peer.address,
-        event,
+        self.notices.add(now, node, at, PeerEvent::Rejected(reason));
     }
 }
 

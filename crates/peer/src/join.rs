@@ -11,6 +11,7 @@ use crate::datagram::{
     ANY_NODE, CONTROL_BYTES_MAX, ClusterDatagram, DatagramBody, PeerRejection, is_authentic,
 };
 use crate::handshake::prologue;
+use crate::peer::PeerEvent;
 use crate::{ClusterTransport, noise};
 use core::fmt;
 use rayos_base::digest::{Hex, parse_hex, sha256};
@@ -99,13 +100,10 @@ impl ClusterTransport {
 
     fn reject_join(&mut self, at: Endpoint, node: u8, token: TokenId, reason: PeerRejection) {
         self.counters.tokens_refused += u64::from(reason == PeerRejection::BadToken);
-        self.send_control_with_key(
-            self.join_token(token).key(),
-            at,
-            node,
-            DatagramBody::Reject(reason),
-        );
-        self.log_rejection(self.now, node, at, reason);
+        let key = self.join_token(token).key();
+        self.send_control_with_key(key, at, node, DatagramBody::Reject(reason));
+        self.notices
+            .add(self.now, node, at, PeerEvent::Rejected(reason));
     }
 
     /// The next presented token, which must be consumed before its machine is admitted.
@@ -171,17 +169,10 @@ impl JoinToken {
 
     pub fn parse(text: &str) -> Option<Self> {
         let (id, secret) = text.split_once('.')?;
-        let mut token = Self {
-            id: [0; 4],
-            secret: [0; 16],
-        };
-        let lengths = (id.len(), secret.len());
-        if lengths != (2 * token.id.len(), 2 * token.secret.len()) {
-            return None;
-        }
-        parse_hex(id, &mut token.id)?;
-        parse_hex(secret, &mut token.secret)?;
-        Some(token)
+        Some(Self {
+            id: parse_hex(id, &mut [0; 4])?.try_into().ok()?,
+            secret: parse_hex(secret, &mut [0; 16])?.try_into().ok()?,
+        })
     }
 
     /// The handshake's pre-shared key, used instead of the cluster key.

@@ -107,36 +107,20 @@ const REJECTS_PER_S: u64 = 16;
 
 const MEMORY_PER_LONG_MESSAGE: u64 = 16 << 20;
 
-/// The subsystem that receives a message; the discriminant is the number on the wire.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ClusterChannel {
-    /// Messages on this channel are returned to the sender, to measure the round-trip time.
-    Echo,
-    Raft,
-    Store,
-    Traces,
-    Notary,
-    Images,
-    Bulk,
-    Overlays,
-    Diststore,
-}
-
-impl ClusterChannel {
-    pub const ALL: [Self; 9] = [
-        Self::Echo,
-        Self::Raft,
-        Self::Store,
-        Self::Traces,
-        Self::Notary,
-        Self::Images,
-        Self::Bulk,
-        Self::Overlays,
-        Self::Diststore,
-    ];
-
-    fn of(number: u8) -> Option<Self> {
-        Self::ALL.get(usize::from(number)).copied()
+named_enum! {
+    /// The subsystem that receives a message; the discriminant is the number on the wire.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum ClusterChannel {
+        /// Messages on this channel are returned to the sender, to measure the round-trip time.
+        Echo => "echo",
+        Raft => "raft",
+        Store => "store",
+        Traces => "traces",
+        Notary => "notary",
+        Images => "images",
+        Bulk => "bulk",
+        Overlays => "overlays",
+        Diststore => "diststore",
     }
 }
 
@@ -313,7 +297,10 @@ impl ClusterTransport {
         let node = repr.from;
         match repr.body {
             DatagramBody::Sealed { .. } => self.on_sealed(from, datagram, &repr),
-            DatagramBody::Reject(reason) => self.log_rejection(now, node, from, reason),
+            DatagramBody::Reject(reason) => {
+                self.notices
+                    .add(now, node, from, PeerEvent::Rejected(reason))
+            }
             // Meant only for a machine that is still joining.
             DatagramBody::Admit(_) => self.counters.late += 1,
             DatagramBody::Join { token, .. }
@@ -359,7 +346,7 @@ impl ClusterTransport {
             if peer.gone_at(keepalive).is_some_and(|at| at <= now) {
                 peer.has_joined = false;
                 self.notices
-                    .add(now, handshake::notice(peer, PeerEvent::Gone));
+                    .add(now, peer.node, peer.address, PeerEvent::Gone);
             }
             peer.maybe_ping(now, keepalive);
         }
@@ -384,7 +371,7 @@ impl ClusterTransport {
 
     /// Takes the next event to log.
     pub fn take_notice(&mut self) -> Option<PeerNotice> {
-        self.notices.take()
+        self.notices.pending.pop()
     }
 
     /// Queues a datagram outside any session.

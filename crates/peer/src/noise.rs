@@ -52,13 +52,7 @@ impl Initiator {
     pub(crate) fn finish(&self, response: &[u8]) -> Option<(NoiseKeys, Payload)> {
         let mut state = self.state.clone();
         let (_, payload) = state.read(response, Some(&self.secret))?;
-        let (sending, receiving, id) = state.split();
-        let keys = NoiseKeys {
-            sending,
-            receiving,
-            id,
-        };
-        Some((keys, payload))
+        Some((state.split(), payload))
     }
 }
 
@@ -79,15 +73,9 @@ pub(crate) fn respond(
     let mut state = SymmetricState::new(psk, prologue);
     let (public, _) = state.read(first, None)?;
     let message = state.write(secret, Some(&public), payload);
-    let (receiving, sending, id) = state.split();
-    Some(NoiseResponse {
-        keys: NoiseKeys {
-            sending,
-            receiving,
-            id,
-        },
-        message,
-    })
+    let mut keys = state.split();
+    core::mem::swap(&mut keys.sending, &mut keys.receiving);
+    Some(NoiseResponse { keys, message })
 }
 
 /// The handshake transcript, as defined by the specification.
@@ -101,19 +89,15 @@ struct SymmetricState {
 impl SymmetricState {
     fn new(psk: &Key, prologue: &[u8]) -> Self {
         let protocol = sha256(&[PROTOCOL]);
+        let [chaining_key, hash, key] = derive(&protocol, psk);
         let mut state = Self {
-            chaining_key: protocol,
+            chaining_key,
             hash: protocol,
-            key: [0; 32],
+            key,
         };
         state.mix_hash(prologue);
-        let [chaining_key, hash, key] = derive(&state.chaining_key, psk);
         state.mix_hash(&hash);
-        Self {
-            chaining_key,
-            key,
-            ..state
-        }
+        state
     }
 
     fn mix_hash(&mut self, bytes: &[u8]) {
@@ -160,11 +144,15 @@ impl SymmetricState {
         Some((*public, payload))
     }
 
-    /// Returns the initiator's key, the responder's key and the session ID.
-    fn split(&self) -> (Key, Key, u32) {
-        let [first, second, _] = derive(&self.chaining_key, &[]);
+    /// Returns the session keys as the initiator uses them.
+    fn split(&self) -> NoiseKeys {
+        let [sending, receiving, _] = derive(&self.chaining_key, &[]);
         let [a, b, c, d, ..] = self.hash;
-        (first, second, u32::from_le_bytes([a, b, c, d]))
+        NoiseKeys {
+            sending,
+            receiving,
+            id: u32::from_le_bytes([a, b, c, d]),
+        }
     }
 }
 

@@ -201,16 +201,6 @@ pub struct ClusterPeerStatus {
     pub expired: u64,
 }
 
-impl PeerState {
-    const fn of(peer: &TransportPeer) -> Self {
-        match peer.has_joined {
-            true => Self::Joined,
-            false if peer.session.is_some() => Self::Gone,
-            false => Self::Handshaking,
-        }
-    }
-}
-
 impl ClusterTransport {
     /// This node's ID.
     pub const fn node(&self) -> u8 {
@@ -223,7 +213,7 @@ impl ClusterTransport {
 
     /// The smoothed round-trip time; `None` for an unreachable node.
     pub fn round_trip(&self, node: u8) -> Option<Duration> {
-        let peer = self.peers.iter().find(|peer| peer.node == node)?;
+        let peer = self.peer(node)?;
         let round_trip = peer.send_queue.round_trip.smoothed();
         round_trip.filter(|_| peer.has_joined)
     }
@@ -232,7 +222,11 @@ impl ClusterTransport {
         self.peers.iter().map(|peer| ClusterPeerStatus {
             node: peer.node,
             address: peer.address,
-            state: PeerState::of(peer),
+            state: match peer.has_joined {
+                true => PeerState::Joined,
+                false if peer.session.is_some() => PeerState::Gone,
+                false => PeerState::Handshaking,
+            },
             round_trip: peer.send_queue.round_trip.smoothed(),
             counters: peer.counters,
             resent: peer.send_queue.resent,
@@ -259,31 +253,27 @@ pub enum PeerEvent {
 /// Events waiting to be logged, and recently logged rejections.
 #[derive(Default)]
 pub(crate) struct PeerNotices {
-    pending: Queue<PeerNotice, { 2 * CLUSTER_PEERS_MAX }>,
+    pub pending: Queue<PeerNotice, { 2 * CLUSTER_PEERS_MAX }>,
     logged: Ring<(Instant, u8, PeerRejection), REJECTIONS_MAX>,
 }
 
 impl PeerNotices {
-    pub(crate) fn add(&mut self, now: Instant, notice: PeerNotice) {
-        if let PeerEvent::Rejected(reason) = notice.event {
-            let recent = || {
-                self.logged
-                    .iter()
-                    .filter(|(at, ..)| now.since(*at) < REPEAT_INTERVAL)
-            };
-            let is_known =
-                recent().any(|(_, node, known)| (*node, *known) == (notice.node, reason));
+    pub(crate) fn add(&mut self, now: Instant, node: u8, address: Endpoint, event: PeerEvent) {
+        if let PeerEvent::Rejected(reason) = event {
+            let is_recent = |at| now.since(at) < REPEAT_INTERVAL;
+            let recent = || self.logged.iter().filter(|it| is_recent(it.0));
+            let is_known = recent().any(|it| (it.1, it.2) == (node, reason));
             if is_known || recent().count() == REJECTIONS_MAX {
                 return;
             }
-            self.logged.push((now, notice.node, reason));
+            self.logged.push((now, node, reason));
         }
         // The queue is drained in every tick; on overflow, `cluster peers` still shows the state.
-        let _ = self.pending.push(notice);
-    }
-
-    pub(crate) fn take(&mut self) -> Option<PeerNotice> {
-        self.pending.pop()
+        let _ = self.pending.push(PeerNotice {
+            node,
+            address,
+            event,
+        });
     }
 }
 

@@ -220,7 +220,7 @@ fn parse_fragment(bytes: &[u8]) -> Option<SessionFrame<'_>> {
     if !is_consistent {
         return None;
     }
-    let Some(channel) = ClusterChannel::of(*channel) else {
+    let Some(&channel) = ClusterChannel::ALL.get(usize::from(*channel)) else {
         return Some(SessionFrame::Unknown);
     };
     Some(SessionFrame::Fragment(MessageFragment {

@@ -126,13 +126,19 @@ impl BulkStreams {
 
     /// Buffers as many bytes as fit and returns their number.
     pub fn write(&mut self, id: BulkId, bytes: &[u8]) -> Result<usize, BulkError> {
-        self.stream(id)?.write(bytes)
+        let stream = self.stream(id)?;
+        if let State::Failed(error) = stream.state {
+            return Err(error);
+        }
+        let count = bytes.len().min(BULK_WINDOW_BYTES - stream.outgoing.len());
+        stream.outgoing.extend(&bytes[..count]);
+        Ok(count)
     }
 
     /// Written bytes that have not reached the other node; the rest of `BULK_WINDOW_BYTES` is free.
     pub fn unacked_bytes(&self, id: BulkId) -> usize {
         let found = self.streams.iter().find(|it| it.id == id);
-        found.map_or(0, BulkStream::unacked)
+        found.map_or(0, |it| it.outgoing.len())
     }
 
     /// Reads from a stream. Returns 0 if no data is available. Errors are reported only after the last byte.
@@ -143,7 +149,7 @@ impl BulkStreams {
     /// Closes a stream. Buffered data is still sent. Every stream must be closed, even after an error.
     pub fn close(&mut self, id: BulkId) {
         if let Ok(stream) = self.stream(id) {
-            stream.close();
+            stream.is_closed = true;
         }
     }
 
@@ -155,7 +161,9 @@ impl BulkStreams {
     }
 
     pub fn on_pause(&mut self, pause: Pause) {
-        self.streams.iter_mut().for_each(|it| it.on_pause(pause));
+        for stream in &mut self.streams {
+            pause.exclude(&mut stream.last_seen);
+        }
     }
 
     fn step(&mut self, now: Instant) {
@@ -204,15 +212,13 @@ impl BulkStreams {
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {
-        self.streams
-            .iter()
-            .filter_map(BulkStream::next_deadline)
-            .min()
+        let is_live = |it: &&BulkStream| !matches!(it.state, State::Failed(_));
+        let live = self.streams.iter().filter(is_live);
+        live.map(|it| it.ack_at).min()
     }
 
     pub fn usage(&self) -> Usage {
-        let usage = Usage::of("BULK_STREAMS_MAX", BULK_STREAMS_MAX);
-        usage.used(self.streams.len() as u64).refused(self.refused)
+        usage!(BULK_STREAMS_MAX, used: self.streams.len(), refused: self.refused)
     }
 }
 
@@ -336,19 +342,6 @@ impl BulkStream {
         }
     }
 
-    pub fn write(&mut self, bytes: &[u8]) -> Result<usize, BulkError> {
-        if let State::Failed(error) = self.state {
-            return Err(error);
-        }
-        let count = bytes.len().min(BULK_WINDOW_BYTES - self.outgoing.len());
-        self.outgoing.extend(&bytes[..count]);
-        Ok(count)
-    }
-
-    pub(crate) fn unacked(&self) -> usize {
-        self.outgoing.len()
-    }
-
     pub fn read(&mut self, into: &mut [u8]) -> Result<usize, BulkError> {
         if let (State::Failed(error), true) = (self.state, self.incoming.is_empty()) {
             return Err(error);
@@ -363,10 +356,6 @@ impl BulkStream {
         self.incoming.drain(..count);
         self.read += count as u64;
         self.must_ack |= count > 0;
-    }
-
-    pub(crate) const fn close(&mut self) {
-        self.is_closed = true;
     }
 
     pub(crate) fn is_finished(&self) -> bool {
@@ -415,10 +404,6 @@ impl BulkStream {
         true
     }
 
-    pub(crate) fn on_pause(&mut self, pause: Pause) {
-        pause.exclude(&mut self.last_seen);
-    }
-
     pub(crate) fn step(&mut self, now: Instant) {
         if now >= self.last_seen + PEER_TIMEOUT && !matches!(self.state, State::Failed(_)) {
             self.state = State::Failed(BulkError::TimedOut);
@@ -464,10 +449,6 @@ impl BulkStream {
             read: self.read,
         }
         .to_bytes()
-    }
-
-    pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        (!matches!(self.state, State::Failed(_))).then_some(self.ack_at)
     }
 }
 

@@ -51,7 +51,8 @@ pub(crate) struct Simulation {
     /// Blocked links, as `(from, to)`.
     pub cuts: BTreeSet<(usize, usize)>,
     in_flight: StdVec<Datagram>,
-    recorded: StdVec<Datagram>,
+    /// Datagrams to replay, each with its sender and recipient.
+    recorded: StdVec<(usize, usize, StdVec<u8>)>,
     /// Every datagram outside of a session, with the machine that sent it.
     pub handshakes: BTreeSet<(usize, StdVec<u8>)>,
     /// Sender, recipient and length, by message number.
@@ -177,8 +178,7 @@ impl Simulation {
             let (is_damaged, is_recorded) = (chance(faults.damaged), chance(10));
             if chance(faults.replayed) && !self.recorded.is_empty() {
                 let index = self.prng.below(self.recorded.len() as u64) as usize;
-                let old = &self.recorded[index];
-                let (from, bytes) = (old.from, old.bytes.clone());
+                let (from, _, bytes) = self.recorded[index].clone();
                 self.inject(from, to, bytes);
             }
             for _ in 0..copies {
@@ -190,13 +190,7 @@ impl Simulation {
                 self.inject(from, to, bytes);
             }
             if is_recorded {
-                let (at, bytes) = (self.now, bytes.to_vec());
-                self.recorded.push(Datagram {
-                    at,
-                    from,
-                    to,
-                    bytes,
-                });
+                self.recorded.push((from, to, bytes.to_vec()));
             }
         }
     }
@@ -214,8 +208,8 @@ impl Simulation {
 
     /// Replays every recorded datagram to its original recipient.
     pub(crate) fn replay_all(&mut self) {
-        for old in core::mem::take(&mut self.recorded) {
-            self.inject(old.from, old.to, old.bytes);
+        for (from, to, bytes) in core::mem::take(&mut self.recorded) {
+            self.inject(from, to, bytes);
         }
     }
 
