@@ -9,6 +9,7 @@ use crate::cipher::Key;
 use crate::join::TokenId;
 use crate::noise;
 use hmac::{Hmac, KeyInit, Mac};
+use rayos_base::codec::{ByteReader, LITTLE_ENDIAN, ReadError};
 use rayos_base::fixed::Vec;
 use sha2::Sha256;
 
@@ -95,50 +96,47 @@ pub enum ClusterDatagramError {
     Version { from: u8, version: u8 },
 }
 
-impl PeerRejection {
-    const ALL: [Self; 4] = [
-        Self::KeyMismatch,
-        Self::VersionMismatch,
-        Self::DuplicateNodeId,
-        Self::BadToken,
-    ];
+type Reader<'a> = ByteReader<'a, ClusterDatagramError, LITTLE_ENDIAN>;
+
+impl ReadError for ClusterDatagramError {
+    const TRUNCATED: Self = Self::Malformed;
 }
 
 impl<'a> ClusterDatagram<'a> {
     /// Parses a datagram without checking its MAC. Use `is_authentic` to check the MAC.
     pub fn parse(bytes: &'a [u8]) -> Result<Self, ClusterDatagramError> {
-        let Some(([a, b, version, kind, from, to], rest)) = bytes.split_first_chunk() else {
-            return Err(ClusterDatagramError::Malformed);
-        };
-        let (version, from, to) = (*version, *from, *to);
-        if [*a, *b] != MAGIC || from == ANY_NODE {
+        let mut rest = Reader::over(bytes);
+        let [magic @ .., version, kind, from, to] = rest.array::<HEADER_BYTES>()?;
+        if magic != MAGIC || from == ANY_NODE {
             return Err(ClusterDatagramError::Malformed);
         }
-        let signed = &rest[..rest.len().saturating_sub(MAC_BYTES)];
-        let body = match (*kind, version) {
-            (5, _) => reject(rest),
-            (_, version) if version != VERSION => {
-                return Err(ClusterDatagramError::Version { from, version });
-            }
-            (1, _) => cookie(signed).map(|(sender, _)| DatagramBody::Announce(sender)),
-            (2, _) => {
-                cookies(signed).map(|(cookies, message)| DatagramBody::Hello(cookies, message))
-            }
-            (3, _) => {
-                cookies(signed).map(|(cookies, message)| DatagramBody::Welcome(cookies, message))
-            }
-            (4, _) => sealed(rest),
-            (6, _) => signed
-                .split_first_chunk()
-                .map(|(token, initiation)| DatagramBody::Join {
-                    token: *token,
-                    initiation,
-                }),
-            (7, _) => Some(DatagramBody::Admit(signed)),
-            (8, _) => cookies(signed).map(|(cookies, _)| DatagramBody::Offer(cookies)),
-            _ => None,
+        let mut signed = Reader::over(&rest.0[..rest.0.len().saturating_sub(MAC_BYTES)]);
+        let body = match kind {
+            // Trailing bytes are ignored, because a later version may add some.
+            5 => DatagramBody::Reject(match rest.u8()? {
+                0 => PeerRejection::KeyMismatch,
+                1 => PeerRejection::VersionMismatch,
+                2 => PeerRejection::DuplicateNodeId,
+                3 => PeerRejection::BadToken,
+                _ => return Err(ClusterDatagramError::Malformed),
+            }),
+            _ if version != VERSION => return Err(ClusterDatagramError::Version { from, version }),
+            1 => DatagramBody::Announce(Cookie::parse(&mut signed)?),
+            2 => DatagramBody::Hello(Cookies::parse(&mut signed)?, signed.rest()),
+            3 => DatagramBody::Welcome(Cookies::parse(&mut signed)?, signed.rest()),
+            4 => DatagramBody::Sealed {
+                session: rest.u32()?,
+                number: rest.u64()?,
+                content: rest.rest(),
+            },
+            6 => DatagramBody::Join {
+                token: signed.array()?,
+                initiation: signed.rest(),
+            },
+            7 => DatagramBody::Admit(signed.rest()),
+            8 => DatagramBody::Offer(Cookies::parse(&mut signed)?),
+            _ => return Err(ClusterDatagramError::Malformed),
         };
-        let body = body.ok_or(ClusterDatagramError::Malformed)?;
         Ok(Self { from, to, body })
     }
 
@@ -197,6 +195,11 @@ impl<'a> ClusterDatagram<'a> {
 }
 
 impl Cookie {
+    fn parse(reader: &mut Reader<'_>) -> Result<Self, ClusterDatagramError> {
+        let (boot_id, epoch) = (reader.u64()?, reader.u64()?);
+        Ok(Self { boot_id, epoch })
+    }
+
     fn emit(self, put: &mut impl FnMut(&[u8])) {
         put(&self.boot_id.to_le_bytes());
         put(&self.epoch.to_le_bytes());
@@ -204,6 +207,11 @@ impl Cookie {
 }
 
 impl Cookies {
+    fn parse(reader: &mut Reader<'_>) -> Result<Self, ClusterDatagramError> {
+        let (sender, echo) = (Cookie::parse(reader)?, Cookie::parse(reader)?);
+        Ok(Self { sender, echo })
+    }
+
     fn emit(self, put: &mut impl FnMut(&[u8])) {
         self.sender.emit(put);
         self.echo.emit(put);
@@ -221,35 +229,6 @@ fn mac(key: &Key, signed: &[u8]) -> Hmac<Sha256> {
     let mut block = [0; 64];
     block[..key.len()].copy_from_slice(key);
     Hmac::<Sha256>::new(&block.into()).chain_update(signed)
-}
-
-fn cookie(bytes: &[u8]) -> Option<(Cookie, &[u8])> {
-    let (boot_id, rest) = bytes.split_first_chunk()?;
-    let (epoch, rest) = rest.split_first_chunk()?;
-    let [boot_id, epoch] = [*boot_id, *epoch].map(u64::from_le_bytes);
-    Some((Cookie { boot_id, epoch }, rest))
-}
-
-fn cookies(bytes: &[u8]) -> Option<(Cookies, &[u8])> {
-    let (sender, rest) = cookie(bytes)?;
-    let (echo, rest) = cookie(rest)?;
-    Some((Cookies { sender, echo }, rest))
-}
-
-/// Parses a rejection. Trailing bytes are ignored, because a later version may add some.
-fn reject(rest: &[u8]) -> Option<DatagramBody<'_>> {
-    let reason = PeerRejection::ALL.get(usize::from(*rest.first()?))?;
-    Some(DatagramBody::Reject(*reason))
-}
-
-fn sealed(rest: &[u8]) -> Option<DatagramBody<'_>> {
-    let (session, rest) = rest.split_first_chunk()?;
-    let (number, content) = rest.split_first_chunk()?;
-    Some(DatagramBody::Sealed {
-        session: u32::from_le_bytes(*session),
-        number: u64::from_le_bytes(*number),
-        content,
-    })
 }
 
 #[cfg(test)]
