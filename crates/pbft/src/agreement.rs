@@ -132,13 +132,8 @@ impl Bft {
     }
 
     pub(crate) fn count_vote(&mut self, vote: &SignedStatement) {
-        let Statement {
-            kind,
-            view,
-            sequence,
-            ..
-        } = vote.statement;
-        let is_current = kind == StatementKind::Executed || self.is_in_view(view);
+        let Statement { kind, sequence, .. } = vote.statement;
+        let is_current = kind == StatementKind::Executed || self.is_in_view(vote.statement.view);
         let votes = self.slot(sequence).and_then(|slot| slot.votes(kind));
         if let Some(votes) = votes.filter(|_| is_current) {
             votes.add(vote);

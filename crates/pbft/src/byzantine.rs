@@ -6,7 +6,7 @@
 use crate::ledger::LedgerCheckpoint;
 use crate::message::BftMessage;
 use crate::replica::Bft;
-use crate::requests::{LedgerRequest, RequestBatch};
+use crate::requests::RequestBatch;
 use crate::statement::{
     MemberKeys, QuorumCertificate, SignedStatement, Signer, Statement, StatementKind,
 };
@@ -125,8 +125,10 @@ impl ByzantineInjector {
                 BftMessage::Proposal(..) => vec![self.equivocate(message).to_bytes(), bytes],
                 _ => vec![bytes],
             },
-            ByzantineFault::Contradict if is_other_half => {
-                vec![self.contradict(message).to_bytes()]
+            ByzantineFault::Contradict if is_other_half && let BftMessage::Vote(vote) = message => {
+                let mut digest = Digest::default();
+                self.prng.fill(&mut digest);
+                vec![BftMessage::Vote(self.sign_for(vote, digest)).to_bytes()]
             }
             ByzantineFault::Withhold if is_other_half => Vec::new(),
             ByzantineFault::Silence => Vec::new(),
@@ -164,23 +166,25 @@ impl ByzantineInjector {
         !is_colluder(to.0) && before % 2 == 1
     }
 
+    fn substitute_of(&self, digest: Digest) -> Option<&Arc<RequestBatch>> {
+        Some(&self.substitutes.iter().find(|it| it.0 == digest)?.1)
+    }
+
     fn substitute(&mut self, batch: &Arc<RequestBatch>) -> Arc<RequestBatch> {
-        let known = self
-            .substitutes
-            .iter()
-            .find(|(digest, _)| *digest == batch.digest());
-        if let Some((_, substitute)) = known {
+        if let Some(substitute) = self.substitute_of(batch.digest()) {
             return substitute.clone();
         }
         let requests = batch.requests();
         let requests = requests.split_last().map_or(requests, |(_, rest)| rest);
         let substitute = RequestBatch::new(requests.to_vec());
-        if self.substitutes.len() == BFT_LIAR_MEMORY {
-            self.substitutes.pop_front();
-        }
-        self.substitutes
-            .push_back((batch.digest(), substitute.clone()));
+        remember(&mut self.substitutes, (batch.digest(), substitute.clone()));
         substitute
+    }
+
+    /// Signs `vote` again, for another digest.
+    fn sign_for(&self, mut vote: SignedStatement, digest: Digest) -> SignedStatement {
+        vote.statement.digest = digest;
+        self.sign(vote.statement)
     }
 
     fn sign(&self, statement: Statement) -> SignedStatement {
@@ -192,37 +196,10 @@ impl ByzantineInjector {
         match message {
             BftMessage::Proposal(vote, batch) if vote.signer == self.me => {
                 let substitute = self.substitute(&batch);
-                let digest = substitute.digest();
-                let statement = Statement {
-                    digest,
-                    ..vote.statement
-                };
-                BftMessage::Proposal(self.sign(statement), substitute)
+                BftMessage::Proposal(self.sign_for(vote, substitute.digest()), substitute)
             }
-            BftMessage::Vote(vote) => {
-                let known = self.substitutes.iter();
-                let known = known.filter(|(digest, _)| *digest == vote.statement.digest);
-                match known.map(|(_, substitute)| substitute.digest()).next() {
-                    Some(digest) => BftMessage::Vote(self.sign(Statement {
-                        digest,
-                        ..vote.statement
-                    })),
-                    None => BftMessage::Vote(vote),
-                }
-            }
-            unchanged => unchanged,
-        }
-    }
-
-    fn contradict(&mut self, message: BftMessage) -> BftMessage {
-        match message {
-            BftMessage::Vote(vote) => {
-                let mut digest = Digest::default();
-                self.prng.fill(&mut digest);
-                BftMessage::Vote(self.sign(Statement {
-                    digest,
-                    ..vote.statement
-                }))
+            BftMessage::Vote(vote) if let Some(it) = self.substitute_of(vote.statement.digest) => {
+                BftMessage::Vote(self.sign_for(vote, it.digest()))
             }
             unchanged => unchanged,
         }
@@ -282,15 +259,11 @@ impl ByzantineInjector {
     }
 
     fn forge_checkpoint(&self, message: BftMessage) -> Vec<Arc<[u8]>> {
-        if let BftMessage::ReadIndex(number, _) = message {
-            return vec![BftMessage::ReadIndex(number, 0).to_bytes()];
-        }
-        let BftMessage::Vote(vote) = &message else {
-            return vec![message.to_bytes()];
+        let vote = match message {
+            BftMessage::ReadIndex(id, _) => return vec![BftMessage::ReadIndex(id, 0).to_bytes()],
+            BftMessage::Vote(vote) if vote.statement.kind == StatementKind::Executed => vote,
+            _ => return vec![message.to_bytes()],
         };
-        if vote.statement.kind != StatementKind::Executed {
-            return vec![message.to_bytes()];
-        }
         let mut checkpoint = LedgerCheckpoint::clone(&self.first);
         checkpoint.state.sequence = vote.statement.sequence + 100;
         checkpoint.proof = self.forged_proof(&checkpoint.state.statement());
@@ -312,11 +285,8 @@ impl ByzantineInjector {
                 Some(BftMessage::Vote(SignedStatement { signer, ..*vote }).to_bytes())
             }
             BftMessage::Request(request) => {
-                let author = signer;
-                let request = LedgerRequest {
-                    author,
-                    ..request.clone()
-                };
+                let mut request = request.clone();
+                request.author = signer;
                 Some(BftMessage::Request(request).to_bytes())
             }
             _ => None,
@@ -326,9 +296,9 @@ impl ByzantineInjector {
     }
 }
 
-fn remember(memory: &mut VecDeque<Arc<[u8]>>, bytes: Arc<[u8]>) {
+fn remember<T>(memory: &mut VecDeque<T>, item: T) {
     if memory.len() == BFT_LIAR_MEMORY {
         memory.pop_front();
     }
-    memory.push_back(bytes);
+    memory.push_back(item);
 }

@@ -158,16 +158,7 @@ impl Bft {
             let vote = |signer, kind, vote: &(Digest, Signature)| SignedStatement {
                 signer,
                 signature: vote.1,
-                statement: Statement {
-                    kind,
-                    view: if kind == StatementKind::Executed {
-                        0
-                    } else {
-                        view
-                    },
-                    sequence,
-                    digest: vote.0,
-                },
+                statement: Statement::new(kind, view, sequence, vote.0),
             };
             let lacks = sequence.checked_sub(status.certified + 1);
             let lacks = lacks.is_some_and(|bit| bit < 8 && status.missing_batches >> bit & 1 == 1);

@@ -197,12 +197,7 @@ impl LedgerState {
     pub(crate) fn statement(&self) -> Statement {
         let mut bytes = Vec::new();
         self.emit(&mut WireWriter::new(&mut bytes, 1));
-        Statement {
-            kind: StatementKind::Executed,
-            view: 0,
-            sequence: self.sequence,
-            digest: sha256(&[&bytes]),
-        }
+        Statement::new(StatementKind::Executed, 0, self.sequence, sha256(&[&bytes]))
     }
 
     pub fn emit(&self, out: &mut WireWriter<'_>) {

@@ -384,16 +384,7 @@ impl Bft {
         sequence: Sequence,
         digest: Digest,
     ) -> SignedStatement {
-        let view = match kind {
-            StatementKind::Executed => 0,
-            _ => self.view,
-        };
-        let statement = Statement {
-            kind,
-            view,
-            sequence,
-            digest,
-        };
+        let statement = Statement::new(kind, self.view, sequence, digest);
         SignedStatement::new(self.me, statement, &*self.keys)
     }
 

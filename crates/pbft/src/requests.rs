@@ -220,12 +220,7 @@ impl LedgerRequest {
 }
 
 fn statement(number: u64, text: &[u8]) -> Statement {
-    Statement {
-        kind: StatementKind::Request,
-        view: 0,
-        sequence: number,
-        digest: sha256(&[text]),
-    }
+    Statement::new(StatementKind::Request, 0, number, sha256(&[text]))
 }
 
 pub(crate) fn entry_digest(author: Signer, number: u64, text: &[u8]) -> Digest {

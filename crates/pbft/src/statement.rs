@@ -53,6 +53,24 @@ pub struct Statement {
 }
 
 impl Statement {
+    /// Creates a statement. An executed state does not depend on the view, so it is always stated in view 0.
+    pub(crate) fn new(
+        kind: StatementKind,
+        view: ViewNumber,
+        sequence: Sequence,
+        digest: Digest,
+    ) -> Self {
+        Self {
+            kind,
+            view: match kind {
+                StatementKind::Executed => 0,
+                _ => view,
+            },
+            sequence,
+            digest,
+        }
+    }
+
     /// The bytes to sign, bound to `ledger`.
     pub fn bytes(&self, ledger: &Digest) -> [u8; STATEMENT_BYTES] {
         let mut bytes = [0; STATEMENT_BYTES];
@@ -105,14 +123,11 @@ impl SignedStatement {
     }
 
     pub fn emit(&self, out: &mut WireWriter<'_>) {
-        let Statement {
-            kind,
-            view,
-            sequence,
-            digest,
-        } = &self.statement;
-        out.u8(self.signer.0).u8(*kind as u8).u64(*view);
-        out.u64(*sequence).bytes(digest).bytes(&self.signature);
+        let it = &self.statement;
+        out.u8(self.signer.0).u8(it.kind as u8).u64(it.view);
+        out.u64(it.sequence)
+            .bytes(&it.digest)
+            .bytes(&self.signature);
     }
 
     /// Parses a signed vote. Other statements are rejected, because they are never sent on their own.

@@ -345,13 +345,8 @@ impl ViewChange {
         sha256(&[&bytes])
     }
 
-    const fn statement(&self) -> Statement {
-        Statement {
-            kind: StatementKind::ViewChange,
-            view: self.view,
-            sequence: 0,
-            digest: self.digest,
-        }
+    fn statement(&self) -> Statement {
+        Statement::new(StatementKind::ViewChange, self.view, 0, self.digest)
     }
 
     /// Verifies all signatures and proofs, for the epoch that began with `first`.
@@ -438,12 +433,7 @@ impl NewView {
             hasher.update(&[signer.0]);
             hasher.update(digest);
         }
-        Statement {
-            kind: StatementKind::NewView,
-            view: self.view,
-            sequence: 0,
-            digest: hasher.finish(),
-        }
+        Statement::new(StatementKind::NewView, self.view, 0, hasher.finish())
     }
 
     pub(crate) fn is_valid(&self, keys: &dyn StatementVerifier, sizes: &QuorumSizes) -> bool {
