@@ -4,7 +4,7 @@ use crate::ledger::{DecidedBatch, LedgerCheckpoint, LedgerState};
 use crate::message::BftMessage;
 use crate::record::BftRecord;
 use crate::replica::{Bft, Recipients, SafetyViolation};
-use crate::requests::{LedgerRequest, RequestBatch, SequencedBatch};
+use crate::requests::{LedgerRequest, RequestBatch};
 use crate::statement::{
     QuorumCertificate, Signature, SignedStatement, Signer, Statement, StatementKind,
     StatementVerifier,
@@ -56,10 +56,10 @@ impl Bft {
             return;
         };
         if slot.chosen.is_none() && is_new {
-            let known = |request: &LedgerRequest, bft: &Self| bft.requests.contains(request);
             let unverified = batch.requests().iter();
-            let unverified = unverified.filter(|request| !known(request, self));
-            let unverified: alloc::vec::Vec<_> = unverified.cloned().collect();
+            let unverified: Vec<_> = unverified
+                .filter(|it| !self.requests.contains(it))
+                .collect();
             let is_valid = self.verify_or_defer(|keys, _| {
                 keys.is_valid(vote.signer, &vote.statement, &vote.signature)
                     && unverified.iter().all(|request| is_signed(request, keys))
@@ -166,12 +166,8 @@ impl Bft {
             return;
         }
         slot.is_accepted = true;
-        let sequenced = SequencedBatch {
-            sequence,
-            batch: batch.clone(),
-        };
         self.outbox
-            .record(BftRecord::Accepted(self.view, sequenced));
+            .record(BftRecord::Accepted(self.view, sequence, batch.clone()));
         let vote = self.vote(StatementKind::Prepare, sequence, batch.digest());
         let message = match leader == self.me {
             true => BftMessage::Proposal(vote, batch),
@@ -210,28 +206,21 @@ impl Bft {
         let Some(slot) = self.slot(sequence) else {
             return false;
         };
-        let is_committed = |slot: &&mut SequenceSlot| {
-            let chosen = slot.chosen.as_ref();
-            chosen.is_some_and(|digest| slot.commits.count(digest) >= quorum)
-        };
-        let Some(batch) = Some(slot)
-            .filter(is_committed)
-            .and_then(|it| it.batch().cloned())
-        else {
+        let is_committed = |it: &&Arc<RequestBatch>| slot.commits.count(&it.digest()) >= quorum;
+        let Some(batch) = slot.batch().filter(is_committed).cloned() else {
             return false;
         };
         let before = self.state.clone();
         self.state.apply(&batch);
         let state = self.state.clone();
         let digest = state.statement().digest;
-        if let Some(slot) = self.slot(sequence) {
-            slot.executed = Some(ExecutedBatch {
-                before,
-                batch,
-                state,
-                digest,
-            });
-        }
+        let slot = invariant!(some self.slot(sequence), "the slot was just read");
+        slot.executed = Some(ExecutedBatch {
+            before,
+            batch,
+            state,
+            digest,
+        });
         self.requests.remove_executed(&self.state.numbers);
         self.failed_views = 0;
         let vote = self.vote(StatementKind::Executed, sequence, digest);
@@ -243,9 +232,7 @@ impl Bft {
     /// Moves the first slot to the ledger once a quorum has signed the resulting state.
     fn maybe_certify(&mut self) -> bool {
         let quorum = self.sizes.quorum;
-        let Some(slot) = self.slots.front() else {
-            return false;
-        };
+        let slot = &self.slots[0];
         let (Some(agreed), Some(executed)) = (slot.executions.agreed(quorum), &slot.executed)
         else {
             return false;
@@ -254,9 +241,8 @@ impl Bft {
             self.error = Some(SafetyViolation::Fork(executed.state.sequence));
             return false;
         }
-        let Some(proof) = slot.executions.proof(&agreed, quorum) else {
-            return false;
-        };
+        let proof = slot.executions.proof(&agreed, quorum);
+        let proof = invariant!(some proof, "a quorum has voted for the digest");
         let state = executed.state.clone();
         let decided = DecidedBatch {
             before: executed.before.clone(),
@@ -320,6 +306,7 @@ fn is_signed(request: &LedgerRequest, keys: &dyn StatementVerifier) -> bool {
 }
 
 /// The first vote of each member; a different later vote proves equivocation.
+#[derive(Default)]
 pub(crate) struct Votes(Vec<Option<(Digest, Signature)>>);
 
 impl Votes {
@@ -376,6 +363,7 @@ impl Votes {
     }
 }
 
+#[derive(Default)]
 pub(crate) struct SequenceSlot {
     /// Batches that this member voted for in any view; a new leader may have to propose them again.
     batches: Vec<Arc<RequestBatch>>,
@@ -402,15 +390,10 @@ pub(crate) struct ExecutedBatch {
 impl SequenceSlot {
     pub(crate) fn new(members: usize) -> Self {
         Self {
-            batches: Vec::new(),
-            chosen: None,
-            chosen_at: Instant::ZERO,
-            is_accepted: false,
             prepares: Votes::new(members),
             commits: Votes::new(members),
-            prepared: None,
-            executed: None,
             executions: Votes::new(members),
+            ..Self::default()
         }
     }
 

@@ -200,10 +200,10 @@ impl Bft {
         }
         let mut state = before.clone();
         state.apply(&batch);
-        if state != checkpoint.state || !self.verify_checkpoint(&checkpoint) {
-            return;
-        }
-        if !self.adopt(&checkpoint) {
+        if state != checkpoint.state
+            || !self.verify_checkpoint(&checkpoint)
+            || !self.adopt(&checkpoint)
+        {
             return;
         }
         self.certify(Arc::new(DecidedBatch {

@@ -6,7 +6,7 @@
 //! An epoch is a period with fixed members. Its final state names a change and is signed by a quorum like any other
 //! state, so the members of every epoch can be derived from the founders.
 
-use crate::ledger::{Ledger, LedgerCheckpoint, LedgerState};
+use crate::ledger::{LedgerCheckpoint, LedgerState};
 use crate::members::{LedgerMember, LedgerMembers};
 use crate::message::BftMessage;
 use crate::record::{BftRecord, RecoveredReplica};
@@ -63,15 +63,17 @@ impl Bft {
         epochs.push(last.clone());
         let first = epochs.current().first.clone();
         let me = epochs.current().signer(&self.start.own);
-        let mut ledger = mem::replace(&mut self.ledger, Ledger::new(last.clone(), 0));
+        let mut ledger = mem::take(&mut self.ledger);
         ledger.skip_to(first.clone());
         let mut next = RecoveredReplica::new(epochs, ledger);
         next.requests = self.requests.of(self.me).cloned().collect();
         next.handover_records = mem::take(&mut self.handover_records);
         next.outbox.record(BftRecord::Handover(last));
         next.outbox.record(BftRecord::Epoch(first, me));
+        // The responses of the old members no longer count.
+        self.reads.values_mut().for_each(|it| it.clear());
         *self = Self {
-            reads: mem::take(&mut self.reads).restarted(),
+            reads: mem::take(&mut self.reads),
             counters: self.counters,
             ..Self::resume(next, self.start.clone(), self.now)
         };

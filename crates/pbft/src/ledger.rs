@@ -1,6 +1,7 @@
 //! The ledger: its latest batches, checkpoints and inclusion proofs.
 
 use crate::epochs::{Consent, LedgerMemberChange};
+use crate::message::parse_list;
 use crate::requests::{LedgerRequest, RequestBatch, entry_digest};
 use crate::statement::{QuorumCertificate, Signer, Statement, StatementKind, StatementVerifier};
 use crate::{
@@ -34,6 +35,7 @@ impl DecidedBatch {
     }
 }
 
+#[derive(Default)]
 pub(crate) struct Ledger {
     newest: Arc<LedgerCheckpoint>,
     /// The retained batches in sequence order. There are gaps where this member skipped to a checkpoint.
@@ -51,16 +53,6 @@ struct Retained {
 }
 
 impl Ledger {
-    pub(crate) const fn new(newest: Arc<LedgerCheckpoint>, bytes_max: usize) -> Self {
-        Self {
-            newest,
-            batches: VecDeque::new(),
-            bytes: 0,
-            bytes_max,
-            delivered: 0,
-        }
-    }
-
     pub(crate) const fn newest(&self) -> &Arc<LedgerCheckpoint> {
         &self.newest
     }
@@ -128,7 +120,7 @@ impl Ledger {
 }
 
 /// The state that a member needs to continue the ledger. It does not include the entries' texts.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct LedgerState {
     /// The sequence number of the last batch.
     pub sequence: Sequence,
@@ -148,13 +140,8 @@ pub struct LedgerState {
 impl LedgerState {
     pub(crate) fn new(members: usize) -> Self {
         Self {
-            sequence: 0,
-            entries: 0,
-            head: Digest::default(),
             numbers: vec![0; members],
-            epoch: 0,
-            consents: Vec::new(),
-            agreed_change: None,
+            ..Self::default()
         }
     }
 
@@ -221,28 +208,19 @@ impl LedgerState {
     }
 
     pub fn parse(reader: &mut WireReader<'_>) -> Result<Self, DecodeError> {
-        let bounded = |count: u8| match usize::from(count) <= BFT_MEMBERS_MAX {
-            true => Ok(count),
-            false => Err(DecodeError::Malformed),
-        };
         let mut state = Self {
             sequence: reader.number()?,
             entries: reader.number()?,
             head: reader.array()?,
-            ..Self::new(0)
+            ..Self::default()
         };
         let count = reader.u8()?;
-        for _ in 0..bounded(count & !HAS_EPOCH)? {
-            state.numbers.push(reader.number()?);
-        }
+        state.numbers = parse_list(count & !HAS_EPOCH, BFT_MEMBERS_MAX, || reader.number())?;
         if count & HAS_EPOCH != 0 {
             state.epoch = reader.u8()?;
-            for _ in 0..bounded(reader.u8()?)? {
-                let signer = Signer(reader.u8()?);
-                state
-                    .consents
-                    .push((signer, LedgerMemberChange::parse(reader)?));
-            }
+            state.consents = parse_list(reader.u8()?, BFT_MEMBERS_MAX, || {
+                Ok((Signer(reader.u8()?), LedgerMemberChange::parse(reader)?))
+            })?;
             state.agreed_change = reader
                 .flag()?
                 .then(|| LedgerMemberChange::parse(reader))
@@ -258,20 +236,13 @@ pub(crate) fn chain(head: &Digest, entry: &Digest) -> Digest {
 }
 
 /// A state signed by a quorum. An epoch's first checkpoint is unsigned.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct LedgerCheckpoint {
     pub state: LedgerState,
     pub proof: QuorumCertificate,
 }
 
 impl LedgerCheckpoint {
-    pub(crate) fn first(members: usize) -> Self {
-        Self {
-            state: LedgerState::new(members),
-            proof: QuorumCertificate::default(),
-        }
-    }
-
     pub fn is_valid(&self, keys: &dyn StatementVerifier, sizes: &QuorumSizes) -> bool {
         self.state.numbers.len() == sizes.members
             && (self.proof).is_valid(&self.state.statement(), keys, sizes.quorum)
@@ -368,17 +339,14 @@ impl EntryCertificate {
         out.u8(self.author.0).u64(self.number);
         out.length_prefixed(&self.text).bytes(&self.before);
         out.u32(self.following.len() as u32);
-        self.following.iter().for_each(|digest| {
-            out.bytes(digest);
-        });
+        out.bytes(self.following.as_flattened());
         self.checkpoint.emit(out);
     }
 
     pub fn parse(reader: &mut WireReader<'_>) -> Result<Self, DecodeError> {
         let (author, number) = (Signer(reader.u8()?), reader.number()?);
         let (text, before) = (reader.length_prefixed()?, reader.array()?);
-        let count = reader.u32()? as usize;
-        if text.len() > BFT_TEXT_BYTES_MAX || count > BFT_BATCH_BYTES {
+        if text.len() > BFT_TEXT_BYTES_MAX {
             return Err(DecodeError::Malformed);
         }
         Ok(Self {
@@ -386,9 +354,7 @@ impl EntryCertificate {
             number,
             text,
             before,
-            following: (0..count)
-                .map(|_| reader.array())
-                .collect::<Result<_, _>>()?,
+            following: parse_list(reader.u32()?, BFT_BATCH_BYTES, || reader.array())?,
             checkpoint: Arc::new(LedgerCheckpoint::parse(reader)?),
         })
     }
@@ -402,7 +368,7 @@ mod tests {
 
     #[test]
     fn retains_records_that_may_hold_votes_for_open_slots() {
-        let mut ledger = Ledger::new(Arc::new(LedgerCheckpoint::first(4)), 0);
+        let mut ledger = Ledger::default();
         let grow = |ledger: &mut Ledger, lsn: u64| {
             let before = ledger.newest().state.clone();
             let (batch, mut state) = (RequestBatch::new(Vec::new()), before.clone());

@@ -86,16 +86,16 @@ impl BftMessage {
     }
 
     pub fn parse(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let mut reader = WireReader::new(bytes, VERSION)?;
+        let reader = &mut WireReader::new(bytes, VERSION)?;
         let message = match reader.u8()? {
-            1 => Self::Request(LedgerRequest::parse(&mut reader)?),
+            1 => Self::Request(LedgerRequest::parse(reader)?),
             2 => Self::Proposal(
-                SignedStatement::parse(&mut reader)?,
-                RequestBatch::parse(&mut reader)?,
+                SignedStatement::parse(reader)?,
+                RequestBatch::parse(reader)?,
             ),
-            3 => Self::Vote(SignedStatement::parse(&mut reader)?),
-            4 => Self::ViewChange(Arc::new(ViewChange::parse(&mut reader)?)),
-            5 => Self::NewView(Arc::new(NewView::parse(&mut reader)?)),
+            3 => Self::Vote(SignedStatement::parse(reader)?),
+            4 => Self::ViewChange(Arc::new(ViewChange::parse(reader)?)),
+            5 => Self::NewView(Arc::new(NewView::parse(reader)?)),
             6 => Self::StatusMessage(StatusMessage {
                 view: reader.number()?,
                 is_changing: reader.flag()?,
@@ -105,17 +105,29 @@ impl BftMessage {
                 changes_view: reader.number()?,
                 replier: Signer(reader.u8()?),
             }),
-            7 => Self::Batch(reader.number()?, RequestBatch::parse(&mut reader)?),
+            7 => Self::Batch(reader.number()?, RequestBatch::parse(reader)?),
             8 => {
-                let batch = RequestBatch::parse(&mut reader)?;
-                Self::Decided(batch, Arc::new(LedgerCheckpoint::parse(&mut reader)?))
+                let batch = RequestBatch::parse(reader)?;
+                Self::Decided(batch, Arc::new(LedgerCheckpoint::parse(reader)?))
             }
-            9 => Self::Checkpoint(Arc::new(LedgerCheckpoint::parse(&mut reader)?)),
+            9 => Self::Checkpoint(Arc::new(LedgerCheckpoint::parse(reader)?)),
             10 => Self::Read(reader.u64()?),
             11 => Self::ReadIndex(reader.u64()?, reader.number()?),
             _ => return Err(DecodeError::Malformed),
         };
         reader.expect_end()?;
         Ok(message)
+    }
+}
+
+/// Parses `count` items, or fails if that is more than `count_max`.
+pub(crate) fn parse_list<T>(
+    count: impl Into<u32>,
+    count_max: usize,
+    parse: impl FnMut() -> Result<T, DecodeError>,
+) -> Result<Vec<T>, DecodeError> {
+    match count.into() as usize {
+        count if count <= count_max => core::iter::repeat_with(parse).take(count).collect(),
+        _ => Err(DecodeError::Malformed),
     }
 }

@@ -13,29 +13,16 @@ use alloc::collections::BTreeMap;
 use rayos_base::time::Instant;
 
 /// Responses from other members, by read ID.
-#[derive(Default)]
-pub(crate) struct QuorumReads(BTreeMap<u64, BTreeMap<Signer, Sequence>>);
-
-impl QuorumReads {
-    /// Discards all responses, because the membership has changed.
-    pub(crate) fn restarted(mut self) -> Self {
-        self.0.values_mut().for_each(BTreeMap::clear);
-        self
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-}
+pub(crate) type QuorumReads = BTreeMap<u64, BTreeMap<Signer, Sequence>>;
 
 impl Bft {
     /// Starts a read. `id` must be random, so that no earlier response counts for it.
     pub fn read(&mut self, now: Instant, id: u64) -> Result<(), BftError> {
         self.check_membership()?;
-        if self.reads.0.len() == BFT_READS_MAX {
+        if self.reads.len() == BFT_READS_MAX {
             return Err(BftError::TooManyReads);
         }
-        self.reads.0.insert(id, BTreeMap::new());
+        self.reads.insert(id, BTreeMap::new());
         self.outbox.send_now(Recipients::All, &BftMessage::Read(id));
         self.next_status = self
             .next_status
@@ -45,18 +32,18 @@ impl Bft {
 
     /// Whether the local ledger holds everything decided before the read began.
     pub fn is_read_ready(&self, id: u64) -> bool {
-        let others = self.reads.0.get(&id).into_iter().flatten();
+        let others = self.reads.get(&id).into_iter().flatten();
         let responses = others.map(|(_, it)| *it).chain([self.read_index()]);
         let confirmed = responses.filter(|it| *it <= self.ledger.sequence());
         self.is_active() && confirmed.count() >= self.sizes.quorum
     }
 
     pub fn end_read(&mut self, id: u64) {
-        self.reads.0.remove(&id);
+        self.reads.remove(&id);
     }
 
     pub(crate) fn resend_reads(&mut self) {
-        for id in self.reads.0.keys() {
+        for id in self.reads.keys() {
             self.outbox
                 .send_now(Recipients::All, &BftMessage::Read(*id));
         }
@@ -70,7 +57,7 @@ impl Bft {
     }
 
     pub(crate) fn on_read_index(&mut self, from: Signer, id: u64, read_index: Sequence) {
-        if let Some(responses) = self.reads.0.get_mut(&id) {
+        if let Some(responses) = self.reads.get_mut(&id) {
             let lowest = responses.entry(from).or_insert(read_index);
             *lowest = read_index.min(*lowest);
         }

@@ -1,10 +1,11 @@
 //! PBFT's WAL records, and their replay after a restart.
 
+use crate::Sequence;
 use crate::agreement::SequenceSlot;
 use crate::epochs::EpochChain;
 use crate::ledger::{DecidedBatch, Ledger, LedgerCheckpoint, LedgerState};
 use crate::replica::{BftOutbox, BftStartup};
-use crate::requests::{LedgerRequest, RequestBatch, SequencedBatch};
+use crate::requests::{LedgerRequest, RequestBatch};
 use crate::statement::{QuorumCertificate, Signer};
 use crate::view_change::{PreparedCertificate, ViewStart};
 use crate::{BFT_WINDOW, BftConfig, EpochNumber, ViewNumber};
@@ -24,7 +25,7 @@ pub enum BftRecord {
     /// This member has left all earlier views. If there is a `ViewStart`, it has also entered this view.
     View(ViewNumber, Option<ViewStart>),
     /// This member votes for the batch in this view.
-    Accepted(ViewNumber, SequencedBatch),
+    Accepted(ViewNumber, Sequence, Arc<RequestBatch>),
     Prepared(PreparedCertificate),
     Decided(Arc<DecidedBatch>),
     /// This member lagged too far and skipped to this checkpoint.
@@ -46,9 +47,8 @@ impl BftRecord {
                     view_start.emit(&mut out);
                 }
             }
-            Self::Accepted(view, sequenced) => {
-                out.u8(3).u64(*view).u64(sequenced.sequence);
-                sequenced.batch.emit(&mut out);
+            Self::Accepted(view, sequence, batch) => {
+                batch.emit(out.u8(3).u64(*view).u64(*sequence))
             }
             Self::Prepared(prepared) => prepared.emit(out.u8(4)),
             Self::Decided(decided) => {
@@ -66,32 +66,29 @@ impl BftRecord {
     }
 
     pub fn parse(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let mut reader = WireReader::new(bytes, VERSION)?;
+        let reader = &mut WireReader::new(bytes, VERSION)?;
         let record = match reader.u8()? {
-            1 => Self::Request(LedgerRequest::parse(&mut reader)?),
+            1 => Self::Request(LedgerRequest::parse(reader)?),
             2 => {
                 let (view, is_entered) = (reader.number()?, reader.flag()?);
-                let view_start = is_entered.then(|| ViewStart::parse(&mut reader));
+                let view_start = is_entered.then(|| ViewStart::parse(reader));
                 Self::View(view, view_start.transpose()?)
             }
-            3 => {
-                let (view, sequence) = (reader.number()?, reader.number()?);
-                let batch = RequestBatch::parse(&mut reader)?;
-                Self::Accepted(view, SequencedBatch { sequence, batch })
-            }
-            4 => Self::Prepared(PreparedCertificate::parse(&mut reader)?),
+            3 => Self::Accepted(
+                reader.number()?,
+                reader.number()?,
+                RequestBatch::parse(reader)?,
+            ),
+            4 => Self::Prepared(PreparedCertificate::parse(reader)?),
             kind @ (5 | 7) => {
-                let (before, batch) = (
-                    LedgerState::parse(&mut reader)?,
-                    RequestBatch::parse(&mut reader)?,
-                );
+                let (before, batch) = (LedgerState::parse(reader)?, RequestBatch::parse(reader)?);
                 let mut state = before.clone();
                 match kind {
                     // Older kernels also stored the state after the batch, instead of recomputing it.
-                    5 => state = LedgerState::parse(&mut reader)?,
+                    5 => state = LedgerState::parse(reader)?,
                     _ => state.apply(&batch),
                 }
-                let proof = QuorumCertificate::parse(&mut reader)?;
+                let proof = QuorumCertificate::parse(reader)?;
                 let checkpoint = Arc::new(LedgerCheckpoint { state, proof });
                 Self::Decided(Arc::new(DecidedBatch {
                     before,
@@ -99,10 +96,10 @@ impl BftRecord {
                     checkpoint,
                 }))
             }
-            6 => Self::Checkpoint(Arc::new(LedgerCheckpoint::parse(&mut reader)?)),
-            8 => Self::Handover(Arc::new(LedgerCheckpoint::parse(&mut reader)?)),
+            6 => Self::Checkpoint(Arc::new(LedgerCheckpoint::parse(reader)?)),
+            8 => Self::Handover(Arc::new(LedgerCheckpoint::parse(reader)?)),
             9 => Self::Epoch(
-                Arc::new(LedgerCheckpoint::parse(&mut reader)?),
+                Arc::new(LedgerCheckpoint::parse(reader)?),
                 Signer(reader.u8()?),
             ),
             _ => return Err(DecodeError::Malformed),
@@ -117,7 +114,7 @@ pub struct BftRecovery {
     /// The sequence numbers already assigned when `view` began, if this member entered it.
     view_start: Option<ViewStart>,
     ledger: Ledger,
-    accepted: Vec<(ViewNumber, SequencedBatch)>,
+    accepted: Vec<(ViewNumber, Sequence, Arc<RequestBatch>)>,
     prepared: Vec<PreparedCertificate>,
     requests: Vec<LedgerRequest>,
     handovers: BTreeMap<EpochNumber, (Lsn, Arc<LedgerCheckpoint>)>,
@@ -158,12 +155,12 @@ impl RecoveredReplica {
 impl Default for BftRecovery {
     fn default() -> Self {
         // A placeholder: a truncated WAL may begin at any state.
-        let first = Arc::new(LedgerCheckpoint::first(0));
-        let settings = BftConfig::default();
+        let mut ledger = Ledger::default();
+        ledger.bytes_max = BftConfig::default().ledger_bytes_max;
         Self {
             view: 0,
             view_start: Some(ViewStart::default()),
-            ledger: Ledger::new(first, settings.ledger_bytes_max),
+            ledger,
             accepted: Vec::new(),
             prepared: Vec::new(),
             handovers: BTreeMap::new(),
@@ -180,7 +177,9 @@ impl BftRecovery {
                 self.view = view;
                 self.view_start = view_start;
             }
-            BftRecord::Accepted(view, sequenced) => self.accepted.push((view, sequenced)),
+            BftRecord::Accepted(view, sequence, batch) => {
+                self.accepted.push((view, sequence, batch))
+            }
             BftRecord::Prepared(prepared) => self.prepared.push(prepared),
             BftRecord::Decided(decided) => self.ledger.add(decided, Some(lsn)),
             BftRecord::Checkpoint(checkpoint) => self.ledger.skip_to(checkpoint),
@@ -190,7 +189,7 @@ impl BftRecovery {
             BftRecord::Epoch(first, me) => self.begin_epoch(first, me),
         }
         let newest = &self.ledger.newest().state;
-        (self.accepted).retain(|(_, it)| it.sequence > newest.sequence);
+        self.accepted.retain(|it| it.1 > newest.sequence);
         self.prepared.retain(|it| it.sequence > newest.sequence);
         self.requests
             .retain(|it| it.number > newest.last_number(it.author));
@@ -225,12 +224,12 @@ impl BftRecovery {
         let mut recovered = RecoveredReplica::new(epochs, self.ledger);
         let slots = &mut recovered.slots;
         let index = |sequence: u64| (sequence - base) as usize;
-        for (view, sequenced) in self.accepted {
-            if let Some(slot) = slots.get_mut(index(sequenced.sequence)) {
+        for (view, sequence, batch) in self.accepted {
+            if let Some(slot) = slots.get_mut(index(sequence)) {
                 if view == self.view && self.view_start.is_some() {
-                    slot.chosen = Some(sequenced.batch.digest());
+                    slot.chosen = Some(batch.digest());
                 }
-                slot.store(sequenced.batch);
+                slot.store(batch);
             }
         }
         for prepared in self.prepared {

@@ -304,20 +304,25 @@ impl Bft {
 
     /// Passes pending records to `append` until it returns `None`.
     pub fn persist(&mut self, append: &mut dyn FnMut(&[u8]) -> Option<Lsn>) {
-        let (ledger, requests) = (&mut self.ledger, &mut self.requests);
-        let (view_record, handovers) = (&mut self.view_record, &mut self.handover_records);
-        self.outbox
-            .persist(append, &mut |record, lsn| match record {
-                BftRecord::Request(request) => requests.on_written(request, lsn),
-                BftRecord::View(..) => *view_record = Some(lsn),
-                BftRecord::Decided(decided) => {
-                    ledger.on_written(decided.checkpoint.state.sequence, lsn);
-                }
+        let outbox = &mut self.outbox;
+        while let Some(record) = outbox.records.front() {
+            record.emit(&mut outbox.scratch);
+            let Some(lsn) = append(&outbox.scratch) else {
+                return;
+            };
+            match record {
+                BftRecord::Request(request) => self.requests.on_written(request, lsn),
+                BftRecord::View(..) => self.view_record = Some(lsn),
+                BftRecord::Decided(it) => self.ledger.on_written(it.checkpoint.state.sequence, lsn),
                 BftRecord::Handover(last) => {
-                    handovers.insert(last.state.epoch, lsn);
+                    self.handover_records.insert(last.state.epoch, lsn);
                 }
                 _ => {}
-            });
+            }
+            outbox.records.pop_front();
+            let number = outbox.queued - outbox.records.len() as u64;
+            outbox.written.push_back((number, lsn));
+        }
     }
 
     /// The first WAL record still needed.
@@ -477,15 +482,10 @@ pub(crate) struct BftOutbox {
     queued: u64,
     durable: u64,
     written: VecDeque<(u64, Lsn)>,
-    waiting: VecDeque<Waiting>,
+    /// Messages that wait for the disk, each with the number of records that must be durable first.
+    waiting: VecDeque<(u64, Recipients, BftMessage)>,
     ready: VecDeque<(Recipients, Arc<[u8]>)>,
     scratch: Vec<u8>,
-}
-
-struct Waiting {
-    records_needed: u64,
-    to: Recipients,
-    message: BftMessage,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -510,12 +510,7 @@ impl BftOutbox {
 
     /// Sends a message once all records queued so far are durable.
     pub(crate) fn send_when_durable(&mut self, to: Recipients, message: BftMessage) {
-        let records_needed = self.queued;
-        self.waiting.push_back(Waiting {
-            records_needed,
-            to,
-            message,
-        });
+        self.waiting.push_back((self.queued, to, message));
     }
 
     /// Sends a message that promises nothing new. It is dropped if the queue is full.
@@ -525,42 +520,17 @@ impl BftOutbox {
         }
     }
 
-    /// Passes pending records to `append` until it returns `None`.
-    pub(crate) fn persist(
-        &mut self,
-        append: &mut dyn FnMut(&[u8]) -> Option<Lsn>,
-        on_written: &mut dyn FnMut(&BftRecord, Lsn),
-    ) {
-        while let Some(record) = self.records.front() {
-            record.emit(&mut self.scratch);
-            let Some(lsn) = append(&self.scratch) else {
-                return;
-            };
-            on_written(record, lsn);
-            self.records.pop_front();
-            let number = self.queued - self.records.len() as u64;
-            self.written.push_back((number, lsn));
-        }
-    }
-
     pub(crate) fn on_durable(&mut self, durable: Durable) {
-        while let Some((number, lsn)) = self.written.front()
-            && durable.covers(*lsn)
-        {
-            self.durable = *number;
-            self.written.pop_front();
+        while let Some((number, _)) = self.written.pop_front_if(|it| durable.covers(it.1)) {
+            self.durable = number;
         }
     }
 
     /// Releases messages whose records are durable. Returns the next broadcast, for local delivery.
     pub(crate) fn release(&mut self) -> Option<BftMessage> {
-        while let Some(first) = self.waiting.front()
-            && first.records_needed <= self.durable
-        {
-            let Waiting { to, message, .. } = self.waiting.pop_front()?;
-            let is_for_all = to == Recipients::All;
+        while let Some((_, to, message)) = self.waiting.pop_front_if(|it| it.0 <= self.durable) {
             self.ready.push_back((to, message.to_bytes()));
-            if is_for_all {
+            if to == Recipients::All {
                 return Some(message);
             }
         }

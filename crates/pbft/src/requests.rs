@@ -1,7 +1,8 @@
 //! Signed requests, their batches, and the pool of those not yet decided.
 
+use crate::message::parse_list;
 use crate::statement::{MemberKeys, Signature, Signer, Statement, StatementKind};
-use crate::{BFT_BATCH_BYTES, BFT_REQUESTS_MAX, BFT_TEXT_BYTES_MAX, Sequence};
+use crate::{BFT_BATCH_BYTES, BFT_REQUESTS_MAX, BFT_TEXT_BYTES_MAX};
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -264,22 +265,12 @@ impl RequestBatch {
     }
 
     pub fn parse(reader: &mut WireReader<'_>) -> Result<Arc<Self>, DecodeError> {
-        let count = reader.u32()? as usize;
-        if count > BFT_BATCH_BYTES / FRAME_BYTES {
-            return Err(DecodeError::Malformed);
-        }
-        let requests = (0..count).map(|_| LedgerRequest::parse(reader));
-        let batch = Self::new(requests.collect::<Result<_, _>>()?);
+        let count = reader.u32()?;
+        let one = || LedgerRequest::parse(reader);
+        let batch = Self::new(parse_list(count, BFT_BATCH_BYTES / FRAME_BYTES, one)?);
         match batch.bytes() <= BFT_BATCH_BYTES {
             true => Ok(batch),
             false => Err(DecodeError::Malformed),
         }
     }
-}
-
-/// A batch with its assigned or proposed sequence number.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct SequencedBatch {
-    pub sequence: Sequence,
-    pub batch: Arc<RequestBatch>,
 }

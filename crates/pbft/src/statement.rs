@@ -1,5 +1,6 @@
 //! Signed statements and quorum certificates.
 
+use crate::message::parse_list;
 use crate::{BFT_MEMBERS_MAX, LedgerEpoch, Sequence, ViewNumber};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -174,11 +175,8 @@ impl QuorumCertificate {
     }
 
     pub fn parse(reader: &mut WireReader<'_>) -> Result<Self, DecodeError> {
-        let count = usize::from(reader.u8()?);
-        if count > BFT_MEMBERS_MAX {
-            return Err(DecodeError::Malformed);
-        }
-        let one = |_| Ok((Signer(reader.u8()?), reader.array()?));
-        (0..count).map(one).collect::<Result<_, _>>().map(Self)
+        let count = reader.u8()?;
+        let one = || Ok((Signer(reader.u8()?), reader.array()?));
+        parse_list(count, BFT_MEMBERS_MAX, one).map(Self)
     }
 }

@@ -7,6 +7,7 @@ use crate::agreement::SequenceSlot;
 use crate::catch_up::FOLLOW_UP_DELAY;
 use crate::ledger::LedgerCheckpoint;
 use crate::message::BftMessage;
+use crate::message::parse_list;
 use crate::record::BftRecord;
 use crate::replica::{Bft, Recipients};
 use crate::statement::{
@@ -386,12 +387,9 @@ impl ViewChange {
             signer: Signer(reader.u8()?),
             view: reader.number()?,
             checkpoint: Arc::new(LedgerCheckpoint::parse(reader)?),
-            prepared: match usize::from(reader.u8()?) {
-                count if count <= BFT_WINDOW => (0..count)
-                    .map(|_| PreparedCertificate::parse(reader))
-                    .collect::<Result<_, _>>()?,
-                _ => return Err(DecodeError::Malformed),
-            },
+            prepared: parse_list(reader.u8()?, BFT_WINDOW, || {
+                PreparedCertificate::parse(reader)
+            })?,
             signature: reader.array()?,
             digest: Digest::default(),
         };
@@ -453,16 +451,12 @@ impl NewView {
     }
 
     pub fn parse(reader: &mut WireReader<'_>) -> Result<Self, DecodeError> {
-        let (signer, view) = (Signer(reader.u8()?), reader.number()?);
-        let count = usize::from(reader.u8()?);
-        if count > BFT_MEMBERS_MAX {
-            return Err(DecodeError::Malformed);
-        }
-        let one = |_| Ok((Signer(reader.u8()?), reader.array()?));
         Ok(Self {
-            signer,
-            view,
-            changes: (0..count).map(one).collect::<Result<_, _>>()?,
+            signer: Signer(reader.u8()?),
+            view: reader.number()?,
+            changes: parse_list(reader.u8()?, BFT_MEMBERS_MAX, || {
+                Ok((Signer(reader.u8()?), reader.array()?))
+            })?,
             signature: reader.array()?,
         })
     }
