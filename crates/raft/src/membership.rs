@@ -19,12 +19,14 @@ use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 use rayos_base::fixed::Vec;
 use rayos_base::time::Instant;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum MemberRole {
-    Absent,
-    /// Receives all entries but does not vote.
-    Learner,
-    Voter,
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum MemberRole {
+        Absent => "leaves",
+        /// Receives all entries but does not vote.
+        Learner => "learner",
+        Voter => "voter",
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -187,14 +189,11 @@ impl Membership {
         for _ in 0..reader.u8()? {
             let member = reader.get()?;
             let roles = reader.u8()?;
-            let (role, old_role) = (
-                MemberRole::parse(roles & 15)?,
-                MemberRole::parse(roles >> 4)?,
-            );
+            let role = |code: u8| MemberRole::ALL.get(usize::from(code)).copied();
             let config = MemberConfig {
                 member,
-                role,
-                old_role,
+                role: role(roles & 15).ok_or(DecodeError::Malformed)?,
+                old_role: role(roles >> 4).ok_or(DecodeError::Malformed)?,
             };
             configs.push(config).map_err(|_| DecodeError::Malformed)?;
         }
@@ -203,15 +202,6 @@ impl Membership {
 
     pub(crate) fn encoded_bytes(&self) -> usize {
         1 + 10 * self.configs.len()
-    }
-}
-
-impl MemberRole {
-    fn parse(code: u8) -> Result<Self, DecodeError> {
-        [Self::Absent, Self::Learner, Self::Voter]
-            .into_iter()
-            .find(|role| *role as u8 == code)
-            .ok_or(DecodeError::Malformed)
     }
 }
 

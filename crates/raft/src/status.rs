@@ -25,14 +25,16 @@ pub struct RaftStatus {
     pub counters: RaftCounters,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum RaftRole {
-    /// No longer a member of the cluster.
-    Removed,
-    Learner,
-    Follower,
-    Candidate,
-    Leader,
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum RaftRole {
+        /// No longer a member of the cluster.
+        Removed => "removed",
+        Learner => "learner",
+        Follower => "follower",
+        Candidate => "candidate",
+        Leader => "leader",
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -94,20 +96,22 @@ pub struct Election {
     pub duration: Duration,
 }
 
-/// Why there was an election, as far as this node knows.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ElectionReason {
-    /// Contact with the leader timed out.
-    Timeout,
-    /// Another node requested a vote.
-    VoteRequested,
-    Transfer,
-    /// This node was the leader and lost contact with the majority.
-    NoMajority,
-    /// This node was the leader and was removed.
-    Removed,
-    /// A new leader appeared before this node noticed an election.
-    Unnoticed,
+named_enum! {
+    /// Why there was an election, as far as this node knows.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum ElectionReason {
+        /// Contact with the leader timed out.
+        Timeout => "no leader was heard",
+        /// Another node requested a vote.
+        VoteRequested => "another node asked for a vote",
+        Transfer => "the leader gave the lead away",
+        /// This node was the leader and lost contact with the majority.
+        NoMajority => "no majority answered the leader",
+        /// This node was the leader and was removed.
+        Removed => "the leader was removed",
+        /// A new leader appeared before this node noticed an election.
+        Unnoticed => "a later leader was heard",
+    }
 }
 
 #[derive(Default)]

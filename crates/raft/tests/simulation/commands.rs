@@ -258,7 +258,7 @@ impl Lab {
                 None => writeln!(self.output, "{number}  off"),
                 Some(raft) => {
                     let view = raft.status();
-                    let role = format!("{:?}", view.role).to_lowercase();
+                    let role = view.role;
                     let (term, members) = (view.term, describe_members(raft.members()));
                     writeln!(
                         self.output,

@@ -6,43 +6,27 @@ use crate::world::{MICROSECOND, MILLISECOND, SECOND, World};
 use rayos_base::prng::Prng;
 use rayos_raft::{MemberRole, Membership, MembershipChange, NodeId, Raft, RaftRole};
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Fault {
-    CrashAny,
-    CrashLeader,
-    /// Crashes the next leader as soon as it is elected.
-    CrashNextLeader,
-    CrashAll,
-    CutInTwo,
-    CutOneWay,
-    Bridge,
-    CutLeader,
-    BadNetwork,
-    Pause,
-    ClockJump,
-    SlowDisk,
-    HandOver,
-    ChangeMembers,
-    LoseDisk,
+rayos_base::named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    enum Fault {
+        CrashAny => "crash-any",
+        CrashLeader => "crash-leader",
+        /// Crashes the next leader as soon as it is elected.
+        CrashNextLeader => "crash-next-leader",
+        CrashAll => "crash-all",
+        CutInTwo => "cut-in-two",
+        CutOneWay => "cut-one-way",
+        Bridge => "bridge",
+        CutLeader => "cut-leader",
+        BadNetwork => "bad-network",
+        Pause => "pause",
+        ClockJump => "clock-jump",
+        SlowDisk => "slow-disk",
+        HandOver => "hand-over",
+        ChangeMembers => "change-members",
+        LoseDisk => "lose-disk",
+    }
 }
-
-const ALL: [Fault; 15] = [
-    Fault::CrashAny,
-    Fault::CrashLeader,
-    Fault::CrashNextLeader,
-    Fault::CrashAll,
-    Fault::CutInTwo,
-    Fault::CutOneWay,
-    Fault::Bridge,
-    Fault::CutLeader,
-    Fault::BadNetwork,
-    Fault::Pause,
-    Fault::ClockJump,
-    Fault::SlowDisk,
-    Fault::HandOver,
-    Fault::ChangeMembers,
-    Fault::LoseDisk,
-];
 
 pub struct Faults {
     kinds: Vec<Fault>,
@@ -62,7 +46,7 @@ impl Faults {
             Some(Bug::LeasesTrustWildClocks | Bug::VotesCountTwice) => {
                 vec![Fault::CutLeader, Fault::CutInTwo]
             }
-            _ => ALL.into_iter().filter(|_| prng.one_in(2)).collect(),
+            _ => Fault::ALL.into_iter().filter(|_| prng.one_in(2)).collect(),
         };
         kinds.retain(|fault| *fault != Fault::ClockJump || !has_leases);
         let pauses = match bug {

@@ -6,7 +6,7 @@ use super::progress::is_responsive;
 use crate::subsystem::*;
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Duration;
-use rayos_raft::{ElectionReason, MemberRole, NodeId, RaftRole, ReplicationState};
+use rayos_raft::{NodeId, RaftRole, ReplicationState};
 use rayos_redis::sharding::{FIRST_SHARD, ShardId};
 
 const NODE: ArgumentKind = ArgumentKind::Number { min: 1, max: 254 };
@@ -66,7 +66,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         None => fields.text("leader", "none"),
     };
     fields
-        .text("role", role(view.role))
+        .text("role", view.role.name())
         .value("term", view.term)
         .value("last_entry", view.last.index)
         .value("stored", view.stored)
@@ -97,16 +97,6 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
     Ok(())
 }
 
-const fn role(role: RaftRole) -> &'static str {
-    match role {
-        RaftRole::Removed => "removed",
-        RaftRole::Learner => "learner",
-        RaftRole::Follower => "follower",
-        RaftRole::Candidate => "candidate",
-        RaftRole::Leader => "leader",
-    }
-}
-
 const COLUMNS: &[&str] = columns![node part state has next in_flight_bytes round_trip_ns heard_ns];
 
 fn nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
@@ -121,7 +111,7 @@ fn nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
         let peer = peers.iter().find(|peer| peer.member == entry.member);
         let mut row = |state: Value<'_>| {
             table.row(cells! {
-                node.0, part(entry.role), state, peer.map(|peer| peer.matched),
+                node.0, entry.role.name(), state, peer.map(|peer| peer.matched),
                 peer.map(|peer| peer.next), peer.map(|peer| peer.bytes_in_flight),
                 peer.and_then(|peer| peer.round_trip),
                 peer.and_then(|peer| peer.last_ack).map(|last_seen| at.since(last_seen))
@@ -149,14 +139,6 @@ fn nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
     Ok(())
 }
 
-const fn part(part: MemberRole) -> &'static str {
-    match part {
-        MemberRole::Absent => "leaves",
-        MemberRole::Learner => "learner",
-        MemberRole::Voter => "voter",
-    }
-}
-
 fn elections(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table("elections", columns![term leader ago_ns took_ns reason]);
     let Ok(running) = cx.get::<Database>().running() else {
@@ -165,21 +147,10 @@ fn elections(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
     for election in running.replica.raft.elections().iter() {
         table.row(cells! {
             election.term, election.leader.0, cx.now().since(election.started_at),
-            election.duration, reason(election.reason)
+            election.duration, election.reason.name()
         });
     }
     Ok(())
-}
-
-const fn reason(reason: ElectionReason) -> &'static str {
-    match reason {
-        ElectionReason::Timeout => "no leader was heard",
-        ElectionReason::VoteRequested => "another node asked for a vote",
-        ElectionReason::Transfer => "the leader gave the lead away",
-        ElectionReason::NoMajority => "no majority answered the leader",
-        ElectionReason::Removed => "the leader was removed",
-        ElectionReason::Unnoticed => "a later leader was heard",
-    }
 }
 
 fn snapshots(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
