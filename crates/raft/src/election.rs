@@ -8,7 +8,7 @@ use crate::message::{CampaignKind, RaftMessageBody};
 use crate::node::{Raft, Role};
 use crate::persisted::Persisted;
 use crate::status::ElectionReason;
-use crate::{LogPosition, Member, Term, membership};
+use crate::{LogPosition, Member, Term};
 use alloc::vec::Vec;
 use rayos_base::time::Instant;
 use rayos_wal::{Durable, Lsn};
@@ -23,7 +23,7 @@ impl Raft {
     /// Expires the election timer if this node is the only voter.
     pub(crate) fn expire_timer_if_sole_voter(&mut self) {
         let (_, members) = self.log.members();
-        if membership::has_majority(members, |member| member == self.me) {
+        if members.has_majority(|member| member == self.me) {
             self.election_deadline = Instant::ZERO;
         }
     }
@@ -187,7 +187,7 @@ impl Raft {
             return;
         };
         let (_, members) = self.log.members();
-        if !membership::has_majority(members, |member| candidate.granted.contains(&member)) {
+        if !members.has_majority(|member| candidate.granted.contains(&member)) {
             return;
         }
         match candidate.kind {

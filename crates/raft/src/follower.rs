@@ -6,7 +6,6 @@ use crate::persistence::SnapshotSave;
 use crate::snapshot::RaftSnapshot;
 use crate::{Index, LogPosition, Member, Term};
 use alloc::sync::Arc;
-use alloc::vec::Vec;
 use core::iter::once;
 use rayos_base::time::Instant;
 
@@ -46,14 +45,8 @@ impl Follower {
 pub(crate) struct IncomingSnapshot {
     term: Term,
     started_at: Instant,
-    snapshot: RaftSnapshot,
+    pub snapshot: RaftSnapshot,
     pub count: u32,
-}
-
-impl IncomingSnapshot {
-    pub(crate) const fn snapshot(&self) -> &RaftSnapshot {
-        &self.snapshot
-    }
 }
 
 impl Raft {
@@ -186,11 +179,7 @@ impl Raft {
             _ => IncomingSnapshot {
                 term,
                 started_at: now,
-                snapshot: RaftSnapshot {
-                    at,
-                    members: chunk.members,
-                    chunks: Vec::new(),
-                },
+                snapshot: RaftSnapshot::empty(at, chunk.members),
                 count: chunk.count,
             },
         };

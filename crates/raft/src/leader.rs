@@ -305,11 +305,8 @@ impl Raft {
         now: Instant,
         to: Option<NodeId>,
     ) -> Result<(), RaftError> {
-        self.leader()?;
+        let leader = self.leader()?;
         let (_, members) = self.log.members();
-        let Role::Leader(leader) = &self.role else {
-            return Ok(());
-        };
         let fits =
             |member: Member| members.is_voter(member) && to.is_none_or(|to| to == member.node);
         let peers = leader.peers.iter().filter(|peer| fits(peer.member));

@@ -70,14 +70,12 @@ impl Membership {
     pub(crate) fn of_voters(voters: &[Member]) -> Option<Self> {
         let mut configs = Vec::new();
         for member in voters.iter().copied() {
-            let (role, old_role) = (MemberRole::Voter, MemberRole::Voter);
-            configs
-                .push(MemberConfig {
-                    member,
-                    role,
-                    old_role,
-                })
-                .ok()?;
+            let config = MemberConfig {
+                member,
+                role: MemberRole::Voter,
+                old_role: MemberRole::Voter,
+            };
+            configs.push(config).ok()?;
         }
         (1..=RAFT_VOTERS_MAX)
             .contains(&voters.len())
@@ -111,7 +109,7 @@ impl Membership {
 
     /// Whether the members that agree are enough to elect a leader.
     pub fn has_majority(&self, agrees: impl Fn(Member) -> bool) -> bool {
-        has_majority(self, agrees)
+        agreed(self, |member| agrees(member).into()) == 1
     }
 
     pub fn contains(&self, member: Member) -> bool {
@@ -228,10 +226,6 @@ pub(crate) fn agreed(members: &Membership, reached: impl Fn(Member) -> u64) -> u
     }
 }
 
-pub(crate) fn has_majority(members: &Membership, agrees: impl Fn(Member) -> bool) -> bool {
-    agreed(members, |member| agrees(member).into()) == 1
-}
-
 impl Raft {
     /// Bootstraps a cluster on an empty disk. All initial nodes must be given the same voters; others join through a
     /// membership change.
@@ -294,13 +288,10 @@ impl Raft {
         let (_, members) = self.log.members_at(self.commit);
         // An empty node knows no members.
         let is_removed = !members.configs().is_empty() && !members.contains(from);
-        self.reply(
-            from,
-            match is_removed {
-                true => RaftMessageBody::Removed(self.commit),
-                false => RaftMessageBody::Rejected,
-            },
-        );
+        match is_removed {
+            true => self.reply(from, RaftMessageBody::Removed(self.commit)),
+            false => self.reply(from, RaftMessageBody::Rejected),
+        }
     }
 
     /// Sends a pre-vote to a random voter when a learner has lost contact with the leader. The request claims an empty
@@ -313,14 +304,10 @@ impl Raft {
             return;
         }
         let voter = members.voters().nth(self.prng.below(count) as usize);
-        if let Some(voter) = voter {
-            let (kind, last) = (CampaignKind::PreVote, LogPosition::default());
-            self.reply_in(
-                self.term() + 1,
-                voter,
-                RaftMessageBody::RequestVote { kind, last },
-            );
-        }
+        let voter = invariant!(some voter, "the index is below the count");
+        let (kind, last) = (CampaignKind::PreVote, LogPosition::default());
+        let request = RaftMessageBody::RequestVote { kind, last };
+        self.reply_in(self.term() + 1, voter, request);
     }
 
     pub(crate) fn on_removed(&mut self, now: Instant, term: Term, through: Index) {

@@ -264,13 +264,6 @@ impl RaftEntry {
         }
     }
 
-    pub(crate) fn emit_all(entries: &[Self], out: &mut WireWriter<'_>) {
-        for entry in entries {
-            let data = entry.emit_header(out);
-            out.bytes(data);
-        }
-    }
-
     /// Encodes everything except the entry's data, and returns that data.
     pub(crate) fn emit_header(&self, out: &mut WireWriter<'_>) -> &[u8] {
         out.u64(self.term);

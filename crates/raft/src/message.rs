@@ -100,6 +100,12 @@ pub struct SnapshotChunk {
 }
 
 impl RaftMessage {
+    pub fn to_bytes(&self) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(128);
+        self.emit(&mut bytes);
+        bytes
+    }
+
     pub fn emit(&self, bytes: &mut Vec<u8>) {
         let mut out = WireWriter::new(bytes, VERSION);
         out.u8(self.body.code());
@@ -111,7 +117,10 @@ impl RaftMessage {
             RaftMessageBody::AppendEntries(append) => {
                 out.put(append.previous);
                 out.u64(append.commit).u64(append.stamp);
-                RaftEntry::emit_all(&append.entries, &mut out);
+                for entry in &append.entries {
+                    let data = entry.emit_header(&mut out);
+                    out.bytes(data);
+                }
             }
             RaftMessageBody::AppendResponse(response) => response.emit(&mut out),
             RaftMessageBody::SnapshotChunk(chunk) => {
@@ -167,7 +176,12 @@ impl RaftMessageBody {
     fn parse(code: u8, reader: &mut WireReader<'_>) -> Result<Self, DecodeError> {
         Ok(match code {
             1 => Self::RequestVote {
-                kind: CampaignKind::parse(reader.u8()?)?,
+                kind: match reader.u8()? {
+                    0 => CampaignKind::PreVote,
+                    1 => CampaignKind::Election,
+                    2 => CampaignKind::Transfer,
+                    _ => return Err(DecodeError::Malformed),
+                },
                 last: reader.get()?,
             },
             2 => Self::PreVoteGranted,
@@ -199,31 +213,16 @@ impl RaftMessageBody {
     }
 }
 
-impl CampaignKind {
-    fn parse(code: u8) -> Result<Self, DecodeError> {
-        [Self::PreVote, Self::Election, Self::Transfer]
-            .into_iter()
-            .find(|kind| *kind as u8 == code)
-            .ok_or(DecodeError::Malformed)
-    }
-}
-
 impl AppendResponse {
     fn emit(&self, out: &mut WireWriter<'_>) {
         out.u64(self.verified)
             .u64(self.stored.get())
             .u64(self.stamp);
         match self.reject {
-            None => {
-                out.u8(0);
-            }
-            Some(AppendReject::Mismatch { previous, hint }) => {
-                out.u8(1).u64(previous).put(hint);
-            }
-            Some(AppendReject::Full) => {
-                out.u8(2);
-            }
-        }
+            None => out.u8(0),
+            Some(AppendReject::Mismatch { previous, hint }) => out.u8(1).u64(previous).put(hint),
+            Some(AppendReject::Full) => out.u8(2),
+        };
     }
 
     fn parse(reader: &mut WireReader<'_>) -> Result<Self, DecodeError> {

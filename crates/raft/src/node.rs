@@ -9,7 +9,7 @@ use crate::follower::Follower;
 use crate::leader::Leader;
 use crate::memory_log::RaftLog;
 use crate::message::{RaftMessage, RaftMessageBody};
-use crate::persistence::{RaftRecord, RaftRecovery, RaftSnapshots, SnapshotEnd};
+use crate::persistence::{RaftRecord, RaftRecovery, RaftSnapshots};
 use crate::status::{ElectionHistory, RaftCounters};
 use crate::{
     EntryPayload, Index, LogPosition, Member, NodeId, RAFT_REPLIES_MAX, RaftSnapshot, Term,
@@ -89,14 +89,6 @@ pub(crate) struct RaftTiming {
 }
 
 impl RaftTiming {
-    pub(crate) const fn of(settings: &RaftConfig) -> Self {
-        let timeout_min = settings.election_timeout;
-        Self {
-            timeout_min,
-            timeout: timeout_min,
-        }
-    }
-
     /// The heartbeat interval; short enough that two heartbeats may be lost.
     pub(crate) const fn heartbeat_interval(&self) -> Duration {
         Duration::from_nanos(self.timeout_min.as_nanos() / 3)
@@ -137,7 +129,10 @@ impl Raft {
         let mut prng = Prng::new(start.seed);
         let identity = recovery.identity().unwrap_or(start.new_identity);
         let (hard_state, log, snapshots) = recovery.finish()?;
-        let timing = RaftTiming::of(&start.settings);
+        let timing = RaftTiming {
+            timeout_min: start.settings.election_timeout,
+            timeout: start.settings.election_timeout,
+        };
         let mut raft = Self {
             me: Member {
                 node: start.node,
@@ -349,12 +344,7 @@ impl Raft {
         if let Some(snapshot) = &self.snapshots.latest {
             let chunks = (0..).zip(snapshot.chunks.iter().cloned());
             records.extend(chunks.map(|(number, bytes)| RaftRecord::Chunk { number, bytes }));
-            records.push(RaftRecord::Snapshot(SnapshotEnd {
-                at: snapshot.at,
-                chunks: snapshot.chunks.len() as u32,
-                replaces_log: true,
-                members: snapshot.members.clone(),
-            }));
+            records.push(RaftRecord::end_of(snapshot, true));
         }
         let mut first = self.snapshot_index() + 1;
         while first <= self.log.last().index {

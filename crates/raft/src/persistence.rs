@@ -60,27 +60,17 @@ impl SnapshotSave {
 
     /// The next record to write. The vote is repeated because its old record will be truncated.
     fn next_record(&self, identity: u64, hard_state: &HardState) -> Option<RaftRecord> {
-        let RaftSnapshot {
-            at,
-            chunks,
-            members,
-        } = &*self.snapshot;
         let number = self.chunks_written;
         Some(if self.is_written {
             return None;
         } else if self.records.is_none() {
             let vote = hard_state.vote();
             RaftRecord::Vote { identity, vote }
-        } else if let Some(bytes) = chunks.get(number as usize) {
+        } else if let Some(bytes) = self.snapshot.chunks.get(number as usize) {
             let bytes = bytes.clone();
             RaftRecord::Chunk { number, bytes }
         } else {
-            RaftRecord::Snapshot(SnapshotEnd {
-                at: *at,
-                chunks: number,
-                replaces_log: self.replaces_log,
-                members: members.clone(),
-            })
+            RaftRecord::end_of(&self.snapshot, self.replaces_log)
         })
     }
 
@@ -136,9 +126,7 @@ impl Raft {
         let Some(saving) = self.snapshots.saving.take_if(is_done) else {
             return;
         };
-        let Some((first, last)) = saving.records else {
-            return;
-        };
+        let (first, last) = invariant!(some saving.records, "a saved snapshot has records");
         let snapshot = saving.snapshot;
         let mut needed_from = first;
         if saving.replaces_log {
@@ -206,12 +194,9 @@ impl Raft {
     pub fn begin_snapshot(&self, now: Instant) -> Option<SnapshotBuilder> {
         let at = self.log.position_at(self.applied)?;
         let (_, members) = self.log.members_at(self.applied);
-        Some(SnapshotBuilder::new(
-            now,
-            at,
-            members,
-            self.settings.snapshot_bytes_max,
-        ))
+        let snapshot = RaftSnapshot::empty(at, members);
+        let bytes_max = self.settings.snapshot_bytes_max;
+        Some(SnapshotBuilder::new(now, snapshot, bytes_max))
     }
 
     /// Saves the snapshot, unless a newer one exists.
@@ -250,6 +235,15 @@ pub struct SnapshotEnd {
 }
 
 impl RaftRecord {
+    pub(crate) fn end_of(snapshot: &RaftSnapshot, replaces_log: bool) -> Self {
+        Self::Snapshot(SnapshotEnd {
+            at: snapshot.at,
+            chunks: snapshot.chunks.len() as u32,
+            replaces_log,
+            members: snapshot.members.clone(),
+        })
+    }
+
     /// Replaces `bytes` with the encoded record.
     pub fn emit(&self, bytes: &mut Vec<u8>) {
         *bytes = self.emit_vectored(bytes).concat();
@@ -269,11 +263,9 @@ impl RaftRecord {
             }
             Self::Entries { first, entries } => {
                 out.u8(2).u64(*first);
-                data_at.extend(
-                    entries
-                        .iter()
-                        .map(|entry| (entry.emit_header(&mut out), out.position())),
-                );
+                for entry in entries {
+                    data_at.push((entry.emit_header(&mut out), out.position()));
+                }
             }
             Self::Chunk { number, bytes } => {
                 data_at.push((bytes, out.u8(3).u32(*number).position()));
@@ -299,10 +291,7 @@ impl RaftRecord {
                 identity: reader.u64()?,
                 vote: Vote {
                     term: reader.number()?,
-                    candidate: match reader.flag()? {
-                        true => Some(reader.get()?),
-                        false => None,
-                    },
+                    candidate: reader.flag()?.then(|| reader.get()).transpose()?,
                 },
             },
             2 => Self::Entries {

@@ -18,7 +18,7 @@ pub(crate) struct PeerProgress {
     /// Last commit index sent; the message may have been lost.
     sent_commit: Index,
     /// Last index of each unacknowledged message.
-    in_flight: Queue<Index, RAFT_MESSAGES_IN_FLIGHT_MAX>,
+    pub in_flight: Queue<Index, RAFT_MESSAGES_IN_FLIGHT_MAX>,
     /// Stamps of the latest heartbeat sent and of the latest acknowledged.
     sent_stamp: u64,
     pub acked_stamp: u64,
@@ -73,10 +73,6 @@ impl PeerProgress {
         }
     }
 
-    pub(crate) fn messages_in_flight(&self) -> usize {
-        self.in_flight.len()
-    }
-
     /// Whether the peer is active. Allows for the round trip, as a distant peer's acknowledgements are always old.
     pub(crate) fn is_active(&self, since: u64) -> bool {
         self.acked_stamp + self.round_trip_nanos() >= since
@@ -98,7 +94,11 @@ impl PeerProgress {
         if is_heartbeat {
             self.sent_stamp = context.stamp;
             if self.is_overdue(context) {
-                self.state.stop_waiting();
+                match &mut self.state {
+                    ProgressState::Probe { is_waiting } => *is_waiting = false,
+                    ProgressState::Snapshot(transfer) => transfer.is_waiting = false,
+                    ProgressState::Replicate => {}
+                }
             }
         }
         let previous = log.position_at(self.next - 1);
@@ -111,7 +111,11 @@ impl PeerProgress {
             _ => previous.is_some(),
         };
         if !is_useful {
-            self.state = ProgressState::Snapshot(SnapshotTransfer::of(snapshot?));
+            self.state = ProgressState::Snapshot(SnapshotTransfer {
+                snapshot: snapshot?.clone(),
+                next: 0,
+                is_waiting: false,
+            });
             self.in_flight.clear();
         }
         if let ProgressState::Snapshot(transfer) = &mut self.state {
@@ -233,8 +237,10 @@ impl PeerProgress {
     pub(crate) fn on_chunk_ack(&mut self, index: Index, next: u32) {
         if let ProgressState::Snapshot(transfer) = &mut self.state
             && transfer.snapshot.at.index == index
+            && next <= transfer.chunks()
         {
-            transfer.on_ack(next);
+            transfer.is_waiting = next == transfer.next || next == transfer.chunks();
+            transfer.next = next;
         }
     }
 }
@@ -252,25 +258,7 @@ fn append(
     })
 }
 
-impl ProgressState {
-    const fn stop_waiting(&mut self) {
-        match self {
-            Self::Probe { is_waiting } => *is_waiting = false,
-            Self::Snapshot(transfer) => transfer.is_waiting = false,
-            Self::Replicate => {}
-        }
-    }
-}
-
 impl SnapshotTransfer {
-    fn of(snapshot: &Arc<RaftSnapshot>) -> Self {
-        Self {
-            snapshot: snapshot.clone(),
-            next: 0,
-            is_waiting: false,
-        }
-    }
-
     pub(crate) fn chunks(&self) -> u32 {
         self.snapshot.chunks.len() as u32
     }
@@ -288,12 +276,5 @@ impl SnapshotTransfer {
             members: self.snapshot.members.clone(),
             bytes: bytes.unwrap_or_default(),
         }))
-    }
-
-    fn on_ack(&mut self, next: u32) {
-        if next <= self.chunks() {
-            self.is_waiting = next == self.next || next == self.chunks();
-            self.next = next;
-        }
     }
 }

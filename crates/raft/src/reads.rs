@@ -4,6 +4,7 @@
 //! there was no later leader. It then waits until the commit index of that time is applied (Raft, 6.4). Reads that
 //! arrive meanwhile share the next round.
 
+use crate::leader::Leader;
 use crate::node::{Raft, Role};
 use crate::{Index, RaftError, Term};
 use rayos_base::time::Instant;
@@ -98,7 +99,7 @@ impl Raft {
             return false;
         }
         let through = reads.requested;
-        let stamp = match self.has_lease(now) {
+        let stamp = match self.has_lease(leader, now) {
             true => 0,
             false => self.broadcast_heartbeat(now),
         };
@@ -113,10 +114,7 @@ impl Raft {
     }
 
     /// Whether no other leader can exist: a majority responded so recently that it still rejects other candidates.
-    fn has_lease(&self, now: Instant) -> bool {
-        let Role::Leader(leader) = &self.role else {
-            return false;
-        };
+    fn has_lease(&self, leader: &Leader, now: Instant) -> bool {
         let is_fresh = || {
             let acked = Instant::from_nanos(self.quorum_acked_stamp());
             now < acked + self.settings.lease()

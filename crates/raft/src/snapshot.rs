@@ -17,6 +17,14 @@ pub struct RaftSnapshot {
 }
 
 impl RaftSnapshot {
+    pub(crate) const fn empty(at: LogPosition, members: Arc<Membership>) -> Self {
+        Self {
+            at,
+            members,
+            chunks: Vec::new(),
+        }
+    }
+
     pub fn bytes(&self) -> usize {
         self.chunks.iter().map(|chunk| chunk.len()).sum()
     }
@@ -86,19 +94,9 @@ pub struct SnapshotBuilder {
 }
 
 impl SnapshotBuilder {
-    pub(crate) const fn new(
-        started_at: Instant,
-        at: LogPosition,
-        members: Arc<Membership>,
-        bytes_max: usize,
-    ) -> Self {
-        let chunks = Vec::new();
+    pub(crate) const fn new(started_at: Instant, snapshot: RaftSnapshot, bytes_max: usize) -> Self {
         Self {
-            snapshot: RaftSnapshot {
-                at,
-                members,
-                chunks,
-            },
+            snapshot,
             chunk: Vec::new(),
             bytes_max,
             started_at,

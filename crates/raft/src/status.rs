@@ -161,7 +161,7 @@ impl Raft {
         let saving = self.snapshots.saving.as_ref();
         let saving = saving.map(|it| (it.chunks_written, it.snapshot.chunks.len() as u32));
         let receiving = self.snapshots.receiving.as_ref();
-        let receiving = receiving.map(|it| (it.snapshot().chunks.len() as u32, it.count));
+        let receiving = receiving.map(|it| (it.snapshot.chunks.len() as u32, it.count));
         let latest = self.snapshots.latest.as_ref();
         RaftStatus {
             me: self.me,
@@ -218,7 +218,7 @@ impl Raft {
             },
             matched: peer.matched,
             next: peer.next,
-            messages_in_flight: peer.messages_in_flight(),
+            messages_in_flight: peer.in_flight.len(),
             bytes_in_flight: self.log.bytes_between(peer.matched, peer.next - 1),
             round_trip: peer.round_trip,
             last_ack: (peer.acked_stamp > 0).then(|| Instant::from_nanos(peer.acked_stamp)),

@@ -5,7 +5,7 @@ mod hostile;
 
 use crate::{
     Committed, EntryPayload, Member, Membership, MembershipChange, MembershipError, NodeId,
-    RAFT_VOTERS_MAX, Raft, RaftConfig, RaftRecovery, RaftStartup, membership,
+    RAFT_VOTERS_MAX, Raft, RaftConfig, RaftRecovery, RaftStartup,
 };
 use rayos_base::time::{Duration, Instant};
 use rayos_wal::{LogModel, Lsn};
@@ -46,7 +46,7 @@ fn of_voters(count: u8) -> Membership {
 }
 
 fn is_quorum(members: &Membership, nodes: &[u8]) -> bool {
-    membership::has_majority(members, |member| nodes.contains(&member.node.0))
+    members.has_majority(|member| nodes.contains(&member.node.0))
 }
 
 #[test]

@@ -536,9 +536,7 @@ impl ShardGroup {
     pub fn send(&mut self, shard: ShardId, outbox: &mut ShardOutbox) {
         while let Some((to, message)) = self.replica.as_mut().and_then(|it| it.raft.next_message())
         {
-            let mut bytes = Vec::with_capacity(128);
-            message.emit(&mut bytes);
-            outbox.send(to.0, ShardMessage::Raft(shard, Blob(bytes)));
+            outbox.send(to.0, ShardMessage::Raft(shard, Blob(message.to_bytes())));
         }
     }
 
