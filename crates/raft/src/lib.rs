@@ -112,11 +112,11 @@ pub type Term = u64;
 pub type Index = u64;
 
 /// Identifies a machine within its cluster.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash, Default)]
 pub struct NodeId(pub u8);
 
 /// A node together with the identity of its disk.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Member {
     pub node: NodeId,
     /// A random number stored on the disk. It is lost if the disk is lost.

@@ -47,6 +47,13 @@ impl LogModel {
         self.durable = self.last_lsn().0;
     }
 
+    /// Drops the last `count` records even if they are durable, like a disk that ignores flushes.
+    pub fn lose_tail(&mut self, count: u64) {
+        let retained = self.records.len().saturating_sub(count as usize);
+        self.records.truncate(retained);
+        self.durable = self.last_lsn().0;
+    }
+
     pub fn records(&self) -> impl Iterator<Item = (Lsn, &[u8])> {
         let numbers = (self.dropped + 1..).map(Lsn);
         numbers.zip(self.records.iter().map(Vec::as_slice))

@@ -77,12 +77,6 @@ fn honest_members_keep_one_ledger_for_any_seed() {
     println!("{entries} entries, {changes} changes of the members");
 }
 
-/// Runs `plan` for 20 s and returns the first violation.
-pub fn find_violation(prng: Prng, plan: Plan) -> Option<String> {
-    let mut world = World::new(prng, plan);
-    world.run_until(20 * SECOND).err()
-}
-
 /// Enough Byzantine members to fill the overlap of two quorums can sign conflicting decisions.
 #[test]
 fn too_many_byzantine_members_fail_the_checks() {
@@ -100,7 +94,7 @@ fn too_many_byzantine_members_fail_the_checks() {
                 lost: 0,
                 ..plan(&mut prng, members, byzantine)
             };
-            Some((seed, find_violation(prng, plan)?))
+            Some((seed, World::new(prng, plan).run_until(20 * SECOND).err()?))
         });
         let (seed, why) =
             found.unwrap_or_else(|| panic!("{byzantine} of {members} change nothing"));

@@ -353,12 +353,7 @@ impl World {
     fn crash(&mut self) -> Result<(), String> {
         let all = self.prng.one_in(4);
         let one = self.prng.below(self.nodes.len() as u64) as usize;
-        let victims = if all {
-            0..self.nodes.len()
-        } else {
-            one..one + 1
-        };
-        for index in victims {
+        for index in (0..self.nodes.len()).filter(|it| all || *it == one) {
             self.power_off(index);
             let wait = self.prng.below(2 * SECOND);
             self.after(wait, Event::Start(index));
@@ -377,13 +372,7 @@ impl World {
         let survivor = durable + self.prng.below(last - durable + 1);
         node.disk.crash(Lsn(survivor));
         if self.plan.bug == Some(Bug::FlushesAreIgnored) {
-            let records: Vec<_> = (node.disk.records()).map(|(_, it)| it.to_vec()).collect();
-            let lost = self.prng.below(20) as usize;
-            node.disk = LogModel::default();
-            for record in &records[..records.len().saturating_sub(lost)] {
-                node.disk.append(record);
-            }
-            node.disk.flush(node.disk.last_lsn());
+            node.disk.lose_tail(self.prng.below(20));
         }
     }
 

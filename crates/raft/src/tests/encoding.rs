@@ -8,7 +8,7 @@ use std::vec::Vec;
 
 const HEADER: &str = "0101000000000000 0201000000000000 0700000000000000";
 
-fn message(body: RaftMessageBody) -> RaftMessage {
+pub(super) fn message(body: RaftMessageBody) -> RaftMessage {
     RaftMessage {
         from: 0x101,
         to: 0x102,

@@ -7,7 +7,6 @@ use rayos_base::seeds::seeds;
 use rayos_base::time::{Duration, Instant};
 use rayos_wal::LogModel;
 use std::sync::Arc;
-use std::vec::Vec;
 
 fn number(prng: &mut Prng) -> u64 {
     match prng.below(8) {
@@ -93,8 +92,7 @@ fn invalid_messages_never_undo_a_commit_for_any_seed() {
                 term: number(&mut prng),
                 body: body(&mut prng),
             };
-            let mut bytes = Vec::new();
-            message.emit(&mut bytes);
+            let mut bytes = message.to_bytes();
             if prng.one_in(4) {
                 let at = prng.below(bytes.len() as u64) as usize;
                 bytes[at] ^= 1 << prng.below(8);
@@ -116,17 +114,9 @@ fn invalid_messages_never_undo_a_commit_for_any_seed() {
 fn a_truncated_message_is_malformed() {
     let mut prng = Prng::new(1);
     for _ in 0..500 {
-        let (from, to, term) = (1, 2, 3);
         let body = body(&mut prng);
         let is_open_ended = matches!(body, RaftMessageBody::AppendEntries(_));
-        let mut bytes = Vec::new();
-        RaftMessage {
-            from,
-            to,
-            term,
-            body,
-        }
-        .emit(&mut bytes);
+        let bytes = super::encoding::message(body).to_bytes();
         for length in 0..bytes.len() {
             let parsed = RaftMessage::parse(&bytes[..length]);
             // Messages carry no entry count, so one that is truncated between two entries is still valid.

@@ -20,14 +20,7 @@ fn member(node: u8) -> Member {
 
 /// Node 1 of a new cluster.
 fn follower(voters: u8) -> Raft {
-    let start = RaftStartup {
-        node: NodeId(1),
-        new_identity: member(1).identity,
-        seed: 1,
-        settings: RaftConfig::default(),
-    };
-    let token = LogModel::default().durable();
-    let mut raft = Raft::new(RaftRecovery::default(), start, Instant::ZERO, token).unwrap();
+    let mut raft = start(&LogModel::default()).unwrap();
     let voters: Vec<_> = (1..=voters).map(member).collect();
     raft.bootstrap(&voters).unwrap();
     raft

@@ -4,8 +4,8 @@
 
 use crate::disk::Disk;
 use rayos_raft::{
-    EntryPayload, LogPosition, MemberRole, NodeId, Persisted, Raft, RaftMessage, RaftMessageBody,
-    RaftRecord, RaftRole, Vote,
+    EntryPayload, LogPosition, NodeId, Persisted, Raft, RaftMessage, RaftMessageBody, RaftRecord,
+    RaftRole, Vote,
 };
 use rayos_wal::{LogModel, Lsn};
 
@@ -96,23 +96,18 @@ impl Bug {
         let Ok(mut message) = RaftMessage::parse(bytes) else {
             return received;
         };
-        let emit = |message: &RaftMessage| {
-            let mut bytes = Vec::new();
-            message.emit(&mut bytes);
-            bytes
-        };
         match (self, &mut message.body) {
             (Self::VotesCountTwice, RaftMessageBody::VoteGranted(_)) => {
                 let mut others = raft.members().voters();
                 if let Some(other) = others.find(|it| it.node != from && *it != raft.me()) {
                     message.from = other.identity;
-                    received.push((other.node, emit(&message)));
+                    received.push((other.node, message.to_bytes()));
                 }
             }
             (Self::EntriesAreNotCompared, RaftMessageBody::AppendEntries(append)) => {
                 if let Some((term, _)) = disk.entries.get(&append.previous.index) {
                     append.previous.term = *term;
-                    received = vec![(from, emit(&message))];
+                    received = vec![(from, message.to_bytes())];
                 }
             }
             _ => {}
@@ -124,21 +119,13 @@ impl Bug {
 /// The highest index stored on a majority, regardless of term.
 fn majority_index(raft: &Raft) -> u64 {
     let view = raft.status();
-    let members = raft.members().configs();
     if view.role != RaftRole::Leader || raft.members().is_joint() {
         return 0;
     }
-    let voters = members.iter().filter(|it| it.role == MemberRole::Voter);
-    let mut matched: Vec<_> = voters
-        .map(|it| match it.member == view.me {
-            true => view.stored,
-            false => {
-                let mut peers = raft.peers();
-                let peer = peers.find(|peer| peer.member == it.member);
-                peer.map_or(0, |peer| peer.matched)
-            }
-        })
-        .collect();
+    let peers = raft.peers().map(|peer| (peer.member, peer.matched));
+    let all = peers.chain([(view.me, view.stored)]);
+    let voters = all.filter(|it| raft.members().is_voter(it.0));
+    let mut matched: Vec<_> = voters.map(|it| it.1).collect();
     matched.sort_unstable();
     matched
         .get((matched.len().max(1) - 1) / 2)

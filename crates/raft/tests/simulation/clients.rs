@@ -7,12 +7,8 @@ use rayos_testkit::history::{Action, Answer, OPERATIONS_MAX, Operation, is_linea
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Request(pub u32);
 
-#[derive(Clone, Copy, Debug)]
-pub enum RequestOutcome {
-    Answered(Answer),
-    /// The request has not taken effect and never will.
-    Refused,
-}
+/// The answer to a request, or `None` if the request has not taken effect and never will.
+pub type RequestOutcome = Option<Answer>;
 
 #[derive(Default)]
 pub struct Clients {
@@ -81,8 +77,8 @@ impl Clients {
     pub fn on_end(&mut self, at: u64, request: Request, outcome: RequestOutcome) {
         let (_, operation) = &mut self.requests[request.0 as usize];
         match outcome {
-            RequestOutcome::Refused => *operation = None,
-            RequestOutcome::Answered(answer) => {
+            None => *operation = None,
+            Some(answer) => {
                 if let Some(operation) = operation {
                     operation.returned = Some((at, answer));
                 }

@@ -81,6 +81,7 @@ impl Lab {
     fn execute(&mut self, args: &[&str]) -> StepResult {
         let number = |at: usize| args.get(at).and_then(|arg| arg.parse::<u64>().ok());
         let first = number(1).unwrap_or(0) as u8;
+        let (second, third) = (number(2).unwrap_or(0), number(3).unwrap_or(0));
         match args[0] {
             "nodes" => self.bootstrap(first, &args[2..]),
             "silence" => self.silence(args),
@@ -88,18 +89,14 @@ impl Lab {
             "elect" => self.elect(first),
             "run" => self.deliver(None, true),
             "settle" => self.deliver(None, false),
-            "deliver" => self.deliver(Some((first, number(2).unwrap_or(0) as u8)), true),
+            "deliver" => self.deliver(Some((first, second as u8)), true),
             "flush" => {
                 self.node(first)?.is_slow = false;
                 self.step(usize::from(first) - 1)
             }
             "write" => self.write(first, args.get(2).copied().unwrap_or_default()),
-            "fill" => self.fill(first, number(2).unwrap_or(0), number(3).unwrap_or(0)),
-            "load" => self.load(
-                first,
-                number(2).unwrap_or(0),
-                number(3).unwrap_or(0) as usize,
-            ),
+            "fill" => self.fill(first, second, third),
+            "load" => self.load(first, second, third as usize),
             "read" => self.read(first, args.get(2).copied().unwrap_or("it")),
             "change" => self.change(first, &args[2..]),
             "transfer" => {
@@ -109,7 +106,7 @@ impl Lab {
                 handed.map_err(|why| why.to_string())?;
                 self.step(usize::from(first) - 1)
             }
-            "snapshot" => self.snapshot(first, number(2).unwrap_or(0) as usize),
+            "snapshot" => self.snapshot(first, second as usize),
             "inject" => self.inject(first, args),
             "status" => self.print_status(),
             "log" => self.print_logs(),
@@ -137,13 +134,13 @@ impl Lab {
 
     /// Makes the node leader in as few steps as possible.
     fn elect(&mut self, number: u8) -> StepResult {
-        let all: Vec<_> = (1..=self.nodes.len()).map(|at| at.to_string()).collect();
-        let others = all.iter().filter(|arg| **arg != number.to_string());
-        let args: Vec<_> = ["silence"]
-            .into_iter()
-            .chain(others.map(String::as_str))
-            .collect();
-        self.silence(&args)?;
+        for node in self
+            .nodes
+            .iter_mut()
+            .filter(|it| it.member.node.0 != number)
+        {
+            node.now = node.now + self.settings.election_timeout;
+        }
         self.timeout(number)?;
         self.deliver(None, false)?;
         self.timeout(number)?;

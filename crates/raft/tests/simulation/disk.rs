@@ -3,7 +3,7 @@
 use crate::checks::{Checks, extend_chain};
 use rayos_base::prng::Prng;
 use rayos_raft::{Index, RaftRecord, Term};
-use rayos_wal::{Durable, LogModel, Lsn};
+use rayos_wal::{LogModel, Lsn};
 use std::collections::BTreeMap;
 
 /// Term and index.
@@ -56,10 +56,6 @@ impl Disk {
         Ok(())
     }
 
-    pub fn token(&self) -> Durable {
-        self.log.durable()
-    }
-
     /// Starts to flush all appended records.
     pub fn start_flush(&mut self) -> Option<Lsn> {
         let last = self.log.last_lsn();
@@ -82,29 +78,6 @@ impl Disk {
         self.flushing = None;
         self.log
             .crash(Lsn(durable + prng.below(last - durable + 1)));
-        self.reload(checks)
-    }
-
-    /// Drops records that were reported durable, like a disk that ignores flushes.
-    pub fn forget_tail(&mut self, prng: &mut Prng) {
-        let lost = prng.below(20) as usize;
-        let (first, records) = match self.log.records().next() {
-            None => return,
-            Some((first, _)) => (first, self.log.records().map(|(_, it)| it.to_vec())),
-        };
-        let records: Vec<_> = records.collect();
-        self.log = LogModel::default();
-        for _ in 1..first.0 {
-            self.log.append(&[]);
-        }
-        self.log.checkpoint(first);
-        for record in &records[..records.len().saturating_sub(lost).max(1)] {
-            self.log.append(record);
-        }
-        self.log.flush(self.log.last_lsn());
-    }
-
-    pub fn reload(&mut self, checks: &mut Checks) -> Result<(), String> {
         self.entries.clear();
         let log = std::mem::take(&mut self.log);
         let read = log

@@ -12,6 +12,7 @@ use rayos_wal::{LogModel, Lsn};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
+#[derive(Default)]
 pub struct Node {
     pub member: Member,
     pub raft: Option<Raft>,
@@ -70,14 +71,7 @@ impl Lab {
             let (node, identity) = (NodeId(number), number.into());
             self.nodes.push(Node {
                 member: Member { node, identity },
-                raft: None,
-                log: LogModel::default(),
-                is_slow: false,
-                now: Instant::ZERO,
-                entries: BTreeMap::new(),
-                state: String::new(),
-                reads: Vec::new(),
-                last_printed: None,
+                ..Node::default()
             });
         }
         let members: Vec<_> = self.nodes.iter().map(|node| node.member).collect();
@@ -127,10 +121,9 @@ impl Lab {
         node.reads.clear();
         node.log.crash(Lsn(0));
         node.entries.clear();
-        let records: Vec<_> = node.log.records().map(|(_, it)| it.to_vec()).collect();
-        records
-            .iter()
-            .for_each(|record| observe(&mut node.entries, record));
+        for (_, record) in node.log.records() {
+            observe(&mut node.entries, record);
+        }
         Ok(())
     }
 
@@ -157,22 +150,16 @@ impl Lab {
         }
         let number = node.member.node;
         while let Some((to, message)) = raft.next_message() {
-            let mut bytes = Vec::new();
-            message.emit(&mut bytes);
             if !self.cut.contains(&(number.0, to.0)) {
-                self.sent.push((number, to, bytes));
+                self.sent.push((number, to, message.to_bytes()));
             }
         }
         while let Some(committed) = raft.next_committed() {
             match committed {
-                Committed::Entry(_, EntryPayload::Data(data)) => {
-                    let is_long = data.len() > 20;
-                    node.state += &if is_long {
-                        "#".into()
-                    } else {
-                        String::from_utf8_lossy(&data)
-                    };
-                }
+                Committed::Entry(_, EntryPayload::Data(data)) => match data.len() {
+                    ..=20 => node.state += &String::from_utf8_lossy(&data),
+                    _ => node.state += "#",
+                },
                 Committed::Entry(..) => {}
                 Committed::Snapshot(snapshot) => {
                     let text = snapshot.chunks.concat();
@@ -249,13 +236,7 @@ fn observe(entries: &mut BTreeMap<u64, String>, record: &[u8]) {
             }));
         }
         Ok(RaftRecord::Snapshot(end)) => {
-            let retained = entries.split_off(&(end.at.index + 1));
-            let retained = if end.replaces_log {
-                BTreeMap::new()
-            } else {
-                retained
-            };
-            *entries = retained;
+            entries.retain(|index, _| !end.replaces_log && *index > end.at.index);
             entries.insert(end.at.index, format!("snapshot {}", end.at));
         }
         _ => {}

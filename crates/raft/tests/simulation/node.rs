@@ -33,6 +33,7 @@ pub struct SimContext {
     pub answers: Vec<(Request, RequestOutcome)>,
 }
 
+#[derive(Default)]
 pub struct Clock {
     /// Offset from true time.
     pub ahead: u64,
@@ -59,6 +60,7 @@ struct State {
     chain: u64,
 }
 
+#[derive(Default)]
 pub struct Node {
     pub node: NodeId,
     pub raft: Option<Box<Raft>>,
@@ -82,17 +84,10 @@ impl Node {
     pub fn new(node: NodeId, identity: u64, clock: Clock) -> Self {
         Self {
             node,
-            raft: None,
-            disk: Disk::default(),
             clock,
             fuse: u64::MAX,
             identity,
-            state: State::default(),
-            stale: State::default(),
-            writes: BTreeMap::new(),
-            reads: Vec::new(),
-            builder: None,
-            elected: None,
+            ..Self::default()
         }
     }
 
@@ -114,7 +109,7 @@ impl Node {
             settings: cx.settings,
         };
         let now = self.clock.local(at);
-        let raft = Raft::new(recovery, start, now, self.disk.token());
+        let raft = Raft::new(recovery, start, now, self.disk.log.durable());
         let raft = raft.map_err(|why| format!("node {}: {why}", self.node))?;
         self.raft = Some(Box::new(raft));
         self.fuse = u64::MAX;
@@ -128,7 +123,9 @@ impl Node {
         self.writes.clear();
         self.reads.clear();
         if cx.bug == Some(Bug::FlushesAreIgnored) {
-            self.disk.forget_tail(&mut cx.prng);
+            // At least one record survives.
+            let others = self.disk.log.records().skip(1).count() as u64;
+            self.disk.log.lose_tail(cx.prng.below(20).min(others));
         }
         self.disk.crash(&mut cx.prng, &mut cx.checks)
     }
@@ -148,7 +145,7 @@ impl Node {
         if cx.round_trip > NEAR || cx.prng.one_in(8) {
             raft.update_timeout(|_| Some(cx.round_trip));
         }
-        raft.step(self.clock.local(at), self.disk.token());
+        raft.step(self.clock.local(at), self.disk.log.durable());
         self.observe(&raft, cx)?;
         // Sometimes send before persisting: messages that depend on durable state must be held back regardless of the
         // call order.
@@ -189,13 +186,8 @@ impl Node {
             }
             let changed = cx.bug.and_then(|bug| bug.on_record(record));
             let record = changed.as_deref().unwrap_or(record);
-            match self.disk.append(record, &mut cx.checks) {
-                Ok(lsn) => Some(lsn),
-                Err(why) => {
-                    result = Err(why);
-                    None
-                }
-            }
+            let appended = self.disk.append(record, &mut cx.checks);
+            appended.map_err(|why| result = Err(why)).ok()
         });
         result?;
         if let Some(term) = self.elected {
@@ -225,9 +217,7 @@ impl Node {
             if let Some(bug) = cx.bug {
                 bug.on_send(raft, &mut message);
             }
-            let mut bytes = Vec::new();
-            message.emit(&mut bytes);
-            cx.sent.push((self.node, to, bytes));
+            cx.sent.push((self.node, to, message.to_bytes()));
         }
     }
 
@@ -253,8 +243,8 @@ impl Node {
             let value = state.registers.get(&register).copied().unwrap_or(0);
             answers.push(match raft.read_state(ticket) {
                 ReadState::Waiting => return true,
-                ReadState::Ready => (request, RequestOutcome::Answered(Answer::Value(value))),
-                ReadState::Aborted => (request, RequestOutcome::Refused),
+                ReadState::Ready => (request, Some(Answer::Value(value))),
+                ReadState::Aborted => (request, None),
             });
             false
         });
@@ -275,11 +265,8 @@ impl Node {
         let chain = self.state.chain;
         cx.checks.on_applied(own_term, (at.term, at.index), chain)?;
         if let Some((term, request)) = self.writes.remove(&at.index) {
-            let outcome = match answer {
-                Some(answer) if term == at.term => RequestOutcome::Answered(answer),
-                _ => RequestOutcome::Refused,
-            };
-            cx.answers.push((request, outcome));
+            cx.answers
+                .push((request, answer.filter(|_| term == at.term)));
         }
         Ok(())
     }
@@ -334,14 +321,13 @@ impl Node {
     ) {
         let now = self.clock.local(at);
         let Some(raft) = &mut self.raft else {
-            return cx.answers.push((request, RequestOutcome::Refused));
+            return cx.answers.push((request, None));
         };
         let is_leader = raft.status().role == RaftRole::Leader;
         let result = match action {
             Action::Read if is_leader && cx.bug == Some(Bug::ReadsSkipQuorum) => {
                 let value = self.state.registers.get(&register).copied().unwrap_or(0);
-                let outcome = RequestOutcome::Answered(Answer::Value(value));
-                return cx.answers.push((request, outcome));
+                return cx.answers.push((request, Some(Answer::Value(value))));
             }
             Action::Read => raft
                 .read(now)
@@ -350,15 +336,14 @@ impl Node {
                 let data = emit_write(register, action, &mut cx.prng);
                 raft.propose(data.into()).map(|position| {
                     if cx.bug == Some(Bug::WritesAreAcknowledgedAtOnce) {
-                        let outcome = RequestOutcome::Answered(Answer::Written);
-                        cx.answers.push((request, outcome));
+                        cx.answers.push((request, Some(Answer::Written)));
                     }
                     self.writes.insert(position.index, (position.term, request));
                 })
             }
         };
         if result.is_err() {
-            cx.answers.push((request, RequestOutcome::Refused));
+            cx.answers.push((request, None));
         }
     }
 

@@ -160,7 +160,7 @@ impl World {
             .map(Node::member);
         let voters: Vec<Member> = voters.collect();
         for node in 0..self.nodes.len() {
-            self.start(node)?;
+            self.nodes[node].start(self.now, &mut self.cx)?;
             if let Some(raft) = &mut self.nodes[node].raft
                 && node < voters.len()
             {
@@ -230,7 +230,7 @@ impl World {
             }
             Event::Start { node } => {
                 if self.nodes[node].raft.is_none() {
-                    self.start(node)?;
+                    self.nodes[node].start(self.now, &mut self.cx)?;
                     self.tick(node)?;
                 }
             }
@@ -241,13 +241,6 @@ impl World {
                     self.schedule(wait, Event::Fault);
                 }
             }
-            client => self.on_client(client)?,
-        }
-        Ok(())
-    }
-
-    fn on_client(&mut self, event: Event) -> Result<(), String> {
-        match event {
             Event::Call { client } => {
                 let request = self.clients.call(self.now, &mut self.cx.prng);
                 self.pending[client] = Some(request);
@@ -265,7 +258,7 @@ impl World {
             Event::Answer { request, outcome } => {
                 self.clients.on_end(self.now, request, outcome);
                 if let Some(client) = self.pending.iter().position(|it| *it == Some(request)) {
-                    if let RequestOutcome::Refused = outcome {
+                    if outcome.is_none() {
                         self.find_leader(client);
                     }
                     self.end_wait(client);
@@ -275,7 +268,7 @@ impl World {
                 self.find_leader(client);
                 self.end_wait(client);
             }
-            _ => {}
+            Event::Timeout { .. } => {}
         }
         Ok(())
     }
@@ -312,10 +305,6 @@ impl World {
             self.wakes[node] = self.now + after;
             self.schedule(after, Event::Wake { node });
         }
-    }
-
-    fn start(&mut self, node: usize) -> Result<(), String> {
-        self.nodes[node].start(self.now, &mut self.cx)
     }
 
     pub fn start_after(&mut self, node: usize, after: u64) {
