@@ -7,14 +7,14 @@ mod request;
 
 pub(crate) use client::{RespReplies, head};
 pub use client::{RespValue, encode_request};
-pub use reply::{ReplyMark, RespWriter};
+pub use reply::RespWriter;
 pub use request::{RespError, RespParser, RespRequest};
 
 /// The protocol version that a client uses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum RespVersion {
     #[default]
-    Resp2,
+    Resp2 = 2,
     /// Adds maps, sets, doubles and push messages; selected with `HELLO 3`.
-    Resp3,
+    Resp3 = 3,
 }

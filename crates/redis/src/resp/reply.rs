@@ -5,7 +5,7 @@ use crate::error::RedisError;
 use crate::number::ShortestFloat;
 use crate::{STORE_OUTPUT_BYTES_MAX, STORE_REPLY_BYTES_MAX};
 use alloc::vec::Vec;
-use core::fmt;
+use core::fmt::{self, Write};
 
 /// Weight of each element in addition to its bytes.
 const ELEMENT_WEIGHT: usize = 8;
@@ -13,20 +13,14 @@ const ELEMENT_WEIGHT: usize = 8;
 /// A reply of up to this size is never dropped, because the error that replaces it would be no shorter.
 const SHORT_BYTES: usize = 80;
 
-/// Where a command's reply begins.
-#[derive(Clone, Copy)]
-pub struct ReplyMark {
-    weight: usize,
-}
-
 pub struct RespWriter<'a> {
     /// The output buffer, or `None` if this node applies the command for another node's client.
     out: Option<&'a mut Vec<u8>>,
     protocol: RespVersion,
     /// Nominal size of the output. It is the same on all nodes, whether or not they have a buffer.
     weight: usize,
-    /// The weight above which output is discarded.
-    limit: usize,
+    /// The weight at which the current command's reply begins.
+    start_weight: usize,
     /// Maximum weight of one command's reply.
     bytes_max: usize,
     /// The length that `out` may reach. It depends on the node, so it must not affect `weight`.
@@ -42,7 +36,7 @@ impl<'a> RespWriter<'a> {
             out,
             protocol,
             weight: 0,
-            limit: STORE_REPLY_BYTES_MAX,
+            start_weight: 0,
             bytes_max: STORE_REPLY_BYTES_MAX,
             buffer_max: usize::MAX,
             start: 0,
@@ -61,8 +55,8 @@ impl<'a> RespWriter<'a> {
         self
     }
 
-    pub(crate) const fn weight_since(&self, mark: ReplyMark) -> usize {
-        self.weight - mark.weight
+    pub(crate) const fn reply_weight(&self) -> usize {
+        self.weight - self.start_weight
     }
 
     pub(crate) const fn weight(&self) -> usize {
@@ -77,21 +71,14 @@ impl<'a> RespWriter<'a> {
     }
 
     /// Begins the reply to the next command.
-    pub(crate) fn begin(&mut self) -> ReplyMark {
-        self.limit = self.weight + self.bytes_max;
+    pub(crate) fn begin(&mut self) {
+        self.start_weight = self.weight;
         self.start = self.out.as_ref().map_or(0, |out| out.len());
-        ReplyMark {
-            weight: self.weight,
-        }
     }
 
     /// Ends the reply. It is replaced by an error if the command failed or the reply is too long.
-    pub fn end(
-        &mut self,
-        mark: ReplyMark,
-        result: Result<(), RedisError>,
-    ) -> Result<(), RedisError> {
-        let result = match self.weight > self.limit {
+    pub fn end(&mut self, result: Result<(), RedisError>) -> Result<(), RedisError> {
+        let result = match self.reply_weight() > self.bytes_max {
             true if self.bytes_max < STORE_REPLY_BYTES_MAX => {
                 result.and(Err(RedisError::NoReplyMemory))
             }
@@ -106,7 +93,7 @@ impl<'a> RespWriter<'a> {
             let mut error = RespWriter::new(self.protocol, self.out.as_deref_mut());
             error.error(&reason);
             if result.is_err() {
-                self.weight = mark.weight + error.weight;
+                self.weight = self.start_weight + error.weight;
             }
         }
         result
@@ -114,10 +101,10 @@ impl<'a> RespWriter<'a> {
 
     /// Appends a command's whole reply, which a shard has encoded.
     pub(crate) fn forward(&mut self, reply: &[u8]) {
-        let mark = self.begin();
+        self.begin();
         self.append(&[reply]);
         // Cannot fail: forwarded bytes have no weight.
-        let _ = self.end(mark, Ok(()));
+        let _ = self.end(Ok(()));
     }
 
     pub fn ok(&mut self) {
@@ -130,9 +117,7 @@ impl<'a> RespWriter<'a> {
 
     /// Writes an error reply. `text` must begin with a code, such as `ERR`, and contain no line breaks.
     pub fn error(&mut self, text: &dyn fmt::Display) {
-        self.write(&[b"-"]);
-        self.text(text);
-        self.write(&[b"\r\n"]);
+        let _ = write!(self, "-{text}\r\n");
     }
 
     pub fn integer(&mut self, number: i64) {
@@ -164,27 +149,18 @@ impl<'a> RespWriter<'a> {
     }
 
     pub(crate) fn null(&mut self) {
-        self.write_null(b"$-1\r\n");
+        self.write(&[self.by_protocol("$-1\r\n", "_\r\n").as_bytes()]);
     }
 
     pub fn null_array(&mut self) {
-        self.write_null(b"*-1\r\n");
-    }
-
-    fn write_null(&mut self, in_resp2: &[u8]) {
-        self.write(&[match self.protocol {
-            RespVersion::Resp2 => in_resp2,
-            RespVersion::Resp3 => b"_\r\n",
-        }]);
+        self.write(&[self.by_protocol("*-1\r\n", "_\r\n").as_bytes()]);
     }
 
     pub(crate) fn double(&mut self, number: f64) {
         match self.protocol {
             RespVersion::Resp2 => self.bulk_text(&ShortestFloat(number)),
             RespVersion::Resp3 => {
-                self.write(&[b","]);
-                self.text(&ShortestFloat(number));
-                self.write(&[b"\r\n"]);
+                let _ = write!(self, ",{}\r\n", ShortestFloat(number));
             }
         }
     }
@@ -194,8 +170,7 @@ impl<'a> RespWriter<'a> {
     }
 
     pub fn set(&mut self, elements: usize) {
-        let kind = self.or_array(b'~');
-        self.header(kind, elements as i64);
+        self.header(self.by_protocol(b'*', b'~'), elements as i64);
     }
 
     /// Begins a map; `2 * pairs` elements follow.
@@ -208,17 +183,12 @@ impl<'a> RespWriter<'a> {
 
     /// Begins an out-of-band push message.
     pub(crate) fn push(&mut self, elements: usize) {
-        let kind = self.or_array(b'>');
-        self.header(kind, elements as i64);
+        self.header(self.by_protocol(b'*', b'>'), elements as i64);
     }
 
     /// Begins an array of pairs, which is nested in RESP3 and flat in RESP2.
     pub(crate) fn pairs(&mut self, pairs: usize) {
-        self.array(if self.protocol == RespVersion::Resp3 {
-            pairs
-        } else {
-            2 * pairs
-        });
+        self.array(self.by_protocol(2 * pairs, pairs));
     }
 
     /// Begins one element of `pairs`.
@@ -260,10 +230,10 @@ impl<'a> RespWriter<'a> {
         }
     }
 
-    const fn or_array(&self, kind: u8) -> u8 {
+    fn by_protocol<T>(&self, resp2: T, resp3: T) -> T {
         match self.protocol {
-            RespVersion::Resp2 => b'*',
-            RespVersion::Resp3 => kind,
+            RespVersion::Resp2 => resp2,
+            RespVersion::Resp3 => resp3,
         }
     }
 
@@ -282,17 +252,14 @@ impl<'a> RespWriter<'a> {
         self.append(&[&[kind], sign, &digits[start..], b"\r\n"]);
     }
 
-    fn text(&mut self, text: &dyn fmt::Display) {
-        let _ = fmt::Write::write_fmt(&mut FmtAdapter(self), format_args!("{text}"));
-    }
-
     fn write(&mut self, parts: &[&[u8]]) {
         self.weight += parts.iter().map(|part| part.len()).sum::<usize>();
         self.append(parts);
     }
 
     fn append(&mut self, parts: &[&[u8]]) {
-        let Some(out) = self.out.as_mut().filter(|_| self.weight <= self.limit) else {
+        let fits = self.reply_weight() <= self.bytes_max;
+        let Some(out) = self.out.as_mut().filter(|_| fits) else {
             return;
         };
         let bytes: usize = parts.iter().map(|part| part.len()).sum();
@@ -309,12 +276,9 @@ impl<'a> RespWriter<'a> {
     }
 }
 
-/// Lets `write!` append to a reply.
-struct FmtAdapter<'r, 'a>(&'r mut RespWriter<'a>);
-
-impl fmt::Write for FmtAdapter<'_, '_> {
+impl fmt::Write for RespWriter<'_> {
     fn write_str(&mut self, text: &str) -> fmt::Result {
-        self.0.write(&[text.as_bytes()]);
+        self.write(&[text.as_bytes()]);
         Ok(())
     }
 }

@@ -4,7 +4,7 @@
 //! repeated when a key gets elements. So clients of all nodes pop from the same list, and each element goes to exactly
 //! one.
 
-use super::{Batch, BatchKind, Phase, RedisSession, SessionContext};
+use super::{BatchKind, Phase, RedisSession, SessionContext};
 use crate::arguments::Arguments;
 use crate::clients::RedisClients;
 use crate::commands::{self, RedisCommand, timeout};
@@ -49,9 +49,7 @@ impl RedisSession {
     /// Submits an attempt if there may be elements, and blocks otherwise.
     fn wait(&mut self, node: &SessionContext<'_>, clients: &mut RedisClients) {
         if self.has_elements(node) {
-            self.phase = Phase::Busy {
-                is_submitted: false,
-            };
+            self.phase = Phase::Ready;
             return;
         }
         self.sleep(node.now + RECHECK_PERIOD, clients);
@@ -116,12 +114,9 @@ impl RedisSession {
         }
     }
 
-    const fn waits_until(&self) -> Option<Instant> {
-        match &self.batch {
-            Some(Batch {
-                kind: BatchKind::Pop { until },
-                ..
-            }) => Some(*until),
+    fn waits_until(&self) -> Option<Instant> {
+        match self.batch.as_ref()?.kind {
+            BatchKind::Pop { until } => Some(until),
             _ => None,
         }
     }
@@ -140,11 +135,7 @@ impl RedisSession {
 
     /// The keys that the command blocks on.
     fn awaited(&self) -> BTreeSet<Box<[u8]>> {
-        let args = self
-            .batch
-            .as_ref()
-            .and_then(|batch| batch.builder.commands().next());
-        let args = args.unwrap_or_default();
+        let args = Self::first_command(self.batch.as_ref()).unwrap_or_default();
         let command = commands::find(args.at(0));
         let spec = command.and_then(|command| Some((command, command.blocking?)));
         let keys = spec

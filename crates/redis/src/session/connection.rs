@@ -174,7 +174,7 @@ fn hello(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
         reply.bulk(value.as_bytes());
     }
     reply.bulk(b"proto");
-    reply.integer(if protocol == RespVersion::Resp3 { 3 } else { 2 });
+    reply.integer(protocol as i64);
     reply.bulk(b"id");
     reply.integer(id);
     for (field, value) in [("mode", "standalone"), ("role", "master")] {
@@ -281,11 +281,7 @@ fn list_entry(session: &RedisSession) -> String {
     let peer = session
         .peer
         .map_or("unknown:0".into(), |peer| format!("{peer}"));
-    let protocol = if session.protocol == RespVersion::Resp3 {
-        3
-    } else {
-        2
-    };
+    let protocol = session.protocol as u8;
     format!(
         "id={} addr={peer} name={} db={} sub={} resp={protocol}\n",
         session.id,

@@ -57,10 +57,11 @@ impl RedisSession {
         write: impl FnOnce(&mut RespWriter<'_>, &RedisClients, &Budget) -> Result<(), RedisError>,
     ) {
         let mut reply = self.reply().up_to(Self::reply_bytes_max(clients));
-        let (mark, budget) = (reply.begin(), Budget::default());
+        let budget = Budget::default();
+        reply.begin();
         let result = write(&mut reply, clients, &budget);
-        clients.work += budget.spent() + BYTE_WORK * reply.weight_since(mark);
-        clients.counters.refused += u64::from(reply.end(mark, result).is_err());
+        clients.work += budget.spent() + BYTE_WORK * reply.reply_weight();
+        clients.counters.refused += u64::from(reply.end(result).is_err());
     }
 
     /// Checks that there is memory for more subscriptions, watched keys or awaited keys. These are long-lived, so they

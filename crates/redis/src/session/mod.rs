@@ -121,14 +121,15 @@ struct Batch {
     kind: BatchKind,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
 enum Phase {
     /// Accepting commands.
+    #[default]
     Open,
-    /// The batch awaits execution. `is_submitted` is set once the node has taken it.
-    Busy {
-        is_submitted: bool,
-    },
+    /// The batch is complete, and waits for the node to take it.
+    Ready,
+    /// The node has taken the batch, and is executing it.
+    Submitted,
     /// The batch is a blocking command. It also polls for elements at `poll_at`.
     Blocked {
         is_woken: bool,
@@ -137,6 +138,7 @@ enum Phase {
     Closing,
 }
 
+#[derive(Default)]
 pub struct RedisSession {
     id: ClientId,
     /// This node's ID, as of the latest `step`.
@@ -177,27 +179,7 @@ impl RedisSession {
         clients.counters.connections += 1;
         Self {
             id,
-            node: 0,
-            peer: None,
-            parser: RespParser::default(),
-            held: None,
-            batch: None,
-            command: "",
-            phase: Phase::Open,
-            output: Output::default(),
-            protocol: RespVersion::default(),
-            database: 0,
-            name: Box::default(),
-            is_authenticated: false,
-            auth_deadline: None,
-            throttled_until: None,
-            transaction: None,
-            watched: Vec::new(),
-            watched_bytes: 0,
-            awaited_bytes: 0,
-            subscriptions: Subscriptions::default(),
-            accounted: 0,
-            last_progress: Instant::ZERO,
+            ..Self::default()
         }
     }
 
@@ -220,13 +202,10 @@ impl RedisSession {
             && self.output.len() <= self.output_bytes_max(clients)
             && clients.work < slice_end
         {
-            let next = match self.held.take() {
-                Some(held) => Some(held),
-                None => {
-                    let bytes_max = self.command_bytes_max(clients);
-                    self.parser.feed(&mut rest, bytes_max).transpose()
-                }
-            };
+            let next = self.held.take().or_else(|| {
+                let bytes_max = self.command_bytes_max(clients);
+                self.parser.feed(&mut rest, bytes_max).transpose()
+            });
             let Some(mut next) = next else { break };
             let work = next.as_ref().map_or(0, |it| request_work(it.args()));
             let unsent = self.output.len();
@@ -242,9 +221,7 @@ impl RedisSession {
             self.account(clients);
         }
         if self.phase == Phase::Open && self.batch.is_some() {
-            self.phase = Phase::Busy {
-                is_submitted: false,
-            };
+            self.phase = Phase::Ready;
         }
         self.account(clients);
         input.len() - rest.len()
@@ -257,11 +234,7 @@ impl RedisSession {
     }
 
     fn has_action(&self) -> bool {
-        self.phase
-            == Phase::Busy {
-                is_submitted: false,
-            }
-            && self.output.len() <= STORE_OUTPUT_BYTES_MAX
+        self.phase == Phase::Ready && self.output.len() <= STORE_OUTPUT_BYTES_MAX
     }
 
     /// Takes the action that the session is waiting for. Each action is returned only once.
@@ -269,7 +242,7 @@ impl RedisSession {
         if !self.has_action() {
             return None;
         }
-        self.phase = Phase::Busy { is_submitted: true };
+        self.phase = Phase::Submitted;
         let batch = self.batch.as_mut()?;
         Some(match batch.kind {
             BatchKind::Reads | BatchKind::Watch => SessionAction::Read,
@@ -406,9 +379,7 @@ impl RedisSession {
     /// Submits the rest of the batch, unless the client was dropped meanwhile.
     fn resume(&mut self) {
         if self.phase != Phase::Closing {
-            self.phase = Phase::Busy {
-                is_submitted: false,
-            };
+            self.phase = Phase::Ready;
         }
     }
 
@@ -519,6 +490,11 @@ impl RedisSession {
         let mut builder = EntryBuilder::new(self.protocol, self.database);
         builder.push(args, STORE_ENTRY_BYTES_MAX);
         self.batch = Some(Batch { builder, kind });
+        self.phase = Phase::Ready;
+    }
+
+    fn first_command(batch: Option<&Batch>) -> Option<Arguments<'_>> {
+        batch?.builder.commands().next()
     }
 
     fn reply(&mut self) -> RespWriter<'_> {

@@ -38,9 +38,6 @@ pub enum RoutedReply {
 
 fn route(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
     session.begin(BatchKind::Router, call.args);
-    session.phase = Phase::Busy {
-        is_submitted: false,
-    };
     Ok(())
 }
 
@@ -62,7 +59,7 @@ impl RedisSession {
         if batch.kind != BatchKind::Router && !(node.state.is_split() && is_elsewhere()) {
             return None;
         }
-        self.phase = Phase::Busy { is_submitted: true };
+        self.phase = Phase::Submitted;
         Some(RoutedBatch {
             kind: batch.kind,
             entry: batch.builder.bytes().into(),

@@ -36,16 +36,7 @@ pub(crate) const COMMANDS: &[RedisCommand] = &[
 
 /// Commands that a subscriber may use in RESP2.
 pub(crate) fn is_allowed(command: &RedisCommand) -> bool {
-    [
-        "subscribe",
-        "psubscribe",
-        "unsubscribe",
-        "punsubscribe",
-        "ping",
-        "quit",
-        "reset",
-    ]
-    .contains(&command.name)
+    command.name.ends_with("subscribe") || ["ping", "quit", "reset"].contains(&command.name)
 }
 
 #[derive(Default)]
@@ -105,30 +96,19 @@ impl RedisSession {
                 channel,
                 payload,
             } if self.output.len() <= STORE_OUTPUT_BYTES_MAX => {
-                self.write_message(pattern, channel, payload)
+                let parts: &[&[u8]] = match pattern {
+                    None => &[b"message", channel, payload],
+                    Some(pattern) => &[b"pmessage", pattern, channel, payload],
+                };
+                let mut reply = self.reply();
+                reply.push(parts.len());
+                parts.iter().for_each(|part| reply.bulk(part));
             }
             RedisClientEvent::Message { .. } | RedisClientEvent::Overflow => {
                 self.output.clear();
                 self.phase = Phase::Closing;
             }
         }
-    }
-
-    fn write_message(&mut self, pattern: Option<&[u8]>, channel: &[u8], payload: &[u8]) {
-        let mut reply = self.reply();
-        match pattern {
-            None => {
-                reply.push(3);
-                reply.bulk(b"message");
-            }
-            Some(pattern) => {
-                reply.push(4);
-                reply.bulk(b"pmessage");
-                reply.bulk(pattern);
-            }
-        }
-        reply.bulk(channel);
-        reply.bulk(payload);
     }
 
     pub(super) fn unsubscribe_all(&mut self, clients: &mut RedisClients) {
@@ -140,8 +120,8 @@ impl RedisSession {
         }
     }
 
-    fn acknowledge(&mut self, kind: &str, name: Option<&[u8]>) {
-        let count = self.subscriptions.len();
+    fn acknowledge(&mut self, name: Option<&[u8]>) {
+        let (kind, count) = (self.command, self.subscriptions.len());
         let mut reply = self.reply();
         reply.push(3);
         reply.bulk(kind.as_bytes());
@@ -162,14 +142,7 @@ fn subscribe(session: &mut RedisSession, call: SessionCall<'_>, are_patterns: bo
             session.subscriptions.bytes += subscription_bytes(name);
         }
         subscribers(call.clients, are_patterns).add(name, session.id);
-        session.acknowledge(
-            if are_patterns {
-                "psubscribe"
-            } else {
-                "subscribe"
-            },
-            Some(name),
-        );
+        session.acknowledge(Some(name));
     }
     Ok(())
 }
@@ -182,11 +155,6 @@ fn unsubscribe(
     if call.args.len() > 1 + STORE_SUBSCRIPTIONS_MAX {
         return Err(TOO_MANY);
     }
-    let kind = if are_patterns {
-        "punsubscribe"
-    } else {
-        "unsubscribe"
-    };
     let names: Vec<Box<[u8]>> = match call.args.len() {
         1 => session
             .subscriptions
@@ -201,10 +169,10 @@ fn unsubscribe(
             session.subscriptions.bytes -= subscription_bytes(name);
         }
         subscribers(call.clients, are_patterns).remove(name, session.id);
-        session.acknowledge(kind, Some(name));
+        session.acknowledge(Some(name));
     }
     if names.is_empty() {
-        session.acknowledge(kind, None);
+        session.acknowledge(None);
     }
     Ok(())
 }

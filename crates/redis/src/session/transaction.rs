@@ -51,9 +51,7 @@ impl RedisSession {
         args: Arguments<'_>,
         clients: &RedisClients,
     ) -> RedisResult {
-        let Some(transaction) = &mut self.transaction else {
-            return Ok(());
-        };
+        let transaction = invariant!(some self.transaction.as_mut(), "MULTI came first");
         if matches!(command.run, RedisHandler::Session(_)) {
             return Err(RedisError::NotInTransaction);
         }
@@ -82,11 +80,7 @@ impl RedisSession {
 
     /// Remembers the versions of the keys that `WATCH` names.
     pub(super) fn watch(&mut self, mut version: impl FnMut(&[u8]) -> u64) {
-        let Some(args) = self
-            .batch
-            .as_ref()
-            .and_then(|batch| batch.builder.commands().next())
-        else {
+        let Some(args) = Self::first_command(self.batch.as_ref()) else {
             return;
         };
         let database = self.database;
@@ -113,28 +107,23 @@ fn multi(session: &mut RedisSession, _: SessionCall<'_>) -> RedisResult {
 
 fn exec(session: &mut RedisSession, _: SessionCall<'_>) -> RedisResult {
     let transaction = session.transaction.take();
-    let Transaction {
-        builder,
-        is_aborted,
-    } = transaction.ok_or(RedisError::Other("ERR EXEC without MULTI"))?;
+    let transaction = transaction.ok_or(RedisError::Other("ERR EXEC without MULTI"))?;
     let has_watched = !session.watched.is_empty();
     session.unwatch();
-    if is_aborted {
+    if transaction.is_aborted {
         return Err(RedisError::Other(
             "EXECABORT Transaction discarded because of previous errors.",
         ));
     }
-    if builder.is_empty() && !has_watched {
+    if transaction.builder.is_empty() && !has_watched {
         session.reply().array(0);
         return Ok(());
     }
     session.batch = Some(Batch {
-        builder,
+        builder: transaction.builder,
         kind: BatchKind::Transaction,
     });
-    session.phase = Phase::Busy {
-        is_submitted: false,
-    };
+    session.phase = Phase::Ready;
     Ok(())
 }
 
@@ -166,8 +155,5 @@ fn start_watch(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult
     session.check_retain(added, call.clients)?;
     session.watched_bytes += added;
     session.begin(BatchKind::Watch, call.args);
-    session.phase = Phase::Busy {
-        is_submitted: false,
-    };
     Ok(())
 }

@@ -168,7 +168,7 @@ impl StoreState {
             let command = command_of(args);
             let elements = self.work(&entry, &command, args);
             reply.charge(elements);
-            let mark = reply.begin();
+            reply.begin();
             let result = if is_full && reply.weight() > TRANSACTION_WEIGHT_MAX {
                 Err(RedisError::LongTransaction)
             } else {
@@ -181,8 +181,8 @@ impl StoreState {
                     &mut reply,
                 )
             };
-            budget.record_command(elements, reply.weight_since(mark));
-            executed.refused += usize::from(reply.end(mark, result).is_err());
+            budget.record_command(elements, reply.reply_weight());
+            executed.refused += usize::from(reply.end(result).is_err());
             executed.commands += 1;
         }
         executed.work = budget.spent();
@@ -211,7 +211,7 @@ impl StoreState {
             let command = command_of(args);
             let elements = self.work(&entry, &command, args);
             reply.charge(elements);
-            let mark = reply.begin();
+            reply.begin();
             budget.record(entry::request_work(args));
             let read_context = self.read_context(entry.database, stamp, executed.commands, &budget);
             let result = command.and_then(|command| match command.run {
@@ -223,8 +223,8 @@ impl StoreState {
                     Err(RedisError::Other("ERR only reads are possible here"))
                 }
             });
-            budget.record_command(elements, reply.weight_since(mark));
-            executed.refused += usize::from(reply.end(mark, result).is_err());
+            budget.record_command(elements, reply.reply_weight());
+            executed.refused += usize::from(reply.end(result).is_err());
             executed.commands += 1;
         }
         executed.work = budget.spent();
