@@ -27,6 +27,7 @@ use crate::{
 };
 use alloc::vec::Vec;
 use core::cell::Cell;
+use rayos_base::codec::{ByteReader, LITTLE_ENDIAN, ReadError};
 
 /// The current entry version. Raise it when a command is added or changes its behaviour. A node stops at an entry of an
 /// unknown version instead of diverging from the others.
@@ -95,15 +96,18 @@ pub(crate) const fn header(flags: u8, database: u8) -> [u8; HEADER_BYTES] {
 
 /// Returns an entry's stamp, and its contents if it is a part of a longer entry.
 pub(crate) fn parse_part(bytes: &[u8]) -> Result<(EntryStamp, Option<EntryPart<'_>>), EntryError> {
-    let (&[version, flags, ..], _) = bytes
-        .split_first_chunk::<HEADER_BYTES>()
-        .ok_or(EntryError::Malformed)?;
-    if version > VERSION {
-        return Err(EntryError::Version(version));
+    let mut reader = Reader::over(bytes);
+    let ([_, flags, ..], stamp) = read_header(&mut reader)?;
+    if flags & PART == 0 {
+        return Ok((stamp, None));
     }
-    let is_part = flags & PART != 0;
-    let part = is_part.then(|| EntryPart::parse(&bytes[HEADER_BYTES..], flags & PART_END != 0));
-    Ok((EntryStamp::read(&bytes[STAMP]), part.transpose()?))
+    let part = EntryPart {
+        owner: (reader.u32()?, reader.u64()?),
+        offset: reader.u32()? as usize,
+        is_last: flags & PART_END != 0,
+        bytes: reader.rest(),
+    };
+    Ok((stamp, Some(part)))
 }
 
 /// Values that the leader adds to an entry, so that applying it is deterministic.
@@ -117,21 +121,6 @@ pub struct EntryStamp {
     pub quota: u64,
 }
 
-impl EntryStamp {
-    fn read(bytes: &[u8]) -> Self {
-        let mut numbers = bytes.chunks_exact(8).map(|bytes| {
-            let bytes = bytes.iter().rev();
-            bytes.fold(0, |sum, &byte| sum << 8 | u64::from(byte))
-        });
-        let mut next = || numbers.next().unwrap_or_default();
-        Self {
-            now_ms: next(),
-            seed: next(),
-            quota: next(),
-        }
-    }
-}
-
 /// Why an entry cannot be applied. The node must stop, or it would diverge from the others.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum EntryError {
@@ -142,13 +131,31 @@ pub enum EntryError {
     Malformed,
 }
 
+type Reader<'a> = ByteReader<'a, EntryError, LITTLE_ENDIAN>;
+
+impl ReadError for EntryError {
+    const TRUNCATED: Self = Self::Malformed;
+}
+
+/// Reads the first four bytes of an entry, and its stamp.
+fn read_header(reader: &mut Reader<'_>) -> Result<([u8; 4], EntryStamp), EntryError> {
+    let start @ [version, ..] = reader.array::<4>()?;
+    if version > VERSION {
+        return Err(EntryError::Version(version));
+    }
+    let stamp = EntryStamp {
+        now_ms: reader.u64()?,
+        seed: reader.u64()?,
+        quota: reader.u64()?,
+    };
+    Ok((start, stamp))
+}
+
 /// Writes `stamp` into the entry's header.
 pub fn stamp(entry: &mut [u8], stamp: EntryStamp) -> Result<(), EntryError> {
     let field = entry.get_mut(STAMP).ok_or(EntryError::Malformed)?;
     let numbers = [stamp.now_ms, stamp.seed, stamp.quota];
-    for (field, number) in field.chunks_exact_mut(8).zip(numbers) {
-        field.copy_from_slice(&number.to_le_bytes());
-    }
+    field.copy_from_slice(numbers.map(u64::to_le_bytes).as_flattened());
     Ok(())
 }
 
@@ -189,16 +196,13 @@ impl<'a> StoreEntry<'a> {
     }
 
     pub fn parse(bytes: &'a [u8]) -> Result<Self, EntryError> {
-        let (&[version, flags, database, _], _) =
-            bytes.split_first_chunk().ok_or(EntryError::Malformed)?;
-        if version > VERSION {
-            return Err(EntryError::Version(version));
-        }
-        let (header, mut rest) = bytes
-            .split_at_checked(HEADER_BYTES)
-            .ok_or(EntryError::Malformed)?;
+        let mut reader = Reader::over(bytes);
+        let ([version, flags, database, _], stamp) = read_header(&mut reader)?;
+        let mut rest = reader.rest();
         let watched = Arguments::take(&mut rest).ok_or(EntryError::Malformed)?;
-        if usize::from(database) >= crate::STORE_DATABASES || !Commands(rest).are_well_formed() {
+        let mut unparsed = Commands(rest);
+        while unparsed.next().is_some() {}
+        if usize::from(database) >= crate::STORE_DATABASES || !unparsed.0.is_empty() {
             return Err(EntryError::Malformed);
         }
         Ok(Self {
@@ -211,7 +215,7 @@ impl<'a> StoreEntry<'a> {
             is_transaction: flags & TRANSACTION != 0,
             is_system: flags & SYSTEM != 0,
             database,
-            stamp: EntryStamp::read(&header[STAMP]),
+            stamp,
             watched,
             commands: Commands(rest),
         })
@@ -221,13 +225,6 @@ impl<'a> StoreEntry<'a> {
 /// An iterator over encoded commands.
 #[derive(Clone, Copy)]
 pub struct Commands<'a>(&'a [u8]);
-
-impl Commands<'_> {
-    fn are_well_formed(mut self) -> bool {
-        while self.next().is_some() {}
-        self.0.is_empty()
-    }
-}
 
 impl<'a> Iterator for Commands<'a> {
     type Item = Arguments<'a>;
@@ -355,7 +352,7 @@ impl EntryBuilder {
             return false;
         }
         let part = EntryPart::of(&self.bytes, self.sent, PartOwner::default());
-        self.sent += part.len();
+        self.sent += part.bytes.len();
         !part.is_last
     }
 
@@ -418,10 +415,6 @@ impl<'a> EntryPart<'a> {
         }
     }
 
-    pub(crate) const fn len(&self) -> usize {
-        self.bytes.len()
-    }
-
     /// Whether the parts before this one exceed the limit of `PartialEntries`, even without other clients.
     pub(crate) fn exceeds(&self, quota: u64) -> bool {
         self.offset > bytes_max(quota)
@@ -433,19 +426,6 @@ impl<'a> EntryPart<'a> {
         out.extend_from_slice(&self.owner.1.to_le_bytes());
         out.extend_from_slice(&(self.offset as u32).to_le_bytes());
         out.extend_from_slice(self.bytes);
-    }
-
-    /// Parses the bytes after the entry header.
-    pub(crate) fn parse(rest: &'a [u8], is_last: bool) -> Result<Self, EntryError> {
-        let (node, rest) = rest.split_first_chunk().ok_or(EntryError::Malformed)?;
-        let (client, rest) = rest.split_first_chunk().ok_or(EntryError::Malformed)?;
-        let (offset, bytes) = rest.split_first_chunk().ok_or(EntryError::Malformed)?;
-        Ok(Self {
-            owner: (u32::from_le_bytes(*node), u64::from_le_bytes(*client)),
-            offset: u32::from_le_bytes(*offset) as usize,
-            is_last,
-            bytes,
-        })
     }
 }
 

@@ -40,8 +40,7 @@ impl fmt::Display for ShortestFloat {
             write!(f, "{number:e}")
         } else if (1e21..f64::INFINITY).contains(&size) {
             // Rust writes no plus in front of the exponent.
-            let mut text = rayos_base::fixed::Text::<32>::new();
-            let _ = fmt::Write::write_fmt(&mut text, format_args!("{number:e}"));
+            let text = rayos_base::fixed::Text::<32>::format(format_args!("{number:e}"));
             let (digits, exponent) = text.as_str().split_once('e').unwrap_or_default();
             write!(f, "{digits}e+{exponent}")
         } else {

@@ -32,17 +32,14 @@ fn quoted<'a>(mut line: &'a [u8], quote: u8, arg: &mut Vec<u8>) -> Result<&'a [u
         let (byte, rest) = match line {
             [end, rest @ ..] if *end == quote => {
                 let is_end = rest.first().is_none_or(u8::is_ascii_whitespace);
-                return if is_end {
-                    Ok(rest)
-                } else {
-                    Err(RespError::Quotes)
-                };
+                return is_end.then_some(rest).ok_or(RespError::Quotes);
             }
             [b'\\', b'\'', rest @ ..] if quote == b'\'' => (b'\'', rest),
             [b'\\', b'x', high, low, rest @ ..]
-                if quote == b'"' && digits(*high, *low).is_some() =>
+                if quote == b'"'
+                    && let Some(byte) = digits(*high, *low) =>
             {
-                (digits(*high, *low).unwrap_or_default(), rest)
+                (byte, rest)
             }
             [b'\\', letter, rest @ ..] if quote == b'"' => (escaped(*letter), rest),
             [byte, rest @ ..] => (*byte, rest),

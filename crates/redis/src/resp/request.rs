@@ -6,7 +6,6 @@ use crate::arguments::{Arguments, push_arg};
 use crate::entry::FIRST_ARGS_OFFSET;
 use crate::number::integer;
 use alloc::vec::Vec;
-use core::fmt;
 
 /// Maximum argument count of a request, as in Redis. The size limit is reached earlier.
 const ARGS_MAX: i64 = 1024 * 1024;
@@ -17,31 +16,23 @@ const INLINE_BYTES_MAX: usize = 4096;
 const IDLE_CAPACITY: usize = 128;
 
 /// A malformed request. It closes the connection, because the start of the next request is unknown.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RespError {
+    #[error("ERR Protocol error: invalid multibulk length")]
     ArgCount,
+    #[error("ERR Protocol error: invalid bulk length")]
     ArgLength,
     /// An unexpected byte instead of an argument's `$` line.
+    #[error("ERR Protocol error: expected '$', got '{}'", .0.escape_ascii())]
     ExpectedBulk(u8),
+    #[error("ERR Protocol error: too big mbulk count string")]
     LongHeader,
+    #[error("ERR Protocol error: too big inline request")]
     LongInline,
+    #[error("ERR Protocol error: unbalanced quotes in request")]
     Quotes,
+    #[error("ERR Protocol error: this is no web server")]
     Http,
-}
-
-impl fmt::Display for RespError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ERR Protocol error: ")?;
-        match self {
-            Self::ArgCount => f.write_str("invalid multibulk length"),
-            Self::ArgLength => f.write_str("invalid bulk length"),
-            Self::ExpectedBulk(byte) => write!(f, "expected '$', got '{}'", byte.escape_ascii()),
-            Self::LongHeader => f.write_str("too big mbulk count string"),
-            Self::LongInline => f.write_str("too big inline request"),
-            Self::Http => f.write_str("this is no web server"),
-            Self::Quotes => f.write_str("unbalanced quotes in request"),
-        }
-    }
 }
 
 /// A complete request.
@@ -106,8 +97,8 @@ enum Step {
 pub struct RespParser {
     request: RespRequest,
     step: Step,
-    /// Number of arguments still to be read.
-    args_left: i64,
+    /// The number of arguments that the request has announced.
+    arg_count: i64,
     /// The part of a line that has arrived.
     line: Vec<u8>,
 }
@@ -126,17 +117,14 @@ impl RespParser {
     ) -> Result<Option<RespRequest>, RespError> {
         loop {
             match self.step {
-                Step::Begin => {
+                Step::Begin | Step::Length => {
                     if !self.take_line(bytes)? {
                         return Ok(None);
                     }
-                    self.begin()?;
-                }
-                Step::Length => {
-                    if !self.take_line(bytes)? {
-                        return Ok(None);
+                    match self.step {
+                        Step::Begin => self.begin()?,
+                        _ => self.begin_arg(bytes_max)?,
                     }
-                    self.begin_arg(bytes_max)?;
                 }
                 Step::Arg { missing } => {
                     let (part, rest) = bytes.split_at(missing.min(bytes.len()));
@@ -157,10 +145,12 @@ impl RespParser {
                 Step::LineEnd { missing } => {
                     let taken = missing.min(bytes.len());
                     *bytes = &bytes[taken..];
-                    match missing - taken {
-                        0 => self.end_arg(),
-                        missing => self.step = Step::LineEnd { missing },
-                    }
+                    self.request.count += usize::from(taken == missing);
+                    self.step = match missing - taken {
+                        0 if self.request.count as i64 == self.arg_count => Step::Begin,
+                        0 => Step::Length,
+                        missing => Step::LineEnd { missing },
+                    };
                 }
             }
             let is_complete = matches!(self.step, Step::Begin);
@@ -202,11 +192,11 @@ impl RespParser {
     fn begin(&mut self) -> Result<(), RespError> {
         let line = trimmed(&self.line);
         if let Some(count) = line.strip_prefix(b"*") {
-            self.args_left = integer(count)
+            self.arg_count = integer(count)
                 .ok()
                 .filter(|count| *count <= ARGS_MAX)
                 .ok_or(RespError::ArgCount)?;
-            if self.args_left > 0 {
+            if self.arg_count > 0 {
                 self.step = Step::Length;
             }
         } else {
@@ -246,16 +236,6 @@ impl RespParser {
             _ => Step::Arg { missing },
         };
         Ok(())
-    }
-
-    fn end_arg(&mut self) {
-        self.request.count += 1;
-        self.args_left -= 1;
-        self.step = if self.args_left > 0 {
-            Step::Length
-        } else {
-            Step::Begin
-        };
     }
 }
 

@@ -71,8 +71,6 @@ pub struct SnapshotLoader {
 }
 
 impl SnapshotLoader {
-    pub(crate) const HEADER_BYTES: usize = HEADER_BYTES;
-
     /// A loader for a backup that will replace `present`. Both must fit in `quota` bytes.
     pub(super) fn replacing(present: &StoreState, quota: u64) -> Self {
         let mut loader = Self {
@@ -154,6 +152,7 @@ impl SnapshotLoader {
         let mut rest = Reader::over(record);
         let [kind, _, _, _, _] = rest.array()?;
         match (kind, &mut self.current) {
+            _ if self.is_complete => return Err(RestoreError::Damaged),
             (ELEMENT, Some(current)) => {
                 read_element(&mut current.item.value, rest).ok_or(RestoreError::Damaged)?;
                 current.missing -= 1;
@@ -164,9 +163,8 @@ impl SnapshotLoader {
                 if current.missing == 0 {
                     self.finish_key();
                 }
-                Ok(())
             }
-            (DATABASE, None) if !self.is_complete => {
+            (DATABASE, None) => {
                 let [number] = rest.array()?;
                 self.database = number.into();
                 let keys = self.state.databases.get_mut(self.database);
@@ -175,16 +173,11 @@ impl SnapshotLoader {
                 if self.bytes_max.is_none() {
                     keys.changes = rest.u64()?;
                 }
-                Ok(())
             }
-            (KEY, None) if !self.is_complete => self.read_key(rest),
+            (KEY, None) => self.read_key(rest)?,
             // Restoring a backup skips incomplete uploads and shard state.
-            (PART | BACKUP_CHUNK | SHARD, None)
-                if !self.is_complete && self.bytes_max.is_some() =>
-            {
-                Ok(())
-            }
-            (BACKUP_CHUNK, None) if !self.is_complete => {
+            (PART | BACKUP_CHUNK | SHARD, None) if self.bytes_max.is_some() => {}
+            (BACKUP_CHUNK, None) => {
                 let name = i64::from_le_bytes(rest.array()?);
                 let since = rest.u64()?;
                 let pending = self
@@ -193,25 +186,18 @@ impl SnapshotLoader {
                     .get_or_insert_with(PendingRestore::default);
                 (pending.name, pending.since) = (name, since);
                 pending.push(rest.0);
-                Ok(())
             }
-            (SHARD, None) if !self.is_complete => {
-                self.shard.extend_from_slice(rest.0);
-                Ok(())
-            }
-            (PART, None) if !self.is_complete => {
+            (SHARD, None) => self.shard.extend_from_slice(rest.0),
+            (PART, None) => {
                 let node = rest.u32()?;
                 let client = rest.u64()?;
                 let parts = &mut self.state.parts.incomplete;
                 parts.push(((node, client), rest.0.to_vec()));
-                Ok(())
             }
-            (END, None) if !self.is_complete && self.checksum.to_le_bytes() == rest.0 => {
-                self.is_complete = true;
-                Ok(())
-            }
-            _ => Err(RestoreError::Damaged),
+            (END, None) if self.checksum.to_le_bytes() == rest.0 => self.is_complete = true,
+            _ => return Err(RestoreError::Damaged),
         }
+        Ok(())
     }
 
     fn read_key(&mut self, mut rest: Reader<'_>) -> Result<(), RestoreError> {
@@ -223,19 +209,18 @@ impl SnapshotLoader {
             [4] => SortedSet::default().into_value(),
             _ => return Err(RestoreError::Damaged),
         };
-        let expires = rest.u64()?;
-        let version = rest.u64()?;
+        let item = Item {
+            value,
+            expires: rest.u64()?,
+            version: rest.u64()?,
+        };
         let missing = rest.u32()?;
         if missing == 0 {
             return Err(RestoreError::Damaged);
         }
         self.current = Some(Current {
             name: rest.0.into(),
-            item: Item {
-                value,
-                version,
-                expires,
-            },
+            item,
             missing,
         });
         Ok(())
@@ -330,8 +315,7 @@ impl WriteContext<'_> {
         let state = &mut *self.state;
         if at == 0 {
             // Reject a file that is not a backup before all of it is sent.
-            SnapshotLoader::default()
-                .push(&chunk[..chunk.len().min(SnapshotLoader::HEADER_BYTES)])?;
+            SnapshotLoader::default().push(&chunk[..chunk.len().min(HEADER_BYTES)])?;
             state.pending_restore = Some(PendingRestore {
                 name,
                 ..PendingRestore::default()
