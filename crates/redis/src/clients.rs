@@ -45,11 +45,6 @@ impl RedisClientEvent<'_> {
     }
 }
 
-struct Message {
-    channel: Box<[u8]>,
-    payload: Box<[u8]>,
-}
-
 counters! {
     /// Counters for this node's clients.
     #[derive(Copy)]
@@ -70,7 +65,8 @@ pub struct RedisClients {
     pub patterns: Subscribers,
     /// Blocked clients by database and key, in arrival order.
     blocked: BTreeMap<Box<[u8]>, VecDeque<ClientId>>,
-    messages: Vec<Message>,
+    /// The channel and the payload of each message to deliver.
+    messages: Vec<[Box<[u8]>; 2]>,
     ready: Vec<ClientId>,
     /// Subscribers that have missed a message.
     overflowed: BTreeSet<ClientId>,
@@ -136,7 +132,7 @@ impl RedisClients {
         let mut delivered = BTreeMap::<ClientId, usize>::new();
         // `publish` has already charged for matching the remaining patterns.
         let unlimited = Budget::new(usize::MAX);
-        for Message { channel, payload } in &core::mem::take(&mut self.messages) {
+        for [channel, payload] in &core::mem::take(&mut self.messages) {
             let direct = self.channels.0.get_mut(channel).map(|topic| (None, topic));
             let patterns = self.patterns.0.iter_mut();
             let matching = patterns
@@ -198,10 +194,7 @@ impl RedisClients {
             result.is_ok()
         });
         if receivers > 0 {
-            self.messages.push(Message {
-                channel: channel.into(),
-                payload: payload.into(),
-            });
+            self.messages.push([channel.into(), payload.into()]);
         }
         receivers
     }

@@ -49,16 +49,13 @@ impl ExpiryUnit {
 
     /// The unit that an option such as `PX` stands for.
     pub(crate) fn from_option(arg: &[u8]) -> Option<Self> {
-        let options = [
-            ("ex", SECONDS),
-            ("px", MILLISECONDS),
-            ("exat", SECONDS.at()),
-            ("pxat", MILLISECONDS.at()),
-        ];
-        options
-            .iter()
-            .find(|(name, _)| is(arg, name))
-            .map(|(_, unit)| *unit)
+        match arg {
+            _ if is(arg, "ex") => Some(SECONDS),
+            _ if is(arg, "px") => Some(MILLISECONDS),
+            _ if is(arg, "exat") => Some(SECONDS.at()),
+            _ if is(arg, "pxat") => Some(MILLISECONDS.at()),
+            _ => None,
+        }
     }
 
     /// Converts `value` to milliseconds since 1970; `None` on overflow.
@@ -118,13 +115,8 @@ impl Conditions {
             };
             *condition = true;
         }
-        let Self {
-            has_none,
-            has_one,
-            is_later,
-            is_earlier,
-        } = conditions;
-        if has_none && (has_one || is_later || is_earlier) {
+        let (is_later, is_earlier) = (conditions.is_later, conditions.is_earlier);
+        if conditions.has_none && (conditions.has_one || is_later || is_earlier) {
             let text = "ERR NX and XX, GT or LT options at the same time are not compatible";
             return Err(RedisError::Other(text));
         }

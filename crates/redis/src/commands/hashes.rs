@@ -1,5 +1,6 @@
 //! Commands on hashes.
 
+use super::change_each;
 use super::scan::{Scan, reply_random};
 use super::strings::{OVERFLOW, add_floats};
 use super::{KEY, RedisCommand, grow, len, read, write};
@@ -27,12 +28,14 @@ pub(crate) const COMMANDS: &[RedisCommand] = &[
     read("hget", 3, KEY, get),
     read("hmget", -3, KEY, get_many),
     read("hgetall", 2, KEY, get_all).note("fields come in another order"),
-    read("hkeys", 2, KEY, fields),
-    read("hvals", 2, KEY, values),
+    read("hkeys", 2, KEY, with!(list, false)),
+    read("hvals", 2, KEY, with!(list, true)),
     read("hlen", 2, KEY, len::<Hash>),
     read("hexists", 3, KEY, exists),
     read("hstrlen", 3, KEY, value_length),
-    write("hdel", -3, KEY, delete),
+    write("hdel", -3, KEY, |to, args, reply| {
+        change_each::<Hash>(to, args, reply, |hash, it| hash.remove(it).is_some())
+    }),
     grow("hincrby", 4, KEY, add),
     grow("hincrbyfloat", 4, KEY, add_float),
     read("hrandfield", -2, KEY, random).visits(),
@@ -146,32 +149,12 @@ fn get_all(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> Redis
     Ok(())
 }
 
-fn fields(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
+fn list(from: &ReadContext, args: Arguments, reply: &mut RespWriter, values: bool) -> RedisResult {
     let hash = from.get::<Hash>(args.at(1))?;
     reply.array(hash.map_or(0, Hash::len));
-    hash.into_iter()
-        .flat_map(Hash::iter)
-        .for_each(|(field, _)| reply.bulk(field));
-    Ok(())
-}
-
-fn values(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
-    let hash = from.get::<Hash>(args.at(1))?;
-    reply.array(hash.map_or(0, Hash::len));
-    hash.into_iter()
-        .flat_map(Hash::iter)
-        .for_each(|(_, value)| reply.bulk(value));
-    Ok(())
-}
-
-fn delete(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
-    let deleted = to.change(args.at(1), |hash: &mut Hash| {
-        Ok(args
-            .after(2)
-            .filter(|field| hash.remove(field).is_some())
-            .count())
-    });
-    reply.count(deleted?);
+    for (field, value) in hash.into_iter().flat_map(Hash::iter) {
+        reply.bulk(if values { value } else { field });
+    }
     Ok(())
 }
 

@@ -38,18 +38,8 @@ pub(crate) const COMMANDS: &[RedisCommand] = &[
         reply.count(from.keys.len());
         Ok(())
     }),
-    write("flushdb", -1, NO_KEY, |to, args, reply| {
-        check_flush(args)?;
-        to.clear();
-        reply.ok();
-        Ok(())
-    }),
-    write("flushall", -1, NO_KEY, |to, args, reply| {
-        check_flush(args)?;
-        to.clear_all();
-        reply.ok();
-        Ok(())
-    }),
+    write("flushdb", -1, NO_KEY, with!(flush, false)),
+    write("flushall", -1, NO_KEY, with!(flush, true)),
     read("object", -2, KeySpec::At(2, 2, 1), object)
         .note("`ENCODING`, `REFCOUNT` and `IDLETIME`, which is always 0"),
     read("memory", -2, KeySpec::At(2, 2, 1), memory).note("only `USAGE`"),
@@ -116,13 +106,16 @@ fn random(from: &ReadContext, _: Arguments, reply: &mut RespWriter) -> RedisResu
     Ok(())
 }
 
-fn check_flush(args: Arguments) -> RedisResult {
-    let mut options = args.after(1);
-    let is_known = options
-        .next()
-        .is_none_or(|arg| is(arg, "async") || is(arg, "sync"));
-    let is_valid = is_known && options.next().is_none();
-    is_valid.then_some(()).ok_or(RedisError::Syntax)
+fn flush(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter, all: bool) -> RedisResult {
+    if args.len() > 2 || !args.after(1).all(|arg| is(arg, "async") || is(arg, "sync")) {
+        return Err(RedisError::Syntax);
+    }
+    match all {
+        true => (0..crate::STORE_DATABASES).for_each(|number| to.clear_database(number)),
+        false => to.clear_database(to.database.into()),
+    }
+    reply.ok();
+    Ok(())
 }
 
 fn object(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {

@@ -36,21 +36,8 @@ pub(crate) const COMMANDS: &[RedisCommand] = &[
     grow("zdiffstore", -4, STORE_KEYS, with!(store, Difference)).visits(),
 ];
 
-#[derive(Clone, Copy)]
-enum Aggregate {
-    Sum,
-    Min,
-    Max,
-}
-
-impl Aggregate {
-    fn join(self, one: f64, other: f64) -> f64 {
-        match self {
-            Self::Sum => nan_to_zero(one + other),
-            Self::Min => one.min(other),
-            Self::Max => one.max(other),
-        }
-    }
+fn sum(one: f64, other: f64) -> f64 {
+    nan_to_zero(one + other)
 }
 
 /// Maps NaN to 0, so that infinity minus infinity and 0 times infinity both give 0.
@@ -61,7 +48,7 @@ fn nan_to_zero(score: f64) -> f64 {
 struct Merge<'a> {
     sources: Vec<Option<&'a Value>>,
     weights: Vec<f64>,
-    aggregate: Aggregate,
+    aggregate: fn(f64, f64) -> f64,
     has_scores: bool,
 }
 
@@ -82,7 +69,7 @@ impl<'a> Merge<'a> {
         Ok(Self {
             weights: alloc::vec![1.0; keys.len()],
             sources,
-            aggregate: Aggregate::Sum,
+            aggregate: sum,
             has_scores: false,
         })
     }
@@ -105,9 +92,9 @@ impl<'a> Merge<'a> {
                 options = options.after(keys.len());
             } else if !is_plain && is(option, "aggregate") {
                 merge.aggregate = match options.next().unwrap_or_default() {
-                    arg if is(arg, "sum") => Aggregate::Sum,
-                    arg if is(arg, "min") => Aggregate::Min,
-                    arg if is(arg, "max") => Aggregate::Max,
+                    arg if is(arg, "sum") => sum,
+                    arg if is(arg, "min") => f64::min,
+                    arg if is(arg, "max") => f64::max,
                     _ => return Err(RedisError::Syntax),
                 };
             } else if !is_stored && is(option, "withscores") {
@@ -128,7 +115,7 @@ impl<'a> Merge<'a> {
                 let score = nan_to_zero(score * weight);
                 match members.get_mut(member) {
                     Some((old, count)) => {
-                        (*old, *count) = (self.aggregate.join(*old, score), *count + 1)
+                        (*old, *count) = ((self.aggregate)(*old, score), *count + 1)
                     }
                     None if operation == Union || index == 0 => {
                         members.insert(member, (score, 1));

@@ -313,6 +313,18 @@ fn len<T: Stored>(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -
     Ok(())
 }
 
+/// Calls `change` for each argument after the key, and replies with how often it returned `true`.
+fn change_each<T: Stored>(
+    to: &mut WriteContext,
+    args: Arguments,
+    reply: &mut RespWriter,
+    change: fn(&mut T, &[u8]) -> bool,
+) -> RedisResult {
+    let count = |value: &mut T| Ok(args.after(2).filter(|it| change(value, it)).count());
+    reply.count(to.change(args.at(1), count)?);
+    Ok(())
+}
+
 /// The number of `elements` that fit in a reply. Pop commands remove no more than that, so none is lost.
 fn fitting<'a>(elements: impl Iterator<Item = &'a [u8]>) -> usize {
     /// Upper bound on the reply overhead of an element and its score.

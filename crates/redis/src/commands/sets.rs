@@ -1,5 +1,6 @@
 //! Commands on sets, including union, intersection and difference.
 
+use super::change_each;
 use super::scan::{Scan, reply_random};
 use super::{
     ALL_KEYS, KEY, KeySpec, RedisCommand, TWO_KEYS, fitting, grow, len, positive, read, write,
@@ -19,8 +20,12 @@ use alloc::vec::Vec;
 use rayos_base::prng::Prng;
 
 pub(crate) const COMMANDS: &[RedisCommand] = &[
-    grow("sadd", -3, KEY, add),
-    write("srem", -3, KEY, remove),
+    grow("sadd", -3, KEY, |to, args, reply| {
+        change_each::<Set>(to, args, reply, |set, it| set.insert(it, ()).is_none())
+    }),
+    write("srem", -3, KEY, |to, args, reply| {
+        change_each::<Set>(to, args, reply, |set, it| set.remove(it).is_some())
+    }),
     read("sismember", 3, KEY, |from, args, reply| {
         let set = from.get::<Set>(args.at(1))?;
         reply.boolean(set.is_some_and(|set| set.contains(args.at(2))));
@@ -152,28 +157,6 @@ fn intersection_length(from: &ReadContext, args: Arguments, reply: &mut RespWrit
     let limit = super::length_limit(options)?;
     let length = members(from, keys, Intersection)?.len();
     reply.count(length.min(limit));
-    Ok(())
-}
-
-fn add(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
-    let added = to.change(args.at(1), |set: &mut Set| {
-        Ok(args
-            .after(2)
-            .filter(|member| set.insert(member, ()).is_none())
-            .count())
-    });
-    reply.count(added?);
-    Ok(())
-}
-
-fn remove(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
-    let removed = to.change(args.at(1), |set: &mut Set| {
-        Ok(args
-            .after(2)
-            .filter(|member| set.remove(member).is_some())
-            .count())
-    });
-    reply.count(removed?);
     Ok(())
 }
 

@@ -18,14 +18,11 @@ use alloc::vec::Vec;
 pub(crate) const COMMANDS: &[RedisCommand] = &[
     grow("zadd", -4, KEY, add).moves(),
     grow("zincrby", 4, KEY, |to, args, reply| {
-        let amount = float(args.at(2))?;
         let conditions = Conditions {
             is_sum: true,
             ..Conditions::default()
         };
-        let score = change_score(to, args.at(1), args.at(3), amount, &conditions)?;
-        reply.double(score.unwrap_or(amount));
-        Ok(())
+        increment(to, args.at(1), args.after(2), &conditions, reply)
     })
     .moves(),
     write("zrem", -3, KEY, |to, args, reply| {
@@ -105,26 +102,19 @@ impl Conditions {
             *condition = true;
             args.next();
         }
-        let Self {
-            is_new,
-            is_old,
-            is_greater,
-            is_less,
-            is_sum,
-            ..
-        } = conditions;
+        let exclusive = [conditions.is_new, conditions.is_greater, conditions.is_less];
         let pairs = args.len() / 2;
         if !args.len().is_multiple_of(2) || pairs == 0 {
             Err(RedisError::Syntax)
-        } else if is_new && is_old {
+        } else if conditions.is_new && conditions.is_old {
             Err(RedisError::Other(
                 "ERR XX and NX options at the same time are not compatible",
             ))
-        } else if is_greater && is_less || is_new && (is_greater || is_less) {
+        } else if exclusive.into_iter().filter(|is_set| *is_set).count() > 1 {
             Err(RedisError::Other(
                 "ERR GT, LT, and/or NX options at the same time are not compatible",
             ))
-        } else if is_sum && pairs > 1 {
+        } else if conditions.is_sum && pairs > 1 {
             Err(RedisError::Other(
                 "ERR INCR option supports a single increment-element pair",
             ))
@@ -149,17 +139,23 @@ impl Conditions {
     }
 }
 
-fn change_score(
+/// Adds to a member's score. `pair` holds the amount and the member.
+fn increment(
     to: &mut WriteContext,
     key: &[u8],
-    member: &[u8],
-    score: f64,
+    pair: Arguments,
     conditions: &Conditions,
-) -> RedisResult<Option<f64>> {
+    reply: &mut RespWriter,
+) -> RedisResult {
+    let (amount, member) = (float(pair.at(0))?, pair.at(1));
     to.change(key, |sorted: &mut SortedSet| {
-        let new = conditions.apply(sorted.score(member), score)?;
+        let new = conditions.apply(sorted.score(member), amount)?;
         new.map(|new| sorted.insert(member, new));
-        Ok(new)
+        match new {
+            Some(score) => reply.double(score),
+            None => reply.null(),
+        }
+        Ok(())
     })
 }
 
@@ -170,17 +166,7 @@ fn add(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisR
         float(score)?;
     }
     if conditions.is_sum {
-        match change_score(
-            to,
-            args.at(1),
-            pairs.at(1),
-            float(pairs.at(0))?,
-            &conditions,
-        )? {
-            Some(score) => reply.double(score),
-            None => reply.null(),
-        }
-        return Ok(());
+        return increment(to, args.at(1), pairs, &conditions, reply);
     }
     let budget = to.budget;
     let changed = to.change(args.at(1), |sorted: &mut SortedSet| {
@@ -254,17 +240,15 @@ fn pop(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter, side: Sid
         _ => return Err(RedisError::Syntax),
     };
     let taken = take(to, args.at(1), side, count)?;
+    let members = taken.iter().map(|(member, score)| (&**member, *score));
     if has_count {
-        reply.pairs(taken.len());
+        reply.entries(taken.len(), members, Some(RespWriter::double));
     } else {
         reply.array(2 * taken.len());
-    }
-    for (member, score) in &taken {
-        if has_count {
-            reply.pair();
+        for (member, score) in members {
+            reply.bulk(member);
+            reply.double(score);
         }
-        reply.bulk(member);
-        reply.double(*score);
     }
     Ok(())
 }

@@ -19,7 +19,7 @@ const PAIRS: KeySpec = KeySpec::At(1, -1, 2);
 pub(crate) const COMMANDS: &[RedisCommand] = &[
     read("get", 2, KEY, get),
     grow("set", -3, KEY, set),
-    grow("setnx", 3, KEY, set_new),
+    grow("setnx", 3, KEY, set_many_new),
     grow("setex", 4, KEY, with!(set_expiring, "setex", SECONDS)),
     grow("psetex", 4, KEY, |to, args, reply| {
         set_expiring(to, args, reply, "psetex", MILLISECONDS)
@@ -113,15 +113,6 @@ fn set(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisR
         (false, true) => reply.ok(),
         (false, false) => reply.null(),
     }
-    Ok(())
-}
-
-fn set_new(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
-    let is_new = !to.contains(args.at(1));
-    if is_new {
-        to.put(args.at(1), Bytes::new(args.at(2)).into_value(), Item::NEVER);
-    }
-    reply.boolean(is_new);
     Ok(())
 }
 

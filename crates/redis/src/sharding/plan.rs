@@ -72,7 +72,8 @@ pub struct TransactionPlan<'a> {
     protocol: RespVersion,
     database: u8,
     /// Commands and items of each participant.
-    parts: BTreeMap<ShardId, (EntryBuilder, Blob)>,
+    parts: BTreeMap<ShardId, EntryBuilder>,
+    items: BTreeMap<ShardId, Blob>,
     /// For each command, how to merge its replies and which shards send them.
     steps: Vec<(ReplyMerge, Vec<ShardId>)>,
     gathered: BTreeSet<&'a [u8]>,
@@ -91,6 +92,7 @@ impl<'a> TransactionPlan<'a> {
             protocol: entry.protocol,
             database: entry.database,
             parts: BTreeMap::new(),
+            items: BTreeMap::new(),
             steps: Vec::new(),
             gathered: BTreeSet::new(),
             replies: BTreeMap::new(),
@@ -105,9 +107,7 @@ impl<'a> TransactionPlan<'a> {
         }
         for key in plan.gathered.clone() {
             // Only locks the key; the reply is ignored.
-            plan.part(directory.owner(key))
-                .0
-                .push_args(&[b"exists", key]);
+            plan.part(directory.owner(key)).push_args(&[b"exists", key]);
         }
         Ok(plan)
     }
@@ -125,17 +125,12 @@ impl<'a> TransactionPlan<'a> {
             });
         }
         for (shard, keys) in watched {
-            self.part(shard).0 = EntryBuilder::transaction(self.protocol, self.database, &keys);
+            *self.part(shard) = EntryBuilder::transaction(self.protocol, self.database, &keys);
         }
     }
 
-    fn part(&mut self, shard: ShardId) -> &mut (EntryBuilder, Blob) {
-        let empty = || {
-            (
-                EntryBuilder::transaction(self.protocol, self.database, &[]),
-                Blob::default(),
-            )
-        };
+    fn part(&mut self, shard: ShardId) -> &mut EntryBuilder {
+        let empty = || EntryBuilder::transaction(self.protocol, self.database, &[]);
         self.parts.entry(shard).or_insert_with(empty)
     }
 
@@ -154,9 +149,7 @@ impl<'a> TransactionPlan<'a> {
             let operands: Vec<_> = args.after(1).collect();
             let shards = operands.chunks(step).map(|chunk| {
                 let shard = directory.owner(chunk[0]);
-                self.part(shard)
-                    .0
-                    .push_args(&[&[args.at(0)], chunk].concat());
+                self.part(shard).push_args(&[&[args.at(0)], chunk].concat());
                 shard
             });
             return Ok((join, shards.collect()));
@@ -186,7 +179,7 @@ impl<'a> TransactionPlan<'a> {
             )
         };
         for shard in &shards {
-            self.part(*shard).0.push(args, usize::MAX);
+            self.part(*shard).push(args, usize::MAX);
         }
         Ok((join, shards))
     }
@@ -207,9 +200,9 @@ impl<'a> TransactionPlan<'a> {
     pub fn work(&self, shard: ShardId) -> ShardWork {
         self.parts
             .get(&shard)
-            .map_or_else(ShardWork::default, |(builder, items)| ShardWork {
+            .map_or_else(ShardWork::default, |builder| ShardWork {
                 entry: Blob(builder.bytes().into()),
-                items: items.clone(),
+                items: self.items.get(&shard).cloned().unwrap_or_default(),
                 epoch: self.directory.epoch(shard),
             })
     }
@@ -233,9 +226,9 @@ impl<'a> TransactionPlan<'a> {
         self.on_replies(COORDINATOR, replies);
         for (key, before) in keys.iter().zip(before) {
             if version(&state, key) != before {
-                let (builder, items) = self.part(self.directory.owner(key));
-                builder.push_args(&[b"del", key]);
-                state.dump(database, key, &mut items.0);
+                let shard = self.directory.owner(key);
+                self.part(shard).push_args(&[b"del", key]);
+                state.dump(database, key, &mut self.items.entry(shard).or_default().0);
             }
         }
         Some(())

@@ -130,6 +130,13 @@ impl Keyspace {
         Some(item)
     }
 
+    pub(super) fn remove_matching(&mut self, matches: &dyn Fn(&[u8], &Item) -> bool) {
+        let found = self.items.iter().filter(|(key, item)| matches(key, item));
+        for key in found.map(|(key, _)| key.to_vec()).collect::<Vec<_>>() {
+            self.remove(&key);
+        }
+    }
+
     pub(crate) fn set_expiry(&mut self, key: &[u8], expires: u64) {
         self.before_change(key);
         let version = self.next_version();
@@ -147,11 +154,11 @@ impl Keyspace {
             changed_keys.is_cleared = true;
         }
         let items = core::mem::take(&mut self.items);
-        let cleared = match &mut self.snapshot {
-            Some(snapshot) => snapshot.preserve_all(items),
-            None => Some(items),
-        };
-        self.free_later(cleared);
+        match &mut self.snapshot {
+            // A running snapshot still needs the table that it began with.
+            Some(snapshot) if snapshot.cleared.is_none() => snapshot.cleared = Some(items),
+            _ => self.free_later(Some(items)),
+        }
         self.expiring.clear();
     }
 

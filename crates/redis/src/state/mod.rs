@@ -166,7 +166,8 @@ impl StoreState {
                 break;
             }
             let command = command_of(args);
-            let elements = self.work(&entry, &command, args);
+            let keys = &self.databases[usize::from(entry.database)];
+            let elements = command.map_or(0, |it| it.work(keys, args));
             reply.charge(elements);
             reply.begin();
             let result = if is_full && reply.weight() > TRANSACTION_WEIGHT_MAX {
@@ -209,7 +210,8 @@ impl StoreState {
                 break;
             }
             let command = command_of(args);
-            let elements = self.work(&entry, &command, args);
+            let keys = &self.databases[usize::from(entry.database)];
+            let elements = command.map_or(0, |it| it.work(keys, args));
             reply.charge(elements);
             reply.begin();
             budget.record(entry::request_work(args));
@@ -344,16 +346,6 @@ impl StoreState {
                 .iter_mut()
                 .for_each(|keys| keys.cleared = None);
         }
-    }
-
-    fn work(
-        &self,
-        entry: &StoreEntry<'_>,
-        command: &Result<&RedisCommand, RedisError>,
-        args: Arguments<'_>,
-    ) -> usize {
-        let keys = &self.databases[usize::from(entry.database)];
-        command.map_or(0, |command| command.work(keys, args))
     }
 
     fn read_context<'a>(
@@ -501,15 +493,7 @@ impl WriteContext<'_> {
         self.keys().set_expiry(key, expires);
     }
 
-    pub(crate) fn clear(&mut self) {
-        self.clear_database(self.database.into());
-    }
-
-    pub(crate) fn clear_all(&mut self) {
-        (0..SYSTEM).for_each(|number| self.clear_database(number));
-    }
-
-    fn clear_database(&mut self, number: usize) {
+    pub(crate) fn clear_database(&mut self, number: usize) {
         let keys = &mut self.state.databases[number];
         match self.state.is_migrated {
             true => keys.clear(),

@@ -26,6 +26,7 @@ use crate::{STORE_DATABASES, STORE_GATHERED_BYTES_MAX, STORE_REPLY_BYTES_MAX, co
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
+use core::ops::ControlFlow::{self, Break, Continue};
 use serde::{Deserialize, Serialize};
 
 /// Maximum time between the parts of a long operation.
@@ -197,8 +198,8 @@ impl StoreState {
             operation => operation,
         };
         let work = match self.change(operation, stamp, clients)? {
-            Next::Respond(response) => return Ok(response),
-            Next::Run(work) => work,
+            Break(response) => return Ok(response),
+            Continue(work) => work,
         };
         let mut replies = Vec::new();
         self.run(&work, stamp, clients, wants_replies.then_some(&mut replies))?;
@@ -215,16 +216,17 @@ impl StoreState {
         }
     }
 
+    /// Applies an operation. It either ends with a response, or continues with work that has passed its checks.
     fn change(
         &mut self,
         operation: ShardOperation,
         stamp: EntryStamp,
         clients: &mut RedisClients,
-    ) -> Result<Next, EntryError> {
-        Ok(Next::Respond(match operation {
+    ) -> Result<ControlFlow<ShardResponse, ShardWork>, EntryError> {
+        Ok(Break(match operation {
             ShardOperation::Run(work) => match self.check(None, &work, stamp.quota)? {
                 Some(rejection) => rejection,
-                None => return Ok(Next::Run(work)),
+                None => return Ok(Continue(work)),
             },
             ShardOperation::Prepare {
                 id,
@@ -245,14 +247,14 @@ impl StoreState {
                 match self.check(Some(id), &work, stamp.quota)? {
                     Some(rejection) => rejection,
                     None if self.shard().transactions.try_commit(id, others) => {
-                        return Ok(Next::Run(work));
+                        return Ok(Continue(work));
                     }
                     None => ShardResponse::Aborted,
                 }
             }
             ShardOperation::Finish { id, is_committed } => {
                 match self.shard().transactions.unlock(id) {
-                    Some(work) if is_committed => return Ok(Next::Run(work)),
+                    Some(work) if is_committed => return Ok(Continue(work)),
                     _ => ShardResponse::Done,
                 }
             }
@@ -324,8 +326,6 @@ impl StoreState {
         let (database, is_transaction) = (entry.database, entry.is_transaction);
         // `check` reserves space only for `may_grow` commands. Others, such as `RENAME`, get no extra quota, or they
         // could grow the data without limit.
-        let may_grow =
-            |args: Arguments<'_>| commands::find(args.at(0)).is_some_and(|it| it.may_grow);
         if is_transaction
             && (entry.version < BOUNDED_VERSION || entry.commands.into_iter().any(may_grow))
         {
@@ -353,7 +353,12 @@ impl StoreState {
         stamp: EntryStamp,
         clients: &mut RedisClients,
     ) -> Result<ShardResponse, EntryError> {
-        let mut replies = Vec::new();
+        let mut read = |work: &ShardWork, bytes_max| {
+            let mut replies = Vec::new();
+            let executed = self.read(&work.entry.0, stamp, bytes_max, &mut replies)?;
+            clients.work += executed.work;
+            Ok::<_, EntryError>(Blob(replies))
+        };
         Ok(match operation {
             ShardOperation::Read { work, bytes_max } => {
                 let entry = StoreEntry::parse(&work.entry.0)?;
@@ -364,14 +369,7 @@ impl StoreState {
                 {
                     Some(rejection) => rejection,
                     None => {
-                        let executed = self.read(
-                            &work.entry.0,
-                            stamp,
-                            STORE_REPLY_BYTES_MAX.min(*bytes_max),
-                            &mut replies,
-                        )?;
-                        clients.work += executed.work;
-                        ShardResponse::Executed(Blob(replies))
+                        ShardResponse::Executed(read(work, STORE_REPLY_BYTES_MAX.min(*bytes_max))?)
                     }
                 }
             }
@@ -383,12 +381,9 @@ impl StoreState {
                 {
                     return Ok(rejection);
                 }
-                let executed =
-                    self.read(&work.entry.0, stamp, STORE_REPLY_BYTES_MAX, &mut replies)?;
-                clients.work += executed.work;
                 let version = |key| self.version(entry.database, key, stamp.now_ms);
                 ShardResponse::Inspected {
-                    reply: Blob(replies),
+                    reply: read(work, STORE_REPLY_BYTES_MAX)?,
                     version: entry.keys().next().map_or(0, version),
                 }
             }
@@ -422,9 +417,7 @@ impl StoreState {
         if !self.is_unchanged(entry.watched) {
             return Ok(Some(ShardResponse::Conflict));
         }
-        let growing = entry
-            .commands
-            .filter(|args| commands::find(args.at(0)).is_some_and(|it| it.may_grow));
+        let growing = entry.commands.filter(|args| may_grow(*args));
         let growth = growing.map(stored_bytes).sum::<u64>() + work.items.0.len() as u64;
         let promised = prepared
             .into_iter()
@@ -580,13 +573,7 @@ impl StoreState {
     pub(super) fn release(&mut self, transfer: &SlotTransfer) -> ShardResponse {
         if self.maybe_end(transfer) {
             for keys in &mut self.databases[..STORE_DATABASES] {
-                let gone = keys
-                    .items
-                    .iter()
-                    .filter(|(key, _)| transfer.blocks.has_key(key));
-                for key in gone.map(|(key, _)| key.to_vec()).collect::<Vec<_>>() {
-                    keys.remove(&key);
-                }
+                keys.remove_matching(&|key, _| transfer.blocks.has_key(key));
             }
         }
         ShardResponse::Done
@@ -602,7 +589,6 @@ impl StoreState {
     }
 }
 
-enum Next {
-    Respond(ShardResponse),
-    Run(ShardWork),
+fn may_grow(args: Arguments<'_>) -> bool {
+    commands::find(args.at(0)).is_some_and(|it| it.may_grow)
 }

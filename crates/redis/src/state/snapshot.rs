@@ -100,6 +100,7 @@ impl Pending {
 }
 
 /// A database's copy-on-write state for the running snapshot.
+#[derive(Default)]
 pub(crate) struct KeyspaceSnapshot {
     /// The highest version that belongs to the snapshot.
     until: u64,
@@ -117,17 +118,9 @@ impl KeyspaceSnapshot {
             write_item(&mut self.early, key, item);
         }
     }
-
-    /// Retains a table that is being cleared. Returns it instead if the snapshot already retains an earlier table.
-    pub(crate) fn preserve_all(&mut self, items: Table<Item>) -> Option<Table<Item>> {
-        if self.cleared.is_some() {
-            return Some(items);
-        }
-        self.cleared = Some(items);
-        None
-    }
 }
 
+#[derive(Default)]
 pub(crate) struct StoreSnapshotProgress {
     /// A backup that is being uploaded, and the number of its chunks written so far.
     pending_restore: Option<PendingRestore>,
@@ -167,18 +160,13 @@ impl StoreState {
             keys.end_snapshot();
             keys.snapshot = Some(KeyspaceSnapshot {
                 until: keys.changes,
-                cursor: 0,
-                early: Pending::default(),
-                cleared: None,
+                ..KeyspaceSnapshot::default()
             });
         }
         self.progress = Some(StoreSnapshotProgress {
             pending_restore: self.pending_restore.clone(),
-            chunks_written: 0,
-            database: 0,
             ready,
-            checksum: 0,
-            is_ended: false,
+            ..StoreSnapshotProgress::default()
         });
     }
 
@@ -246,7 +234,7 @@ impl StoreState {
 }
 
 pub(super) fn write_item(out: &mut impl Sink, name: &[u8], item: &Item) {
-    let elements = item.value.len() as u32;
+    let elements = (item.value.len() as u32).to_le_bytes();
     let kind = match item.value {
         Value::Bytes(_) => 0,
         Value::Hash(_) => 1,
@@ -254,34 +242,18 @@ pub(super) fn write_item(out: &mut impl Sink, name: &[u8], item: &Item) {
         Value::Set(_) => 3,
         Value::Sorted(_) => 4,
     };
-    let numbers = [item.expires.to_le_bytes(), item.version.to_le_bytes()];
-    write_record(
-        out,
-        KEY,
-        &[
-            &[kind],
-            numbers.as_flattened(),
-            &elements.to_le_bytes(),
-            name,
-        ],
-    );
+    let [expires, version] = [item.expires, item.version].map(u64::to_le_bytes);
+    write_record(out, KEY, &[&[kind], &expires, &version, &elements, name]);
+    let mut element = |parts: &[&[u8]]| write_record(out, ELEMENT, parts);
     match &item.value {
-        Value::Bytes(bytes) => write_record(out, ELEMENT, &[bytes.get()]),
+        Value::Bytes(bytes) => element(&[bytes.get()]),
         Value::Hash(hash) => hash.iter().for_each(|(field, value)| {
-            write_record(
-                out,
-                ELEMENT,
-                &[&(field.len() as u32).to_le_bytes(), field, value],
-            );
+            element(&[&(field.len() as u32).to_le_bytes(), field, value]);
         }),
-        Value::List(list) => list
-            .iter()
-            .for_each(|element| write_record(out, ELEMENT, &[element])),
-        Value::Set(set) => set
-            .iter()
-            .for_each(|(member, ())| write_record(out, ELEMENT, &[member])),
+        Value::List(list) => list.iter().for_each(|it| element(&[it])),
+        Value::Set(set) => set.iter().for_each(|(member, ())| element(&[member])),
         Value::Sorted(sorted) => sorted.iter().for_each(|(member, score)| {
-            write_record(out, ELEMENT, &[&score.to_le_bytes(), member]);
+            element(&[&score.to_le_bytes(), member]);
         }),
     }
 }

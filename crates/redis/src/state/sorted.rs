@@ -17,19 +17,11 @@ pub struct SortedSet {
 
 impl Weight for f64 {
     const ENTRY: usize = 80;
-
-    fn weight(&self) -> usize {
-        0
-    }
 }
 
 impl SortedSet {
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.order.len()
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.order.is_empty()
     }
 
     /// Bytes that a member counts against the quota.
@@ -141,11 +133,9 @@ impl SortedSet {
 
     /// The member's rank, or the rank at which it would be inserted.
     fn position(&self, score: f64, member: &[u8]) -> usize {
-        let is_before = |other: &(f64, Box<[u8]>)| match other.0.partial_cmp(&score) {
-            Some(Ordering::Equal) | None => *other.1 < *member,
-            Some(order) => order == Ordering::Less,
-        };
-        self.order.partition_point(is_before)
+        self.count_while(|other_score, other| {
+            other_score < score || other_score == score && other < member
+        })
     }
 }
 

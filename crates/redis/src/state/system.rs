@@ -203,13 +203,7 @@ impl StoreState {
         let is_replaced =
             |name: &[u8], item: &Item| item.expires == Item::NEVER && name != except.as_bytes();
         let tables = &mut self.databases[SYSTEM];
-        let old = tables
-            .items()
-            .iter()
-            .filter(|(name, item)| is_replaced(name, item));
-        for name in old.map(|(name, _)| name.to_vec()).collect::<Vec<_>>() {
-            tables.remove(&name);
-        }
+        tables.remove_matching(&is_replaced);
         for (name, item) in restored.items.into_entries() {
             if is_replaced(&name, &item) && Hash::of(&item.value).is_some() {
                 tables.put(&name, item.value, item.expires);

@@ -24,7 +24,9 @@ pub trait Weight {
     /// Overhead per entry: the map's own, and that of two allocations.
     const ENTRY: usize;
     /// Bytes in addition to `ENTRY`.
-    fn weight(&self) -> usize;
+    fn weight(&self) -> usize {
+        0
+    }
 }
 
 /// The 48-bit hash by which names are ordered.
@@ -46,13 +48,7 @@ struct Name {
     bytes: Box<[u8]>,
 }
 
-/// A borrowed `Name`, for lookups.
-struct NameRef<'a> {
-    hash: u64,
-    bytes: &'a [u8],
-}
-
-/// Lets the map compare `Name` with `NameRef`.
+/// Lets the map compare a `Name` with a borrowed hash and name, so that lookups do not allocate.
 trait HashedKey {
     fn key(&self) -> (u64, &[u8]);
 }
@@ -63,9 +59,9 @@ impl HashedKey for Name {
     }
 }
 
-impl HashedKey for NameRef<'_> {
+impl HashedKey for (u64, &[u8]) {
     fn key(&self) -> (u64, &[u8]) {
-        (self.hash, self.bytes)
+        *self
     }
 }
 
@@ -92,13 +88,6 @@ impl Eq for dyn HashedKey + '_ {}
 impl<'a> Borrow<dyn HashedKey + 'a> for Name {
     fn borrow(&self) -> &(dyn HashedKey + 'a) {
         self
-    }
-}
-
-impl<'a> NameRef<'a> {
-    fn new(bytes: &'a [u8]) -> Self {
-        let hash = key_hash(bytes);
-        Self { hash, bytes }
     }
 }
 
@@ -131,7 +120,7 @@ impl<V: Weight> Table<V> {
     }
 
     pub fn get(&self, name: &[u8]) -> Option<&V> {
-        self.entries.get(&NameRef::new(name) as &dyn HashedKey)
+        self.entries.get(&(key_hash(name), name) as &dyn HashedKey)
     }
 
     pub fn contains(&self, name: &[u8]) -> bool {
@@ -140,7 +129,7 @@ impl<V: Weight> Table<V> {
 
     /// Inserts a value, and returns the previous one.
     pub fn insert(&mut self, name: &[u8], value: V) -> Option<V> {
-        let key = NameRef::new(name);
+        let key = (key_hash(name), name);
         self.bytes += value.weight();
         if let Some(old) = self.entries.get_mut(&key as &dyn HashedKey) {
             self.bytes -= old.weight();
@@ -148,14 +137,16 @@ impl<V: Weight> Table<V> {
         }
         self.bytes += name.len() + V::ENTRY;
         let name = Name {
-            hash: key.hash,
+            hash: key.0,
             bytes: name.into(),
         };
         self.entries.insert(name, value)
     }
 
     pub fn remove(&mut self, name: &[u8]) -> Option<V> {
-        let old = self.entries.remove(&NameRef::new(name) as &dyn HashedKey)?;
+        let old = self
+            .entries
+            .remove(&(key_hash(name), name) as &dyn HashedKey)?;
         self.bytes -= name.len() + V::ENTRY + old.weight();
         Some(old)
     }
@@ -168,7 +159,7 @@ impl<V: Weight> Table<V> {
     pub(crate) fn change<R>(&mut self, name: &[u8], act: impl FnOnce(&mut V) -> R) -> Option<R> {
         let value = self
             .entries
-            .get_mut(&NameRef::new(name) as &dyn HashedKey)?;
+            .get_mut(&(key_hash(name), name) as &dyn HashedKey)?;
         let before = value.weight();
         let result = act(value);
         self.bytes = self.bytes - before + value.weight();
@@ -189,7 +180,7 @@ impl<V: Weight> Table<V> {
 
     /// The entries from `hash` on, each with its hash.
     pub fn iter_from(&self, hash: u64) -> impl Iterator<Item = (u64, &[u8], &V)> {
-        let first = NameRef { hash, bytes: b"" };
+        let first = (hash, &b""[..]);
         let range = (Bound::Included(&first as &dyn HashedKey), Bound::Unbounded);
         let entries = self.entries.range::<dyn HashedKey, _>(range);
         entries.map(|(name, value)| (name.hash, &*name.bytes, value))

@@ -45,13 +45,7 @@ impl Value {
 
     /// Whether this is a collection without elements. An empty string is still a value.
     pub fn is_empty(&self) -> bool {
-        match self {
-            Self::Bytes(_) => false,
-            Self::Hash(hash) => hash.is_empty(),
-            Self::List(list) => list.is_empty(),
-            Self::Set(set) => set.is_empty(),
-            Self::Sorted(sorted) => sorted.is_empty(),
-        }
+        self.len() == 0
     }
 
     fn bytes(&self) -> usize {
@@ -154,10 +148,6 @@ impl Weight for Box<[u8]> {
 
 impl Weight for () {
     const ENTRY: usize = 64;
-
-    fn weight(&self) -> usize {
-        0
-    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -173,12 +163,8 @@ pub struct List {
 }
 
 impl List {
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.elements.len()
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.elements.is_empty()
     }
 
     pub const fn bytes(&self) -> usize {
