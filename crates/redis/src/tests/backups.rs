@@ -1,38 +1,32 @@
 //! Tests that restoring a backup replaces all data at once, or none of it.
 
+use super::Rig;
+use super::snapshots::replay;
 use super::snapshots::{restore, snapshot};
-use super::{Rig, readable};
-use crate::clients::RedisClients;
-use crate::resp::encode_request;
-use crate::state::StoreState;
 use std::format;
 use std::string::String;
 use std::vec::Vec;
 
 const CHUNK: usize = 1000;
 
-fn send(rig: &mut Rig, client: u64, args: &[&[u8]]) -> String {
-    readable(&rig.send(client, &encode_request(args)))
-}
-
 /// Uploads and restores a backup. Returns the last reply, or the first error.
 fn load(rig: &mut Rig, client: u64, backup: &[u8]) -> String {
     for (index, chunk) in backup.chunks(CHUNK).enumerate() {
         let at = format!("{}", index * CHUNK);
-        let reply = send(rig, client, &[b"RAYOS.RESTORE", b"7", at.as_bytes(), chunk]);
+        let reply = rig.call(client, &[b"RAYOS.RESTORE", b"7", at.as_bytes(), chunk]);
         if reply != "+OK" {
             return reply;
         }
     }
     let size = format!("{}", backup.len());
-    send(rig, client, &[b"RAYOS.RESTORE", b"7", size.as_bytes()])
+    rig.call(client, &[b"RAYOS.RESTORE", b"7", size.as_bytes()])
 }
 
 /// Some data of every kind, in two databases.
 fn filled() -> Rig {
     let (mut rig, client) = Rig::connected();
     let value = "x".repeat(5000);
-    send(&mut rig, client, &[b"SET", b"long", value.as_bytes()]);
+    rig.call(client, &[b"SET", b"long", value.as_bytes()]);
     rig.ask(
         client,
         "HSET h a 1 b 2\r\nRPUSH l 3 1 2\r\nSADD s x y\r\nZADD z 1.5 m",
@@ -101,7 +95,7 @@ fn the_backup_of_a_full_store_fits_into_it_again() {
     let (mut rig, client) = Rig::connected();
     rig.quota = 44_500;
     for key in [b"a", b"b", b"c", b"d"] {
-        send(&mut rig, client, &[b"SET", key, &[0; 10_000]]);
+        rig.call(client, &[b"SET", key, &[0; 10_000]]);
     }
     assert!(rig.state.bytes() > rig.quota);
     let backup = snapshot(&mut rig.state, CHUNK);
@@ -113,17 +107,16 @@ fn the_backup_of_a_full_store_fits_into_it_again() {
 fn an_abandoned_restore_releases_its_memory() {
     let backup = snapshot(&mut filled().state, CHUNK);
     let (mut rig, client) = Rig::connected();
-    send(
-        &mut rig,
-        client,
-        &[b"RAYOS.RESTORE", b"7", b"0", &backup[..CHUNK]],
-    );
+    rig.call(client, &[b"RAYOS.RESTORE", b"7", b"0", &backup[..CHUNK]]);
     assert_eq!(rig.state.bytes(), CHUNK as u64);
     rig.now_ms = rig.state.next_expiry().expect("the leader is to look then");
     rig.ask(client, "DEL a");
     assert_eq!((rig.state.bytes(), rig.state.next_expiry()), (0, None));
     let late = [&b"RAYOS.RESTORE"[..], b"7", b"1000", b"x"];
-    assert!(send(&mut rig, client, &late).starts_with("-ERR another restore has begun"));
+    assert!(
+        rig.call(client, &late)
+            .starts_with("-ERR another restore has begun")
+    );
 }
 
 #[test]
@@ -137,28 +130,17 @@ fn a_snapshot_taken_during_a_restore_leads_to_the_same_state() {
     assert!(entries > 5);
     for known in 0..entries {
         let mut node = filled().state;
-        let apply = |node: &mut StoreState, entry| {
-            let _ = node
-                .apply(entry, &mut RedisClients::default(), None)
-                .unwrap();
-        };
-        rig.log[..known]
-            .iter()
-            .for_each(|entry| apply(&mut node, entry));
+        replay(&mut node, &rig.log[..known]);
         // The snapshot is written while the restore continues.
         node.begin_snapshot();
-        let mut rest = rig.log[known..].iter();
+        let mut rest = rig.log[known..].chunks(1);
         let mut bytes = Vec::new();
         while let Some(chunk) = node.next_snapshot_chunk(CHUNK) {
             bytes.extend_from_slice(&chunk);
-            rest.next()
-                .into_iter()
-                .for_each(|entry| apply(&mut node, entry));
+            replay(&mut node, rest.next().unwrap_or_default());
         }
         let mut node = restore(&bytes, CHUNK).unwrap();
-        rig.log[known..]
-            .iter()
-            .for_each(|entry| apply(&mut node, entry));
+        replay(&mut node, &rig.log[known..]);
         assert!(
             snapshot(&mut node, CHUNK) == snapshot(&mut rig.state, CHUNK),
             "{known}"

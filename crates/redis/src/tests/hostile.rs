@@ -50,16 +50,11 @@ fn request(prng: &mut Prng) -> Vec<u8> {
         } else {
             0
         };
-    let mut bytes = std::format!(
-        "*{count}\r\n${}\r\n{}\r\n",
-        command.name.len(),
-        command.name
-    )
-    .into_bytes();
-    for _ in 1..count {
-        let arg = ARGS[prng.below(ARGS.len() as u64) as usize];
-        bytes.extend_from_slice(std::format!("${}\r\n{arg}\r\n", arg.len()).as_bytes());
-    }
+    let mut args = std::vec![command.name.as_bytes()];
+    args.resize_with(count, || {
+        ARGS[prng.below(ARGS.len() as u64) as usize].as_bytes()
+    });
+    let mut bytes = crate::resp::encode_request(&args);
     if prng.one_in(20) {
         let at = prng.below(bytes.len() as u64) as usize;
         bytes[at] = prng.below(256) as u8;
@@ -78,8 +73,7 @@ fn random_requests_do_not_disturb_other_clients_for_any_seed() {
             rig.send(client, &bytes);
             rig.now_ms += prng.below(2000);
             if prng.one_in(10) || rig.sessions[&client].is_closing() {
-                let session = rig.sessions.remove(&client).unwrap();
-                session.close(&mut rig.clients);
+                rig.disconnect(client);
                 client = rig.connect();
             }
             assert_eq!(rig.ask(steady, "PING"), "+PONG", "seed {seed}");
@@ -99,17 +93,10 @@ fn damaged_entries_and_backups_cause_no_panic() {
     for _ in 0..3000 {
         rig.send(client, &request(&mut prng));
         if rig.sessions[&client].is_closing() {
-            rig.sessions
-                .remove(&client)
-                .unwrap()
-                .close(&mut rig.clients);
-            return damage(rig, prng);
+            rig.disconnect(client);
+            break;
         }
     }
-    damage(rig, prng);
-}
-
-fn damage(mut rig: Rig, mut prng: Prng) {
     let backup = snapshot(&mut rig.state, 1000);
     for original in rig.log.clone().iter().cycle().take(20_000) {
         let mut entry = original.clone();

@@ -70,6 +70,22 @@ impl Rig {
         self.next
     }
 
+    pub(crate) fn disconnect(&mut self, client: ClientId) {
+        let session = self.sessions.remove(&client).unwrap();
+        session.close(&mut self.clients);
+    }
+
+    /// Sends one command, and returns its reply as `ask` does.
+    pub(crate) fn call(&mut self, client: ClientId, args: &[&[u8]]) -> String {
+        readable(&self.send(client, &crate::resp::encode_request(args)))
+    }
+
+    #[track_caller]
+    pub(crate) fn expect_prefix(&mut self, client: ClientId, line: &str, prefix: &str) {
+        let reply = self.ask(client, line);
+        assert!(reply.starts_with(prefix), "{reply}");
+    }
+
     /// Feeds `bytes` to a session, and returns all its output.
     pub(crate) fn send(&mut self, client: ClientId, mut bytes: &[u8]) -> Vec<u8> {
         let mut output = Vec::new();
@@ -95,16 +111,12 @@ impl Rig {
             Some(SessionAction::Read) => session.read(node!(self), seed, &mut self.clients),
             Some(SessionAction::Write(entry)) => {
                 let mut entry = entry.to_vec();
-                let (now_ms, quota) = (self.now_ms, self.quota);
-                stamp(
-                    &mut entry,
-                    EntryStamp {
-                        now_ms,
-                        seed,
-                        quota,
-                    },
-                )
-                .unwrap();
+                let now = EntryStamp {
+                    now_ms: self.now_ms,
+                    seed,
+                    quota: self.quota,
+                };
+                stamp(&mut entry, now).unwrap();
                 let executed = self
                     .state
                     .apply(&entry, &mut self.clients, Some(session.replies()));

@@ -25,13 +25,6 @@ fn the_latest_expiry_time_can_be_read_in_seconds() {
 }
 
 #[test]
-fn reads_bypass_the_log() {
-    let (mut rig, client) = Rig::connected();
-    assert_eq!(rig.ask(client, "GET a\r\nTTL a"), "$-1 :-2");
-    assert_eq!(rig.log.len(), 0);
-}
-
-#[test]
 fn without_the_password_nothing_is_possible() {
     let mut rig = Rig::new();
     rig.password = Token::parse("correct-horse").ok();
@@ -40,15 +33,12 @@ fn without_the_password_nothing_is_possible() {
         rig.ask(client, "SET a 1"),
         "-NOAUTH Authentication required."
     );
-    assert!(rig.ask(client, "AUTH wrong").starts_with("-WRONGPASS"));
+    rig.expect_prefix(client, "AUTH wrong", "-WRONGPASS");
     assert_eq!(rig.ask(client, "AUTH correct-horse"), "+OK");
     assert_eq!(rig.ask(client, "SET a 1"), "+OK");
     let other = rig.connect();
-    assert!(rig.ask(other, "HELLO 3").starts_with("-NOAUTH"));
-    assert!(
-        rig.ask(other, "HELLO 3 AUTH default correct-horse")
-            .starts_with("%7")
-    );
+    rig.expect_prefix(other, "HELLO 3", "-NOAUTH");
+    rig.expect_prefix(other, "HELLO 3 AUTH default correct-horse", "%7");
     assert_eq!(rig.ask(other, "GET b"), "_");
 }
 
@@ -78,7 +68,7 @@ fn a_transaction_with_a_refused_command_is_discarded() {
         rig.ask(client, "MULTI\r\nSET a 1\r\nGET"),
         std::format!("+OK +QUEUED {arity}")
     );
-    assert!(rig.ask(client, "EXEC").starts_with("-EXECABORT"));
+    rig.expect_prefix(client, "EXEC", "-EXECABORT");
     assert_eq!(rig.ask(client, "EXISTS a"), ":0");
     assert_eq!(rig.ask(client, "DISCARD"), "-ERR DISCARD without MULTI");
 }
@@ -107,10 +97,7 @@ fn messages_reach_subscribers() {
         super::readable(&rig.fetch(other)),
         ">4 $8 pmessage $3 n*s $4 news $2 hi"
     );
-    assert!(
-        rig.ask(one, "GET a")
-            .starts_with("-ERR Can't execute 'get'")
-    );
+    rig.expect_prefix(one, "GET a", "-ERR Can't execute 'get'");
     assert_eq!(rig.ask(other, "GET a"), "_");
     assert_eq!(rig.ask(one, "UNSUBSCRIBE"), "*3 $11 unsubscribe $4 news :0");
     assert_eq!(rig.ask(sender, "PUBLISH news hi"), ":1");
@@ -151,23 +138,14 @@ fn every_command_of_a_lost_entry_gets_an_error() {
 #[test]
 fn long_replies_are_batched_and_oversized_ones_are_rejected() {
     let (mut rig, client) = Rig::connected();
-    let value = "x".repeat(50_000);
-    for index in 0..20 {
-        rig.ask(
-            client,
-            &std::format!("APPEND a{} {}", index % 2, &value[..4000]),
-        );
-    }
+    rig.call(client, &[b"SET", b"a0", &[b'x'; 40_000]]);
     let reads = "GET a0\r\n".repeat(200);
     let before = rig.log.len();
     let reply = rig.send(client, reads.as_bytes());
     assert_eq!(reply.len(), 200 * (40_000 + 10));
     assert_eq!(rig.log.len(), before);
     let all = std::format!("MGET{}", " a0".repeat(120));
-    assert!(
-        rig.ask(client, &all)
-            .starts_with("-ERR the reply is too long")
-    );
+    rig.expect_prefix(client, &all, "-ERR the reply is too long");
 }
 
 #[test]
@@ -216,7 +194,7 @@ fn a_closing_client_passes_its_wake_up_to_the_next() {
     rig.clients.wake(0, b"queue", 1);
     let session = rig.sessions.get_mut(&first).unwrap();
     rig.clients.deliver(&mut |_, event| session.on_event(event));
-    rig.sessions.remove(&first).unwrap().close(&mut rig.clients);
+    rig.disconnect(first);
     let mut woken = std::vec::Vec::new();
     rig.clients.deliver(&mut |client, _| woken.push(client));
     assert_eq!(woken, [second]);
@@ -242,23 +220,16 @@ fn a_missed_wake_up_is_recovered_by_polling() {
 fn partial_commands_do_not_starve_complete_ones() {
     let mut rig = Rig::new();
     rig.clients.memory_max = 1 << 20;
-    let half = [
-        &b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$50000\r\n"[..],
-        &[b'x'; 40_000],
-    ]
-    .concat();
+    let set = crate::resp::encode_request(&[b"SET", b"a", &[b'x'; 50_000]]);
     for _ in 0..1000 {
         let client = rig.connect();
-        assert_eq!(rig.send(client, &half), b"");
+        assert_eq!(rig.send(client, &set[..40_000]), b"");
     }
     assert!(rig.clients.memory < 3 << 20, "{}", rig.clients.memory);
     let client = rig.connect();
     assert_eq!(rig.ask(client, "SET a 1\r\nGET a"), "+OK $1 1");
     for client in rig.sessions.keys().copied().collect::<std::vec::Vec<_>>() {
-        rig.sessions
-            .remove(&client)
-            .unwrap()
-            .close(&mut rig.clients);
+        rig.disconnect(client);
     }
     assert_eq!((rig.clients.memory, rig.clients.connected), (0, 0));
 }
@@ -269,10 +240,7 @@ fn stalled_clients_are_dropped_when_memory_is_short() {
     rig.clients.memory_max = 1 << 20;
     let client = rig.connect();
     let value = "x".repeat(50_000);
-    rig.send(
-        client,
-        std::format!("*3\r\n$3\r\nSET\r\n$1\r\na\r\n$50000\r\n{value}\r\n").as_bytes(),
-    );
+    rig.call(client, &[b"SET", b"a", value.as_bytes()]);
     for _ in 0..100 {
         let lazy = rig.connect();
         let session = rig.sessions.get_mut(&lazy).unwrap();
@@ -304,16 +272,13 @@ fn guesses_from_an_address_are_slowed_and_the_right_password_still_works() {
         client
     });
     for _ in 0..5 {
-        assert!(rig.ask(guesser, "AUTH wrong").starts_with("-WRONGPASS"));
+        rig.expect_prefix(guesser, "AUTH wrong", "-WRONGPASS");
     }
     assert_eq!(rig.ask(friend, "AUTH correct-horse"), "", "it has to wait");
     assert_eq!(rig.ask(other, "AUTH correct-horse\r\nPING"), "+OK +PONG");
     let deadline = rig.sessions[&friend].next_deadline().expect("its turn");
     rig.now_ms = deadline.as_nanos() / 1_000_000;
     assert_eq!(rig.ask(friend, "PING"), "+OK +PONG");
-    assert!(
-        rig.ask(guesser, "AUTH wrong\r\nAUTH correct-horse")
-            .starts_with("-WRONGPASS")
-    );
+    rig.expect_prefix(guesser, "AUTH wrong\r\nAUTH correct-horse", "-WRONGPASS");
     assert!(rig.sessions[&guesser].is_closing());
 }

@@ -3,6 +3,7 @@
 use super::Rig;
 use crate::clients::RedisClients;
 use crate::entry::{EntryStamp, stamp};
+use crate::resp::encode_request;
 use crate::session::SessionAction;
 use crate::state::{RestoreError, SnapshotLoader, StoreState};
 use crate::{STORE_ENTRY_BYTES_MAX, STORE_PARTS_BYTES_MAX};
@@ -41,16 +42,11 @@ fn random_command(prng: &mut Prng) -> String {
 }
 
 /// Applies entries on a node where nobody waits for the replies.
-fn replay(state: &mut StoreState, log: &[Vec<u8>]) {
+pub(crate) fn replay(state: &mut StoreState, log: &[Vec<u8>]) {
     let mut clients = RedisClients::default();
     for entry in log {
         let _ = state.apply(entry, &mut clients, None).unwrap();
     }
-}
-
-fn set_request(key: &str, value: &str) -> String {
-    let bulk = |text: &str| format!("${}\r\n{text}\r\n", text.len());
-    format!("*3\r\n{}", ["SET", key, value].map(bulk).concat())
 }
 
 #[test]
@@ -142,11 +138,8 @@ fn a_full_store_rejects_growth_and_stays_usable() {
     rig.quota = 100_000;
     let client = rig.connect();
     let value = "x".repeat(1000);
-    let replies: Vec<_> = (0..200)
-        .map(|key| rig.ask(client, &format!("SET {key} {value}")))
-        .collect();
+    let replies = (0..200).map(|key| rig.ask(client, &format!("SET {key} {value}")));
     let refused = replies
-        .iter()
         .filter(|reply| reply.starts_with("-OOM command not allowed"))
         .count();
     assert!((100..130).contains(&refused), "{refused}");
@@ -162,9 +155,9 @@ fn a_long_command_is_split_into_parts_that_survive_a_snapshot() {
     let mut rig = Rig::new();
     let (client, other) = (rig.connect(), rig.connect());
     let value = "0123456789".repeat(30_000);
-    let set = set_request("a", &value);
+    let set = encode_request(&[b"SET", b"a", value.as_bytes()]);
     rig.ask(other, "SET a short");
-    assert_eq!(rig.send(client, set.as_bytes()), b"+OK\r\n");
+    assert_eq!(rig.send(client, &set), b"+OK\r\n");
     assert!(
         rig.log.len() > 5
             && rig
@@ -193,7 +186,7 @@ fn a_long_command_is_split_into_parts_that_survive_a_snapshot() {
 fn abandoned_parts_are_evicted_and_a_late_last_part_is_rejected() {
     let mut rig = Rig::new();
     let value = "x".repeat(900_000);
-    let set = set_request("a", &value);
+    let set = encode_request(&[b"SET", b"a", value.as_bytes()]);
     let large_quota = EntryStamp {
         quota: 4 * STORE_PARTS_BYTES_MAX as u64,
         ..EntryStamp::default()
@@ -203,10 +196,10 @@ fn abandoned_parts_are_evicted_and_a_late_last_part_is_rejected() {
         // All parts but the last.
         let client = rig.connect();
         let session = rig.sessions.get_mut(&client).unwrap();
-        session.step(set.as_bytes(), node!(rig), &mut rig.clients);
+        session.step(&set, node!(rig), &mut rig.clients);
         while let Some(SessionAction::Write(part)) = session.take_action() {
             if part.len() < STORE_ENTRY_BYTES_MAX {
-                ends.push((client, part.to_vec()));
+                ends.push(part.to_vec());
                 break;
             }
             let mut part = part.to_vec();
@@ -216,28 +209,16 @@ fn abandoned_parts_are_evicted_and_a_late_last_part_is_rejected() {
         }
         assert!(rig.state.bytes() <= STORE_PARTS_BYTES_MAX as u64);
     }
-    stamp(&mut ends[0].1, large_quota).unwrap();
-    let mut replies = ends.iter().map(|(_, end)| {
-        let mut reply = Vec::new();
-        let _ = rig
-            .state
-            .apply(end, &mut rig.clients, Some(&mut reply))
-            .unwrap();
-        reply
-    });
-    assert!(
-        replies
-            .next()
-            .unwrap()
-            .starts_with(b"-ERR too many long commands")
-    );
-    assert!(
-        replies
-            .next_back()
-            .unwrap()
-            .starts_with(b"-OOM command not allowed"),
-        "the stamp has no quota"
-    );
+    stamp(&mut ends[0], large_quota).unwrap();
+    for (index, error) in [
+        (0, "-ERR too many long commands"),
+        // This part's stamp has no quota.
+        (9, "-OOM command not allowed"),
+    ] {
+        let (end, mut reply) = (&ends[index], Vec::new());
+        let executed = rig.state.apply(end, &mut rig.clients, Some(&mut reply));
+        assert!(executed.is_ok() && reply.starts_with(error.as_bytes()));
+    }
 }
 
 #[test]
@@ -245,7 +226,8 @@ fn long_replies_split_a_pipeline_identically_on_all_nodes() {
     let (mut rig, client) = Rig::connected();
     let value = "x".repeat(50_000);
     for key in 0..100 {
-        rig.send(client, set_request(&format!("{key:02}"), &value).as_bytes());
+        let key = format!("{key:02}");
+        rig.call(client, &[b"SET", key.as_bytes(), value.as_bytes()]);
     }
     let before = rig.log.len();
     let deletes: String = (0..100)

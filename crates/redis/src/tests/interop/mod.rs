@@ -80,26 +80,24 @@ struct Pair {
 impl Pair {
     /// Returns our reply and that of Redis.
     fn ask(&mut self, args: &[String]) -> (ParsedReply, ParsedReply) {
-        let mut bytes = std::format!("*{}\r\n", args.len());
-        args.iter()
-            .for_each(|arg| bytes += &std::format!("${}\r\n{arg}\r\n", arg.len()));
+        let args: Vec<_> = args.iter().map(String::as_bytes).collect();
+        let bytes = crate::resp::encode_request(&args);
         let sent = Instant::now();
-        self.redis.get_mut().write_all(bytes.as_bytes()).unwrap();
+        self.redis.get_mut().write_all(&bytes).unwrap();
         let theirs = ParsedReply::read(&mut self.redis);
         let now = SystemTime::now()
             .duration_since(SystemTime::UNIX_EPOCH)
             .unwrap();
         self.skew_ms = self.skew_ms.max(sent.elapsed().as_millis() as u64);
         self.rig.now_ms = now.as_millis() as u64;
-        let ours = self.rig.send(self.client, bytes.as_bytes());
+        let ours = self.rig.send(self.client, &bytes);
         (ParsedReply::read(&mut &*ours), theirs)
     }
 }
 
 fn compare(server: &Server, seed: u64) {
     let mut prng = Prng::new(seed);
-    let mut rig = Rig::new();
-    let client = rig.connect();
+    let (rig, client) = Rig::connected();
     let redis = server.connect();
     let mut pair = Pair {
         rig,
