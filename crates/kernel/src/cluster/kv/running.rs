@@ -5,7 +5,7 @@ use super::admin::AdminQueue;
 use super::bootstrap::ClusterBootstrap;
 use super::clock::{ClockInputs, StoreClock};
 use super::join::ClusterCredential;
-use super::message::{KvMessage, NodeAnnouncement, PROPOSAL_ID_BYTES};
+use super::message::{KvMessage, PROPOSAL_ID_BYTES};
 use super::progress::ProgressReport;
 use super::reads::ReadQueue;
 use super::replica::{ApplyOutcome, Replica};
@@ -169,7 +169,7 @@ impl RunningStore {
             };
             cx.server.step(streams, &mut serving);
             self.system.poll(info.now, info.number, &mut self.reads);
-            self.submit_to_leader(info, cluster, cx.spans);
+            self.submit_to_leader(info, cluster, cx.spans, true);
             self.replica.raft.step(info.now, log.durable());
             self.apply(info, cx);
             self.serve_reads(info, cx);
@@ -216,7 +216,7 @@ impl RunningStore {
             let nodes = joined.map(|peer| peer.node).collect::<Vec<_>>();
             let is_recipient = |node: &u8| leader.is_none_or(|leader| leader.0 == *node);
             for node in nodes.into_iter().filter(is_recipient) {
-                announce(announcement, node, cluster);
+                send(cluster, node, KvMessage::Announcement(announcement));
             }
         }
     }
@@ -256,11 +256,9 @@ impl RunningStore {
             return;
         }
         self.clock.on_polled(now);
-        let (raft, mut request) = (&self.replica.raft, Vec::new());
-        KvMessage::ClockRequest(now).emit(&mut request);
+        let raft = &self.replica.raft;
         for voter in raft.members().voters().filter(|it| *it != raft.me()) {
-            // A lost message is harmless, because clock polls are periodic.
-            let _ = cluster.send(voter.node.0, ClusterChannel::Store, &request);
+            send(cluster, voter.node.0, KvMessage::ClockRequest(now));
         }
     }
 
@@ -430,15 +428,12 @@ impl RunningStore {
 
     fn forward_admin_requests(&mut self, now: Instant, cluster: &mut Cluster) {
         let (raft, admin) = (&mut self.replica.raft, &mut self.admin);
-        let mut message = Vec::new();
         while let Some((number, request)) = admin.next_unsent() {
             let other = raft
                 .leader_node()
                 .filter(|leader| *leader != raft.me().node);
             if let Some(leader) = other {
-                KvMessage::Admin { number, request }.emit(&mut message);
-                // If the message is lost, the request times out.
-                let _ = cluster.send(leader.0, ClusterChannel::Store, &message);
+                send(cluster, leader.0, KvMessage::Admin { number, request });
             } else {
                 let outcome = request.execute(now, raft);
                 admin.complete(number, outcome.map_err(|why| why.to_string()));
@@ -447,62 +442,62 @@ impl RunningStore {
         admin.expire(now);
     }
 
-    /// Submits pending writes and reads to the leader, which may be this node.
+    /// Submits system writes to the leader, which may be this node. With `includes_clients`, other requests follow.
     fn submit_to_leader(
         &mut self,
         info: &NodeInfo,
         cluster: &mut Cluster,
         spans: &mut SpanRecorder,
+        includes_clients: bool,
     ) {
         if !self.is_serving(info.now) {
             return;
         }
         let (raft, prng) = (&mut self.replica.raft, &mut self.prng);
-        self.system.flush(info.now, raft, cluster, |raft, entry| {
-            propose(raft, entry, info, prng).is_some()
-        });
+        let is_local = raft.leader_node() == Some(raft.me().node);
+        self.system
+            .forwarded
+            .retain(|it| is_local && propose(raft, &mut it[..].into(), info, prng).is_none());
         let Some(node) = raft.leader_node() else {
             return;
         };
         let (now, term) = (info.now, raft.term());
         let leader = LeaderTerm { node, term };
-        let is_local = node == raft.me().node;
         let mut message = Vec::new();
-        while let Some(write) = self.writes.next(now, leader) {
-            let (number, cause) = (write.number, write.cause);
-            let is_sent = if is_local {
-                let at = propose(raft, write.proposal, info, prng);
-                if let (Some(at), Some(cause)) = (at, cause) {
-                    let write = ProposedWrite {
-                        at,
-                        from: None,
-                        cause,
-                    };
-                    self.write_spans
-                        .on_proposed(now, write, raft, spans, cluster);
+        let clients = includes_clients.then_some(&mut self.writes);
+        for writes in [&mut self.system.writes].into_iter().chain(clients) {
+            while let Some(write) = writes.next(now, leader) {
+                let (number, cause) = (write.number, write.cause);
+                let is_sent = if is_local {
+                    let at = propose(raft, write.proposal, info, prng);
+                    if let (Some(at), Some(cause)) = (at, cause) {
+                        let from = None;
+                        let write = ProposedWrite { at, from, cause };
+                        self.write_spans
+                            .on_proposed(now, write, raft, spans, cluster);
+                    }
+                    at.is_some()
+                } else {
+                    let forwarded = cause.and_then(|cause| {
+                        self.write_spans.on_forward(now, number, node, cause, spans)
+                    });
+                    if let Some(context) = forwarded {
+                        cluster.send_write_context(node.0, number, context);
+                    }
+                    KvMessage::Write(write.proposal).emit(&mut message);
+                    cluster
+                        .send(node.0, ClusterChannel::Store, &message)
+                        .is_ok()
+                };
+                if !is_sent {
+                    writes.requeue(number);
+                    break;
                 }
-                at.is_some()
-            } else {
-                let forwarded = cause
-                    .and_then(|cause| self.write_spans.on_forward(now, number, node, cause, spans));
-                if let Some(context) = forwarded {
-                    cluster.send_write_context(node.0, number, context);
-                }
-                KvMessage::Write(write.proposal).emit(&mut message);
-                cluster
-                    .send(node.0, ClusterChannel::Store, &message)
-                    .is_ok()
-            };
-            if !is_sent {
-                self.writes.requeue(number);
-                break;
             }
         }
-        if let Some(number) = self.reads.next(now, leader) {
+        if includes_clients && let Some(number) = self.reads.next(now, leader) {
             if !is_local {
-                KvMessage::ReadIndex { number }.emit(&mut message);
-                // A lost request is resent.
-                let _ = cluster.send(node.0, ClusterChannel::Store, &message);
+                send(cluster, node.0, KvMessage::ReadIndex { number });
                 self.reads.on_sent(now, leader);
             } else if let Ok(ticket) = raft.read(now) {
                 self.reads.on_ticket(ticket);
@@ -612,22 +607,15 @@ impl RunningStore {
             // Raft counts the messages that it cannot decode.
             let _ = raft.receive(now, NodeId(from), message);
         }
-        if self.is_serving(now) {
-            self.system
-                .flush(now, &mut self.replica.raft, cluster, |raft, entry| {
-                    propose(raft, entry, info, &mut self.prng).is_some()
-                });
-        }
-        let mut reply = Vec::new();
+        self.submit_to_leader(info, cluster, spans, false);
         while let Some((from, message)) = cluster.take(ClusterChannel::Store) {
             let node = NodeId(from);
             let is_serving = self.is_serving(now);
             let (raft, prng) = (&mut self.replica.raft, &mut self.prng);
             match KvMessage::parse(message) {
                 Ok(KvMessage::ClockRequest(sent)) => {
-                    KvMessage::ClockReply(sent, self.clock.reading()).emit(&mut reply);
-                    // A lost reply is harmless, because clock polls are periodic.
-                    let _ = cluster.send(from, ClusterChannel::Store, &reply);
+                    let reading = self.clock.reading();
+                    send(cluster, from, KvMessage::ClockReply(sent, reading));
                 }
                 Ok(KvMessage::ClockReply(sent, reading)) => {
                     self.clock.on_reply(now, node, sent, reading);
@@ -660,18 +648,18 @@ impl RunningStore {
                     self.bootstrap.on_announcement(now, node, it);
                     // Reply to an empty node, so that it learns that a cluster already exists.
                     if it.is_empty && !raft.is_empty() {
-                        announce(self.bootstrap.announcement(raft), from, cluster);
-                    } else if !it.is_empty {
-                        send_progress(now, raft, from, cluster);
+                        let own = self.bootstrap.announcement(raft);
+                        send(cluster, from, KvMessage::Announcement(own));
+                    } else if !it.is_empty && raft.peers().next().is_some() {
+                        let peers = progress::emit(now, raft.peers());
+                        send(cluster, from, KvMessage::Progress(&peers));
                     }
                 }
                 Ok(KvMessage::Admin { number, request }) => {
                     let error = request.execute(now, raft).err();
                     let error = error.map_or_else(String::new, |why| why.to_string());
                     let error = error.as_bytes();
-                    KvMessage::AdminReply { number, error }.emit(&mut reply);
-                    // If the reply is lost, the request times out.
-                    let _ = cluster.send(from, ClusterChannel::Store, &reply);
+                    send(cluster, from, KvMessage::AdminReply { number, error });
                 }
                 Ok(KvMessage::AdminReply { number, error }) => {
                     let error = String::from_utf8_lossy(error).into_owned();
@@ -704,18 +692,17 @@ impl RunningStore {
             let state = raft.read_state(*ticket);
             if state == ReadState::Ready {
                 let (number, index) = (*number, applied);
-                KvMessage::ReadIndexReply { number, index }.emit(&mut reply);
-                let _ = cluster.send(node.0, ClusterChannel::Store, &reply);
+                send(cluster, node.0, KvMessage::ReadIndexReply { number, index });
             }
             state == ReadState::Waiting
         });
     }
 }
 
-fn announce(announcement: NodeAnnouncement, node: u8, cluster: &mut Cluster) {
-    let mut bytes = Vec::new();
-    KvMessage::Announcement(announcement).emit(&mut bytes);
-    // A lost announcement is harmless, because announcements are periodic.
+/// Sends a message that may be lost: it is periodic, or its request is resent or times out.
+fn send(cluster: &mut Cluster, node: u8, message: KvMessage<'_>) {
+    let mut bytes = Vec::with_capacity(64);
+    message.emit(&mut bytes);
     let _ = cluster.send(node, ClusterChannel::Store, &bytes);
 }
 
@@ -735,16 +722,6 @@ fn propose(
     let payload = Arc::make_mut(entry).get_mut(PROPOSAL_ID_BYTES..);
     entry::stamp(payload?, stamp).ok()?;
     raft.propose(entry.clone()).ok()
-}
-
-/// Sends a progress report to `node`, if this node is the leader.
-fn send_progress(now: Instant, raft: &Raft, node: u8, cluster: &mut Cluster) {
-    if raft.peers().next().is_some() {
-        let mut bytes = Vec::new();
-        KvMessage::Progress(&progress::emit(now, raft.peers())).emit(&mut bytes);
-        // A lost report is harmless, because reports are periodic.
-        let _ = cluster.send(node, ClusterChannel::Store, &bytes);
-    }
 }
 
 /// The trace context that the sender attached to a forwarded write.

@@ -3,21 +3,18 @@
 //! Requests from subsystems do not share sessions or the write buffer with clients, and are offered to the log before
 //! client requests.
 
-use super::message::{KvMessage, PROPOSAL_ID_BYTES};
+use super::message::PROPOSAL_ID_BYTES;
 use super::reads::ReadQueue;
-use super::writes::{LeaderTerm, WriteQueue};
+use super::writes::WriteQueue;
 use super::{DATABASE_FORWARDED_BYTES_MAX, Database};
-use crate::cluster::Cluster;
 use crate::storage::Storage;
 use crate::subsystem::TaskContext;
 use alloc::collections::BTreeMap;
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 use rayos_base::failure::Failure;
 use rayos_base::oneshot::{Receiver, Sender, channel};
 use rayos_base::time::Instant;
-use rayos_peer::ClusterChannel;
-use rayos_raft::{Member, Raft};
+use rayos_raft::Member;
 use rayos_redis::STORE_COMMAND_BYTES_MAX;
 use rayos_redis::clients::ClientId;
 use rayos_redis::entry::{self, EntryBuilder, FIRST_SYSTEM_CLIENT};
@@ -60,6 +57,7 @@ pub async fn update(cx: &mut TaskContext, update: TableUpdate) -> Result<bool, F
     Ok(receiver.await??)
 }
 
+#[derive(Default)]
 pub struct SystemQueue {
     pub writes: WriteQueue,
     /// The pending requests. A request without an entry is a read barrier.
@@ -69,21 +67,18 @@ pub struct SystemQueue {
     next_id: ClientId,
     /// System entries forwarded by followers, with their IDs. They are queued while the log is busy, because dropping
     /// them would let client writes starve them.
-    forwarded: Vec<Vec<u8>>,
+    pub forwarded: Vec<Vec<u8>>,
     /// `poll` has work to do.
     pub is_due: bool,
 }
 
 impl SystemQueue {
     /// Creates the queue. `origin` must differ from the origin used for client writes.
-    pub const fn new(origin: Member, entry_bytes_max: usize) -> Self {
+    pub fn new(origin: Member, entry_bytes_max: usize) -> Self {
         Self {
             writes: WriteQueue::new(origin, entry_bytes_max),
-            pending: BTreeMap::new(),
-            ready: Vec::new(),
             next_id: FIRST_SYSTEM_CLIENT,
-            forwarded: Vec::new(),
-            is_due: false,
+            ..Self::default()
         }
     }
 
@@ -137,41 +132,6 @@ impl SystemQueue {
             self.forwarded.push(proposal.into());
         }
         is_taken
-    }
-
-    /// Proposes the entries, or forwards them to the leader. Call it before submitting client entries.
-    pub fn flush(
-        &mut self,
-        now: Instant,
-        raft: &mut Raft,
-        cluster: &mut Cluster,
-        mut propose: impl FnMut(&mut Raft, &mut Arc<[u8]>) -> bool,
-    ) {
-        let is_leader = raft.leader_node() == Some(raft.me().node);
-        self.forwarded
-            .retain(|entry| is_leader && !propose(raft, &mut entry[..].into()));
-        let Some(node) = raft.leader_node() else {
-            return;
-        };
-        let leader = LeaderTerm {
-            node,
-            term: raft.term(),
-        };
-        while let Some(write) = self.writes.next(now, leader) {
-            let number = write.number;
-            let is_sent = if is_leader {
-                propose(raft, write.proposal)
-            } else {
-                let mut message = Vec::new();
-                KvMessage::Write(write.proposal).emit(&mut message);
-                cluster
-                    .send(node.0, ClusterChannel::Store, &message)
-                    .is_ok()
-            };
-            if !is_sent {
-                return self.writes.requeue(number);
-            }
-        }
     }
 
     /// Handles an applied entry. `result` is `None` for a part of a longer entry.

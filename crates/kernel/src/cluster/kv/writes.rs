@@ -51,6 +51,7 @@ pub struct OutgoingWrite<'a> {
     pub cause: Option<TraceContext>,
 }
 
+#[derive(Default)]
 pub struct WriteQueue {
     origin: Member,
     entry_bytes_max: usize,
@@ -66,17 +67,11 @@ pub struct WriteQueue {
 
 impl WriteQueue {
     /// `origin` must have a random per-boot identity.
-    pub const fn new(origin: Member, entry_bytes_max: usize) -> Self {
+    pub fn new(origin: Member, entry_bytes_max: usize) -> Self {
         Self {
             origin,
             entry_bytes_max,
-            waiting: BTreeMap::new(),
-            bytes: 0,
-            high_water: 0,
-            refused: 0,
-            last_number: 0,
-            sent_through: 0,
-            leader: None,
+            ..Self::default()
         }
     }
 
@@ -197,13 +192,9 @@ impl WriteQueue {
     /// The time of the next timeout, or of the next resend if that is sooner and there is a leader.
     pub fn next_deadline(&self, has_leader: bool) -> Option<Instant> {
         let (_, oldest) = self.waiting.first_key_value()?;
-        let again = oldest
-            .sent
-            .filter(|_| has_leader)
-            .map(|(_, at)| at + RESEND_PERIOD);
-        Some(again.map_or(oldest.since + TIMEOUT, |again| {
-            again.min(oldest.since + TIMEOUT)
-        }))
+        let end = oldest.since + TIMEOUT;
+        let sent = oldest.sent.filter(|_| has_leader);
+        Some(sent.map_or(end, |(_, at)| end.min(at + RESEND_PERIOD)))
     }
 
     pub fn is_empty(&self) -> bool {
@@ -275,22 +266,14 @@ mod tests {
 
     #[test]
     fn a_resend_leaves_the_entry_in_the_log_unchanged() {
-        let origin = Member {
-            node: NodeId(1),
-            identity: 1,
-        };
-        let leader = |term| LeaderTerm {
-            node: origin.node,
-            term,
-        };
-        let (mut writes, now) = (WriteQueue::new(origin, 100), Instant::ZERO);
+        let (mut writes, now) = (WriteQueue::new(ORIGIN, 100), Instant::ZERO);
         writes.add(now, 1, b"a", None).unwrap();
         writes.add(now, 2, b"b", None).unwrap();
         let [first, second] =
-            [(); 2].map(|()| writes.next(now, leader(1)).unwrap().proposal.clone());
+            [(); 2].map(|()| writes.next(now, leader(1, 1)).unwrap().proposal.clone());
         assert_eq!(Arc::strong_count(&second), 2, "shared with the queue");
         writes.complete(&ProposalId::split(&first).unwrap().0);
-        let resent = writes.next(now, leader(2)).unwrap().proposal;
+        let resent = writes.next(now, leader(1, 2)).unwrap().proposal;
         for (proposal, low_water) in [(&second, 1), (resent, 2)] {
             let (id, entry) = ProposalId::split(proposal).unwrap();
             assert_eq!((id.number, id.low_water, entry), (2, low_water, &b"b"[..]));
