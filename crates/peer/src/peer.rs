@@ -218,6 +218,12 @@ impl ClusterTransport {
         round_trip.filter(|_| peer.has_joined)
     }
 
+    /// The IDs of the peers that have a session and respond.
+    pub fn joined_nodes(&self) -> alloc::vec::Vec<u8> {
+        let joined = self.peers.iter().filter(|peer| peer.has_joined);
+        joined.map(|peer| peer.node).collect()
+    }
+
     pub fn peers(&self) -> impl Iterator<Item = ClusterPeerStatus> {
         self.peers.iter().map(|peer| ClusterPeerStatus {
             node: peer.node,

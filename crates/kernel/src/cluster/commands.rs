@@ -5,7 +5,7 @@ use super::echo::{ECHO_BYTES_MIN, ECHO_TIMEOUT};
 use crate::subsystem::*;
 use rayos_base::report::Report;
 use rayos_base::time::Duration;
-use rayos_peer::{CLUSTER_MESSAGE_BYTES_MAX, CLUSTER_PORT, PeerState};
+use rayos_peer::{CLUSTER_MESSAGE_BYTES_MAX, CLUSTER_PORT};
 
 const NODE: ArgumentKind = ArgumentKind::Number { min: 1, max: 254 };
 
@@ -35,14 +35,11 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         fields.text("node", advice);
         return Ok(());
     };
-    let joined = cluster
-        .peers()
-        .filter(|peer| peer.state == PeerState::Joined);
     let counters = transport.counters();
     fields
         .value("node", transport.node())
         .value("port", u32::from(CLUSTER_PORT))
-        .value("peers_joined", joined.count())
+        .value("peers_joined", cluster.joined_nodes().len())
         .value("peers_known", cluster.peers().count())
         .count("handshakes", counters.handshakes)
         .count("handshakes_refused", counters.handshakes_refused)

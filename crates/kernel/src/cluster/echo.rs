@@ -66,36 +66,26 @@ impl EchoService {
                 continue;
             };
             let (kind, number) = (*kind, u64::from_le_bytes(*number));
+            let is_answered = |echo: &Echo| (echo.node, echo.number) == (from, number);
             if kind == REQUEST {
                 let mut response = [REPLY; ECHO_BYTES_MIN];
                 response[1..].copy_from_slice(&number.to_le_bytes());
                 // If the queue is full, the ping times out, which reflects the state of the link.
                 let _ = transport.send(from, ClusterChannel::Echo, &response);
-            } else {
-                self.complete(
-                    |echo| (echo.node, echo.number) == (from, number),
-                    |echo| Some(now.since(echo.since)),
-                );
+            } else if let Some(index) = self.waiting.iter().position(is_answered)
+                && let Some(echo) = self.waiting.remove(index)
+            {
+                echo.reply.send(Some(now.since(echo.since)));
             }
         }
     }
 
     pub fn step(&mut self, now: Instant) {
-        self.complete(|echo| echo.since + ECHO_TIMEOUT <= now, |_| None);
-    }
-
-    fn complete(
-        &mut self,
-        is_done: impl Fn(&Echo) -> bool,
-        result: impl Fn(&Echo) -> Option<Duration>,
-    ) {
-        self.waiting.retain(|echo| {
-            let is_done = is_done(echo);
-            if is_done {
-                echo.reply.send_replace(result(echo));
-            }
-            !is_done
-        });
+        while self.next_deadline().is_some_and(|at| at <= now)
+            && let Some(echo) = self.waiting.remove(0)
+        {
+            echo.reply.send(None);
+        }
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {

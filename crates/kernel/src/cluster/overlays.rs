@@ -18,9 +18,9 @@ use core::cell::RefCell;
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::digest::sha256;
 use rayos_base::time::{Duration, Instant};
+use rayos_peer::ClusterChannel;
 use rayos_peer::cipher::{self, Key, TAG_BYTES};
 use rayos_peer::session::ReplayWindow;
-use rayos_peer::{ClusterChannel, PeerState};
 use serde::{Deserialize, Serialize};
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
@@ -157,11 +157,7 @@ impl Overlays {
                     .is_none_or(|it| it.address != peer.address)
             })
         });
-        let nodes: Vec<u8> = cluster
-            .peers()
-            .filter(|it| it.state == PeerState::Joined)
-            .map(|it| it.node)
-            .collect();
+        let nodes = cluster.joined_nodes();
         for (network, tunnel) in fabric.tunnels() {
             for &node in &nodes {
                 let share = self

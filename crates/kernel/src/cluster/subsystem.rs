@@ -2,7 +2,7 @@
 
 use super::echo::EchoService;
 use super::join_client::JoinClient;
-use super::traces::{self, ClusterTraces, CollectedTrace, NodeSpan, TracedEntry};
+use super::traces::{self, ClusterTraces, CollectedTrace, NodeSpan};
 use crate::net::network::Network;
 use crate::net::udp::UdpSocket;
 use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
@@ -16,7 +16,7 @@ use rayos_base::measurement::{Value, Visit, emit};
 use rayos_base::metric::Usage;
 use rayos_base::oneshot::Sender;
 use rayos_base::pause::PauseCursor;
-use rayos_base::span::{SpanRecorder, TraceContext, TraceId};
+use rayos_base::span::{SpanRecorder, TraceId};
 use rayos_base::time::{Duration, Instant};
 use rayos_peer::bulk::{self, BulkStreams};
 use rayos_peer::{
@@ -156,6 +156,10 @@ impl Cluster {
             .flat_map(ClusterTransport::peers)
     }
 
+    pub fn joined_nodes(&self) -> Vec<u8> {
+        self.transport().map_or(Vec::new(), |it| it.joined_nodes())
+    }
+
     pub fn transport(&self) -> Option<&ClusterTransport> {
         self.member.as_ref().map(|member| &*member.transport)
     }
@@ -173,16 +177,9 @@ impl Cluster {
         echoes.ping(now, transport, node, bytes, reply)
     }
 
-    /// Sends `node` the trace context of write `number`, ahead of the write itself.
-    pub fn send_write_context(&mut self, node: u8, number: u64, context: TraceContext) {
-        if let Some(member) = &mut self.member {
-            ClusterTraces::send_write_context(&mut member.transport, node, number, context);
-        }
-    }
-
-    pub fn send_entry_context(&mut self, node: u8, entry: TracedEntry) {
-        if let Some(member) = &mut self.member {
-            ClusterTraces::send_entry_context(&mut member.transport, node, entry);
+    pub fn send_trace(&mut self, node: u8, message: &traces::TraceMessage) {
+        if let Some(transport) = self.transport_mut() {
+            traces::send(transport, node, message);
         }
     }
 

@@ -20,6 +20,7 @@ use crate::cluster::Cluster;
 use crate::cluster::kv::message::ProposalId;
 use crate::cluster::kv::progress;
 use crate::cluster::traces::ClusterTraces;
+use crate::cluster::traces::TraceMessage;
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
@@ -32,7 +33,7 @@ use rayos_base::pause::Pause;
 use rayos_base::prng::Prng;
 use rayos_base::span::{SpanRecorder, TraceContext};
 use rayos_base::time::{Duration, Instant};
-use rayos_peer::{ClusterChannel, PeerState};
+use rayos_peer::ClusterChannel;
 use rayos_raft::{
     LogPosition, Member, NodeId, Raft, RaftConfig, RaftPeerStatus, RaftStartup, ReadState,
     ReadTicket,
@@ -210,12 +211,8 @@ impl RunningStore {
         if self.bootstrap.step(info.now, raft) {
             let announcement = self.bootstrap.announcement(raft);
             let leader = raft.leader_node().filter(|_| !announcement.is_empty);
-            let joined = cluster
-                .peers()
-                .filter(|peer| peer.state == PeerState::Joined);
-            let nodes = joined.map(|peer| peer.node).collect::<Vec<_>>();
             let is_recipient = |node: &u8| leader.is_none_or(|leader| leader.0 == *node);
-            for node in nodes.into_iter().filter(is_recipient) {
+            for node in cluster.joined_nodes().into_iter().filter(is_recipient) {
                 send(cluster, node, KvMessage::Announcement(announcement));
             }
         }
@@ -482,7 +479,7 @@ impl RunningStore {
                         self.write_spans.on_forward(now, number, node, cause, spans)
                     });
                     if let Some(context) = forwarded {
-                        cluster.send_write_context(node.0, number, context);
+                        cluster.send_trace(node.0, &TraceMessage::Write { number, context });
                     }
                     KvMessage::Write(write.proposal).emit(&mut message);
                     cluster

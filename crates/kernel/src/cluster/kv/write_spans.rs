@@ -6,6 +6,7 @@
 
 use super::DATABASE_TRACKS_MAX;
 use crate::cluster::Cluster;
+use crate::cluster::traces::TraceMessage;
 use crate::cluster::traces::TracedEntry;
 use alloc::vec::Vec;
 use rayos_base::metric::Usage;
@@ -97,14 +98,12 @@ impl WriteSpans {
         let replicate = peers.map(|node| {
             let replicate = spans.begin(now, "replicate", SpanKind::Client, propose.context());
             spans.set_attribute(&replicate, "node", u64::from(node.0));
-            let context = replicate.context();
-            let receiver_has_client = from == Some(node);
             let entry = TracedEntry {
                 at,
-                context,
-                receiver_has_client,
+                context: replicate.context(),
+                receiver_has_client: from == Some(node),
             };
-            cluster.send_entry_context(node.0, entry);
+            cluster.send_trace(node.0, &TraceMessage::Entry(entry));
             (node, replicate)
         });
         self.entries.push(EntrySpans {
@@ -149,13 +148,9 @@ impl WriteSpans {
         is_pending: impl Fn(u64) -> bool,
         spans: &mut SpanRecorder,
     ) {
-        self.forwards.retain(|(number, forward)| {
-            let is_waiting = is_pending(*number);
-            if !is_waiting {
-                spans.end(now, *forward);
-            }
-            is_waiting
-        });
+        for (_, forward) in self.forwards.extract_if(.., |it| !is_pending(it.0)) {
+            spans.end(now, forward);
+        }
         if !self.entries.is_empty() {
             let progress = raft.status();
             self.entries
@@ -201,10 +196,9 @@ impl EntrySpans {
             .for_each(|open| spans.end(now, open));
         if !self.replicate.is_empty() {
             for peer in raft.peers().filter(|peer| peer.matched >= index) {
-                let node = peer.member.node;
-                let position = self.replicate.iter().position(|it| it.0 == node);
-                if let Some(at) = position {
-                    spans.end(now, self.replicate.swap_remove(at).1);
+                let is_done = |it: &mut (NodeId, _)| it.0 == peer.member.node;
+                for (_, open) in self.replicate.extract_if(.., is_done) {
+                    spans.end(now, open);
                 }
             }
         }

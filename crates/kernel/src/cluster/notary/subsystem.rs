@@ -11,7 +11,6 @@ use crate::security::measured::request::{KeySlot, TpmExchange, TpmRequest};
 use crate::storage::Storage;
 use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
-use alloc::vec::Vec;
 use ed25519_dalek::SigningKey;
 use rayos_base::codec::DecodeError;
 use rayos_base::failure::Failure;
@@ -20,7 +19,7 @@ use rayos_base::measurement::{Value, Visit, emit};
 use rayos_base::pause::PauseCursor;
 use rayos_base::time::Instant;
 use rayos_pbft::{BFT_BATCH_BYTES, BftRecovery, LedgerMember, LedgerMembers};
-use rayos_peer::{ClusterChannel, PeerState};
+use rayos_peer::ClusterChannel;
 use rayos_wal::limits::LOG_SMALL_BATCH_BYTES;
 use rayos_wal::{Log, LogArea, Lsn};
 
@@ -294,8 +293,7 @@ fn exchange_introductions(now: Instant, bootstrap: &mut LedgerBootstrap, cluster
         }
     }
     if let Some(introduction) = bootstrap.step(now) {
-        let joined = cluster.peers().filter(|it| it.state == PeerState::Joined);
-        for node in joined.map(|peer| peer.node).collect::<Vec<_>>() {
+        for node in cluster.joined_nodes() {
             // A lost announcement is harmless, because announcements are repeated.
             let _ = cluster.send(node, ClusterChannel::Notary, &introduction.bytes());
         }

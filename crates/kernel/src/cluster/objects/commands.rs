@@ -19,7 +19,6 @@ use rayos_objects::node::{ObjectNode, ReplicaState};
 use rayos_objects::objects::{ListingPage, ObjectName, ObjectRecord, check_name};
 use rayos_objects::peer::ChunkOperation;
 use rayos_objects::{DISTSTORE_SHARDS, s3};
-use rayos_peer::PeerState;
 
 const OBJECT: Argument = required("BUCKET/KEY", ArgumentKind::Text);
 const NAME: Argument = required("NAME", ArgumentKind::Text);
@@ -177,11 +176,7 @@ fn start(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResu
         }
         // Wait for all nodes, or the first writes would have fewer copies.
         cx.wait_until(|kernel| {
-            let others = kernel
-                .get::<Cluster>()
-                .peers()
-                .filter(|it| it.state == PeerState::Joined)
-                .count();
+            let others = kernel.get::<Cluster>().joined_nodes().len();
             node(kernel).is_ok_and(|it| it.map().nodes.len() > others && it.map().is_placed())
         })
         .await;

@@ -12,7 +12,7 @@ use rayos_base::span::{
     AttributeValue, Span, SpanId, SpanKind, SpanRecorder, TraceContext, TraceId,
 };
 use rayos_base::time::{Duration, Instant};
-use rayos_peer::{CLUSTER_MESSAGE_BYTES_MAX, ClusterChannel, ClusterTransport, PeerState};
+use rayos_peer::{CLUSTER_MESSAGE_BYTES_MAX, ClusterChannel, ClusterTransport};
 use rayos_raft::LogPosition;
 
 const VERSION: u8 = 1;
@@ -58,20 +58,6 @@ pub struct ClusterTraces {
 }
 
 impl ClusterTraces {
-    /// Sends a write's trace context to the node that is about to get the write.
-    pub fn send_write_context(
-        transport: &mut ClusterTransport,
-        node: u8,
-        number: u64,
-        context: TraceContext,
-    ) {
-        send(transport, node, &TraceMessage::Write { number, context });
-    }
-
-    pub fn send_entry_context(transport: &mut ClusterTransport, node: u8, entry: TracedEntry) {
-        send(transport, node, &TraceMessage::Entry(entry));
-    }
-
     /// The trace context that `from` has sent for its write `number`.
     pub fn context_of(&self, from: u8, number: u64) -> Option<TraceContext> {
         let mut writes = self.writes.iter();
@@ -102,9 +88,7 @@ impl ClusterTraces {
         }
         self.last_query += 1;
         let number = self.last_query;
-        let peers = transport.peers();
-        let joined = peers.filter(|peer| peer.state == PeerState::Joined);
-        let silent: Vec<u8> = joined.map(|peer| peer.node).collect();
+        let silent = transport.joined_nodes();
         for node in &silent {
             send(transport, *node, &TraceMessage::Query { number, trace });
         }
@@ -182,7 +166,7 @@ pub fn local_spans(spans: &SpanRecorder, node: u8, trace: TraceId) -> Vec<NodeSp
         .collect()
 }
 
-fn send(transport: &mut ClusterTransport, node: u8, message: &TraceMessage) {
+pub(super) fn send(transport: &mut ClusterTransport, node: u8, message: &TraceMessage) {
     let mut bytes = Vec::new();
     message.emit(&mut bytes);
     // A lost message only leaves the trace incomplete.
