@@ -75,7 +75,7 @@ pub use view::{LogView, WalEvent};
 use core::fmt;
 
 /// Log sequence number of a record, starting at 1.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Lsn(pub u64);
 
 /// Identifies a log on this machine; the top byte of its request tags.

@@ -31,6 +31,15 @@ pub struct ShardWork {
     pub epoch: u64,
 }
 
+impl ShardWork {
+    pub fn from_entry(entry: &[u8]) -> Self {
+        Self {
+            entry: Blob(entry.into()),
+            ..Self::default()
+        }
+    }
+}
+
 /// A database and a scan position in its table.
 pub type ExportCursor = (u8, u64);
 

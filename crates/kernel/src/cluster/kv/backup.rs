@@ -126,12 +126,6 @@ impl Database {
         }
         Ok(())
     }
-
-    /// Number of keys that a restore would replace, according to the local replica.
-    fn keys(&self) -> Result<usize, Failure> {
-        self.check_unsplit()?;
-        Ok(self.running()?.replica.state.key_count())
-    }
 }
 
 fn back_up(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
@@ -196,9 +190,13 @@ fn restore(call: &Call, kernel: &mut KernelContext, includes_system: bool) -> Co
     let name = id.to_string();
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         execute(&mut cx, &[b"DBSIZE"]).await?;
-        let keys = cx.with(|kernel, _| kernel.get::<Database>().keys())?;
+        let keys = cx.with(|kernel, _| {
+            let database = kernel.get::<Database>();
+            database.check_unsplit()?;
+            database.running().map(|it| it.replica.state.key_count())
+        })?;
         if keys > 0 && !is_forced {
-            let (keys, force) = (KeyCount(keys), overwrite::FORCE);
+            let (keys, force) = (key_count(keys), overwrite::FORCE);
             return Err(Failure::new(format_args!(
                 "the store holds {keys}; add {force} to replace them on all nodes"
             )));
@@ -245,7 +243,7 @@ fn restore(call: &Call, kernel: &mut KernelContext, includes_system: bool) -> Co
         let RespValue::Integer(keys) = execute(&mut cx, &args).await? else {
             return Err("malformed reply".into());
         };
-        cx.print_line(format_args!("restored {}", KeyCount(keys as usize)));
+        cx.print_line(format_args!("restored {}", key_count(keys as usize)));
         Ok(())
     }))
 }
@@ -282,13 +280,8 @@ async fn execute(cx: &mut TaskContext, args: &[&[u8]]) -> Result<RespValue, Fail
     }
 }
 
-struct KeyCount(usize);
-
-impl fmt::Display for KeyCount {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let plural = if self.0 == 1 { "" } else { "s" };
-        write!(f, "{} key{plural}", self.0)
-    }
+fn key_count(count: usize) -> impl fmt::Display {
+    alloc::format!("{count} key{}", if count == 1 { "" } else { "s" })
 }
 
 fn path_error(path: &str, error: &dyn fmt::Display) -> Failure {

@@ -271,9 +271,8 @@ fn skip(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResu
 async fn submit_admin(cx: &mut TaskContext, request: RaftAdminRequest) -> Result<(), Failure> {
     let outcome = cx.request(|kernel, reply| {
         let now = kernel.now();
-        kernel
-            .get_mut::<Database>()
-            .submit_admin(now, request, reply)
+        let running = kernel.get_mut::<Database>().running_mut()?;
+        Ok::<_, Failure>(running.admin.add(now, request, reply)?)
     });
     Ok(outcome.await??)
 }

@@ -15,6 +15,7 @@ pub struct DedupTable {
     known: Vec<Origin, DATABASE_ORIGINS_MAX>,
 }
 
+#[derive(Default)]
 struct Origin {
     name: Member,
     low_water: u64,
@@ -26,15 +27,9 @@ impl DedupTable {
     /// Records `id` as applied. Returns whether it is new.
     pub fn insert(&mut self, id: &ProposalId) -> bool {
         let index = self.known.iter().position(|it| it.name == id.origin);
-        let mut origin = match index {
-            Some(index) => self.known.remove(index),
-            None => None,
-        }
-        .unwrap_or(Origin {
-            name: id.origin,
-            low_water: 0,
-            applied: BTreeSet::new(),
-        });
+        let known = index.and_then(|index| self.known.remove(index));
+        let mut origin = known.unwrap_or_default();
+        origin.name = id.origin;
         if id.low_water > origin.low_water {
             origin.low_water = id.low_water;
             origin.applied = origin.applied.split_off(&id.low_water);
@@ -64,15 +59,12 @@ impl DedupTable {
         let mut reader = WireReader::new(bytes, 1)?;
         let mut known = Vec::new();
         for _ in 0..reader.u32()? {
-            let (name, low_water) = (reader.get()?, reader.u64()?);
-            let mut applied = BTreeSet::new();
-            for _ in 0..reader.u32()? {
-                applied.insert(reader.u64()?);
-            }
             let origin = Origin {
-                name,
-                low_water,
-                applied,
+                name: reader.get()?,
+                low_water: reader.u64()?,
+                applied: (0..reader.u32()?)
+                    .map(|_| reader.u64())
+                    .collect::<Result<_, _>>()?,
             };
             known.push(origin).map_err(|_| DecodeError::Malformed)?;
         }

@@ -47,14 +47,10 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         .as_ref()
         .map(|it| it.counters.clone())
         .unwrap_or_default();
-    let first = cx.get::<Database>().running().ok().map(|it| &it.replica);
-    let replicas = shards(cx)
-        .into_iter()
-        .flat_map(Shards::replicas)
-        .map(|it| it.1)
-        .chain(first);
+    let running = cx.get::<Database>().running();
+    let replicas = running.iter().flat_map(|it| it.replicas());
     let prepared = replicas
-        .filter_map(|it| it.state.transactions())
+        .filter_map(|(_, it)| it.state.transactions())
         .map(|it| it.prepared.len() as u64);
     report
         .fields("transactions")

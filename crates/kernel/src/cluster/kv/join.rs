@@ -14,7 +14,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt::Display;
 use core::net::IpAddr;
-use rayos_base::codec::{DecodeError, WireReader, WireWriter};
+use rayos_base::codec::{WireReader, WireWriter};
 use rayos_base::digest::Hex;
 use rayos_base::oneshot::Receiver;
 use rayos_base::report::Report;
@@ -50,13 +50,7 @@ const VERSION: u8 = 2;
 /// A joining machine that waits for its token to be consumed.
 pub struct JoinTokenCheck {
     guest: JoinId,
-    result: Receiver<SystemResult>,
-}
-
-impl JoinTokenCheck {
-    pub fn is_done(&self) -> bool {
-        self.result.is_ready()
-    }
+    pub result: Receiver<SystemResult>,
 }
 
 fn update_token(id: impl Display) -> TableUpdate {
@@ -236,13 +230,16 @@ impl ClusterCredential {
 
     /// Returns `None` if `record` is not a credential.
     pub fn parse(lsn: Lsn, record: &[u8]) -> Option<Self> {
-        let (key, contact) = read(record).ok()?;
-        let (written, durable) = (Some(lsn), Some(lsn));
+        let mut reader = WireReader::new(record, VERSION).ok()?;
+        reader.u8().ok().filter(|kind| *kind == 1)?;
+        let (key, address) = (reader.array().ok()?, reader.rest());
+        let v4 = <[u8; 4]>::try_from(address).map(IpAddr::from);
+        let v6 = <[u8; 16]>::try_from(address).map(IpAddr::from);
         Some(Self {
             key,
-            contact,
-            written,
-            durable,
+            contact: v4.or(v6).ok()?,
+            written: Some(lsn),
+            durable: Some(lsn),
         })
     }
 
@@ -280,18 +277,6 @@ impl ClusterCredential {
     pub const fn is_durable(&self) -> bool {
         self.durable.is_some()
     }
-}
-
-fn read(record: &[u8]) -> Result<(Key, IpAddr), DecodeError> {
-    let mut reader = WireReader::new(record, VERSION)?;
-    if reader.u8()? != 1 {
-        return Err(DecodeError::Malformed);
-    }
-    let (key, address) = (reader.array()?, reader.rest());
-    let v4 = <[u8; 4]>::try_from(address).map(IpAddr::from);
-    let v6 = <[u8; 16]>::try_from(address).map(IpAddr::from);
-    let address = v4.or(v6).map_err(|_| DecodeError::Malformed)?;
-    Ok((key, address))
 }
 
 #[cfg(test)]

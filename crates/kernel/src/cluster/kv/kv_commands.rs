@@ -19,35 +19,17 @@ pub const COMMANDS: CommandTable = &[command(
     "read and change the replicated data",
     "",
     actions! {
-        "get" [KEY] "show a value", ADMINISTER, change(get);
-        "set" [KEY, required("VALUE", ArgumentKind::Text)] "set a value", ADMINISTER, change(set);
-        "del" [KEY] "delete a key", ADMINISTER, change(del);
+        "get" [KEY] "show a value", ADMINISTER, change(|call, _, _| run(&[b"GET", arg(call, 0)]));
+        "set" [KEY, required("VALUE", ArgumentKind::Text)] "set a value",
+            ADMINISTER, change(|call, _, _| run(&[b"SET", arg(call, 0), arg(call, 1)]));
+        "del" [KEY] "delete a key", ADMINISTER, change(|call, _, _| run(&[b"DEL", arg(call, 0)]));
         "scan" [optional("PATTERN", ArgumentKind::Text)] "show keys, at most 1000 of them", ADMINISTER, change(scan);
     },
 )];
 
-fn get(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
-    run(&[b"GET", arg(call, 0)])
-}
-
-fn set(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
-    run(&[b"SET", arg(call, 0), arg(call, 1)])
-}
-
-fn del(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
-    run(&[b"DEL", arg(call, 0)])
-}
-
 fn scan(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let pattern = call.text(0).unwrap_or("*");
-    run(&[
-        b"SCAN",
-        b"0",
-        b"MATCH",
-        pattern.as_bytes(),
-        b"COUNT",
-        b"1000",
-    ])
+    let pattern = call.text(0).unwrap_or("*").as_bytes();
+    run(&[b"SCAN", b"0", b"MATCH", pattern, b"COUNT", b"1000"])
 }
 
 fn arg<'a>(call: &Call<'a>, index: usize) -> &'a [u8] {

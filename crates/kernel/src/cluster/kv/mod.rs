@@ -37,7 +37,6 @@ pub use replica::{ApplyError, Replica};
 pub use subsystem::ENTRY;
 pub use system::update;
 
-use admin::{AdminResult, RaftAdminRequest};
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -126,16 +125,6 @@ impl Database {
 
     pub fn is_leader(&self) -> bool {
         self.running().is_ok_and(RunningStore::is_leader)
-    }
-
-    /// Queues an admin request for the current leader.
-    fn submit_admin(
-        &mut self,
-        now: Instant,
-        request: RaftAdminRequest,
-        reply: Sender<AdminResult>,
-    ) -> Result<(), Failure> {
-        Ok(self.running_mut()?.admin.add(now, request, reply)?)
     }
 
     /// Returns why the running store is unavailable, or `None` if it is available.

@@ -54,11 +54,11 @@ pub struct Replica {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ApplyError {
     #[error("an entry cannot be read: {0}")]
-    Decode(DecodeError),
+    Decode(#[from] DecodeError),
     #[error("an entry cannot be executed: {0}")]
-    Entry(EntryError),
+    Entry(#[from] EntryError),
     #[error("a snapshot cannot be read: {0}")]
-    Snapshot(RestoreError),
+    Snapshot(#[from] RestoreError),
     #[error("entry {0} crashed this node twice; reboot to retry, or see raft skip")]
     EntryCrashed(Index),
     #[error("snapshot {0} crashed this node twice; reboot with more memory or a newer kernel")]
@@ -150,7 +150,7 @@ impl Replica {
 
     /// Skips an entry and records its ID, so that retransmitted copies are not applied either.
     fn discard(&mut self, data: &[u8]) -> Result<ApplyOutcome, ApplyError> {
-        let (proposal, entry) = ProposalId::split(data).map_err(ApplyError::Decode)?;
+        let (proposal, entry) = ProposalId::split(data)?;
         if self.dedup.insert(&proposal) {
             self.state.skip(entry);
         }
@@ -196,15 +196,12 @@ impl Replica {
         clients: &mut RedisClients,
         replies: impl FnOnce(&ProposalId) -> Option<&'a mut Vec<u8>>,
     ) -> Result<ApplyOutcome, ApplyError> {
-        let (proposal, entry) = ProposalId::split(data).map_err(ApplyError::Decode)?;
+        let (proposal, entry) = ProposalId::split(data)?;
         let is_new = self.dedup.insert(&proposal);
         if entry::is_operation(entry) {
             let is_leader = self.is_leader();
             let response = match is_new {
-                true => self
-                    .state
-                    .apply_operation(entry, clients, is_leader)
-                    .map_err(ApplyError::Entry)?,
+                true => self.state.apply_operation(entry, clients, is_leader)?,
                 false => ShardResponse::Duplicate,
             };
             self.responses
@@ -214,22 +211,20 @@ impl Replica {
         if !is_new {
             return Ok(ApplyOutcome::Nothing);
         }
-        let executed = self.state.apply(entry, clients, replies(&proposal));
-        let executed = executed.map_err(ApplyError::Entry)?;
+        let executed = self.state.apply(entry, clients, replies(&proposal))?;
         Ok(ApplyOutcome::Executed(executed))
     }
 
     fn restore(&mut self, snapshot: &Arc<RaftSnapshot>) -> Result<ApplyOutcome, ApplyError> {
         let mut reader = SnapshotReader::new(snapshot.clone());
-        let dedup = read_dedup_table(&mut reader);
-        let dedup = dedup.ok_or(ApplyError::Snapshot(RestoreError::Incomplete))?;
-        self.dedup = DedupTable::parse(&dedup).map_err(ApplyError::Decode)?;
+        let dedup = read_dedup_table(&mut reader).ok_or(RestoreError::Incomplete)?;
+        self.dedup = DedupTable::parse(&dedup)?;
         let mut restore = SnapshotLoader::default();
         while let data @ [_, ..] = reader.peek() {
-            restore.push(data).map_err(ApplyError::Snapshot)?;
+            restore.push(data)?;
             reader.advance(data.len());
         }
-        self.state = restore.finish().map_err(ApplyError::Snapshot)?;
+        self.state = restore.finish()?;
         self.snapshot_builder = None;
         self.skips.clear();
         self.scanned = snapshot.at.index;
@@ -304,12 +299,8 @@ fn skip_target(data: &[u8]) -> Option<Index> {
 
 /// Reads the encoded deduplication table at the start of a snapshot.
 pub fn read_dedup_table(reader: &mut SnapshotReader) -> Option<Vec<u8>> {
-    let length = reader.take(4)?;
-    let length = length
-        .iter()
-        .rev()
-        .fold(0, |sum, byte| sum << 8 | usize::from(*byte));
-    reader.take(length)
+    let length = u32::from_le_bytes(reader.take(4)?.try_into().ok()?);
+    reader.take(length as usize)
 }
 
 #[cfg(test)]
@@ -318,7 +309,7 @@ mod tests {
     use rayos_base::time::Duration;
     use rayos_raft::{NodeId, RaftConfig, RaftRecovery, RaftStartup};
     use rayos_redis::resp::RespVersion;
-    use rayos_redis::sharding::{Blob, ShardOperation, ShardWork, TransactionId};
+    use rayos_redis::sharding::{ShardOperation, ShardWork, TransactionId};
     use rayos_wal::LogModel;
 
     /// A single-node replica whose log holds `entry`.
@@ -357,10 +348,7 @@ mod tests {
             boot: 1,
             number: 1,
         };
-        let work = ShardWork {
-            entry: Blob(delete.bytes().into()),
-            ..ShardWork::default()
-        };
+        let work = ShardWork::from_entry(delete.bytes());
         let prepare = ShardOperation::Prepare {
             id,
             primary: 1,

@@ -105,7 +105,7 @@ impl RedisServer {
             } else {
                 let peer = streams.remote(stream);
                 let peer = peer.map(|peer| SocketAddr::new(peer.address, peer.port));
-                self.add_connection(id_of(stream), peer, Link::Stream(stream), clients);
+                self.add_connection(id_of(stream), peer, Link::Stream(stream), None, clients);
             }
         }
         while let Some(stream) = streams.next_event() {
@@ -127,10 +127,7 @@ impl RedisServer {
     ) {
         self.local_commands += 1;
         let id = FIRST_LOCAL_ID + self.local_commands;
-        self.add_connection(id, None, Link::Local(request, reply), clients);
-        if let Some(connection) = self.connections.get_mut(&id) {
-            connection.cause = cause;
-        }
+        self.add_connection(id, None, Link::Local(request, reply), cause, clients);
     }
 
     fn add_connection(
@@ -138,6 +135,7 @@ impl RedisServer {
         id: ClientId,
         peer: Option<SocketAddr>,
         link: Link,
+        cause: Option<TraceContext>,
         clients: &mut RedisClients,
     ) {
         let mut session = RedisSession::new(id, clients);
@@ -149,7 +147,7 @@ impl RedisServer {
             session,
             is_ready: false,
             pending: None,
-            cause: None,
+            cause,
             deadline: None,
         };
         self.connections.insert(id, Box::new(connection));
@@ -176,9 +174,7 @@ impl RedisServer {
     pub fn step(&mut self, streams: &mut dyn Streams, serving: &mut ServeContext<'_>) {
         let slice_end = serving.clients.slice_end();
         for _ in 0..self.ready.len() {
-            let Some(id) = self.ready.pop_front() else {
-                return;
-            };
+            let id = invariant!(some self.ready.pop_front(), "only this loop takes clients");
             let Some(connection) = self.connections.get_mut(&id) else {
                 continue;
             };

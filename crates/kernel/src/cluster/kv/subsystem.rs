@@ -1,6 +1,6 @@
 //! The store's `Subsystem` implementation and registry entry.
 
-use super::join::{ClusterCredential, JoinTokenCheck};
+use super::join::ClusterCredential;
 use super::running::{ReplyContext, RunningStore};
 use super::server::{REDIS_PORT, RedisServer};
 use super::shards::{self, RecoveredReplicas};
@@ -269,7 +269,7 @@ impl Subsystem for Database {
 
     fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
         let now = cx.now();
-        if self.server.has_more() || self.token_checks.iter().any(JoinTokenCheck::is_done) {
+        if self.server.has_more() || self.token_checks.iter().any(|it| it.result.is_ready()) {
             return Some(now);
         }
         let running = self

@@ -3,6 +3,7 @@
 //! A call is resent with the same ID after a leader change or if no response arrives.
 //! Invariant: a shard executes a call at most once.
 
+use super::message::ResponsePart;
 use super::message::{PART_BYTES, ShardOutbox};
 use super::transactions::TransactionTable;
 use super::{
@@ -111,9 +112,10 @@ impl ShardHub {
         self.reports.insert(node, (self.now, report));
     }
 
-    pub(super) fn on_response(&mut self, origin: u64, id: CallId, received: Received) {
-        if origin == self.origin.identity {
-            self.complete_call(id, Ok(received));
+    pub(super) fn on_response(&mut self, from: u8, part: ResponsePart) {
+        if part.origin == self.origin.identity {
+            let received = (from, part.total, part.bytes.0);
+            self.complete_call((part.shard, part.number), Ok(received));
         }
     }
 
@@ -256,6 +258,10 @@ impl SharedShardHub {
         self.view().directory.clone()
     }
 
+    pub fn finish(&self, outcome: ShardOutcome) {
+        self.hub_mut().outcomes.push_back(outcome);
+    }
+
     pub fn random(&self) -> u64 {
         self.hub_mut().prng.next_u64()
     }
@@ -358,17 +364,9 @@ impl SharedShardHub {
         let may_differ = is_read && self.now() >= since + RESEND_PERIOD;
         if bytes.len() < total && !may_differ && self.hub_mut().try_reserve(total) {
             while bytes.len() < total {
-                match self
-                    .exchange(
-                        shard,
-                        CallKind::More {
-                            node,
-                            of,
-                            offset: bytes.len(),
-                        },
-                    )
-                    .await
-                {
+                let offset = bytes.len();
+                let more = CallKind::More { node, of, offset };
+                match self.exchange(shard, more).await {
                     Ok((_, length, more)) if length == total => bytes.extend(more),
                     _ => break,
                 }

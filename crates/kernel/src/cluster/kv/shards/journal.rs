@@ -46,7 +46,7 @@ impl SharedLog<'_> {
 pub struct RecoveredReplicas {
     pub(super) replicas: BTreeMap<u32, RaftRecovery>,
     images: BTreeMap<u32, (Lsn, RaftRecovery)>,
-    first_needed_from: Option<Lsn>,
+    pub(super) first_needed_from: Lsn,
 }
 
 impl RecoveredReplicas {
@@ -80,13 +80,9 @@ impl RecoveredReplicas {
     /// Ends the replay, and returns the first shard's state.
     pub fn take_first(&mut self) -> RaftRecovery {
         let first = self.replicas.remove(&0).unwrap_or_default();
-        self.first_needed_from = Some(first.needed_from());
+        self.first_needed_from = first.needed_from();
         self.images.clear();
         first
-    }
-
-    pub(super) fn first_needed_from(&self) -> Lsn {
-        self.first_needed_from.unwrap_or(Lsn(0))
     }
 
     pub fn is_empty(&self) -> bool {
@@ -95,6 +91,7 @@ impl RecoveredReplicas {
 }
 
 /// The part of the log that one replica still needs.
+#[derive(Default)]
 pub struct LogRetention {
     needed_from: Lsn,
     /// The unwritten records of an image, and the first and last LSN written so far.
@@ -103,11 +100,10 @@ pub struct LogRetention {
 }
 
 impl LogRetention {
-    pub const fn new(needed_from: Lsn) -> Self {
+    pub fn new(needed_from: Lsn) -> Self {
         Self {
             needed_from,
-            image: VecDeque::new(),
-            written: None,
+            ..Self::default()
         }
     }
 

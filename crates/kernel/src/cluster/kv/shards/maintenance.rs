@@ -5,6 +5,7 @@ use super::{
     ShardReport, ShardTick, Shards, align_to_heartbeat,
 };
 use alloc::boxed::Box;
+use alloc::collections::BTreeSet;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use rayos_base::time::{Duration, Instant};
@@ -13,8 +14,7 @@ use rayos_raft::{
 };
 use rayos_redis::entry;
 use rayos_redis::sharding::{
-    Blob, FIRST_SHARD, ShardId, ShardOperation, ShardPlacement, ShardReplica, ShardResponse,
-    ShardWork,
+    FIRST_SHARD, ShardId, ShardOperation, ShardPlacement, ShardReplica, ShardResponse, ShardWork,
 };
 use rayos_redis::state::StoreState;
 
@@ -71,13 +71,8 @@ impl Shards {
             if let Some(replica_id) = own(shard)
                 .filter(|it| !self.groups.contains_key(shard) && !self.corrupt.contains(it))
             {
-                let group = self.start(
-                    tick,
-                    replica_id,
-                    placement,
-                    recovered.replicas.remove(&replica_id),
-                );
-                match group {
+                let recovery = recovered.replicas.remove(&replica_id);
+                match self.start(tick, replica_id, placement, recovery) {
                     Some(group) => drop(self.groups.insert(*shard, group)),
                     None => self.corrupt.push(replica_id),
                 }
@@ -220,22 +215,11 @@ impl Shards {
             stopped,
         };
         // A removed node may still lead shards, and has to find out that its directory is stale.
-        let is_recipient = |node: &u8| {
-            hub.report(*node).is_some() || hub.members.iter().any(|it| it.node.0 == *node)
-        };
-        let mut nodes: Vec<_> = hub
-            .members
-            .iter()
-            .map(|it| it.node.0)
-            .chain(hub.reports.keys().copied())
-            .collect();
-        nodes.sort_unstable();
-        nodes.dedup();
-        for node in nodes
-            .into_iter()
-            .filter(is_recipient)
-            .filter(|it| *it != self.config.me.node.0)
-        {
+        let known = hub.reports.keys().copied();
+        let reporting = known.filter(|node| hub.report(*node).is_some());
+        let mut nodes: BTreeSet<_> = hub.nodes().chain(reporting).collect();
+        nodes.remove(&self.config.me.node.0);
+        for node in nodes {
             self.outbox.send(node, ShardMessage::Report(report.clone()));
         }
         hub.on_report(self.config.me.node.0, report);
@@ -274,13 +258,7 @@ impl Shards {
                     .next_expiry()
                     .is_some_and(|at| at <= tick.now_ms)
             {
-                let (handle, work) = (
-                    self.handle.clone(),
-                    ShardWork {
-                        entry: Blob(entry::expire()),
-                        ..ShardWork::default()
-                    },
-                );
+                let (handle, work) = (self.handle.clone(), ShardWork::from_entry(&entry::expire()));
                 self.tasks.spawn(Box::pin(async move {
                     drop(handle.call(shard, &ShardOperation::Run(work)).await)
                 }));

@@ -22,14 +22,7 @@ pub enum ShardMessage {
         is_read: bool,
         entry: Blob,
     },
-    /// Part of a response of `total` bytes; `total` is 0 if the response was discarded.
-    Response {
-        shard: ShardId,
-        origin: u64,
-        number: u64,
-        total: usize,
-        bytes: Blob,
-    },
+    Response(ResponsePart),
     /// Requests the next part of the response to call number `of`.
     More {
         shard: ShardId,
@@ -38,6 +31,16 @@ pub enum ShardMessage {
         offset: usize,
     },
     Report(NodeReport),
+}
+
+/// Part of a response of `total` bytes; `total` is 0 if the response was discarded.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ResponsePart {
+    pub shard: ShardId,
+    pub origin: u64,
+    pub number: u64,
+    pub total: usize,
+    pub bytes: Blob,
 }
 
 /// Status that every node sends to all others a few times per second.
@@ -80,6 +83,7 @@ impl ShardMessage {
     }
 }
 
+#[derive(Default)]
 pub struct ShardOutbox {
     node: u8,
     bytes_max: usize,
@@ -92,14 +96,11 @@ pub struct ShardOutbox {
 }
 
 impl ShardOutbox {
-    pub const fn new(node: u8, bytes_max: usize) -> Self {
+    pub fn new(node: u8, bytes_max: usize) -> Self {
         Self {
             node,
             bytes_max,
-            loopback: VecDeque::new(),
-            bundles: BTreeMap::new(),
-            long_responses: VecDeque::new(),
-            dropped: 0,
+            ..Self::default()
         }
     }
 
@@ -192,17 +193,14 @@ impl ShardOutbox {
         total: usize,
         bytes: Vec<u8>,
     ) {
-        let (origin, number, bytes) = (proposal.origin.identity, proposal.number, Blob(bytes));
-        self.send(
-            proposal.origin.node.0,
-            ShardMessage::Response {
-                shard,
-                origin,
-                number,
-                total,
-                bytes,
-            },
-        );
+        let part = ResponsePart {
+            shard,
+            origin: proposal.origin.identity,
+            number: proposal.number,
+            total,
+            bytes: Blob(bytes),
+        };
+        self.send(proposal.origin.node.0, ShardMessage::Response(part));
     }
 
     pub fn expire(&mut self, now: Instant) {

@@ -44,6 +44,7 @@ use rayos_raft::{Member, NodeId, RaftConfig, RaftError, ReadState, ReadTicket};
 use rayos_redis::clients::{ClientId, RedisClients};
 use rayos_redis::entry::{self, EntryStamp};
 use rayos_redis::session::{Failure, RoutedBatch, RoutedReply};
+use rayos_redis::sharding::ShardResponse;
 use rayos_redis::sharding::{Blob, FIRST_SHARD, ShardId, ShardOperation, TransactionId};
 use rayos_wal::{Durable, Lsn};
 
@@ -164,7 +165,7 @@ impl Shards {
             address: None,
             groups: [(
                 FIRST_SHARD,
-                ShardGroup::new(0, None, recovered.first_needed_from()),
+                ShardGroup::new(0, None, recovered.first_needed_from),
             )]
             .into(),
             recovered: Some(recovered),
@@ -232,19 +233,13 @@ impl Shards {
         let (handle, bytes) = (self.handle.clone(), request.entry.len());
         if self.tasks.count() >= SHARD_REQUESTS_MAX || !handle.hub_mut().try_reserve(bytes) {
             handle.hub_mut().counters.refused += 1;
-            return handle
-                .hub_mut()
-                .outcomes
-                .push_back(ShardOutcome::Request(client, Err(Failure::Busy)));
+            return handle.finish(ShardOutcome::Request(client, Err(Failure::Busy)));
         }
         handle.hub_mut().counters.requests += 1;
         self.spawn(async move {
             let served = handle.serve(client, &request).await;
             handle.hub_mut().reserved_bytes -= bytes;
-            handle
-                .hub_mut()
-                .outcomes
-                .push_back(ShardOutcome::Request(client, served));
+            handle.finish(ShardOutcome::Request(client, served));
         });
     }
 
@@ -253,10 +248,7 @@ impl Shards {
         let (handle, number) = (self.handle.clone(), self.tasks.next_id());
         self.spawn(async move {
             let result = handle.execute_admin(request).await;
-            handle
-                .hub_mut()
-                .outcomes
-                .push_back(ShardOutcome::Admin(number, result));
+            handle.finish(ShardOutcome::Admin(number, result));
         })
     }
 
@@ -286,11 +278,7 @@ impl Shards {
     fn on_message(&mut self, now: Instant, from: u8, message: ShardMessage) {
         match message {
             ShardMessage::Raft(shard, bytes) => {
-                if let Some(replica) = self
-                    .groups
-                    .get_mut(&shard)
-                    .and_then(|it| it.replica.as_mut())
-                {
+                if let Some(replica) = self.replica_mut(shard) {
                     // Raft counts the messages that it cannot decode.
                     let _ = replica.raft.receive(now, NodeId(from), &bytes.0);
                 }
@@ -316,17 +304,7 @@ impl Shards {
                     self.outbox.respond_more(now, (shard, proposal), of, offset);
                 }
             }
-            ShardMessage::Response {
-                shard,
-                origin,
-                number,
-                total,
-                bytes,
-            } => {
-                self.handle
-                    .hub_mut()
-                    .on_response(origin, (shard, number), (from, total, bytes.0));
-            }
+            ShardMessage::Response(part) => self.handle.hub_mut().on_response(from, part),
             ShardMessage::Report(report) => self.handle.hub_mut().on_report(from, report),
         }
     }
@@ -416,9 +394,9 @@ impl Shards {
             let may_read = *shard >= read_from && clients.work < slice_end;
             group.calls.step(
                 tick.now,
-                (*shard, replica),
+                replica,
                 &mut stamp,
-                &mut self.outbox,
+                &mut |to, it, is_read| self.outbox.respond(tick.now, (*shard, to), it, is_read),
                 clients,
                 if may_read { slice_end } else { 0 },
             );
@@ -438,7 +416,12 @@ impl Shards {
     /// Passes message bundles to `send`. A rejected bundle is retried later.
     pub fn send(&mut self, send: &mut dyn FnMut(u8, &[u8]) -> bool) {
         for (shard, group) in &mut self.groups {
-            group.send(*shard, &mut self.outbox);
+            while let Some(replica) = &mut group.replica
+                && let Some((to, message)) = replica.raft.next_message()
+            {
+                let message = ShardMessage::Raft(*shard, Blob(message.to_bytes()));
+                self.outbox.send(to.0, message);
+            }
         }
         self.outbox.flush(send);
     }
@@ -495,6 +478,7 @@ pub fn align_to_heartbeat(at: Instant) -> Instant {
     Instant::from_nanos(at.as_nanos().div_ceil(BEAT_NS).saturating_mul(BEAT_NS))
 }
 
+#[derive(Default)]
 pub struct ShardGroup {
     pub replica_id: u32,
     /// The replica, or `None` for the first shard, whose replica belongs to the caller.
@@ -524,19 +508,9 @@ impl ShardGroup {
         Self {
             replica_id,
             replica,
-            calls: ShardCallQueue::default(),
             retention: LogRetention::new(needed_from),
-            bytes: 0,
             quota: u64::MAX,
-            last_count: None,
-            rate: 0,
-        }
-    }
-
-    pub fn send(&mut self, shard: ShardId, outbox: &mut ShardOutbox) {
-        while let Some((to, message)) = self.replica.as_mut().and_then(|it| it.raft.next_message())
-        {
-            outbox.send(to.0, ShardMessage::Raft(shard, Blob(message.to_bytes())));
+            ..Self::default()
         }
     }
 
@@ -576,14 +550,14 @@ impl ShardCallQueue {
     pub fn step(
         &mut self,
         now: Instant,
-        (shard, replica): (ShardId, &mut Replica),
+        replica: &mut Replica,
         stamp: &mut dyn FnMut() -> EntryStamp,
-        outbox: &mut ShardOutbox,
+        respond: &mut dyn FnMut(ProposalId, &ShardResponse, bool),
         clients: &mut RedisClients,
         slice_end: usize,
     ) {
         for (proposal, response) in core::mem::take(&mut replica.responses) {
-            outbox.respond(now, (shard, proposal), &response, false);
+            respond(proposal, &response, false);
         }
         if !replica.is_leader() || replica.error.is_some() {
             // The callers retry with the next leader.
@@ -617,7 +591,7 @@ impl ShardCallQueue {
                     .and_then(|it| replica.state.query(&it, stamp(), clients))
             {
                 self.reads_served += 1;
-                outbox.respond(now, (shard, proposal), &response, true);
+                respond(proposal, &response, true);
             }
             self.bytes -= entry.len();
             false

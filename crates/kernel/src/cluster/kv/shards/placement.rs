@@ -171,15 +171,9 @@ impl ShardHub {
             .iter()
             .map(|it| it.node)
             .min_by_key(|node| self.load(next, &|it| it.leader == *node));
-        next.shards.insert(
-            shard,
-            ShardPlacement {
-                initial_replicas: replicas.clone(),
-                replicas,
-                leader: leader.unwrap_or(0),
-                epoch: 0,
-            },
-        );
+        let placement = next.shards.entry(shard).or_default();
+        placement.initial_replicas = replicas;
+        placement.leader = leader.unwrap_or(0);
         Ok(shard)
     }
 

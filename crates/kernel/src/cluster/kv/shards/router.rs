@@ -18,8 +18,8 @@ use rayos_redis::error::RedisError;
 use rayos_redis::resp::{RespVersion, RespWriter};
 use rayos_redis::session::{BatchKind, Failure, RoutedBatch, RoutedReply};
 use rayos_redis::sharding::{
-    Blob, ShardDirectory, ShardId, ShardOperation, ShardResponse, ShardWork, TransactionPlan,
-    is_global, keys_of, shard_of, slot_of,
+    ShardDirectory, ShardId, ShardOperation, ShardResponse, ShardWork, TransactionPlan, is_global,
+    keys_of, shard_of, slot_of,
 };
 
 /// A write pipeline that switches shards at least this many times runs as one transaction, which is faster and
@@ -34,13 +34,6 @@ pub fn reply(protocol: RespVersion, write: impl FnOnce(&mut RespWriter<'_>)) -> 
 
 pub fn error_reply(text: &dyn core::fmt::Display) -> Vec<u8> {
     reply(RespVersion::Resp2, |reply| reply.error(text))
-}
-
-fn work_of(builder: &EntryBuilder) -> ShardWork {
-    ShardWork {
-        entry: Blob(builder.bytes().into()),
-        ..ShardWork::default()
-    }
 }
 
 impl SharedShardHub {
@@ -141,16 +134,12 @@ impl SharedShardHub {
         for args in [first].into_iter().chain(same) {
             builder.push(args, usize::MAX);
         }
-        let call = self.call(
-            shard,
-            &match is_read {
-                true => ShardOperation::Read {
-                    work: work_of(&builder),
-                    bytes_max: request.reply_bytes_max,
-                },
-                false => ShardOperation::Run(work_of(&builder)),
-            },
-        );
+        let work = ShardWork::from_entry(builder.bytes());
+        let bytes_max = request.reply_bytes_max;
+        let call = match is_read {
+            true => self.call(shard, &ShardOperation::Read { work, bytes_max }),
+            false => self.call(shard, &ShardOperation::Run(work)),
+        };
         drop(builder);
         Ok(match call.await? {
             ShardResponse::Executed(replies) => Some(replies.0),
@@ -217,10 +206,8 @@ impl SharedShardHub {
     ) -> Result<(Vec<u8>, u64), Failure> {
         let (since, mut builder) = (self.now(), EntryBuilder::new(protocol, database));
         builder.push_args(&args);
-        let operation = ShardOperation::Inspect {
-            work: work_of(&builder),
-            is_dirty,
-        };
+        let work = ShardWork::from_entry(builder.bytes());
+        let operation = ShardOperation::Inspect { work, is_dirty };
         loop {
             let shard = self.directory().owner(args[1]);
             match self.call(shard, &operation).await? {

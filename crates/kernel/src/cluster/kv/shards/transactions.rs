@@ -73,6 +73,7 @@ pub struct TransactionSummary {
 }
 
 /// The read and write sets of an interactive transaction.
+#[derive(Default)]
 pub struct TransactionBuffer {
     /// The client that owns the transaction, or `None` for the shell, whose sessions share their transactions.
     pub client: Option<ClientId>,
@@ -100,12 +101,6 @@ pub struct TransactionTable {
 }
 
 impl TransactionTable {
-    pub fn set_stage(&mut self, number: u64, stage: TransactionStage, participants: usize) {
-        if let Some(Transaction { summary, .. }) = self.open.get_mut(&number) {
-            (summary.stage, summary.participants) = (stage, participants);
-        }
-    }
-
     pub fn on_finished(&mut self, primary: ShardId, id: TransactionId) {
         if self.finished.len() == 2 * DTXN_MAX {
             self.finished.remove(0);
@@ -434,9 +429,7 @@ impl SharedShardHub {
             client,
             database: entry.database,
             last_used: self.now(),
-            bytes: 0,
-            reads: BTreeMap::new(),
-            writes: BTreeMap::new(),
+            ..TransactionBuffer::default()
         };
         let number = self
             .hub_mut()
@@ -517,13 +510,13 @@ impl Attempt<'_> {
         let Some((&primary, others)) = shards.split_last() else {
             return Ok(ShardResponse::Committed);
         };
-        let set_stage = |number, stage| {
-            handle
-                .hub_mut()
-                .transactions
-                .set_stage(number, stage, shards.len())
+        let number = self.number;
+        let set_stage = |stage| {
+            if let Some(open) = handle.hub_mut().transactions.open.get_mut(&number) {
+                (open.summary.stage, open.summary.participants) = (stage, shards.len());
+            }
         };
-        set_stage(self.number, TransactionStage::Preparing);
+        set_stage(TransactionStage::Preparing);
         if others.is_empty() {
             let response = handle
                 .call(primary, &ShardOperation::Run(self.plan.work(primary)))
@@ -538,14 +531,11 @@ impl Attempt<'_> {
             return decision;
         }
         let is_committed = decision == Ok(ShardResponse::Committed);
-        set_stage(
-            self.number,
-            if is_committed {
-                TransactionStage::Committed
-            } else {
-                TransactionStage::RollingBack
-            },
-        );
+        set_stage(if is_committed {
+            TransactionStage::Committed
+        } else {
+            TransactionStage::RollingBack
+        });
         let recipients = if is_committed { others } else { &self.locked };
         let responses = handle
             .call_all(recipients, &|_| ShardOperation::Finish { id, is_committed })
