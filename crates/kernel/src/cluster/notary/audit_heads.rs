@@ -4,6 +4,7 @@
 //! starts a new trail. It is followed by a quote, which attests to the booted software and proves that the anchor was
 //! in the TPM.
 
+use super::membership::hex_array;
 use super::{RunningLedger, sealing};
 use crate::security::Security;
 use crate::security::audit::AuditChain;
@@ -11,7 +12,7 @@ use crate::security::measured::request::{TpmExchange, TpmRequest};
 use crate::subsystem::KernelContext;
 use alloc::format;
 use alloc::string::String;
-use rayos_base::digest::{DIGEST_BYTES, Digest, Hex, parse_hex};
+use rayos_base::digest::{Digest, Hex};
 use rayos_base::oneshot::Receiver;
 use rayos_base::time::Instant;
 use rayos_tpm::client::{Nonce, TpmOutput};
@@ -116,7 +117,5 @@ impl AuditHeads {
 
 fn parse(text: &str) -> Option<(u64, Digest)> {
     let (entries, digits) = text.split_once(" entries: ")?;
-    let mut head = [0; DIGEST_BYTES];
-    let length = parse_hex(digits, &mut head)?.len();
-    Some((entries.parse().ok()?, head)).filter(|_| length == DIGEST_BYTES)
+    Some((entries.parse().ok()?, hex_array(Some(digits))?))
 }

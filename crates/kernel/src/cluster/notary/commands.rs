@@ -117,7 +117,7 @@ fn status(_: Option<u64>, cx: &KernelContext, report: &mut Report) -> Result<(),
     let mut fields = report.fields("this node");
     fields.value("node", running.node()).text(
         "key",
-        match running.has_key_in_tpm() {
+        match running.secret.is_in_tpm {
             true => "in the TPM",
             false => "on the disk",
         },
@@ -264,21 +264,11 @@ fn consensus(_: Option<u64>, cx: &KernelContext, report: &mut Report) -> Result<
 fn checkpoints(_: Option<u64>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let running = cx.get::<Notary>().running()?;
     let mut table = report.table("checkpoints", columns![batch entries signed_by head]);
-    let newest: Vec<_> = running
-        .consensus
-        .bft
-        .decided()
-        .rev()
-        .take(DEFAULT_ROWS as usize)
-        .collect();
-    for decided in newest.into_iter().rev() {
+    let bft = &running.consensus.bft;
+    let older = bft.decided().count().saturating_sub(DEFAULT_ROWS as usize);
+    for decided in bft.decided().skip(older) {
         let checkpoint = &decided.checkpoint;
-        let members = &running
-            .consensus
-            .bft
-            .epochs()
-            .epoch(checkpoint.state.epoch)
-            .members;
+        let members = &bft.epochs().epoch(checkpoint.state.epoch).members;
         let mut signers = String::new();
         for (signer, _) in &checkpoint.proof.0 {
             let comma = if signers.is_empty() { "" } else { "," };

@@ -76,21 +76,15 @@ impl NotaryDocument {
     /// Extracts the hexadecimal lines from a node's text or JSON output.
     pub fn find(text: &str) -> Result<Self, DecodeError> {
         let words = text.split(|it: char| !it.is_ascii_alphanumeric());
-        let is_digits = |word: &&str| word.bytes().all(|it| it.is_ascii_hexdigit());
-        let is_whole = |word: &str| word.len() == 2 * LINE_BYTES;
+        let is_full_line = |word: &&str| {
+            word.len() == 2 * LINE_BYTES && word.bytes().all(|it| it.is_ascii_hexdigit())
+        };
         let words = words.filter(|word| !word.is_empty());
-        let mut lines = words.skip_while(|word| !is_digits(word) || !is_whole(word));
-        let mut digits = String::new();
-        let last = lines.find(|line| {
-            let is_full_line = is_digits(line) && is_whole(line);
-            if is_full_line {
-                digits.push_str(line);
-            }
-            !is_full_line
-        });
+        let mut lines = words.skip_while(|word| !is_full_line(word)).peekable();
+        let mut digits: String = core::iter::from_fn(|| lines.next_if(is_full_line)).collect();
         // The next word is either the short last line or unrelated output.
         let whole = read(&digits);
-        digits.push_str(last.unwrap_or_default());
+        digits.push_str(lines.next().unwrap_or_default());
         whole.or_else(|_| read(&digits))
     }
 

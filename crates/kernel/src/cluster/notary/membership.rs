@@ -45,7 +45,7 @@ pub fn show_non_member(running: &RunningLedger, report: &mut Report) {
     text.line(format_args!("bft admit {node} {}", Hex(&key)));
 }
 
-fn hex_array<const BYTES: usize>(text: Option<&str>) -> Option<[u8; BYTES]> {
+pub fn hex_array<const BYTES: usize>(text: Option<&str>) -> Option<[u8; BYTES]> {
     parse_hex(text?, &mut [0; BYTES])?.try_into().ok()
 }
 

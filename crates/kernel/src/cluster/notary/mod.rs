@@ -303,10 +303,6 @@ impl RunningLedger {
         (order, work)
     }
 
-    pub const fn has_key_in_tpm(&self) -> bool {
-        self.secret.is_in_tpm
-    }
-
     pub fn receive(&mut self, now: Instant, cluster: &mut Cluster) {
         while let Some((from, message)) = cluster.take(ClusterChannel::Notary) {
             if !KeyAnnouncement::matches(message) {

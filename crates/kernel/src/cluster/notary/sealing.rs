@@ -8,7 +8,7 @@ use ed25519_dalek::SigningKey;
 use rayos_base::failure::Failure;
 use rayos_base::oneshot::{Receiver, channel};
 use rayos_pbft::PublicKey;
-use rayos_wal::{Log, Lsn};
+use rayos_wal::Lsn;
 
 #[derive(Clone)]
 pub struct NotaryKey {
@@ -19,15 +19,12 @@ pub struct NotaryKey {
 }
 
 impl NotaryKey {
-    /// Writes the key to the log, which must happen before it is announced. Returns `None` if the log rejects it.
-    pub fn write(key: SigningKey, is_in_tpm: bool, log: &mut Log) -> Option<Self> {
-        let mut secret = Self {
+    pub const fn new(key: SigningKey, is_in_tpm: bool, record: Lsn) -> Self {
+        Self {
             key,
             is_in_tpm,
-            record: Lsn(0),
-        };
-        secret.record = log.append(&secret.to_record().bytes()).ok()?;
-        Some(secret)
+            record,
+        }
     }
 
     pub fn public(&self) -> PublicKey {

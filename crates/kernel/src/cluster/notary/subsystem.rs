@@ -134,11 +134,7 @@ impl Notary {
                 }
             }
             Some((record, NotaryRecord::Key(key))) => {
-                let secret = NotaryKey {
-                    key: SigningKey::from_bytes(&key),
-                    is_in_tpm: false,
-                    record,
-                };
+                let secret = NotaryKey::new(SigningKey::from_bytes(&key), false, record);
                 self.resume(cx, secret, replayed, log)
             }
             Some(_) => match sealing::submit(cx, TpmRequest::LoadKey(KeySlot::Signing)) {
@@ -156,9 +152,16 @@ impl Notary {
         replayed: NotaryReplay,
         log: &Log,
     ) -> Stage {
-        match replayed.members {
-            None => self.start_bootstrap(secret),
-            Some(members) => self.run(cx, secret, members, replayed.recovery, log),
+        let Some(members) = replayed.members else {
+            let own = LedgerMember {
+                node: self.node,
+                key: secret.public(),
+            };
+            return Stage::Bootstrapping(secret, LedgerBootstrap::new(own, self.founders));
+        };
+        match RunningLedger::new(cx, self.node, secret, members, replayed.recovery, log) {
+            Ok(running) => Stage::Running(Box::new(running)),
+            Err(error) => Stage::Undecodable(error),
         }
     }
 
@@ -188,40 +191,11 @@ impl Notary {
                 };
                 let key = outcome.and_then(|request| sealing::unseal(&request, &public));
                 self.stage = match key {
-                    Ok(key) => {
-                        let secret = NotaryKey {
-                            key,
-                            is_in_tpm: true,
-                            record,
-                        };
-                        self.resume(cx, secret, *replayed, log)
-                    }
+                    Ok(key) => self.resume(cx, NotaryKey::new(key, true, record), *replayed, log),
                     Err(reason) => Stage::Locked(reason),
                 };
             }
             stage => self.stage = stage,
-        }
-    }
-
-    fn start_bootstrap(&self, secret: NotaryKey) -> Stage {
-        let own = LedgerMember {
-            node: self.node,
-            key: secret.public(),
-        };
-        Stage::Bootstrapping(secret, LedgerBootstrap::new(own, self.founders))
-    }
-
-    fn run(
-        &self,
-        cx: &KernelContext,
-        secret: NotaryKey,
-        members: LedgerMembers,
-        recovery: BftRecovery,
-        log: &Log,
-    ) -> Stage {
-        match RunningLedger::new(cx, self.node, secret, members, recovery, log) {
-            Ok(running) => Stage::Running(Box::new(running)),
-            Err(error) => Stage::Undecodable(error),
         }
     }
 
@@ -251,7 +225,7 @@ impl Notary {
         match &mut self.stage {
             Stage::WritingKey(secret) if log.durable().covers(secret.record) => {
                 let secret = secret.clone();
-                self.stage = self.start_bootstrap(secret);
+                self.stage = self.resume(cx, secret, NotaryReplay::default(), log);
             }
             Stage::Bootstrapping(secret, bootstrap) => {
                 exchange_introductions(now, bootstrap, cluster);
@@ -261,7 +235,11 @@ impl Notary {
                 let record = NotaryRecord::Bootstrapped(members.clone());
                 if log.append(&record.bytes()).is_ok() {
                     let secret = secret.clone();
-                    self.stage = self.run(cx, secret, members, BftRecovery::default(), log);
+                    let founded = NotaryReplay {
+                        members: Some(members),
+                        ..NotaryReplay::default()
+                    };
+                    self.stage = self.resume(cx, secret, founded, log);
                     // The new replica has messages to send immediately.
                     self.is_woken = true;
                 }
@@ -279,10 +257,12 @@ impl Notary {
 
 /// Writes the new key to the log; if that fails, the next tick retries.
 fn write_key(key: SigningKey, is_in_tpm: bool, log: &mut Log) -> Stage {
-    match NotaryKey::write(key, is_in_tpm, log) {
-        Some(secret) => Stage::WritingKey(secret),
-        None => Stage::Replaying(Box::default()),
-    }
+    let mut secret = NotaryKey::new(key, is_in_tpm, Lsn(0));
+    let Ok(record) = log.append(&secret.to_record().bytes()) else {
+        return Stage::Replaying(Box::default());
+    };
+    secret.record = record;
+    Stage::WritingKey(secret)
 }
 
 /// Sends this node's key to all peers and receives theirs.

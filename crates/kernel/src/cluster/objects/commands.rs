@@ -8,7 +8,6 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::digest::Hex;
-use rayos_base::oneshot::Receiver;
 use rayos_base::report::Report;
 use rayos_base::time::Duration;
 use rayos_objects::catalog::{self, CatalogSwap, MAP_FIELD, decode, encode};
@@ -71,17 +70,13 @@ fn run(
     cx: &KernelContext,
     work: impl AsyncFnOnce(ObjectNode) -> ObjectStoreResult<String> + 'static,
 ) -> CommandResult {
-    Ok(show(node(cx)?.spawn(work)))
-}
-
-fn show(receiver: Receiver<ObjectStoreResult<String>>) -> CommandOutcome {
-    CommandOutcome::wait(TIMEOUT, async move |mut cx| {
-        receiver
-            .await??
-            .lines()
-            .for_each(|line| cx.print_line(format_args!("{line}")));
+    let receiver = node(cx)?.spawn(work);
+    Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
+        for line in receiver.await??.lines() {
+            cx.print_line(format_args!("{line}"));
+        }
         Ok(())
-    })
+    }))
 }
 
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
@@ -339,12 +334,6 @@ pub fn zero_access_keys(cx: &KernelContext) -> impl Iterator<Item = &str> {
     keys.filter_map(move |(name, secret)| (secret == zeros).then_some(name))
 }
 
-async fn replan(node: ObjectNode) -> ObjectStoreResult<String> {
-    node.catalog.refresh().await?;
-    node.planner().plan(Duration::ZERO).await?;
-    Ok(describe_moves(&node))
-}
-
 fn describe_moves(node: &ObjectNode) -> String {
     format!(
         "moving {} replicas; see diststore status",
@@ -357,7 +346,11 @@ fn describe_moves(node: &ObjectNode) -> String {
 }
 
 fn rebalance(_: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    run(cx, replan)
+    run(cx, async |node| {
+        node.catalog.refresh().await?;
+        node.planner().plan(Duration::ZERO).await?;
+        Ok(describe_moves(&node))
+    })
 }
 
 fn drain(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {

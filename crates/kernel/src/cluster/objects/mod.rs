@@ -30,18 +30,16 @@ use rayos_objects::catalog::CatalogSwap;
 use rayos_objects::chunk::{BLOCK_BYTES, CHUNK_BYTES, CHUNK_COUNT, STORED_BLOCKS};
 use rayos_objects::error::{ObjectStoreError, ObjectStoreResult};
 use rayos_objects::map::PlacementMap;
-use rayos_objects::node::{
-    ObjectNode, ObjectStoreEngine, ReplicaIo, ReplicaIoKind, ReplicaIoSender,
-};
+use rayos_objects::node::{ObjectNode, ObjectStoreEngine, ReplicaIoKind, ReplicaIoSender};
 use rayos_objects::peer::{ChunkError, ReplicaDiskStatus};
 use rayos_objects::replica::LOCKS_MAX;
 use rayos_objects::*;
 use rayos_peer::{CLUSTER_PEER_MESSAGES_MAX, CLUSTER_SHORT_MESSAGES, ClusterChannel};
 use rayos_tcp::ServicePorts;
 use rayos_volumes::{
-    DamageKind, DistributedChange, DistributedVolume, VolumeCaller, VolumeChange, VolumeDamage,
-    VolumeDone, VolumeError, VolumeId, VolumeKind, VolumeName, VolumeOperation, VolumeRequest,
-    VolumeState, Volumes,
+    DamageKind, DistributedChange, DistributedVolume, VolumeCaller, VolumeChange, VolumeDone,
+    VolumeError, VolumeId, VolumeKind, VolumeName, VolumeOperation, VolumeRequest, VolumeState,
+    Volumes,
 };
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
@@ -512,17 +510,10 @@ impl ReplicaVolume {
         let (mut state, mut has_progress) = (node.state(), false);
         while volumes.space() > 0
             && let Some(number) = self.replies.iter().position(Option::is_none)
-            && let Some((
-                ReplicaIo {
-                    disk,
-                    blocks,
-                    operation,
-                },
-                reply,
-            )) = state.replica.disk_requests.pop_front()
+            && let Some((io, reply)) = state.replica.disk_requests.pop_front()
         {
             has_progress = true;
-            let volume = self.volume.filter(|it| it.1 == disk);
+            let volume = self.volume.filter(|it| it.1 == io.disk);
             let mut take_buffer = || {
                 self.buffers
                     .pop()
@@ -533,7 +524,7 @@ impl ReplicaVolume {
                 node.tasks.notify();
                 continue;
             };
-            let operation = match operation {
+            let operation = match io.operation {
                 ReplicaIoKind::Read => VolumeOperation::Read,
                 ReplicaIoKind::Discard => VolumeOperation::Discard,
                 ReplicaIoKind::Write(bytes) => {
@@ -547,8 +538,8 @@ impl ReplicaVolume {
                 caller: VolumeCaller::Replica,
                 tag: number as u64,
                 operation,
-                block: blocks.start,
-                blocks: blocks.end - blocks.start,
+                block: io.blocks.start,
+                blocks: io.blocks.end - io.blocks.start,
                 data: Some(buffer),
                 priority: IoPriority::DEFAULT,
             };
@@ -568,14 +559,8 @@ impl ReplicaVolume {
                 Ok(data.bytes()[..request.blocks as usize * BLOCK_BYTES].into())
             }
             (Ok(()), ..) => Ok(Vec::new()),
-            (
-                Err(VolumeError::Damaged {
-                    damage: VolumeDamage { kind, .. },
-                }),
-                _,
-                operation,
-            ) => {
-                if matches!(kind, DamageKind::Map(_)) || operation != VolumeOperation::Read {
+            (Err(VolumeError::Damaged { damage }), _, operation) => {
+                if matches!(damage.kind, DamageKind::Map(_)) || operation != VolumeOperation::Read {
                     self.broken = self
                         .volume
                         .filter(|it| it.0 == request.volume)
