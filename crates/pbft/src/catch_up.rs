@@ -242,10 +242,8 @@ impl Bft {
 
     /// Adopts a state signed by a quorum, unless it conflicts with local execution.
     fn adopt(&mut self, checkpoint: &LedgerCheckpoint) -> bool {
-        let (sequence, digest) = (
-            checkpoint.state.sequence,
-            checkpoint.state.statement().digest,
-        );
+        let sequence = checkpoint.state.sequence;
+        let digest = checkpoint.state.statement().digest;
         let executed = self.slot(sequence).and_then(|slot| slot.executed.as_ref());
         if executed.is_some_and(|executed| executed.digest != digest) {
             self.error = Some(SafetyViolation::Fork(sequence));

@@ -190,10 +190,8 @@ impl StoreState {
         if let Some(pending_restore) = &progress.pending_restore
             && let Some(chunk) = pending_restore.chunks.get(progress.chunks_written)
         {
-            let (name, since) = (
-                pending_restore.name.to_le_bytes(),
-                pending_restore.since.to_le_bytes(),
-            );
+            let name = pending_restore.name.to_le_bytes();
+            let since = pending_restore.since.to_le_bytes();
             write_record(ready, BACKUP_CHUNK, &[&name, &since, chunk]);
             progress.chunks_written += 1;
             return;

@@ -360,10 +360,8 @@ impl RunningStore {
             emit(&[], visit, &[("raft_leader", help, Gauge(leader))]);
         }
         let stopped = self.replicas().filter(|(_, it)| it.error.is_some());
-        let (help, stopped) = (
-            "Replicas on this node that apply no more entries.",
-            Gauge(stopped.count() as u64),
-        );
+        let help = "Replicas on this node that apply no more entries.";
+        let stopped = Gauge(stopped.count() as u64);
         emit(&[], visit, &[("store_replicas_stopped", help, stopped)]);
         if let Some(skew_ms) = self.clock.own_skew_ms() {
             let help = "Difference between this node's wall clock and the store's clock.";

@@ -112,10 +112,8 @@ fn nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
     };
     let mut table = report.table("nodes", columns![node replicas limit leads free_bytes]);
     for node in hub.nodes() {
-        let (replicas, reported) = (
-            hub.directory.shards.values().filter(|it| it.is_on(node)),
-            hub.report(node),
-        );
+        let replicas = hub.directory.shards.values().filter(|it| it.is_on(node));
+        let reported = hub.report(node);
         table.row(cells! {
             node, replicas.count(), reported.map(|it| it.replicas_max.min(SHARDS_MAX) as u64),
             reported.map(|it| it.led.len() as u64), reported.map(|it| it.free_bytes)

@@ -108,10 +108,8 @@ fn nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
         columns![node state shards used_bytes free_bytes to_scrub damaged],
     );
     for (number, record) in &map.nodes {
-        let (heartbeat, shards) = (
-            node.heartbeat_of(*number),
-            map.shards.iter().filter(|it| it.is_on(*number)).count(),
-        );
+        let heartbeat = node.heartbeat_of(*number);
+        let shards = map.shards.iter().filter(|it| it.is_on(*number)).count();
         let disk = heartbeat.and_then(|it| it.disk);
         let state = match disk {
             Some(disk) if !disk.is_writable => "read-only",
@@ -130,10 +128,8 @@ fn nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
 }
 
 fn shards(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let (node, mut table) = (
-        node(cx)?,
-        report.table("replicas", columns![shard node state]),
-    );
+    let node = node(cx)?;
+    let mut table = report.table("replicas", columns![shard node state]);
     for shard in 0..DISTSTORE_SHARDS {
         for (number, state) in node.replicas(shard) {
             table.row(cells! { shard, number, ReplicaState::NAMES[state as usize] });
@@ -143,10 +139,8 @@ fn shards(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
 }
 
 fn volumes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let (map, mut table) = (
-        node(cx)?.map(),
-        report.table("volumes", columns![name size_bytes consistency attached_to]),
-    );
+    let map = node(cx)?.map();
+    let mut table = report.table("volumes", columns![name size_bytes consistency attached_to]);
     for (name, volume) in &map.volumes {
         table.row(
             cells! { name.as_str(), volume.extent.bytes, volume.consistency.name(), volume.writer },
@@ -258,10 +252,8 @@ fn list(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResu
         limit: 500,
         ..ListingPage::default()
     };
-    let (objects, mut table) = (
-        page.list(catalog_of(cx)?, "o/").0,
-        report.table("objects", columns![name size_bytes etag]),
-    );
+    let objects = page.list(catalog_of(cx)?, "o/").0;
+    let mut table = report.table("objects", columns![name size_bytes etag]);
     for (name, record) in objects {
         let object: ObjectRecord = decode(record.unwrap_or_default())?.0;
         table.row(cells! { printable(name).as_str(), object.bytes(), object.etag.as_str() });
@@ -274,10 +266,8 @@ fn keys(_: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult 
         limit: 500,
         ..ListingPage::default()
     };
-    let (keys, mut table) = (
-        page.list(catalog_of(cx)?, "k/").0,
-        report.table("keys", columns![access_key]),
-    );
+    let keys = page.list(catalog_of(cx)?, "k/").0;
+    let mut table = report.table("keys", columns![access_key]);
     for name in keys.into_keys() {
         table.row(cells! { name });
     }
@@ -309,10 +299,8 @@ fn revoke(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
 fn grant(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let (name, secret) = (argument(call, 0), Hex(&cx.seed::<20>()).to_string());
     check_name(&name)?;
-    let (field, text) = (
-        format!("k/{name}"),
-        format!("access_key = {name}\nsecret_key = {secret}"),
-    );
+    let field = format!("k/{name}");
+    let text = format!("access_key = {name}\nsecret_key = {secret}");
     run(cx, async move |node| {
         node.catalog
             .edit(move |edit| {
@@ -354,10 +342,8 @@ fn rebalance(_: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
 }
 
 fn drain(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let (number, is_drained) = (
-        call.number(0).unwrap_or_default() as u8,
-        call.action.name == "drain",
-    );
+    let number = call.number(0).unwrap_or_default() as u8;
+    let is_drained = call.action.name == "drain";
     run(cx, async move |node| {
         node.planner()
             .drain(number, is_drained)

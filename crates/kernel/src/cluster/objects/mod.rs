@@ -139,10 +139,8 @@ impl ObjectStore {
 impl Running {
     fn new(cx: &mut KernelContext) -> Option<Box<Self>> {
         cx.get::<Database>().table(CATALOG)?.1?;
-        let (boot, number) = (
-            u64::from_le_bytes(cx.seed()),
-            cx.boot().config.cluster.node.unwrap_or(1),
-        );
+        let boot = u64::from_le_bytes(cx.seed());
+        let number = cx.boot().config.cluster.node.unwrap_or(1);
         let engine = ObjectStoreEngine::new(
             cx.now(),
             number,
@@ -197,10 +195,8 @@ impl Running {
 
     fn log_damage(&mut self, cx: &KernelContext) {
         let state = self.engine.node.state();
-        let (damaged, is_broken) = (
-            state.counters.damaged,
-            state.own.disk.is_some_and(|it| !it.is_writable),
-        );
+        let damaged = state.counters.damaged;
+        let is_broken = state.own.disk.is_some_and(|it| !it.is_writable);
         let before = replace(&mut self.logged, (damaged, is_broken));
         if is_broken && !before.1 {
             let name = volume_name(&self.engine.node.map());
@@ -339,10 +335,8 @@ fn start_request(
     request: &VolumeRequest,
 ) -> Receiver<ObjectStoreResult<Vec<u8>>> {
     let (id, operation) = (request.volume.id.into(), request.operation);
-    let (blocks, length) = (
-        request.block..request.block + request.blocks,
-        request.blocks as usize * BLOCK_BYTES,
-    );
+    let blocks = request.block..request.block + request.blocks;
+    let length = request.blocks as usize * BLOCK_BYTES;
     let data = request
         .data
         .as_ref()

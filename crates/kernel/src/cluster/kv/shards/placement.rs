@@ -99,10 +99,8 @@ impl ShardHub {
         &self,
         request: ShardAdminRequest,
     ) -> Result<ShardDirectory, ShardError> {
-        let (mut next, mut wanted) = (
-            ShardDirectory::clone(&self.directory),
-            self.directory.goal_shards(),
-        );
+        let mut next = ShardDirectory::clone(&self.directory);
+        let mut wanted = self.directory.goal_shards();
         // A shard that is being emptied never gets slots again.
         let check = |shard| {
             wanted
