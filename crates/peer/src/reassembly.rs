@@ -57,6 +57,11 @@ impl MessageReassembler {
         fragment: &MessageFragment<'_>,
     ) -> Option<bool> {
         let total = fragment.total as usize;
+        let inbox = &mut self.inboxes[fragment.channel as usize];
+        // A short message must not stay in `partial`, which has room only for the long ones.
+        if inbox.space() == 0 && fragment_count(total) == 1 {
+            return None;
+        }
         let known = |part: &Incomplete| (part.from, part.number) == (from, fragment.message);
         let index = match self.partial.iter().position(known) {
             Some(index) => index,
@@ -72,7 +77,6 @@ impl MessageReassembler {
                 self.partial.len() - 1
             }
         };
-        let inbox = &mut self.inboxes[fragment.channel as usize];
         let part = &mut self.partial[index];
         let missing = part.missing & !(1 << fragment.index);
         if missing == 0 && inbox.space() == 0 {
@@ -132,5 +136,32 @@ impl MessageReassembler {
         for inbox in &self.inboxes {
             visit(&inbox.occupancy("CLUSTER_INBOX_MAX"));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{CLUSTER_SHORT_MESSAGES, PacketPool};
+
+    #[test]
+    fn a_full_inbox_leaks_no_buffers_and_blocks_no_other_channel() {
+        let mut reassembler = MessageReassembler::new(PacketPools {
+            short: PacketPool::new(CLUSTER_SHORT_MESSAGES, 1),
+            long: PacketPool::new(0, 2),
+        });
+        let mut receive = |channel, message| {
+            let fragment = MessageFragment {
+                channel,
+                message,
+                index: 0,
+                total: 1,
+                bytes: b"x",
+            };
+            reassembler.on_fragment(Instant::ZERO, 1, &fragment)
+        };
+        let accepted = (0..1000).filter_map(|message| receive(ClusterChannel::Notary, message));
+        assert_eq!(accepted.count(), CLUSTER_INBOX_MAX);
+        assert_eq!(receive(ClusterChannel::Raft, 1000), Some(true));
     }
 }
