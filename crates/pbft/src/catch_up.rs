@@ -158,16 +158,7 @@ impl Bft {
             let vote = |signer, kind, vote: &(Digest, Signature)| SignedStatement {
                 signer,
                 signature: vote.1,
-                statement: Statement {
-                    kind,
-                    view: if kind == StatementKind::Executed {
-                        0
-                    } else {
-                        view
-                    },
-                    sequence,
-                    digest: vote.0,
-                },
+                statement: Statement::new(kind, view, sequence, vote.0),
             };
             let lacks = sequence.checked_sub(status.certified + 1);
             let lacks = lacks.is_some_and(|bit| bit < 8 && status.missing_batches >> bit & 1 == 1);
@@ -209,10 +200,10 @@ impl Bft {
         }
         let mut state = before.clone();
         state.apply(&batch);
-        if state != checkpoint.state || !self.verify_checkpoint(&checkpoint) {
-            return;
-        }
-        if !self.adopt(&checkpoint) {
+        if state != checkpoint.state
+            || !self.verify_checkpoint(&checkpoint)
+            || !self.adopt(&checkpoint)
+        {
             return;
         }
         self.certify(Arc::new(DecidedBatch {
@@ -251,10 +242,8 @@ impl Bft {
 
     /// Adopts a state signed by a quorum, unless it conflicts with local execution.
     fn adopt(&mut self, checkpoint: &LedgerCheckpoint) -> bool {
-        let (sequence, digest) = (
-            checkpoint.state.sequence,
-            checkpoint.state.statement().digest,
-        );
+        let sequence = checkpoint.state.sequence;
+        let digest = checkpoint.state.statement().digest;
         let executed = self.slot(sequence).and_then(|slot| slot.executed.as_ref());
         if executed.is_some_and(|executed| executed.digest != digest) {
             self.error = Some(SafetyViolation::Fork(sequence));

@@ -23,7 +23,6 @@ pub(crate) struct MessageReassembler {
     inboxes: [Box<Queue<Received, CLUSTER_INBOX_MAX>>; ClusterChannel::ALL.len()],
     /// The message lent out by the last `take`.
     taken: Option<PacketBuffer>,
-    dropped: u64,
 }
 
 struct Incomplete {
@@ -40,15 +39,6 @@ struct Received {
     message: PacketBuffer,
 }
 
-/// Result of receiving a fragment.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum FragmentOutcome {
-    Buffered,
-    /// The fragment completed its message.
-    Completed,
-    Dropped,
-}
-
 impl MessageReassembler {
     pub(crate) fn new(memory: PacketPools) -> Self {
         Self {
@@ -56,32 +46,22 @@ impl MessageReassembler {
             partial: Table::default(),
             inboxes: Default::default(),
             taken: None,
-            dropped: 0,
         }
     }
 
-    /// Handles a new fragment of an incomplete message.
+    /// Stores a fragment. Returns whether it completed its message, or `None` if there is no space for it.
     pub(crate) fn on_fragment(
         &mut self,
         now: Instant,
         from: u8,
         fragment: &MessageFragment<'_>,
-    ) -> FragmentOutcome {
-        let outcome = self
-            .store(now, from, fragment)
-            .unwrap_or(FragmentOutcome::Dropped);
-        self.dropped += u64::from(outcome == FragmentOutcome::Dropped);
-        outcome
-    }
-
-    /// Stores a fragment. Returns `None` if there is no space for it.
-    fn store(
-        &mut self,
-        now: Instant,
-        from: u8,
-        fragment: &MessageFragment<'_>,
-    ) -> Option<FragmentOutcome> {
+    ) -> Option<bool> {
         let total = fragment.total as usize;
+        let inbox = &mut self.inboxes[fragment.channel as usize];
+        // A short message must not stay in `partial`, which has room only for the long ones.
+        if inbox.space() == 0 && fragment_count(total) == 1 {
+            return None;
+        }
         let known = |part: &Incomplete| (part.from, part.number) == (from, fragment.message);
         let index = match self.partial.iter().position(known) {
             Some(index) => index,
@@ -97,7 +77,6 @@ impl MessageReassembler {
                 self.partial.len() - 1
             }
         };
-        let inbox = &mut self.inboxes[fragment.channel as usize];
         let part = &mut self.partial[index];
         let missing = part.missing & !(1 << fragment.index);
         if missing == 0 && inbox.space() == 0 {
@@ -108,11 +87,11 @@ impl MessageReassembler {
         target.copy_from_slice(fragment.bytes);
         part.missing = missing;
         if missing != 0 {
-            return Some(FragmentOutcome::Buffered);
+            return Some(false);
         }
         let message = self.partial.remove(index)?.message;
         inbox.push(Received { from, message }).ok()?;
-        Some(FragmentOutcome::Completed)
+        Some(true)
     }
 
     /// The oldest message of a channel; its buffer is freed by the next call.
@@ -157,5 +136,32 @@ impl MessageReassembler {
         for inbox in &self.inboxes {
             visit(&inbox.occupancy("CLUSTER_INBOX_MAX"));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{CLUSTER_SHORT_MESSAGES, PacketPool};
+
+    #[test]
+    fn a_full_inbox_leaks_no_buffers_and_blocks_no_other_channel() {
+        let mut reassembler = MessageReassembler::new(PacketPools {
+            short: PacketPool::new(CLUSTER_SHORT_MESSAGES, 1),
+            long: PacketPool::new(0, 2),
+        });
+        let mut receive = |channel, message| {
+            let fragment = MessageFragment {
+                channel,
+                message,
+                index: 0,
+                total: 1,
+                bytes: b"x",
+            };
+            reassembler.on_fragment(Instant::ZERO, 1, &fragment)
+        };
+        let accepted = (0..1000).filter_map(|message| receive(ClusterChannel::Notary, message));
+        assert_eq!(accepted.count(), CLUSTER_INBOX_MAX);
+        assert_eq!(receive(ClusterChannel::Raft, 1000), Some(true));
     }
 }

@@ -19,12 +19,14 @@ use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 use rayos_base::fixed::Vec;
 use rayos_base::time::Instant;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum MemberRole {
-    Absent,
-    /// Receives all entries but does not vote.
-    Learner,
-    Voter,
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum MemberRole {
+        Absent => "leaves",
+        /// Receives all entries but does not vote.
+        Learner => "learner",
+        Voter => "voter",
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -68,14 +70,12 @@ impl Membership {
     pub(crate) fn of_voters(voters: &[Member]) -> Option<Self> {
         let mut configs = Vec::new();
         for member in voters.iter().copied() {
-            let (role, old_role) = (MemberRole::Voter, MemberRole::Voter);
-            configs
-                .push(MemberConfig {
-                    member,
-                    role,
-                    old_role,
-                })
-                .ok()?;
+            let config = MemberConfig {
+                member,
+                role: MemberRole::Voter,
+                old_role: MemberRole::Voter,
+            };
+            configs.push(config).ok()?;
         }
         (1..=RAFT_VOTERS_MAX)
             .contains(&voters.len())
@@ -109,7 +109,7 @@ impl Membership {
 
     /// Whether the members that agree are enough to elect a leader.
     pub fn has_majority(&self, agrees: impl Fn(Member) -> bool) -> bool {
-        has_majority(self, agrees)
+        agreed(self, |member| agrees(member).into()) == 1
     }
 
     pub fn contains(&self, member: Member) -> bool {
@@ -187,14 +187,11 @@ impl Membership {
         for _ in 0..reader.u8()? {
             let member = reader.get()?;
             let roles = reader.u8()?;
-            let (role, old_role) = (
-                MemberRole::parse(roles & 15)?,
-                MemberRole::parse(roles >> 4)?,
-            );
+            let role = |code: u8| MemberRole::ALL.get(usize::from(code)).copied();
             let config = MemberConfig {
                 member,
-                role,
-                old_role,
+                role: role(roles & 15).ok_or(DecodeError::Malformed)?,
+                old_role: role(roles >> 4).ok_or(DecodeError::Malformed)?,
             };
             configs.push(config).map_err(|_| DecodeError::Malformed)?;
         }
@@ -203,15 +200,6 @@ impl Membership {
 
     pub(crate) fn encoded_bytes(&self) -> usize {
         1 + 10 * self.configs.len()
-    }
-}
-
-impl MemberRole {
-    fn parse(code: u8) -> Result<Self, DecodeError> {
-        [Self::Absent, Self::Learner, Self::Voter]
-            .into_iter()
-            .find(|role| *role as u8 == code)
-            .ok_or(DecodeError::Malformed)
     }
 }
 
@@ -236,10 +224,6 @@ pub(crate) fn agreed(members: &Membership, reached: impl Fn(Member) -> u64) -> u
         true => new.min(majority(|config| config.old_role)),
         false => new,
     }
-}
-
-pub(crate) fn has_majority(members: &Membership, agrees: impl Fn(Member) -> bool) -> bool {
-    agreed(members, |member| agrees(member).into()) == 1
 }
 
 impl Raft {
@@ -304,13 +288,10 @@ impl Raft {
         let (_, members) = self.log.members_at(self.commit);
         // An empty node knows no members.
         let is_removed = !members.configs().is_empty() && !members.contains(from);
-        self.reply(
-            from,
-            match is_removed {
-                true => RaftMessageBody::Removed(self.commit),
-                false => RaftMessageBody::Rejected,
-            },
-        );
+        match is_removed {
+            true => self.reply(from, RaftMessageBody::Removed(self.commit)),
+            false => self.reply(from, RaftMessageBody::Rejected),
+        }
     }
 
     /// Sends a pre-vote to a random voter when a learner has lost contact with the leader. The request claims an empty
@@ -323,14 +304,10 @@ impl Raft {
             return;
         }
         let voter = members.voters().nth(self.prng.below(count) as usize);
-        if let Some(voter) = voter {
-            let (kind, last) = (CampaignKind::PreVote, LogPosition::default());
-            self.reply_in(
-                self.term() + 1,
-                voter,
-                RaftMessageBody::RequestVote { kind, last },
-            );
-        }
+        let voter = invariant!(some voter, "the index is below the count");
+        let (kind, last) = (CampaignKind::PreVote, LogPosition::default());
+        let request = RaftMessageBody::RequestVote { kind, last };
+        self.reply_in(self.term() + 1, voter, request);
     }
 
     pub(crate) fn on_removed(&mut self, now: Instant, term: Term, through: Index) {

@@ -18,8 +18,6 @@ pub struct RaftStatus {
     pub stored: Index,
     pub commit: Index,
     pub applied: Index,
-    /// Number of entries in the in-memory log.
-    pub entries: usize,
     pub bytes: u64,
     pub snapshot: Option<RaftSnapshotStatus>,
     /// Progress of a snapshot being saved or received: chunks done and total.
@@ -27,14 +25,16 @@ pub struct RaftStatus {
     pub counters: RaftCounters,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum RaftRole {
-    /// No longer a member of the cluster.
-    Removed,
-    Learner,
-    Follower,
-    Candidate,
-    Leader,
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum RaftRole {
+        /// No longer a member of the cluster.
+        Removed => "removed",
+        Learner => "learner",
+        Follower => "follower",
+        Candidate => "candidate",
+        Leader => "leader",
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -96,20 +96,22 @@ pub struct Election {
     pub duration: Duration,
 }
 
-/// Why there was an election, as far as this node knows.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ElectionReason {
-    /// Contact with the leader timed out.
-    Timeout,
-    /// Another node requested a vote.
-    VoteRequested,
-    Transfer,
-    /// This node was the leader and lost contact with the majority.
-    NoMajority,
-    /// This node was the leader and was removed.
-    Removed,
-    /// A new leader appeared before this node noticed an election.
-    Unnoticed,
+named_enum! {
+    /// Why there was an election, as far as this node knows.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum ElectionReason {
+        /// Contact with the leader timed out.
+        Timeout => "no leader was heard",
+        /// Another node requested a vote.
+        VoteRequested => "another node asked for a vote",
+        Transfer => "the leader gave the lead away",
+        /// This node was the leader and lost contact with the majority.
+        NoMajority => "no majority answered the leader",
+        /// This node was the leader and was removed.
+        Removed => "the leader was removed",
+        /// A new leader appeared before this node noticed an election.
+        Unnoticed => "a later leader was heard",
+    }
 }
 
 #[derive(Default)]
@@ -159,7 +161,7 @@ impl Raft {
         let saving = self.snapshots.saving.as_ref();
         let saving = saving.map(|it| (it.chunks_written, it.snapshot.chunks.len() as u32));
         let receiving = self.snapshots.receiving.as_ref();
-        let receiving = receiving.map(|it| (it.snapshot().chunks.len() as u32, it.count));
+        let receiving = receiving.map(|it| (it.snapshot.chunks.len() as u32, it.count));
         let latest = self.snapshots.latest.as_ref();
         RaftStatus {
             me: self.me,
@@ -170,7 +172,6 @@ impl Raft {
             stored: self.log.stored(self.durable).map_or(0, |it| it.get()),
             commit: self.commit,
             applied: self.applied,
-            entries: self.log.len(),
             bytes: self.log.bytes(),
             snapshot: latest.map(|snapshot| RaftSnapshotStatus {
                 at: snapshot.at,
@@ -217,7 +218,7 @@ impl Raft {
             },
             matched: peer.matched,
             next: peer.next,
-            messages_in_flight: peer.messages_in_flight(),
+            messages_in_flight: peer.in_flight.len(),
             bytes_in_flight: self.log.bytes_between(peer.matched, peer.next - 1),
             round_trip: peer.round_trip,
             last_ack: (peer.acked_stamp > 0).then(|| Instant::from_nanos(peer.acked_stamp)),

@@ -1,7 +1,7 @@
 //! The log: appends records, sends batches, reports what is durable.
 
 use crate::area::{LogCursor, LogGeometry, LogSetup};
-use crate::batch::{FRAME_BYTES, HEADER_BYTES, InFlightBatches, LogBatch, NextCopy};
+use crate::batch::{FRAME_BYTES, HEADER_BYTES, InFlightBatches, LogBatch};
 use crate::limits::{LOG_BUFFERS_MAX, LOG_RECORD_BYTES_MAX};
 use crate::reader::{LogIndex, LogReader};
 use crate::recovery::{LogDamage, LogRecovery};
@@ -10,9 +10,9 @@ use crate::superblock::{Superblock, SuperblockWriter};
 use crate::truncation::Truncation;
 use crate::view::Counters;
 use crate::walk::{ChainRules, ChainWalk};
-use crate::{Durable, LogId, Lsn, WalEvent};
+use crate::{Durable, Lsn, WalEvent};
 use rayos_base::buffer::Buffer;
-use rayos_base::disk::{DiskOperation, SECTOR_BYTES};
+use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::fixed::Vec;
 use rayos_base::time::{Duration, Instant};
 use rayos_block::{IoDone, IoError, IoMemory, SubmitIo};
@@ -27,7 +27,6 @@ const FREED_DIVISOR: u64 = 8;
 const EVICTION_DIVISOR: u64 = 8;
 
 pub struct Log {
-    pub(crate) id: LogId,
     pub(crate) area: LogGeometry,
     /// Identity for a new log, if one may be created.
     pub(crate) new_identity: Option<u64>,
@@ -110,7 +109,6 @@ impl Log {
         let (buffers, block) = allocate_buffers(&area, memory)?;
         let blank = Superblock::fresh(0, &area);
         Ok(Self {
-            id: setup.id,
             area,
             new_identity: setup.new_identity,
             state: LogState::Recovering,
@@ -123,7 +121,7 @@ impl Log {
             next: LogCursor::FIRST,
             synced: LogCursor::FIRST,
             in_flight: InFlightBatches::default(),
-            superblock_writer: SuperblockWriter::new(),
+            superblock_writer: SuperblockWriter::default(),
             truncate_after: None,
             truncation: None,
             recovery: Some(LogRecovery::new()),
@@ -167,15 +165,13 @@ impl Log {
         }
         self.check_space(bytes)?;
         if self.filling.is_none() {
-            let Some(buffer) = self.buffers.pop() else {
-                self.counters.busy += 1;
-                return Err(LogError::Busy);
-            };
-            self.filling = Some(LogBatch::new(buffer, lsn));
+            self.filling = self.buffers.pop().map(|it| LogBatch::new(it, lsn));
         }
-        if let Some(batch) = &mut self.filling {
-            batch.push(parts, bytes);
-        }
+        let Some(batch) = &mut self.filling else {
+            self.counters.busy += 1;
+            return Err(LogError::Busy);
+        };
+        batch.push(parts, bytes);
         self.counters.records += 1;
         self.counters.record_bytes += bytes as u64;
         Ok(Lsn(lsn))
@@ -255,11 +251,10 @@ impl Log {
         let head = match is_all {
             true => Some(self.next),
             // The head must not move past a pending truncation.
-            false => self.index.find(
-                keep_from
-                    .0
-                    .min(self.truncate_after.unwrap_or(u64::MAX - 1) + 1),
-            ),
+            false => {
+                let end = self.truncate_after.map_or(u64::MAX, |last| last + 1);
+                self.index.find(keep_from.0.min(end))
+            }
         };
         if let Some(head) = head.filter(|head| head.number > self.superblock.head.number) {
             self.superblock.head = head;
@@ -312,7 +307,12 @@ impl Log {
     }
 
     pub(crate) const fn rules(&self) -> ChainRules {
-        ChainRules::of(self.area, &self.superblock)
+        ChainRules {
+            area: self.area,
+            identity: self.superblock.identity,
+            epoch: self.superblock.epoch,
+            fork: self.superblock.fork,
+        }
     }
 
     pub(crate) fn fail(&mut self, error: LogError) {
@@ -338,8 +338,8 @@ impl Log {
         }
     }
 
-    pub(crate) fn release_walk(&mut self, walk: ChainWalk) {
-        for buffer in walk.into_buffers() {
+    pub(crate) fn release_walk(&mut self, walk: Option<ChainWalk>) {
+        for buffer in walk.into_iter().flat_map(ChainWalk::into_buffers) {
             self.maybe_release_buffer(buffer);
         }
     }
@@ -372,42 +372,37 @@ impl Log {
         if self.may_send() && self.requests.may_submit(io) {
             self.send_batch(now, io);
         }
-        if self.in_flight.wants_flush() {
-            match self
-                .requests
-                .submit(now, io, LogIo::flush(LogIoPurpose::Flush))
-            {
-                Ok(()) => {
-                    self.in_flight.on_flush_sent();
-                    self.counters.flushes += 1;
-                }
-                Err(refused) => self.fail_if(refused.error),
-            }
+        let flush = LogIo::flush(LogIoPurpose::Flush);
+        if self.in_flight.wants_flush() && self.submit(now, io, flush, &mut None) {
+            self.in_flight.on_flush_sent();
+            self.counters.flushes += 1;
         }
+    }
+
+    /// Returns whether the disk accepted the request. A permanent error fails the log.
+    fn submit(
+        &mut self,
+        now: Instant,
+        io: &mut dyn SubmitIo,
+        job: LogIo,
+        data: &mut Option<Buffer>,
+    ) -> bool {
+        let result = self.requests.submit(now, io, job, data);
+        self.fail_if(result.err());
+        result == Ok(true)
     }
 
     /// Sends the queued second copy of a batch, if any. Returns whether a copy was sent.
     fn send_next_copy(&mut self, now: Instant, io: &mut dyn SubmitIo) -> bool {
-        let Some((number, copy)) = self.in_flight.take_next_copy() else {
+        let Some((number, (job, buffer))) = self.in_flight.take_next_copy() else {
             return false;
         };
-        let (sector, sectors) = (copy.sector, copy.sectors);
-        let job = LogIo {
-            purpose: LogIoPurpose::Batch(number),
-            operation: DiskOperation::Write,
-            sector,
-            sectors,
-            data: Some(copy.buffer),
-        };
-        let Err(refused) = self.requests.submit(now, io, job) else {
-            return true;
-        };
-        if let Some(buffer) = refused.data {
-            let copy = NextCopy { buffer, ..copy };
-            self.in_flight.send_next(number, copy);
+        let mut data = Some(buffer);
+        let is_sent = self.submit(now, io, job, &mut data);
+        if let Some(buffer) = data {
+            self.in_flight.send_next(number, job, buffer);
         }
-        self.fail_if(refused.error);
-        false
+        is_sent
     }
 
     fn may_send(&self) -> bool {
@@ -427,32 +422,17 @@ impl Log {
         }
         let (identity, epoch) = (self.superblock.identity, self.superblock.epoch);
         let header = batch.seal(identity, epoch, self.next, self.synced.number);
-        let job = LogIo {
-            purpose: LogIoPurpose::Batch(header.number),
-            operation: DiskOperation::Write,
-            sector: self.area.sector(0, header.position),
-            sectors: header.sectors(),
-            data: Some(batch.buffer),
-        };
-        match self.requests.submit(now, io, job) {
-            Ok(()) => {
-                let cursor = LogCursor {
-                    lsn: header.lsn,
-                    ..self.next
-                };
-                self.index.push(cursor);
-                self.next = header.after(&self.area);
-                self.in_flight.push(header.number, self.next);
-                self.counters.batches += 1;
-                self.counters.sectors += header.sectors();
-            }
-            Err(refused) => {
-                if let Some(buffer) = refused.data {
-                    self.filling = Some(LogBatch { buffer, ..batch });
-                }
-                self.fail_if(refused.error);
-            }
+        let sector = self.area.sector(0, header.position);
+        let job = LogIo::write(LogIoPurpose::Batch(header.number), sector, header.sectors());
+        let mut data = Some(batch.buffer);
+        if self.submit(now, io, job, &mut data) {
+            self.index.push(header.cursor());
+            self.next = header.after(&self.area);
+            self.in_flight.push(header.number, self.next);
+            self.counters.batches += 1;
+            self.counters.sectors += header.sectors();
         }
+        self.filling = data.map(|buffer| LogBatch { buffer, ..batch });
     }
 
     /// Starts a superblock update if one is due.
@@ -482,7 +462,7 @@ impl Log {
 
     /// Time of the next step if no request completes.
     pub fn next_deadline(&self) -> Option<Instant> {
-        let can_submit = !self.requests.is_blocked;
+        let is_update_possible = self.superblock_writer.is_idle() && self.truncation.is_none();
         let is_pending = match self.state {
             LogState::Recovering => {
                 let recovery = self.recovery.as_ref().is_some_and(LogRecovery::is_pending);
@@ -496,27 +476,20 @@ impl Log {
                     || self.in_flight.has_next_copy()
                     || self.in_flight.wants_flush()
                     || self.superblock_writer.is_pending()
-                    || self.needs_seal
-                        && self.superblock_writer.is_idle()
-                        && self.truncation.is_none()
+                    || self.needs_seal && is_update_possible
             }
             LogState::Failed(LogError::Damaged) => {
                 self.superblock_writer.is_pending()
                     || self.needs_seal && self.superblock_writer.is_idle()
             }
-            LogState::Damaged(_) => {
-                let survey = self.survey.as_ref();
-                survey.is_some_and(|walk| walk.is_pending() || !walk.is_waiting())
-            }
+            LogState::Damaged(_) => self.survey.as_ref().is_some_and(ChainWalk::can_advance),
             LogState::Failed(_) => return None,
         };
-        if is_pending && can_submit {
+        if is_pending && !self.requests.is_blocked {
             return Some(Instant::ZERO);
         }
-        let is_update_possible = self.superblock_writer.is_idle() && self.truncation.is_none();
-        let is_open = self.state == LogState::Open;
         self.update_due_at()
-            .filter(|_| is_open && is_update_possible)
+            .filter(|_| self.is_open() && is_update_possible)
     }
 
     /// Handles a completed disk request.
@@ -586,12 +559,8 @@ impl Log {
         }
         match (self.area.sector_of_next_copy(sector), buffer) {
             (Some(sector), Some(buffer)) => {
-                let next = NextCopy {
-                    sector,
-                    sectors,
-                    buffer,
-                };
-                self.in_flight.send_next(number, next);
+                let job = LogIo::write(LogIoPurpose::Batch(number), sector, sectors);
+                self.in_flight.send_next(number, job, buffer);
             }
             (_, buffer) => {
                 self.maybe_release_buffer(buffer);
@@ -600,7 +569,7 @@ impl Log {
         }
     }
 
-    fn walk_of(&mut self, walker: Walker) -> Option<&mut ChainWalk> {
+    pub(crate) fn walk_of(&mut self, walker: Walker) -> Option<&mut ChainWalk> {
         match walker {
             Walker::Recovery => self.recovery.as_mut()?.walk.as_mut(),
             Walker::Truncation => self.truncation.as_mut()?.walk_mut(),
@@ -654,7 +623,7 @@ impl Log {
         self.next = LogCursor::FIRST;
         self.synced = LogCursor::FIRST;
         self.in_flight = InFlightBatches::default();
-        self.superblock_writer = SuperblockWriter::new();
+        self.superblock_writer = SuperblockWriter::default();
         self.truncate_after = None;
         self.index.clear();
         self.needs_seal = false;
@@ -666,20 +635,15 @@ impl Log {
 
     /// Reclaims all buffers that are not in flight.
     fn reclaim_buffers(&mut self) {
-        if let Some(walk) = self.recovery.take().and_then(|it| it.walk) {
-            self.release_walk(walk);
-        }
-        if let Some(walk) = self.truncation.take().and_then(Truncation::into_walk) {
-            self.release_walk(walk);
-        }
-        if let Some(reader) = self.reader.take() {
-            self.release_walk(reader.walk);
-        }
-        if let Some(walk) = self.survey.take() {
-            self.release_walk(walk);
-        }
-        while let Some((_, copy)) = self.in_flight.take_next_copy() {
-            self.release_buffer(copy.buffer);
+        let walks = [
+            self.recovery.take().and_then(|it| it.walk),
+            self.truncation.take().and_then(Truncation::into_walk),
+            self.reader.take().map(|it| it.walk),
+            self.survey.take(),
+        ];
+        walks.into_iter().for_each(|walk| self.release_walk(walk));
+        while let Some((_, (_, buffer))) = self.in_flight.take_next_copy() {
+            self.release_buffer(buffer);
         }
         let filling = self.filling.take();
         self.maybe_release_buffer(filling.map(|batch| batch.buffer));

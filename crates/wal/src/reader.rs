@@ -100,7 +100,7 @@ impl Log {
             self.counters.damaged_reads += 1;
         }
         if let Some(reader) = self.reader.take() {
-            self.release_walk(reader.walk);
+            self.release_walk(Some(reader.walk));
         }
         Some(end)
     }
@@ -151,12 +151,7 @@ impl LogReader {
         self.end = match step {
             WalkStep::Read => None,
             WalkStep::Stopped(_) => Some(ReadEnd::Through(Lsn(next))),
-            WalkStep::Broken(broken) => Some(ReadEnd::Damaged(broken.damage(
-                &rules.area,
-                broken.part,
-                0,
-                0,
-            ))),
+            WalkStep::Broken(broken) => Some(ReadEnd::Damaged(broken.damage(&rules.area, 0))),
         };
     }
 }

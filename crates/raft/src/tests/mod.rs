@@ -5,7 +5,7 @@ mod hostile;
 
 use crate::{
     Committed, EntryPayload, Member, Membership, MembershipChange, MembershipError, NodeId,
-    RAFT_VOTERS_MAX, Raft, RaftConfig, RaftRecovery, RaftStartup, membership,
+    RAFT_VOTERS_MAX, Raft, RaftConfig, RaftRecovery, RaftStartup,
 };
 use rayos_base::time::{Duration, Instant};
 use rayos_wal::{LogModel, Lsn};
@@ -20,14 +20,7 @@ fn member(node: u8) -> Member {
 
 /// Node 1 of a new cluster.
 fn follower(voters: u8) -> Raft {
-    let start = RaftStartup {
-        node: NodeId(1),
-        new_identity: member(1).identity,
-        seed: 1,
-        settings: RaftConfig::default(),
-    };
-    let token = LogModel::default().durable();
-    let mut raft = Raft::new(RaftRecovery::default(), start, Instant::ZERO, token).unwrap();
+    let mut raft = start(&LogModel::default()).unwrap();
     let voters: Vec<_> = (1..=voters).map(member).collect();
     raft.bootstrap(&voters).unwrap();
     raft
@@ -46,7 +39,7 @@ fn of_voters(count: u8) -> Membership {
 }
 
 fn is_quorum(members: &Membership, nodes: &[u8]) -> bool {
-    membership::has_majority(members, |member| nodes.contains(&member.node.0))
+    members.has_majority(|member| nodes.contains(&member.node.0))
 }
 
 #[test]

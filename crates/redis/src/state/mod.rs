@@ -166,9 +166,10 @@ impl StoreState {
                 break;
             }
             let command = command_of(args);
-            let elements = self.work(&entry, &command, args);
+            let keys = &self.databases[usize::from(entry.database)];
+            let elements = command.map_or(0, |it| it.work(keys, args));
             reply.charge(elements);
-            let mark = reply.begin();
+            reply.begin();
             let result = if is_full && reply.weight() > TRANSACTION_WEIGHT_MAX {
                 Err(RedisError::LongTransaction)
             } else {
@@ -181,8 +182,8 @@ impl StoreState {
                     &mut reply,
                 )
             };
-            budget.record_command(elements, reply.weight_since(mark));
-            executed.refused += usize::from(reply.end(mark, result).is_err());
+            budget.record_command(elements, reply.reply_weight());
+            executed.refused += usize::from(reply.end(result).is_err());
             executed.commands += 1;
         }
         executed.work = budget.spent();
@@ -209,9 +210,10 @@ impl StoreState {
                 break;
             }
             let command = command_of(args);
-            let elements = self.work(&entry, &command, args);
+            let keys = &self.databases[usize::from(entry.database)];
+            let elements = command.map_or(0, |it| it.work(keys, args));
             reply.charge(elements);
-            let mark = reply.begin();
+            reply.begin();
             budget.record(entry::request_work(args));
             let read_context = self.read_context(entry.database, stamp, executed.commands, &budget);
             let result = command.and_then(|command| match command.run {
@@ -223,8 +225,8 @@ impl StoreState {
                     Err(RedisError::Other("ERR only reads are possible here"))
                 }
             });
-            budget.record_command(elements, reply.weight_since(mark));
-            executed.refused += usize::from(reply.end(mark, result).is_err());
+            budget.record_command(elements, reply.reply_weight());
+            executed.refused += usize::from(reply.end(result).is_err());
             executed.commands += 1;
         }
         executed.work = budget.spent();
@@ -344,16 +346,6 @@ impl StoreState {
                 .iter_mut()
                 .for_each(|keys| keys.cleared = None);
         }
-    }
-
-    fn work(
-        &self,
-        entry: &StoreEntry<'_>,
-        command: &Result<&RedisCommand, RedisError>,
-        args: Arguments<'_>,
-    ) -> usize {
-        let keys = &self.databases[usize::from(entry.database)];
-        command.map_or(0, |command| command.work(keys, args))
     }
 
     fn read_context<'a>(
@@ -501,15 +493,7 @@ impl WriteContext<'_> {
         self.keys().set_expiry(key, expires);
     }
 
-    pub(crate) fn clear(&mut self) {
-        self.clear_database(self.database.into());
-    }
-
-    pub(crate) fn clear_all(&mut self) {
-        (0..SYSTEM).for_each(|number| self.clear_database(number));
-    }
-
-    fn clear_database(&mut self, number: usize) {
+    pub(crate) fn clear_database(&mut self, number: usize) {
         let keys = &mut self.state.databases[number];
         match self.state.is_migrated {
             true => keys.clear(),

@@ -8,7 +8,6 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::digest::Hex;
-use rayos_base::oneshot::Receiver;
 use rayos_base::report::Report;
 use rayos_base::time::Duration;
 use rayos_objects::catalog::{self, CatalogSwap, MAP_FIELD, decode, encode};
@@ -19,7 +18,6 @@ use rayos_objects::node::{ObjectNode, ReplicaState};
 use rayos_objects::objects::{ListingPage, ObjectName, ObjectRecord, check_name};
 use rayos_objects::peer::ChunkOperation;
 use rayos_objects::{DISTSTORE_SHARDS, s3};
-use rayos_peer::PeerState;
 
 const OBJECT: Argument = required("BUCKET/KEY", ArgumentKind::Text);
 const NAME: Argument = required("NAME", ArgumentKind::Text);
@@ -72,17 +70,13 @@ fn run(
     cx: &KernelContext,
     work: impl AsyncFnOnce(ObjectNode) -> ObjectStoreResult<String> + 'static,
 ) -> CommandResult {
-    Ok(show(node(cx)?.spawn(work)))
-}
-
-fn show(receiver: Receiver<ObjectStoreResult<String>>) -> CommandOutcome {
-    CommandOutcome::wait(TIMEOUT, async move |mut cx| {
-        receiver
-            .await??
-            .lines()
-            .for_each(|line| cx.print_line(format_args!("{line}")));
+    let receiver = node(cx)?.spawn(work);
+    Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
+        for line in receiver.await??.lines() {
+            cx.print_line(format_args!("{line}"));
+        }
         Ok(())
-    })
+    }))
 }
 
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
@@ -114,10 +108,8 @@ fn nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
         columns![node state shards used_bytes free_bytes to_scrub damaged],
     );
     for (number, record) in &map.nodes {
-        let (heartbeat, shards) = (
-            node.heartbeat_of(*number),
-            map.shards.iter().filter(|it| it.is_on(*number)).count(),
-        );
+        let heartbeat = node.heartbeat_of(*number);
+        let shards = map.shards.iter().filter(|it| it.is_on(*number)).count();
         let disk = heartbeat.and_then(|it| it.disk);
         let state = match disk {
             Some(disk) if !disk.is_writable => "read-only",
@@ -136,10 +128,8 @@ fn nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
 }
 
 fn shards(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let (node, mut table) = (
-        node(cx)?,
-        report.table("replicas", columns![shard node state]),
-    );
+    let node = node(cx)?;
+    let mut table = report.table("replicas", columns![shard node state]);
     for shard in 0..DISTSTORE_SHARDS {
         for (number, state) in node.replicas(shard) {
             table.row(cells! { shard, number, ReplicaState::NAMES[state as usize] });
@@ -149,10 +139,8 @@ fn shards(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
 }
 
 fn volumes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let (map, mut table) = (
-        node(cx)?.map(),
-        report.table("volumes", columns![name size_bytes consistency attached_to]),
-    );
+    let map = node(cx)?.map();
+    let mut table = report.table("volumes", columns![name size_bytes consistency attached_to]);
     for (name, volume) in &map.volumes {
         table.row(
             cells! { name.as_str(), volume.extent.bytes, volume.consistency.name(), volume.writer },
@@ -177,11 +165,7 @@ fn start(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResu
         }
         // Wait for all nodes, or the first writes would have fewer copies.
         cx.wait_until(|kernel| {
-            let others = kernel
-                .get::<Cluster>()
-                .peers()
-                .filter(|it| it.state == PeerState::Joined)
-                .count();
+            let others = kernel.get::<Cluster>().joined_nodes().len();
             node(kernel).is_ok_and(|it| it.map().nodes.len() > others && it.map().is_placed())
         })
         .await;
@@ -268,10 +252,8 @@ fn list(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResu
         limit: 500,
         ..ListingPage::default()
     };
-    let (objects, mut table) = (
-        page.list(catalog_of(cx)?, "o/").0,
-        report.table("objects", columns![name size_bytes etag]),
-    );
+    let objects = page.list(catalog_of(cx)?, "o/").0;
+    let mut table = report.table("objects", columns![name size_bytes etag]);
     for (name, record) in objects {
         let object: ObjectRecord = decode(record.unwrap_or_default())?.0;
         table.row(cells! { printable(name).as_str(), object.bytes(), object.etag.as_str() });
@@ -284,10 +266,8 @@ fn keys(_: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult 
         limit: 500,
         ..ListingPage::default()
     };
-    let (keys, mut table) = (
-        page.list(catalog_of(cx)?, "k/").0,
-        report.table("keys", columns![access_key]),
-    );
+    let keys = page.list(catalog_of(cx)?, "k/").0;
+    let mut table = report.table("keys", columns![access_key]);
     for name in keys.into_keys() {
         table.row(cells! { name });
     }
@@ -319,10 +299,8 @@ fn revoke(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
 fn grant(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let (name, secret) = (argument(call, 0), Hex(&cx.seed::<20>()).to_string());
     check_name(&name)?;
-    let (field, text) = (
-        format!("k/{name}"),
-        format!("access_key = {name}\nsecret_key = {secret}"),
-    );
+    let field = format!("k/{name}");
+    let text = format!("access_key = {name}\nsecret_key = {secret}");
     run(cx, async move |node| {
         node.catalog
             .edit(move |edit| {
@@ -344,12 +322,6 @@ pub fn zero_access_keys(cx: &KernelContext) -> impl Iterator<Item = &str> {
     keys.filter_map(move |(name, secret)| (secret == zeros).then_some(name))
 }
 
-async fn replan(node: ObjectNode) -> ObjectStoreResult<String> {
-    node.catalog.refresh().await?;
-    node.planner().plan(Duration::ZERO).await?;
-    Ok(describe_moves(&node))
-}
-
 fn describe_moves(node: &ObjectNode) -> String {
     format!(
         "moving {} replicas; see diststore status",
@@ -362,14 +334,16 @@ fn describe_moves(node: &ObjectNode) -> String {
 }
 
 fn rebalance(_: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    run(cx, replan)
+    run(cx, async |node| {
+        node.catalog.refresh().await?;
+        node.planner().plan(Duration::ZERO).await?;
+        Ok(describe_moves(&node))
+    })
 }
 
 fn drain(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let (number, is_drained) = (
-        call.number(0).unwrap_or_default() as u8,
-        call.action.name == "drain",
-    );
+    let number = call.number(0).unwrap_or_default() as u8;
+    let is_drained = call.action.name == "drain";
     run(cx, async move |node| {
         node.planner()
             .drain(number, is_drained)

@@ -30,18 +30,16 @@ use rayos_objects::catalog::CatalogSwap;
 use rayos_objects::chunk::{BLOCK_BYTES, CHUNK_BYTES, CHUNK_COUNT, STORED_BLOCKS};
 use rayos_objects::error::{ObjectStoreError, ObjectStoreResult};
 use rayos_objects::map::PlacementMap;
-use rayos_objects::node::{
-    ObjectNode, ObjectStoreEngine, ReplicaIo, ReplicaIoKind, ReplicaIoSender,
-};
+use rayos_objects::node::{ObjectNode, ObjectStoreEngine, ReplicaIoKind, ReplicaIoSender};
 use rayos_objects::peer::{ChunkError, ReplicaDiskStatus};
 use rayos_objects::replica::LOCKS_MAX;
 use rayos_objects::*;
 use rayos_peer::{CLUSTER_PEER_MESSAGES_MAX, CLUSTER_SHORT_MESSAGES, ClusterChannel};
 use rayos_tcp::ServicePorts;
 use rayos_volumes::{
-    DamageKind, DistributedChange, DistributedVolume, VolumeCaller, VolumeChange, VolumeDamage,
-    VolumeDone, VolumeError, VolumeId, VolumeKind, VolumeName, VolumeOperation, VolumeRequest,
-    VolumeState, Volumes,
+    DamageKind, DistributedChange, DistributedVolume, VolumeCaller, VolumeChange, VolumeDone,
+    VolumeError, VolumeId, VolumeKind, VolumeName, VolumeOperation, VolumeRequest, VolumeState,
+    Volumes,
 };
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
@@ -141,10 +139,8 @@ impl ObjectStore {
 impl Running {
     fn new(cx: &mut KernelContext) -> Option<Box<Self>> {
         cx.get::<Database>().table(CATALOG)?.1?;
-        let (boot, number) = (
-            u64::from_le_bytes(cx.seed()),
-            cx.boot().config.cluster.node.unwrap_or(1),
-        );
+        let boot = u64::from_le_bytes(cx.seed());
+        let number = cx.boot().config.cluster.node.unwrap_or(1);
         let engine = ObjectStoreEngine::new(
             cx.now(),
             number,
@@ -199,10 +195,8 @@ impl Running {
 
     fn log_damage(&mut self, cx: &KernelContext) {
         let state = self.engine.node.state();
-        let (damaged, is_broken) = (
-            state.counters.damaged,
-            state.own.disk.is_some_and(|it| !it.is_writable),
-        );
+        let damaged = state.counters.damaged;
+        let is_broken = state.own.disk.is_some_and(|it| !it.is_writable);
         let before = replace(&mut self.logged, (damaged, is_broken));
         if is_broken && !before.1 {
             let name = volume_name(&self.engine.node.map());
@@ -341,10 +335,8 @@ fn start_request(
     request: &VolumeRequest,
 ) -> Receiver<ObjectStoreResult<Vec<u8>>> {
     let (id, operation) = (request.volume.id.into(), request.operation);
-    let (blocks, length) = (
-        request.block..request.block + request.blocks,
-        request.blocks as usize * BLOCK_BYTES,
-    );
+    let blocks = request.block..request.block + request.blocks;
+    let length = request.blocks as usize * BLOCK_BYTES;
     let data = request
         .data
         .as_ref()
@@ -512,17 +504,10 @@ impl ReplicaVolume {
         let (mut state, mut has_progress) = (node.state(), false);
         while volumes.space() > 0
             && let Some(number) = self.replies.iter().position(Option::is_none)
-            && let Some((
-                ReplicaIo {
-                    disk,
-                    blocks,
-                    operation,
-                },
-                reply,
-            )) = state.replica.disk_requests.pop_front()
+            && let Some((io, reply)) = state.replica.disk_requests.pop_front()
         {
             has_progress = true;
-            let volume = self.volume.filter(|it| it.1 == disk);
+            let volume = self.volume.filter(|it| it.1 == io.disk);
             let mut take_buffer = || {
                 self.buffers
                     .pop()
@@ -533,7 +518,7 @@ impl ReplicaVolume {
                 node.tasks.notify();
                 continue;
             };
-            let operation = match operation {
+            let operation = match io.operation {
                 ReplicaIoKind::Read => VolumeOperation::Read,
                 ReplicaIoKind::Discard => VolumeOperation::Discard,
                 ReplicaIoKind::Write(bytes) => {
@@ -547,8 +532,8 @@ impl ReplicaVolume {
                 caller: VolumeCaller::Replica,
                 tag: number as u64,
                 operation,
-                block: blocks.start,
-                blocks: blocks.end - blocks.start,
+                block: io.blocks.start,
+                blocks: io.blocks.end - io.blocks.start,
                 data: Some(buffer),
                 priority: IoPriority::DEFAULT,
             };
@@ -568,14 +553,8 @@ impl ReplicaVolume {
                 Ok(data.bytes()[..request.blocks as usize * BLOCK_BYTES].into())
             }
             (Ok(()), ..) => Ok(Vec::new()),
-            (
-                Err(VolumeError::Damaged {
-                    damage: VolumeDamage { kind, .. },
-                }),
-                _,
-                operation,
-            ) => {
-                if matches!(kind, DamageKind::Map(_)) || operation != VolumeOperation::Read {
+            (Err(VolumeError::Damaged { damage }), _, operation) => {
+                if matches!(damage.kind, DamageKind::Map(_)) || operation != VolumeOperation::Read {
                     self.broken = self
                         .volume
                         .filter(|it| it.0 == request.volume)

@@ -99,10 +99,8 @@ impl ShardHub {
         &self,
         request: ShardAdminRequest,
     ) -> Result<ShardDirectory, ShardError> {
-        let (mut next, mut wanted) = (
-            ShardDirectory::clone(&self.directory),
-            self.directory.goal_shards(),
-        );
+        let mut next = ShardDirectory::clone(&self.directory);
+        let mut wanted = self.directory.goal_shards();
         // A shard that is being emptied never gets slots again.
         let check = |shard| {
             wanted
@@ -171,15 +169,9 @@ impl ShardHub {
             .iter()
             .map(|it| it.node)
             .min_by_key(|node| self.load(next, &|it| it.leader == *node));
-        next.shards.insert(
-            shard,
-            ShardPlacement {
-                initial_replicas: replicas.clone(),
-                replicas,
-                leader: leader.unwrap_or(0),
-                epoch: 0,
-            },
-        );
+        let placement = next.shards.entry(shard).or_default();
+        placement.initial_replicas = replicas;
+        placement.leader = leader.unwrap_or(0);
         Ok(shard)
     }
 
