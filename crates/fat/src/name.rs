@@ -310,7 +310,7 @@ pub(crate) fn checksum(short: &ShortName) -> u8 {
 /// Converts a short name for display. `lower` holds the lower-case flags of the base name and the extension.
 pub(crate) fn display_name(short: &ShortName, lower: (bool, bool)) -> LongName {
     let unit = |byte: &u8, is_lower: bool| match *byte {
-        byte if is_lower => u16::from(byte.to_ascii_lowercase()),
+        byte if is_lower && byte.is_ascii() => u16::from(byte.to_ascii_lowercase()),
         byte if byte.is_ascii() => u16::from(byte),
         // The character depends on the OEM code page, which is unknown.
         _ => 0xfffd,

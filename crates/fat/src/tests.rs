@@ -196,6 +196,10 @@ fn short_names_are_those_that_other_systems_make() {
         format!("{}", display_name(b"\xe5BC        ", (false, false))),
         "\u{fffd}BC"
     );
+    assert_eq!(
+        format!("{}", display_name(b"\xe5BC        ", (true, false))),
+        "\u{fffd}bc"
+    );
 }
 
 #[test]
