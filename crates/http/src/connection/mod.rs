@@ -489,6 +489,14 @@ impl Connection {
             self.enter_phase(Phase::Working(job, Some(framing)), cx.now);
             return Transition::Again;
         };
+        let is_server_error = |status: StatusCode| status.code() >= 500;
+        if output.head.is_some_and(|it| is_server_error(it.status))
+            && !is_server_error(self.exchange.status)
+        {
+            // The status can no longer change. Closing early marks the response as incomplete (RFC 9112, 8).
+            cx.counters.broken_off += 1;
+            return Transition::Closed;
+        }
         if !self.send_header(cx) {
             return Transition::Pending;
         }

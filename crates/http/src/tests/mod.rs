@@ -28,6 +28,8 @@ pub(crate) struct Echo {
     pub chunk_size: usize,
     /// Bytes that a job must hold before it responds.
     pub respond_after: usize,
+    /// The status of all jobs, if it is not 200.
+    pub status: Option<StatusCode>,
     pub requests: Vec<String>,
     /// Streams that were handed over.
     pub opened: Vec<(HttpJobId, StreamId)>,
@@ -93,7 +95,7 @@ impl HttpService for Echo {
         let count = bytes.len().min(self.chunk_size);
         JobResponse {
             head: Some(JobResponseHead {
-                status: StatusCode::OK,
+                status: self.status.unwrap_or(StatusCode::OK),
                 content_type: "text/plain",
                 headers: "",
             }),
