@@ -11,7 +11,7 @@ pub struct Block {
     /// Start of the block, for error messages: `docs/contributing/testing.md:12`.
     pub location: String,
     pub language: String,
-    /// The text after the language; a path in the guides.
+    /// The text after the language tag. In the guides, this is the path of the file that the block creates or changes.
     pub argument: String,
     pub lines: Vec<String>,
 }

@@ -44,7 +44,7 @@ const FAULTS: [Behaviour; 4] = [
     Behaviour::Defer("429 Too Many Requests"),
     Behaviour::Delay,
 ];
-/// Minimum number of failed attempts; more may fail while the collector is down.
+/// The number of export attempts that `FAULTS` makes fail. More may fail while the collector is down.
 pub const FAILURES_MIN: u64 = 3;
 /// The collector's delay in responding. It is well below the kernel's 15 s timeout for resending spans.
 const DELAY: Duration = Duration::from_millis(200);

@@ -30,7 +30,7 @@ pub fn pick<T>(short: T, long: T, skipped: &str) -> T {
     if skips(skipped) { short } else { long }
 }
 
-/// Whether this is a short run, in which case it records what is skipped.
+/// Returns whether a long-only test must be skipped in this run, and if so logs `what_and_why`.
 pub fn skips(what_and_why: &str) -> bool {
     if !is_long() {
         record_skipped(what_and_why);

@@ -14,7 +14,7 @@ pub fn boot(shape: &Shape) -> anyhow::Result<Session> {
     Ok(Session::boot(&shape.clone().setting("shell=framed-json"))?)
 }
 
-/// Waits for a DHCP lease. Without one, a connection to a forwarded port stalls in QEMU's backoff.
+/// Waits for a DHCP lease. A connection to a forwarded port that is opened earlier stalls until QEMU retries it.
 pub fn wait_for_lease(session: &mut Session) -> anyhow::Result<()> {
     poll::until("an address", Duration::from_secs(120), || {
         let leases = Report::ask(session, "dhcp leases | json")?;

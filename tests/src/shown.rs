@@ -14,7 +14,7 @@ fn pattern(line: &str) -> String {
     }
     let mut words: Vec<String> = line.split(' ').map(word_pattern).collect();
     let mut index = 1;
-    // A number and its unit are one value: the next run may need another unit.
+    // Merge a number and its unit into one placeholder, because another run may print a different unit.
     while index < words.len() {
         let is_number = words[index - 1]
             .trim_start_matches(['-', '[', '('])
@@ -32,7 +32,7 @@ fn pattern(line: &str) -> String {
     words.join(" ").replace("<number>", "<any>")
 }
 
-/// Digits become placeholders; a long run of hexadecimal digits is a register.
+/// Replaces the numbers in `word` with placeholders. Sixteen hexadecimal digits count as one register value.
 fn word_pattern(word: &str) -> String {
     let is_register = word.len() == 16 && word.chars().all(|digit| digit.is_ascii_hexdigit());
     if is_register {

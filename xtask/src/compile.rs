@@ -26,7 +26,7 @@ pub struct Options {
     file: Option<PathBuf>,
 }
 
-/// Code that a node runs if it is booted with `setting`.
+/// A file of machine code, and the boot setting that makes a node trust it.
 #[derive(Clone, Debug)]
 pub struct Compiled {
     pub path: PathBuf,

@@ -69,7 +69,7 @@ fn assemblyscript() -> anyhow::Result<Command> {
     Ok(Command::new(directory.join("node_modules/.bin/asc")))
 }
 
-/// The directory with a package's files.
+/// Installs a Python package into the cache, without its dependencies, and returns its directory.
 pub fn python_package(package: &str) -> anyhow::Result<PathBuf> {
     install("pip", &["--no-deps", "--no-compile", "--target"], package)
 }

@@ -50,7 +50,7 @@ ip link set eth0 up 2>/dev/null || exit
 if [ "$address" ]; then ip addr add $address dev eth0; else udhcpc -i eth0 -s /lease -n -q -t 20; fi
 "#;
 
-/// Sets the address that a DHCP server has given.
+/// The script that udhcpc runs to apply a DHCP lease.
 const LEASE: &str = "#!/bin/busybox sh
 [ \"$1\" = bound ] || exit 0
 ifconfig $interface $ip netmask $subnet
@@ -59,7 +59,7 @@ mkdir -p /etc
 for server in $dns; do echo nameserver $server; done > /etc/resolv.conf
 ";
 
-/// Draws a band of colours into the frame buffer, in one write: Linux 6.1 does not show single lines.
+/// A script that draws a colour band. It uses one write, because Linux 6.1 does not display single-line writes.
 const PAINT: &str = r#"#!/bin/busybox sh
 uname -a
 size=$(cat /sys/class/graphics/fb0/virtual_size); width=${size%,*}

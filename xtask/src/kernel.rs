@@ -164,7 +164,7 @@ fn stamped(build: Build, sources: &str) -> String {
     format!("{}\n{sources}{kernel}", root.display())
 }
 
-/// Whether the kernel beside this stamp was built in the checkout at `root`, and not copied there.
+/// Returns whether `stamp` was written by a build in the checkout at `root`, rather than copied from another.
 fn is_of_checkout(stamp: &str, root: &Path) -> bool {
     stamp.lines().next() == Some(&root.display().to_string())
 }

@@ -100,16 +100,16 @@ fn has_hardware() -> bool {
     Model::chosen_disk().or(Model::chosen_card()).is_some()
 }
 
-/// The given virtio drivers, plus those of any hardware selected instead.
+/// Returns the `virtio` modules, plus the hardware drivers if `RAYOS_DISK` or `RAYOS_CARD` is set.
 pub fn with_hardware(virtio: &[&'static str]) -> Vec<&'static str> {
     let others = HARDWARE_MODULES.split(' ').filter(|_| has_hardware());
     virtio.iter().copied().chain(others).collect()
 }
 
-/// Bridges and VLANs.
+/// Modules for bridges and VLANs.
 pub const SWITCH_MODULES: &[&str] = &["llc", "stp", "bridge", "garp", "mrp", "8021q"];
 
-/// nftables with a flowtable.
+/// Modules for nftables with a flowtable.
 pub const FLOWTABLE_MODULES: &[&str] = &[
     "libcrc32c",
     "nfnetlink",

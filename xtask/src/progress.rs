@@ -97,7 +97,7 @@ fn draw(status: &[(String, String)]) {
     }
     let size = rustix::termios::tcgetwinsize(io::stderr());
     let columns = size.ok().map(|it| it.ws_col).filter(|it| *it > 0);
-    // A line that wraps cannot be cleared.
+    // Truncate the line to the terminal's width, because a line that has wrapped cannot be cleared.
     let share = usize::from(columns.unwrap_or(80)) / status.len().max(1);
     let width = share.saturating_sub(2);
     let parts = status.iter().map(|(_, text)| format!("{text:.width$}"));
@@ -135,7 +135,7 @@ pub fn capture(
                     line.trim().replace(char::is_control, "")
                 });
             }
-            // A daemon that an installer has started may keep the pipe open.
+            // Stop reading once the child has exited: a daemon that it started may hold the pipe open for ever.
             Err(RecvTimeoutError::Timeout) if child.try_wait()?.is_none() => {}
             Err(_) => break,
         }

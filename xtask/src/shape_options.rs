@@ -111,7 +111,7 @@ impl ShapeOptions {
         shape.setting(&self.cmdline)
     }
 
-    /// The machine with all devices that are wanted and possible.
+    /// Returns the machine with its TPM and default devices, as far as the options and the board allow them.
     pub fn equipped_shape(&self) -> anyhow::Result<Shape> {
         let mut shape = self.shape();
         if let Some(interface) = self.tpm {

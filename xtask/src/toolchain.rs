@@ -176,10 +176,10 @@ impl Toolchain {
         self.prepared(&self.cargo, subcommand)
     }
 
-    /// Like `cargo`, but for clippy. Returns `None` if clippy is not installed next to this toolchain's cargo.
+    /// Returns a command for this toolchain's clippy, or `None` if it is not installed next to its cargo.
     ///
-    /// Returns a command for this toolchain's clippy. Avoids `cargo clippy`, which searches the user's directory first
-    /// and would find rustup's clippy for a different compiler.
+    /// This avoids `cargo clippy`, which searches the user's directory first and would find rustup's clippy for a
+    /// different compiler.
     pub fn clippy(&self) -> Option<Command> {
         let beside = self.cargo.with_file_name("cargo-clippy");
         let program = if beside.is_absolute() {

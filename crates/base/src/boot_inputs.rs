@@ -66,8 +66,8 @@ pub struct BootInputs {
     pub token: Option<Digest>,
     /// The PVH module or the file `rayos.cfg`, with secrets redacted if it is text.
     pub ramdisk: Option<SizedDigest>,
-    /// The firmware's log in the crypto-agile format (TCG PC Client Platform Firmware Profile,
-    /// 10.2); empty where there is none.
+    /// The firmware's TPM event log in the crypto-agile format (TCG PC Client Platform Firmware Profile, 10.2). Empty
+    /// if the firmware has no log.
     pub firmware_log: Box<[u8]>,
 }
 

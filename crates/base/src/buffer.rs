@@ -11,7 +11,7 @@ pub struct Buffer {
 }
 
 impl Buffer {
-    /// `device_address` is the DMA address of the first byte.
+    /// Wraps `bytes`, whose first byte has the DMA address `device_address`.
     pub const fn new(bytes: &'static mut [u8], device_address: u64) -> Self {
         Self {
             bytes,

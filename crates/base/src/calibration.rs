@@ -1,6 +1,6 @@
 //! Measures the rate of a counter against a timer whose rate is known.
 
-/// The measurement lasts 2 ms, because the boot waits for it.
+/// Sets the length of the measurement to 1/500 s. It is short because it delays the boot.
 const WINDOWS_PER_SECOND: u64 = 500;
 /// The number of readings taken for each sample. Only the fastest reading is used.
 const READINGS: usize = 4;
@@ -9,7 +9,7 @@ const POLLS_MAX: usize = 250_000;
 /// The maximum number of attempts to measure the rate. The last one is used even if it was interrupted.
 const ATTEMPTS_MAX: usize = 8;
 
-/// Returns ticks per second. `timer` counts upwards at `timer_hz`, in the bits of `mask`.
+/// Returns the frequency of `ticks` in Hz. The reference `timer` counts up at `timer_hz` and wraps after `mask`.
 pub fn measure_rate(
     ticks: impl Fn() -> u64,
     timer: impl Fn() -> u64,

@@ -22,7 +22,6 @@ impl Caller {
         }
     }
 
-    /// Sets the trace context.
     pub const fn with_trace_context(self, cause: Option<TraceContext>) -> Self {
         Self { cause, ..self }
     }

@@ -40,7 +40,7 @@ pub(crate) fn is_near(word: &str, known: &str) -> bool {
             .is_some_and(|(word, known)| distance(&word, &known) <= 1)
 }
 
-/// Short words allow fewer edits, since they easily turn into other words.
+/// Returns the maximum edit distance for a word. It is lower for short words, which easily turn into other words.
 const fn allowed_edits(length: usize) -> usize {
     match length {
         0..=4 => 1,

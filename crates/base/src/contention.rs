@@ -15,7 +15,7 @@ struct Site {
     longest_nanos: AtomicU64,
 }
 
-/// The last entry collects the sites that do not fit.
+/// The statistics of each call site. The last entry is shared by all sites that do not fit in the table.
 static SITES: [Site; LOCK_SITES_MAX + 1] = [const {
     Site {
         location: Once::new(),
@@ -30,7 +30,7 @@ static CLOCK: Once<fn() -> Instant> = Once::new();
 /// The waits at one call site since boot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LockWaits {
-    /// `None` for the overflow entry.
+    /// The call site, or `None` for the entry shared by the sites that did not fit in the table.
     pub location: Option<&'static Location<'static>>,
     pub waits: u64,
     pub waited: Duration,

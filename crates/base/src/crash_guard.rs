@@ -39,7 +39,7 @@ impl CrashGuard {
             return None;
         }
         self.running.store(id, Relaxed);
-        // An exception or the watchdog may interrupt `work` anywhere.
+        // An exception or the watchdog may interrupt `work` anywhere, so `running` must be stored first.
         compiler_fence(SeqCst);
         if let Some(failpoint) = self.failpoint {
             failpoint(input);
@@ -55,7 +55,7 @@ impl CrashGuard {
         ids.take_while(|id| *id != IDLE)
     }
 
-    /// The record for the next boot, which blames the running work for this crash.
+    /// Encodes the crash history for the next boot, adding the running work as the cause of this crash.
     pub fn save(&self) -> [u8; RECORD_BYTES] {
         let mut record = [0; RECORD_BYTES];
         let (checksum, slots) = record.split_at_mut(4);

@@ -90,7 +90,7 @@ pub struct DiskRequest {
     pub tag: u64,
     pub operation: DiskOperation,
     pub sector: u64,
-    /// 0 for a flush.
+    /// The number of sectors, or 0 for a flush.
     pub sectors: u64,
     /// The buffers of a read or write; other operations have none.
     pub data: DiskPayload,
@@ -177,7 +177,6 @@ impl From<Option<Buffer>> for DiskPayload {
 }
 
 impl DiskSegments {
-    /// Appends a buffer.
     pub fn push(&mut self, buffer: Buffer, bytes: usize) -> Result<(), Full> {
         self.0.push((buffer, bytes))
     }

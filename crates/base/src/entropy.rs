@@ -40,7 +40,7 @@ pub struct SystemRng {
 }
 
 impl SystemRng {
-    /// Returns `None` if no source delivers a seed.
+    /// Creates a generator that is seeded through `read`. Returns `None` if no source delivers a seed.
     pub fn new(mut read: impl FnMut(SeedSource) -> Option<Seed>) -> Option<Self> {
         let mut rng = Self {
             generator: Csprng::new([0; 32]),
@@ -97,7 +97,7 @@ pub struct Csprng {
 }
 
 impl Csprng {
-    /// Creates a generator for code that cannot reach the kernel's own. `seed` comes from `KernelContext::seed`.
+    /// Creates a generator, for code without access to `SystemRng`. Take `seed` from `KernelContext::seed`.
     pub const fn new(seed: Seed) -> Self {
         Self { key: seed }
     }

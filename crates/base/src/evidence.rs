@@ -1,4 +1,4 @@
-//! Evidence of possible attacks, queued for `threats`.
+//! Evidence of possible attacks, queued for threat detection.
 //!
 //! Only failures are evidence, so legitimate work has no overhead.
 
@@ -58,7 +58,7 @@ impl fmt::Display for Suspect {
     }
 }
 
-/// An action of a suspect. The `u32` fingerprints the attempt: repeats suggest a mistake, variations suggest probing.
+/// An action of a suspect. Each `u32` is a hash of the attempt, which tells a repeated mistake from probing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SuspectAction {
     ValidSecret,
@@ -69,9 +69,9 @@ pub enum SuspectAction {
     ClosedPort(u32),
     DeniedCommand(u32),
     DeniedConnection(u32),
-    /// This many calls were denied, for example for a path outside the program's directories.
+    /// The number of a program's calls that were denied, for example for a path outside its directories.
     ForbiddenCalls(u16),
-    /// This many calls passed a buffer outside the program's memory.
+    /// The number of a program's calls that passed a buffer outside its memory.
     BadBuffers(u16),
     MemoryTrap,
     MiningProtocol,
@@ -109,7 +109,7 @@ impl EvidenceQueue {
         }
     }
 
-    /// Moves the evidence from a state machine's own queue into this one.
+    /// Moves all evidence from `other` into this queue.
     #[inline]
     pub fn take_from(&mut self, other: &mut Self) {
         while let Some(Evidence {

@@ -36,7 +36,7 @@ impl Failure {
     }
 }
 
-/// Subsystem errors already display as user-facing messages.
+/// Converts a subsystem's error, using its `Display` output as the message for the user.
 impl<E: fmt::Display> From<E> for Failure {
     fn from(error: E) -> Self {
         Self::new(format_args!("{error}"))

@@ -75,7 +75,7 @@ impl Histogram {
         (self.count() > 0).then_some(self.longest)
     }
 
-    /// The quantile at `share` / 1000; `None` if there are no samples.
+    /// Returns the quantile for `share` in thousandths (990 is p99), or `None` if there are no samples.
     pub fn quantile_per_mille(&self, share: u64) -> Option<Duration> {
         let wanted = (self.count() * share.min(1000)).div_ceil(1000).max(1);
         let mut seen = 0;

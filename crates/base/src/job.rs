@@ -61,7 +61,7 @@ pub struct FinishedJob {
     pub number: u64,
     /// When a core started the job; `None` if it failed.
     pub started_at: Option<Instant>,
-    /// `None` if the job failed or missed its start deadline.
+    /// The job's result, or `None` if it failed or missed its start deadline.
     pub result: Option<JobResult>,
 }
 

@@ -32,7 +32,7 @@ pub struct LastPanic {
 }
 
 impl LastPanic {
-    /// Returns `None` if `memory` holds no valid record.
+    /// Parses the crash record in `memory`. Returns `None` if there is no valid record.
     pub fn read(memory: &[u8]) -> Option<Self> {
         let word = |at: usize| Some(u32::from_le_bytes(*memory.get(at..)?.first_chunk()?));
         let length = usize::try_from(word(LENGTH_AT)?).ok()?;
@@ -74,7 +74,7 @@ pub struct PanicRecordWriter<'a> {
 }
 
 impl<'a> PanicRecordWriter<'a> {
-    /// Seals the header and reason immediately, because writing the report may fail.
+    /// Starts a record. The header and reason are checksummed at once, so they survive a failure during the report.
     pub fn begin(
         memory: &'a mut [u8],
         (at, time): (Instant, Option<WallTime>),

@@ -16,7 +16,7 @@ use core::panic::Location;
 const WINDOW: Duration = Duration::from_secs(10);
 
 crate::named_enum! {
-    /// The default level is 0, so that an empty log is all zeros.
+    /// The severity of a log record. `Info`, the default, is 0, so that a new log is all zeros and goes into `.bss`.
     #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
     #[repr(i8)]
     pub enum Level {

@@ -19,11 +19,11 @@ pub struct Membership {
     pub key: Option<Secret>,
     /// Number of nodes with empty disks needed to bootstrap a cluster.
     pub bootstrap_nodes: Option<u8>,
-    /// Nodes that broadcasts do not reach.
+    /// The addresses of nodes that discovery broadcasts cannot reach.
     pub peers: Vec<IpAddr, CLUSTER_ADDRESSES_MAX>,
     /// The region of this machine. The mesh prefers instances in the same region.
     pub region: Option<Region>,
-    /// The bandwidth that scheduled containers may reserve; virtual NICs do not report their speed.
+    /// The bandwidth that scheduled containers may reserve. It is configured because virtual NICs report no speed.
     pub link_mbit_per_s: Option<u32>,
 }
 
@@ -48,9 +48,9 @@ pub const fn is_on_cluster_network(address: IpAddr) -> bool {
     matches!(address, IpAddr::V4(address) if matches!(address.octets(), [10, 77, 0, _]))
 }
 
-/// Parses the cluster key, which must have at least 32 characters (128 bits in hexadecimal). Announcements and
-/// certificates allow offline guessing, and key stretching that is fast enough for boot would add only about 16 bits to
-/// a password.
+/// Parses the cluster key, which must have at least 32 characters (128 bits in hexadecimal). A shorter key could be
+/// guessed offline from announcements and certificates. Key stretching does not help: an amount that is fast enough for
+/// boot adds only about 16 bits.
 pub fn parse_key(value: &str) -> Result<Secret, &'static str> {
     let key = Secret::parse(value)
         .ok()

@@ -12,11 +12,11 @@ pub enum HeapDebug {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CompressionLevel {
     None,
-    /// LZ4.
+    /// Uses LZ4.
     Fast,
     /// Uses LZ4, and falls back to Deflate for pages that LZ4 does not shrink by half.
     Balanced,
-    /// Whichever of LZ4 and Deflate gives the smaller result.
+    /// Uses whichever of LZ4 and Deflate gives the smaller result.
     Best,
 }
 

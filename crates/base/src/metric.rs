@@ -103,7 +103,7 @@ impl Usage {
         }
     }
 
-    /// The highest known usage.
+    /// Returns the high-water mark, or the current usage if that is higher.
     pub fn highest(&self) -> u64 {
         let high_water = self.high_water.unwrap_or_default();
         self.used.unwrap_or_default().max(high_water)

@@ -28,7 +28,7 @@ pub trait NetworkPort {
 
     fn counters(&self) -> NicCounters;
 
-    /// Sends a frame whose memory belongs to `owner`, or refuses it.
+    /// Sends a frame whose buffer belongs to `owner` rather than to this NIC. Returns the frame if it cannot be sent.
     fn transmit_borrowed(&mut self, frame: Frame, _owner: u8) -> Result<(), Frame> {
         Err(frame)
     }
@@ -77,7 +77,7 @@ pub trait NetworkPort {
     }
 }
 
-/// A pair of queues that another core polls. It sends only borrowed frames.
+/// A receive queue and a transmit queue that another core polls. It sends only through `transmit_borrowed`.
 pub type QueuePair = Arc<IrqLock<dyn NetworkPort + Send>>;
 
 /// The status of one hardware offload.
@@ -89,8 +89,8 @@ pub struct OffloadView {
     pub unused_reason: Option<&'static str>,
 }
 
-/// Where a frame starts in its buffer: the IP header is aligned to a cache line, and a tunnel's
-/// headers, a VLAN tag and the device's header fit in front.
+/// The offset of a frame in its buffer. It aligns the IP header to a cache line, and leaves headroom for tunnel
+/// headers, a VLAN tag and the device's header.
 pub const FRAME_START: usize = 128 - 14;
 /// Headroom reserved for the device's header.
 const DEVICE_HEADER_BYTES: usize = 12;
@@ -178,7 +178,7 @@ impl Frame {
         })
     }
 
-    /// Takes bytes off the front.
+    /// Removes `bytes` bytes from the start of the frame.
     pub fn skip(&mut self, bytes: u8) {
         self.window.start = self.window.end.min(self.window.start + usize::from(bytes));
         self.pending.shift(-i16::from(bytes));
@@ -212,8 +212,8 @@ pub enum Offload {
     /// The frame is sent unchanged.
     #[default]
     None,
-    /// Sums from `start` to the end and stores the result at `start + offset`, which already holds the pseudo-header
-    /// sum.
+    /// The device computes the checksum from `start` to the end of the frame. It stores the result at `start + offset`,
+    /// which must already hold the pseudo-header sum.
     Checksum { start: u16, offset: u16 },
     /// Splits the TCP segment into segments with `segment_bytes` of payload and completes their checksums.
     Segments {

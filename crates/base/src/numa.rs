@@ -9,9 +9,9 @@ use core::ops::Range;
 /// The NUMA nodes of memory and cores. The topology is empty if the firmware reports none.
 #[derive(Clone, Debug, Default)]
 pub struct NumaTopology {
-    /// Physical addresses with their node.
+    /// Ranges of physical memory, each with its NUMA node.
     pub ranges: Vec<(Range<u64>, u32), NUMA_RANGES_MAX>,
-    /// Local APIC IDs with their node.
+    /// Local APIC IDs, each with the core's NUMA node.
     pub cores: Vec<(u32, u32), CORES_MAX>,
 }
 

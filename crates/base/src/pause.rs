@@ -10,7 +10,7 @@
 use crate::time::{Duration, Instant};
 use core::cell::Cell;
 
-/// The longest delay of the loop that is not a pause. It is less than half of Raft's heartbeat interval.
+/// The longest delay of the control loop that does not count as a pause. It is under half a Raft heartbeat interval.
 const GAP_MAX: Duration = Duration::from_millis(20);
 
 /// Detects pauses as gaps between consecutive clock readings.
@@ -70,13 +70,13 @@ impl PauseDetector {
 }
 
 impl Pause {
-    /// Moves a deadline that was set before the pause.
+    /// Extends a deadline that was set before the pause by the length of the pause.
     pub fn postpone(self, deadline: &mut Instant) {
         *deadline = *deadline + self.length;
     }
 
-    /// Moves the start of a wait forward by the pause, but not into the future: the wait may have begun after the
-    /// pause.
+    /// Advances the start time of a wait, so that the pause does not count as waiting. The result is capped at the
+    /// current time, because the wait may have begun after the pause.
     pub fn exclude(self, since: &mut Instant) {
         *since = (*since + self.length).min(self.noticed_at);
     }

@@ -29,7 +29,7 @@ impl Prng {
         result
     }
 
-    /// A number below `bound`, each equally likely; 0 when `bound` is 0.
+    /// Returns a uniformly distributed number in `0..bound`, or 0 if `bound` is 0.
     pub fn below(&mut self, bound: u64) -> u64 {
         // Lemire's multiply-and-reject method, which is unbiased.
         if bound == 0 {
@@ -43,7 +43,7 @@ impl Prng {
         }
     }
 
-    /// True once in `of` calls on average.
+    /// Returns true with a probability of 1 in `of`.
     pub fn one_in(&mut self, of: u64) -> bool {
         self.below(of) == 0
     }

@@ -100,12 +100,12 @@ impl SampleRing {
     }
 }
 
-/// Expands a frame to its full address.
+/// Returns the full code address of a 32-bit entry of a sampled call stack.
 pub const fn address_of(frame: u32) -> u64 {
     UPPER_HALF | frame as u64
 }
 
-/// Compresses an address to a frame; `None` outside the kernel's code.
+/// Returns the low 32 bits of a code address, or `None` if the address is outside the kernel's code.
 pub fn frame_of(address: u64) -> Option<u32> {
     (address & UPPER_HALF == UPPER_HALF).then_some(address as u32)
 }

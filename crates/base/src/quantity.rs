@@ -6,7 +6,7 @@ use crate::unit::Unit;
 /// The maximum number of digits after the decimal point.
 const DECIMALS_MAX: usize = 6;
 
-/// An exact number in the base unit of a column.
+/// A parsed number, as an exact fraction in the unit of the report column that it is compared with.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Quantity {
     pub numerator: i128,
@@ -95,7 +95,7 @@ impl Quantity {
 /// Parses a duration with a unit, such as `30s` or `2h`.
 pub fn parse_duration(text: &str) -> Option<Duration> {
     let number = text.trim_end_matches(|character: char| character.is_ascii_alphabetic());
-    // Other tools write 10m for ten minutes; the shell's own unit is `min`.
+    // Accept `10m` for ten minutes, as other tools do, although the shell's own unit is `min`.
     let quantity = match &text[number.len()..] {
         "" => None,
         "m" => Quantity::parse(number, Unit::Plain).map(|minutes| Quantity {

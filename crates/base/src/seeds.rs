@@ -57,7 +57,7 @@ pub fn seeds(fixed: Range<u64>) -> Seeds {
     }
 }
 
-/// Returns `RAYOS_SEED`. If it is set, assertions about the coverage of all seeds do not apply.
+/// Returns the value of `RAYOS_SEED`. If it is set, only one seed runs, so tests skip their coverage assertions.
 pub fn chosen_seed() -> Option<u64> {
     number("RAYOS_SEED")
 }

@@ -23,7 +23,7 @@ impl<T> SparseTable<T> {
         }
     }
 
-    /// The entry, if it was ever changed.
+    /// Returns the entry at `index`, or `None` if it has never been modified.
     pub fn get(&self, index: usize) -> Option<&T> {
         self.entries.get(usize::from(*self.slots.get(index)?))
     }

@@ -7,7 +7,7 @@ use core::fmt;
 /// A principal whose rights are checked.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Subject {
-    /// Tenant 0 is the kernel itself.
+    /// A tenant. Tenant 0 is the kernel itself.
     Tenant(Tenant),
     /// The user at a console.
     Console(ConsoleIndex),
@@ -29,7 +29,7 @@ const _: () = assert!(TENANTS_MAX + CONSOLES_MAX + 3 <= SUBJECTS_MAX);
 impl Subject {
     pub const KERNEL: Self = Self::Tenant(Tenant::KERNEL);
 
-    /// `None` when there is no console of that index.
+    /// Returns the subject for the console at `index`, or `None` if the index is out of range.
     pub const fn console(index: usize) -> Option<Self> {
         match index < CONSOLES_MAX {
             true => Some(Self::Console(ConsoleIndex(index as u8))),

@@ -148,7 +148,8 @@ impl ExecutorHandle {
         }
     }
 
-    /// Waits until `check` returns a value; `None` at the deadline. A task can have one such wait at a time.
+    /// Waits until `check` returns a value, or returns `None` at the deadline. A task may have only one timeout at a
+    /// time.
     pub fn timeout_at<T>(
         &self,
         deadline: Instant,

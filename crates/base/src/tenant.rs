@@ -17,7 +17,7 @@ impl Tenant {
     /// Tenants from this number on are leased to pods and virtual machines.
     pub(crate) const FIRST_LEASED: usize = 64;
 
-    /// `None` when there is no tenant of that number.
+    /// Returns the tenant with this number, or `None` if the number is out of range.
     pub const fn new(number: usize) -> Option<Self> {
         if number < TENANTS_MAX {
             Some(Self(number as u8))

@@ -43,7 +43,7 @@ impl Secret {
         Ok(Self::padded(text.as_bytes()))
     }
 
-    /// Like `parse`, but accepts short secrets, because another system chose them.
+    /// Like `parse`, but with no minimum length. Use it for secrets that another system has chosen.
     pub fn parse_foreign(text: &str) -> Result<Self, &'static str> {
         if text.is_empty() || !is_valid(text) {
             return Err("must be 1 to 64 printable characters without spaces");

@@ -24,7 +24,7 @@ pub trait TpmPort {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TpmInfo {
-    /// `tis`, `crb` or `simulated`.
+    /// The name of the interface: `tis`, `crb` or `simulated`.
     pub interface: &'static str,
     pub vendor_id: u16,
     pub device_id: u16,
@@ -74,7 +74,7 @@ pub enum TpmInterface {
     Crb,
 }
 
-/// An unsupported start method.
+/// A start method in the ACPI TPM2 table that the kernel does not support.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct UnsupportedStartMethod(pub u32);
 

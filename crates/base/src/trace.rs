@@ -12,15 +12,15 @@ crate::named_enum! {
     #[derive(Clone, Copy, PartialEq, Eq, Debug)]
     #[repr(u8)]
     pub enum TraceEventKind {
-        /// Boot step done: the time stamp counter.
+        /// A boot step has finished. `first` is the time stamp counter.
         Boot => "boot",
-        /// Switched to a thread: its slot, its priority.
+        /// The core switched to a thread. `first` is its slot and `second` its priority.
         Switch => "switch",
-        /// Woke a thread: its slot, its core.
+        /// A thread was woken. `first` is its slot and `second` its core.
         Wake => "wake",
-        /// Fatal exception: vector, instruction address.
+        /// A fatal exception occurred. `first` is the vector and `second` the instruction address.
         Exception => "exception",
-        /// Tick over budget: nanoseconds used, budget.
+        /// A tick exceeded its budget. `first` is the time used and `second` the budget, in nanoseconds.
         SlowTick => "slow-tick",
     }
 }

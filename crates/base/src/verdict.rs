@@ -1,6 +1,6 @@
 //! The exit status of a command, encoded as one character for programs.
 
-/// The exit status of a command. A line has the status of its first failure.
+/// The exit status of a command. A line with several commands has the status of the first that failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Verdict {
     #[default]

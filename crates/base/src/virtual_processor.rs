@@ -81,7 +81,7 @@ impl Doorbell {
         self.is_rung.store(false, SeqCst);
     }
 
-    /// Waits until the processor can no longer use old translations. The guest cannot prolong the wait.
+    /// Requests a TLB flush, and waits until the vCPU can no longer use old translations. The guest cannot delay this.
     pub fn flush_tlb(&self) {
         self.is_stale.store(true, SeqCst);
         self.maybe_interrupt();
@@ -178,7 +178,7 @@ pub enum VmExit {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PortAccess {
     pub port: u16,
-    /// 1, 2 or 4 bytes.
+    /// The width of the access: 1, 2 or 4 bytes.
     pub bytes: u8,
     pub is_read: bool,
     /// Whether this is a string instruction (INS or OUTS), which transfers to or from memory.

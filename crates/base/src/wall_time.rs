@@ -26,7 +26,7 @@ pub struct CalendarTime {
 }
 
 impl WallTime {
-    /// The earliest plausible time, 2025-01-01, which predates this kernel. An earlier clock was never set.
+    /// The earliest plausible time, 2025-01-01. A clock that shows an earlier time is assumed never to have been set.
     pub const EARLIEST: Self = Self::from_secs(1_735_689_600);
 
     pub const fn from_secs(secs: u64) -> Self {
@@ -45,7 +45,7 @@ impl WallTime {
         self.0 / NANOS_PER_SECOND
     }
 
-    /// `None` for an invalid date or one before 1970.
+    /// Converts a calendar time. Returns `None` if it is invalid or before 1970.
     pub fn from_calendar(calendar: &CalendarTime) -> Option<Self> {
         let CalendarTime {
             year, month, day, ..

@@ -16,7 +16,7 @@ pub enum YamlSegment<'a> {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum YamlEvent<'a> {
-    /// The path ends with a new key.
+    /// A key of a mapping. It is the last segment of the path.
     Key,
     /// A value that is not empty, without its quotes.
     Scalar(&'a str),

@@ -57,7 +57,8 @@ impl BlockQueues {
             while let Some(done) = disk.completed() {
                 queue.on_done(now, done);
             }
-            // An unplugged disk stays listed until its last completions are collected.
+            // Treat a disk that accepts no requests as absent: it was unplugged, and is listed only for its
+            // completions.
             self.facts[index] = Some(disk.info()).filter(|facts| facts.requests_max > 0);
         }
     }

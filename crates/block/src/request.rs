@@ -15,7 +15,7 @@ pub struct IoRequest {
     pub tag: IoTag,
     pub operation: DiskOperation,
     pub sector: u64,
-    /// 0 for a flush.
+    /// The length in sectors, or 0 for a flush.
     pub sectors: u64,
     /// The buffer of a read or write. It may be longer than the transfer.
     pub data: Option<Buffer>,
@@ -122,7 +122,7 @@ pub enum IoError {
 }
 
 impl IoError {
-    /// Whether the error is limited to a sector, so that others may be readable.
+    /// Whether the error concerns only particular sectors, so that the rest of the disk may still be readable.
     pub const fn is_medium_error(&self) -> bool {
         matches!(self, Self::Disk(DiskError::Device { .. }))
     }

@@ -456,7 +456,7 @@ impl DhcpClient {
             }
             State::Renewing { held, exchange } => client.renew(held, exchange, now, out),
             State::Rebinding { held, exchange } => client.rebind(held, exchange, now, out),
-            // The wait after a DECLINE must not be shortened, and probing ends soon.
+            // Ignore the command: the wait after a DECLINE must not be shortened, and a probe ends soon anyway.
             State::Declined { .. } | State::Probing { .. } => {
                 client.ignored += 1;
                 state

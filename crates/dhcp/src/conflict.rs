@@ -85,8 +85,8 @@ impl Probe {
 pub(crate) struct Defence {
     announcements: u32,
     announce_at: Instant,
-    /// When to start defending the address. A conflict before this time is blamed on the server, because the two hosts
-    /// may not have noticed each other yet.
+    /// When to start defending the address. An earlier conflict means that the probes missed the other host, so the
+    /// address is abandoned.
     defend_from: Instant,
     last_conflict: Option<Instant>,
 }

@@ -141,7 +141,7 @@ fn search_domains(
     list
 }
 
-/// Each route is a prefix length, the significant bytes of the prefix, and the router.
+/// Parses the classless routes. Each is a prefix length, the significant bytes of the prefix, and the router.
 fn routes(
     options: &Options<'_>,
     errors: &mut DhcpErrorCounts,

@@ -216,7 +216,7 @@ impl Exchange {
         }
         let free = self.message.capacity() - self.message.len();
         let mut taken = 0;
-        // TLS yields one record at a time.
+        // Read in a loop, because TLS yields one record at a time.
         while let count @ 1.. = cx.streams.readable(id).len().min(free - taken) {
             let pushed = self
                 .message

@@ -61,7 +61,7 @@ pub struct DnsQuestion<'a> {
     id: u16,
     flags: u16,
     record_type: u16,
-    /// The question section as received, because clients compare its letter case.
+    /// The question section as received. The reply repeats it exactly, because clients check its letter case.
     echo: &'a [u8],
 }
 

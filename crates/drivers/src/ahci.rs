@@ -262,7 +262,7 @@ impl Port<'_> {
         self.execute(tables, IDENTIFY, &[self.data()]).await?;
         let disk = self.host.register_disk(unit, self.identity(unit)?)?;
         self.serve(&disk, tables).await?;
-        // Losing power while spinning would force an emergency head retract.
+        // Flush and spin down the disk. Losing power while it spins would force an emergency head retract.
         self.execute(tables, FLUSH, &[]).await?;
         self.execute(tables, STANDBY, &[]).await
     }

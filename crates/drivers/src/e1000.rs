@@ -41,7 +41,7 @@ const CAUSES: usize = 0x00c0;
 const THROTTLE: usize = 0x00c4;
 const UNMASK: usize = 0x00d0;
 const MASK: usize = 0x00d8;
-/// Link status change, and frame received.
+/// The interrupt causes that are enabled: link status change and frame received.
 const ENABLED_CAUSES: u32 = 1 << 2 | 1 << 7;
 const RECEIVE_CONTROL: usize = 0x0100;
 /// Enables the receiver and strips the CRC. It is promiscuous, because tenants have their own addresses.
@@ -71,7 +71,7 @@ const DONE: u16 = 1;
 const END_OF_FRAME: u16 = 1 << 1;
 const FRAME_ERRORS: u16 = 0x97 << 8;
 const DATA: u32 = 1 << 20 | 1 << 25 | EXTENDED;
-/// End of packet, and report status.
+/// The command bits of a frame's last descriptor: end of packet, and report status.
 const LAST: u32 = 1 << 24 | 1 << 27;
 const SEGMENT: u32 = 1 << 26;
 const EXTENDED: u32 = 1 << 29;

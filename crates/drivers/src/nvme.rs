@@ -26,7 +26,7 @@ pub const KIND: ControllerKind = ControllerKind {
 
 const CAPABILITIES: usize = 0x00;
 const CONFIGURATION: usize = 0x14;
-/// Enable, with 4 KiB pages, 64-byte submission entries and 16-byte completion entries.
+/// The configuration that enables the controller, with 4 KiB pages, 64-byte submissions and 16-byte completions.
 const ENABLED: u32 = 1 | 6 << 16 | 4 << 20;
 const SHUT_DOWN: u32 = 1 << 14;
 const STATUS: usize = 0x1c;

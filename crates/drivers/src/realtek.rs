@@ -66,7 +66,7 @@ const SEND_AND_RECEIVE: u8 = 0b11 << 2;
 const POLL_NORMAL: u8 = 1 << 6;
 const MASK: usize = 0x3c;
 const CAUSES: usize = 0x3e;
-/// Frame received, no receive buffer available, and link change.
+/// The interrupt causes that are enabled: frame received, no receive buffer available, and link change.
 const ENABLED_CAUSES: u16 = 0b111_0011;
 /// Standard inter-frame gap, and long DMA bursts.
 const SEND_SETTINGS: (usize, u32) = (0x40, 3 << 24 | 7 << 8);
@@ -183,7 +183,7 @@ impl NicRings for Descriptors {
         );
     }
 
-    /// The card polls the receive ring itself.
+    /// Does nothing, because the card polls the receive ring itself.
     fn publish_buffers(&self, _: &Host, _: usize) {}
 
     fn received(&mut self, at: usize) -> Result<Option<usize>> {

@@ -22,7 +22,7 @@ const ROUNDS_MAX: usize = 64;
 const DATA: u16 = 0x3f8;
 const MODEM_CONTROL: u16 = DATA + 4;
 const STATUS: u16 = DATA + 5;
-/// Data terminal ready, and OUT2, which connects the device to its interrupt.
+/// The modem control bits that are always set: data terminal ready, and OUT2, which enables the interrupt line.
 const PRESENT: u8 = 0b1001;
 const REQUEST_TO_SEND: u8 = 0b0010;
 const RECEIVE_INTERRUPTS: IER = IER::DATA_READY.union(IER::RECEIVER_LINE_STATUS);
@@ -42,7 +42,7 @@ struct Line {
     urgent: Option<u8>,
     /// The receive queue is full: bytes stay in the UART, and its receive interrupts are off.
     is_full: bool,
-    /// Bytes were lost after those still in the UART.
+    /// Whether an overrun occurred that has not yet been marked with `INPUT_LOST`.
     has_overrun: bool,
     /// Whether the transmitter-empty interrupt is enabled.
     has_tx_interrupt: bool,

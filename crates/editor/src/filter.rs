@@ -52,7 +52,7 @@ pub enum Relation {
 }
 
 impl Relation {
-    /// Two-character operators come first, so that `<=` is not parsed as `<`.
+    /// The operators by symbol. Two-character ones come first, so that `<=` is not parsed as `<`.
     const OPERATORS: [(&'static str, Self); 6] = [
         ("!=", Self::NotEqual),
         ("<=", Self::LessOrEqual),
@@ -90,7 +90,7 @@ pub enum PipelineStage<'a> {
 }
 
 impl<'a> Filter<'a> {
-    /// `words` starts with the filter's name; `arguments` is the remaining words as one string.
+    /// Parses one pipeline stage. `words` starts with the filter's name; `arguments` is the rest as one string.
     pub fn parse(words: &[&'a str], arguments: &'a str) -> Result<PipelineStage<'a>, ParseError> {
         let Some((name, operands)) = words.split_first() else {
             return Err(ParseError::unknown_filter(""));

@@ -138,7 +138,7 @@ pub struct NewChain {
 }
 
 impl NewChain {
-    /// The cluster of a new directory.
+    /// Returns the one-cluster chain of a new directory.
     pub(crate) const fn of_directory(first: u32) -> Self {
         Self {
             first,

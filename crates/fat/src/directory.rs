@@ -203,7 +203,7 @@ impl DirectoryWalk {
 pub struct VacantSlots {
     /// The first slot; `None` if the directory has to grow.
     pub at: Option<SlotLocation>,
-    /// Slots from here to the end of their sector are skipped.
+    /// The old end marker, if the new entry goes in a later sector. The rest of its sector is marked as deleted.
     pub skipped: Option<SlotLocation>,
     /// Whether the slots are past the last entry, so that a new end marker must be written after them.
     pub is_last: bool,

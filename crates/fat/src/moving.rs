@@ -35,11 +35,11 @@ pub(crate) fn rename(
     };
     let old = item.at.read(fat.sectors)?;
     let is_one_write = at.sector == item.at.sector;
-    // Keep the sector's current stage: a new cluster must be written before its link.
+    // Pass the earliest stage, so that the sector keeps the stage that `publish` gave it.
     let slot = at.modify(fat.sectors, CommitStage::Unreferenced)?;
     slot[ATTRIBUTES_AT] = old[ATTRIBUTES_AT];
     slot[CONTENTS_AT..].copy_from_slice(&old[CONTENTS_AT..]);
-    // An empty file has no clusters that two entries could share.
+    // An empty file needs no mark, because it has no clusters that both entries could claim.
     set_moving(slot, !is_one_write && first != 0);
     let stage = match is_one_write {
         true => CommitStage::Visible,

@@ -228,7 +228,7 @@ pub(crate) fn part(name: &LongName, number: usize, checksum: u8) -> LongEntry {
 
 pub(crate) type ShortName = [u8; 11];
 
-/// The number of short names tried for a long name. The first are only numbered, and the rest also have a hash.
+/// The number of short names tried for a long name. The first nine end in `~N`; the others also contain a hash.
 pub(crate) const CANDIDATES: usize = 18;
 const NUMBERS: usize = 9;
 

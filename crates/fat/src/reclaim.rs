@@ -52,7 +52,7 @@ pub struct ClusterReclaimer {
 #[derive(Clone, Copy)]
 struct Marking {
     cluster: u32,
-    /// Number of clusters that the file still needs from this one on; `None` to keep the whole chain.
+    /// The number of clusters that the file still needs, including this one. `None` keeps the whole chain.
     needed: Option<u32>,
 }
 

@@ -44,7 +44,7 @@ impl ChainToFree {
         }
     }
 
-    /// Covers an unpublished chain up to its last known cluster.
+    /// Creates a cursor that frees an unpublished chain, up to its last known cluster.
     pub const fn of(new_chain: &NewChain) -> Self {
         Self {
             next: new_chain.first,

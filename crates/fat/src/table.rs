@@ -226,7 +226,7 @@ impl ClusterSearch {
         }
     }
 
-    /// Skips the range in which `probe` found too few free clusters. The volume is full once all of it is skipped.
+    /// Moves past the range in which `probe` found too few free clusters, and counts that range as scanned.
     pub(crate) const fn past(self, probe: Self) -> Self {
         Self {
             next: probe.next,

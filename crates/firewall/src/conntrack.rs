@@ -298,7 +298,8 @@ impl FlowKey {
 }
 
 impl Flow {
-    /// `origin` may differ from the packet's direction if the TCP connection predates the flow.
+    /// Creates a flow from a packet. `origin` may differ from the packet's direction if the TCP connection predates the
+    /// flow.
     pub(crate) fn new(now: Instant, facts: &PacketFacts, origin: Direction, grant: Grant) -> Self {
         let mut flow = Self {
             key: FlowKey::of(&Tuple::of(facts)),

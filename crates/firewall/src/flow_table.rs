@@ -330,7 +330,8 @@ pub(crate) struct Shares {
     owners: Vec<Slot>,
     buckets: Buckets,
     seed: SeededHash,
-    /// `ranks[n]` holds the remote addresses with n flows in LRU order; `ranks[0]` holds the free slots.
+    /// The remote addresses by flow count: `ranks[n]` lists those with n flows in LRU order, and `ranks[0]` the free
+    /// slots.
     ranks: Vec<List>,
     order: Links,
     /// No rank above this one is in use.

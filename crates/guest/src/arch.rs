@@ -107,7 +107,7 @@ extern "C" fn begin(parameters: *const u8) -> ! {
 }
 
 fn write_register(register: u32, value: u64) {
-    // SAFETY: this file writes only those of clock and timer.
+    // SAFETY: callers write only the clock and timer MSRs, which touch no memory that Rust owns.
     unsafe {
         asm!("wrmsr", in("ecx") register, in("eax") value as u32, in("edx") (value >> 32) as u32)
     };
@@ -141,13 +141,13 @@ pub fn power_off() -> ! {
 
 pub fn peek(address: u64) -> u32 {
     assert!(address >= ARENA);
-    // SAFETY: Rust owns nothing there.
+    // SAFETY: no Rust object lives at or above `ARENA`.
     unsafe { Direct::read_u32(address as _) }
 }
 
 pub fn poke(address: u64, value: u32) {
     assert!(address >= ARENA);
-    // SAFETY: Rust owns nothing there.
+    // SAFETY: no Rust object lives at or above `ARENA`.
     unsafe { Direct::write_u32(address as _, value) };
 }
 
@@ -157,7 +157,7 @@ fn scale() -> u128 {
 }
 
 pub fn now_us() -> u64 {
-    // SAFETY: it only reads the counter.
+    // SAFETY: `rdtsc` only reads the time stamp counter.
     ((u128::from(unsafe { core::arch::x86_64::_rdtsc() }) * scale()) >> 32) as u64
 }
 
@@ -167,7 +167,7 @@ pub fn sleep(until_us: Option<u64>) {
         0x6e0,
         until_us.map_or(0, |us| ((u128::from(us + 1) << 32) / scale()) as u64),
     );
-    // SAFETY: the handler keeps all registers.
+    // SAFETY: the interrupt handler preserves all registers.
     unsafe { asm!("sti", "hlt", "cli") };
 }
 
@@ -216,7 +216,7 @@ unsafe impl Hal for Direct {
     }
 
     unsafe fn dma_dealloc(_: PhysAddr, start: NonNull<u8>, pages: usize) -> i32 {
-        // SAFETY: it came from `dma_alloc`.
+        // SAFETY: `start` was returned by `dma_alloc` for the same number of pages.
         unsafe { dealloc(start.as_ptr(), layout(pages)) };
         0
     }

@@ -143,7 +143,7 @@ impl ChunkedDecoder {
         }
     }
 
-    /// Allows trailers as long as a head: gRPC reports its errors in trailers.
+    /// Creates a decoder that accepts trailers as large as a message head, because gRPC reports errors in trailers.
     pub(crate) const fn with_long_trailers() -> Self {
         Self {
             ignored_max: HTTP_HEADER_BYTES_MAX,

@@ -2,8 +2,6 @@
 //!
 //! To prevent request smuggling (RFC 9112, 11.2), a request is rejected if it has two body lengths, two hosts, or white
 //! space after a header name.
-//!
-//! Percent-decodes a path (RFC 3986, 2.1).
 
 use crate::body::BodyFraming;
 use crate::http1::{self, Header, LENGTH_OVERFLOW, MessageHead};

@@ -276,7 +276,8 @@ impl fmt::Display for HttpDate {
     }
 }
 
-/// The port as the client sees it, which differs from ours under port forwarding.
+/// An `Alt-Svc` header that advertises HTTP/3 (RFC 7838). It holds the port that the client used, which differs from
+/// ours under port forwarding.
 #[derive(Clone, Copy)]
 pub struct AltSvc(u16);
 

@@ -28,7 +28,7 @@ use rayos_socket::stream::{Protection, StreamId, Streams};
 const ACCEPTS_PER_STEP: usize = HTTP_CONNECTIONS_MAX;
 /// How often to check for slow readers while a request waits for a worker.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// The interval between polls of stalled clients. One that resumes is noticed within this time.
+/// The interval between rounds. Stalled clients are polled only once per round.
 const ROUND_INTERVAL: Duration = Duration::from_millis(20);
 /// Steps within this time of a round's start count as part of that round. Otherwise the second step of each tick would
 /// schedule another round.
@@ -330,7 +330,7 @@ pub struct JobResponse<'a> {
     pub head: Option<JobResponseHead>,
     /// The oldest bytes that were not consumed yet.
     pub bytes: &'a [u8],
-    /// No more output follows `bytes`.
+    /// Whether `bytes` is the end of the output.
     pub is_complete: bool,
 }
 

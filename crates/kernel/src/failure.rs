@@ -26,7 +26,7 @@ use rayos_platform::memory::{self, crash_record, image};
 
 /// Marks the start of a report for programs on the serial line.
 const CANCEL: &[u8] = &[0x18];
-/// Ends the report.
+/// Marks the end of a report (ASCII EOT).
 const END: &[u8] = &[0x04];
 const TRACE_TAIL: usize = 16;
 const LOG_TAIL: usize = 8;
@@ -37,7 +37,7 @@ const NONE: usize = usize::MAX;
 static REPORTER: AtomicUsize = AtomicUsize::new(NONE);
 static HALTS: AtomicBool = AtomicBool::new(false);
 
-/// Sets what happens after a report.
+/// Sets whether the machine halts or reboots after printing a panic report.
 pub fn set_panic_action(end: OnPanic) {
     HALTS.store(end == OnPanic::Halt, Relaxed);
 }
@@ -60,7 +60,7 @@ impl<'a> FaultContext<'a> {
     }
 }
 
-/// Called by the panic handler of the binary.
+/// Handles a panic. A panic in a job fails only that job; any other is reported and stops the kernel.
 pub fn on_panic(info: &PanicInfo<'_>) -> ! {
     if sched::jobs::is_job_running() {
         let location = info.location().map_or("?", |location| location.file());
@@ -180,7 +180,7 @@ fn report_and_end(reason: fmt::Arguments<'_>, fault: &FaultContext<'_>) -> ! {
     let end = if is_halting { "halted" } else { "rebooting" };
     serial::write_in_emergency(CANCEL);
     let mut line = EmergencySerial;
-    // Neither writer fails. The serial line comes first, because it is simpler.
+    // Writes cannot fail. The report goes to the serial line first, as that is the least likely to be broken.
     if IS_REPORTING.swap(true, AcqRel) {
         let _ = writeln!(
             line,
@@ -347,7 +347,7 @@ fn write_recent_events(out: &mut dyn Write, now: Instant) -> fmt::Result {
     Ok(())
 }
 
-/// The serial line, bypassing its driver.
+/// A writer that accesses the serial port directly, bypassing the driver.
 struct EmergencySerial;
 
 impl Write for EmergencySerial {
@@ -365,8 +365,7 @@ impl Write for EmergencySerial {
     }
 }
 
-/// Breaks the kernel on purpose for `debug`. Not inlined, so that it appears in the
-/// backtrace.
+/// Crashes the kernel on purpose, for the `debug` command. It is not inlined, so that it appears in the backtrace.
 #[inline(never)]
 pub fn inject_failure(action: DebugAction) {
     match action {

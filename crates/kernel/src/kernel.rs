@@ -31,7 +31,7 @@ pub struct Kernel {
     cx: ContextOwner,
     sessions: Vec<(ShellSession, Attachment)>,
     remotes: Vec<RemoteSession>,
-    /// Whether the machine has powered off or rebooted. On real hardware, that call never returns.
+    /// Whether the machine has powered off or rebooted. Only a simulated machine keeps executing afterwards.
     is_stopped: bool,
 }
 

@@ -233,7 +233,7 @@ impl CatalogEdit<'_> {
                 },
             );
         }
-        // Include the epoch, so that the stored value never repeats.
+        // Store the epoch too, so that a compare-and-swap cannot mistake a reused position for an unchanged one.
         self.set(NEXT, &(first + count, map.arena.epoch));
         Ok(ChunkExtent {
             first,

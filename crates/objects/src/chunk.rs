@@ -19,7 +19,7 @@ pub const CHUNK_COUNT: u64 = 1 << 27;
 /// Number of consecutive chunks in the same shard. They fill about one page of the volume's block map.
 const STRIPE_CHUNKS: u64 = 16;
 
-/// A block's version; the higher one wins. An unwritten block has all zeros, like a hole in the volume.
+/// The version and checksum of a block; the higher stamp is newer. An unwritten block's stamp is all zeroes.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct BlockStamp {
     pub epoch: u64,

@@ -14,7 +14,7 @@ use core::mem::take;
 use rayos_base::time::Duration;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
-/// Writes stop waiting for a node that is silent this long. A false positive costs only a comparison of its shards.
+/// How long a node may be silent before writes stop waiting for it. If it is in fact alive, it catches up later.
 const DOWN_AFTER: Duration = Duration::from_secs(1);
 /// How long a node may be down before its replicas are rebuilt elsewhere. This is longer than a reboot takes.
 const OUT_AFTER: Duration = Duration::from_secs(60);
@@ -198,7 +198,7 @@ impl GarbageCollector {
         // The free ranges already discarded, their arena's epoch, and the last catalog version fully processed.
         let (mut clean, mut clean_epoch, mut version) = (Vec::new(), 0, None);
         loop {
-            // Also watch writers and copies: aborted writes and late copies leave garbage without changing the catalog.
+            // Aborted writes and late copies leave garbage without changing the catalog, so check for those too.
             let latest = self.node.catalog.version.get();
             let current =
                 Some(self.node.state()).map(|it| (latest, it.counters.copied, it.is_leader));

@@ -48,7 +48,7 @@ pub struct ChunkExtent {
 #[derive(Clone, Copy, Default, PartialEq, Debug, Serialize, Deserialize)]
 pub struct NodeRecord {
     pub disk: u32,
-    /// The boot ID. Recording it raises the epoch, so this boot's stamps exceed those of earlier boots.
+    /// The ID of the node's current boot. Changing it raises the epoch, so new stamps exceed those of earlier boots.
     pub boot: u64,
     pub is_out: bool,
     pub is_drained: bool,

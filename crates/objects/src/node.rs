@@ -27,7 +27,7 @@ use rayos_base::time::{Duration, Instant};
 
 /// How long a client request is retried.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// If a peer returns after this long, all shards are marked stale: it may hold writes that no other node has.
+/// After a peer was away this long, all shards are compared again, as it may hold writes that no other node has.
 const LONG_ABSENCE: Duration = Duration::from_secs(10);
 const PASSES_MAX: usize = 16;
 
@@ -69,7 +69,7 @@ impl ObjectNodeState {
         self.serial
     }
 
-    /// A number that other nodes and boots do not use.
+    /// Returns an ID that is unique across nodes and boots.
     pub(crate) const fn unique_id(&mut self) -> u64 {
         self.own.boot.wrapping_add(self.next_serial())
     }

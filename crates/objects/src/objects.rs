@@ -31,7 +31,7 @@ pub struct ObjectRecord {
     pub modified_secs: u64,
     /// Header lines that a GET returns.
     pub headers: String,
-    /// Every replica has acknowledged all chunks, so only a move or a scrub needs to compare them.
+    /// Whether every replica has acknowledged all chunks. If so, only a move or a scrub needs to compare them.
     #[serde(deserialize_with = "false_if_absent")]
     pub is_replicated: bool,
 }

@@ -14,7 +14,7 @@ use rayos_base::time::Instant;
 use rayos_peer::FRAGMENT_BYTES;
 use serde::{Deserialize, Serialize};
 
-/// Message number, message length and fragment index.
+/// The size of a fragment's header: the message number, the message length and the fragment index.
 const HEADER_BYTES: usize = 12;
 const DATA_BYTES: usize = FRAGMENT_BYTES - HEADER_BYTES;
 const MESSAGE_BYTES_MAX: usize = CHUNK_BYTES + BLOCK_BYTES;
@@ -36,7 +36,7 @@ pub enum ReplicaMessage {
 pub struct ReplicaHeartbeat {
     pub boot: u64,
     pub disk: Option<ReplicaDiskStatus>,
-    /// Shards that may have missed writes, and those that are being compared with other replicas.
+    /// Shards that may have missed writes. They move to `syncing` while they are compared with other replicas.
     pub stale: ShardSet,
     pub syncing: ShardSet,
     pub unscrubbed: ShardSet,

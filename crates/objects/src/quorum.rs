@@ -39,7 +39,7 @@ pub(crate) struct QuorumRound {
 pub(crate) enum ReadSource {
     Majority,
     Any,
-    /// Any one replica with blocks of this epoch is enough, because object data is immutable.
+    /// One replica is enough if its blocks have this epoch, because object data is immutable.
     Epoch(u64),
 }
 

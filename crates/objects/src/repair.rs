@@ -77,7 +77,7 @@ impl Repairer {
 
     /// Syncs, scrubs or drops each shard as needed; returns whether all work is done.
     async fn visit_shards(&self) -> Option<bool> {
-        // Order matters: the extent list must be read after the sets of shards to check.
+        // Read the sets of shards before the extents, so that the extents include every write that the shards missed.
         let (map, member, before) = (self.node.map(), self.node.member()?, self.node.state().own);
         self.node.state().own.syncing = before.stale;
         self.node.state().own.stale = Default::default();

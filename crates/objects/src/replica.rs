@@ -22,8 +22,8 @@ use rayos_base::time::{Duration, Instant};
 
 /// Maximum number of concurrent disk requests; each holds a chunk in memory.
 pub const LOCKS_MAX: usize = 12;
-/// Delay before repairing a chunk, because a write that the damaged replica acknowledged may not have reached a
-/// majority yet.
+/// The delay before a damaged chunk is repaired. It lets any write that this replica has acknowledged reach a majority
+/// first.
 const REPAIR_AFTER: Duration = ROUND_TIMEOUT.saturating_add(Duration::from_secs(1));
 
 /// An exclusive lock on a range of local chunks.
@@ -110,7 +110,7 @@ impl LocalReplica<'_> {
         Ok(contents)
     }
 
-    /// Frees chunks if `agrees` holds for the newest map; a node with a stale map must not decide.
+    /// Frees chunks if `agrees` accepts this node's map. Does nothing if a newer map is known to exist.
     pub(crate) async fn discard(
         &self,
         chunks: Range<u64>,

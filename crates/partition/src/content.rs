@@ -29,12 +29,12 @@ pub enum DiskContents {
     Blank,
     /// Like `Blank`, but with data where the first partition usually starts.
     Unpartitioned {
-        /// Completes the sentence "the disk holds ...".
+        /// A description of the data, such as "an XFS file system".
         what: &'static str,
     },
     /// The disk holds another system's data, or data of an unknown kind.
     Foreign {
-        /// Completes the sentence "the disk holds ...".
+        /// A description of the data, such as "an XFS file system".
         what: &'static str,
     },
     /// Both copies of the partition table are damaged.
@@ -107,7 +107,7 @@ pub(crate) struct OtherData {
     pub in_partition: Option<&'static str>,
 }
 
-/// Where today's tools put the first partition: at 1 MiB.
+/// The sector at which current partitioning tools start the first partition (1 MiB).
 pub(crate) const PARTITION_AT: u64 = 2048;
 
 /// Identifies the contents of a current or former first partition. RayOS's own FAT volume is ignored: it is left over
@@ -230,7 +230,7 @@ impl DiskState {
 struct Signature {
     at: usize,
     bytes: &'static [u8],
-    /// Completes the sentence "the disk holds ...".
+    /// A description of the format, such as "an XFS file system".
     what: &'static str,
 }
 

@@ -158,7 +158,7 @@ impl DiskLayouts {
         self.states().any(|state| state.is_unreadable())
     }
 
-    /// The time of the next step, if one is needed without a disk completion.
+    /// Returns when `step` must next be called, even if no disk request completes.
     pub fn next_deadline(&self) -> Option<Instant> {
         let due = self.retry.next_deadline().unwrap_or(Instant::ZERO);
         self.has_unreadable().then_some(due)

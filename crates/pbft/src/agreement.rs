@@ -279,7 +279,7 @@ impl Bft {
                         next = Some(sequence);
                         break;
                     }
-                    // An earlier batch is still unknown.
+                    // Stop, because the contents of an earlier batch have not arrived yet.
                     (None, _) => return,
                 }
             }
@@ -339,7 +339,7 @@ impl Votes {
     /// The digest that a quorum has voted for, if any.
     pub(crate) fn agreed(&self, quorum: usize) -> Option<Digest> {
         let votes = self.0.iter().flatten();
-        // Any quorum includes one of the first `candidates` votes.
+        // Only the first `candidates` votes need checking, because every quorum includes at least one of them.
         let candidates = (votes.clone().count() + 1).saturating_sub(quorum);
         let mut digests = votes.take(candidates).map(|(digest, _)| *digest);
         digests.find(|digest| self.count(digest) >= quorum)

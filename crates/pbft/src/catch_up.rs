@@ -216,7 +216,8 @@ impl Bft {
 
     /// Skips to a later checkpoint when the batches before it are no longer available.
     pub(crate) fn on_checkpoint(&mut self, from: Signer, checkpoint: Arc<LedgerCheckpoint>) {
-        // A faulty replier may withhold batches; every member retains at least `BFT_WINDOW`.
+        // Skip only a gap of more than `BFT_WINDOW` batches: every member retains that many, even if one withholds
+        // them.
         let missed = (checkpoint.state.sequence).saturating_sub(self.ledger.sequence());
         let is_from_replier = from.0 == self.replier || self.is_second_pass();
         let is_needed = match checkpoint.state.agreed_change {

@@ -27,7 +27,7 @@ use rayos_wal::{Durable, Lsn};
 const HISTORY_BATCHES: u64 = 64;
 
 impl Bft {
-    /// Consents to a membership change, or withdraws consent with `None`. Returns the same as `append`.
+    /// Consents to a membership change, or withdraws consent with `None`. Returns the entry's request number.
     pub fn consent(
         &mut self,
         now: Instant,

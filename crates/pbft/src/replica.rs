@@ -513,7 +513,7 @@ impl BftOutbox {
         self.waiting.push_back((self.queued, to, message));
     }
 
-    /// Sends a message that promises nothing new. It is dropped if the queue is full.
+    /// Sends a message without waiting for the disk. It is dropped if the queue is full.
     pub(crate) fn send_now(&mut self, to: Recipients, message: &BftMessage) {
         if self.ready.len() < BFT_REPLIES_MAX {
             self.ready.push_back((to, message.to_bytes()));

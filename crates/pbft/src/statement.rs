@@ -34,7 +34,7 @@ pub enum StatementKind {
     Request = 1,
     /// The batch may take this sequence number in this view.
     Prepare,
-    /// A quorum has prepared the batch. Never relayed, so the message's MAC is enough.
+    /// A quorum has prepared the batch. This vote is not signed: it is never relayed, so the MAC is enough.
     Commit,
     /// The digest is that of the ledger state after this batch.
     Executed,

@@ -21,7 +21,7 @@ const SIGNATURES_PER_JOB: usize = 16;
 #[derive(Default)]
 pub(crate) struct VerifyQueue {
     waiting: VecDeque<Unverified>,
-    /// Signatures of the message being handled.
+    /// The signatures of the current message that have been verified, and those that still must be.
     verified: Vec<SignedStatement>,
     unverified: Vec<SignedStatement>,
 }

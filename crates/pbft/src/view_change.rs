@@ -219,7 +219,8 @@ impl Bft {
         let wanted = wanted.filter(|it| it.view >= new.view).count();
         if is_known
             || !self.is_ahead(new.view)
-            // Require an honest supporter, or a faulty member could make this one wait for a far later view.
+            // At least one honest member must want the view, or a faulty one could make this one wait for a distant
+            // view.
             || wanted <= self.sizes.faulty
             || !self.verify_or_defer(|keys, sizes| new.is_valid(keys, sizes))
         {

@@ -54,7 +54,7 @@ pub(crate) struct TransportPeer {
     pub previous_boot_id: Option<u64>,
     /// The source address and the cookie of the peer's last offer.
     pub offer: Option<(Endpoint, Cookie)>,
-    /// Datagrams that echo an earlier epoch of this node are stale.
+    /// The lowest cookie epoch that this peer may echo. Datagrams with an earlier one are stale.
     pub epoch_min: u64,
     pub send_queue: PeerSendQueue,
     /// Numbers of the messages received in full.

@@ -140,7 +140,7 @@ impl PeerSendQueue {
             outgoing.unsent &= !(1 << fragment.index);
         }
         let at = now;
-        // If the table is full, a ping need not be tracked.
+        // The push can fail only for a ping, which need not be tracked.
         let _ = self.in_flight.push(SentDatagram {
             number,
             at,

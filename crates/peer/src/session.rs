@@ -99,7 +99,7 @@ impl PeerSession {
 pub struct ReplayWindow {
     /// One past the highest number received.
     pub end: u64,
-    /// Bit 0 stands for `end - 1`.
+    /// A bitmap of the numbers received. Bit `n` stands for number `end - 1 - n`.
     pub bits: u128,
 }
 

@@ -21,7 +21,7 @@ const TENANT_1: usize = CONTEXT_NAMES.len();
 /// The number of built-in contexts; they cannot be removed.
 pub(crate) const CONTEXTS: usize = CONTEXT_NAMES.len() + Tenant::STANDARD_COUNT - 1;
 
-/// The object that is executed when a load starts.
+/// The name of the file object that a tenant executes when it starts a synthetic load.
 pub const LOAD_PROGRAM: &str = "load";
 
 /// The capabilities of tenants: all except `Audit` and `Administer`.

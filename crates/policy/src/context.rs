@@ -20,7 +20,7 @@ const _: () =
     assert!(crate::limits::POLICY_CONTEXTS_MAX + rayos_base::limits::TENANTS_MAX <= 1 << u16::BITS);
 
 impl ContextId {
-    /// The caller guarantees that the index is valid.
+    /// Creates the id for `index`, which is not checked.
     pub(crate) const fn at(index: usize) -> Self {
         Self(index as u16)
     }
@@ -103,7 +103,8 @@ pub fn is_context_name(name: &str) -> bool {
 }
 
 named_enum! {
-    /// The first three are ordered; an isolated object is accessible only to its owner.
+    /// The sensitivity of a context or object, in ascending order. An isolated object is accessible only to its owner
+    /// and to trusted contexts.
     #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
     pub enum SensitivityLevel {
         Public => "public",
@@ -200,8 +201,8 @@ impl Policy {
     pub const MASKED: CapabilitySet =
         CapabilitySet::ALL.without(CapabilitySet::of(Capability::Administer));
 
-    /// The device capabilities that the mandatory stages allow the subject to use, if it holds
-    /// them. Call again when `epoch` has changed.
+    /// Returns the capabilities whose use the levels and rules allow, whether or not the subject holds them. The result
+    /// is valid until `epoch` changes.
     pub fn mandatory_mask(&self, subject: Subject) -> CapabilitySet {
         self.mask(subject, Effect::allows)
     }

@@ -6,7 +6,7 @@ use crate::rule::Effect;
 use rayos_base::capability::Capability;
 
 named_enum! {
-    /// In the order of evaluation; the first stage that denies decides.
+    /// The stages of a check, in order of evaluation. The first stage that denies the access decides.
     #[derive(Clone, Copy, PartialEq, Eq, Debug)]
     pub enum PolicyStage {
         Levels => "levels",

@@ -194,7 +194,7 @@ impl Policy {
         );
     }
 
-    /// Decides without side effects; `record_decision` records the decision.
+    /// Decides whether the access is allowed, without side effects. Call `record_decision` to count the result.
     pub fn check(&self, subject: Subject, verb: Verb, object: &Object<'_>) -> Decision {
         self.check_in(self.context_of(subject), verb, object)
     }
@@ -283,12 +283,12 @@ impl Policy {
         }
     }
 
-    /// Incremented by every change of the policy.
+    /// Returns the version, which every change of the policy increments.
     pub const fn version(&self) -> u64 {
         self.version
     }
 
-    /// Incremented whenever a check could have a new result: by every change, and when a
+    /// Returns a counter that increases whenever a check could have a new result: when the policy changes, and when a
     /// subject enters or leaves a context.
     pub const fn epoch(&self) -> u64 {
         self.epoch

@@ -232,7 +232,7 @@ impl Label {
 pub struct PermissionMode(u16);
 
 named_enum! {
-    /// The triple of the mode that applies to a subject.
+    /// Which set of `rwx` bits applies to a subject.
     #[derive(Clone, Copy, PartialEq, Eq, Debug)]
     pub enum Party {
         Owner => "owner",

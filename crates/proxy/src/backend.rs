@@ -68,14 +68,14 @@ pub struct Backend {
     pub address: Endpoint,
     pub weight: u8,
     pub region: Option<Region>,
-    /// This node has a region, and the back end is in a different region.
+    /// Whether the back end is in a different region from this node.
     pub is_remote: bool,
     pub admin_state: AdminState,
     pub health: ServerHealth,
     pub breaker: Breaker,
     /// Why the back end is unhealthy.
     pub problem: Text<48>,
-    /// A state change has not been logged yet.
+    /// Whether the state has changed since it was last logged.
     pub has_changed: bool,
     /// When the back end recovered, which begins its slow start.
     recovered_at: Option<Instant>,
@@ -85,7 +85,7 @@ pub struct Backend {
     pub open: usize,
     /// Credit for smooth weighted round-robin.
     pub credit: i64,
-    /// The back end is removed when its last connection ends.
+    /// Whether the back end is to be removed when its last connection ends.
     pub is_leaving: bool,
     /// Hash of the address; the same on every node.
     pub identity: u64,

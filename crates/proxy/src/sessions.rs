@@ -16,11 +16,11 @@ pub trait Session {
 /// When to poll a session again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SessionPoll {
-    /// On the next event, or at this time at the latest.
+    /// Poll on the next event, or at this time at the latest.
     Wait(Instant),
-    /// After the other ready sessions.
+    /// Poll again after the other ready sessions.
     Again,
-    /// Never: the session has ended and released its resources.
+    /// Do not poll again: the session has ended and released its resources.
     Done,
 }
 

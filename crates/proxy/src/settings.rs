@@ -31,9 +31,9 @@ pub struct ProxySettings {
     pub timeout: Duration,
     /// Whether the balancer forwards UDP datagrams instead of TCP connections.
     pub is_udp: bool,
-    /// Sends the client's address to back ends with the PROXY protocol.
+    /// Whether the client's address is sent to back ends with the PROXY protocol.
     pub sends_proxy_header: bool,
-    /// Clients connect to the balancer with TLS.
+    /// Whether clients connect to the balancer with TLS.
     pub terminates_tls: bool,
     /// The protocols that a balancer offers in its TLS handshakes, on both sides.
     pub alpn: Alpn,

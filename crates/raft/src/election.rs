@@ -130,8 +130,8 @@ impl Raft {
             if term <= self.term() || !is_up_to_date {
                 return self.reject_vote(from);
             }
-            // Yield to avoid a split vote, but only once: a candidate that receives no responses must not block the
-            // others for ever.
+            // Delay this node's own campaign to avoid a split vote. Do so only once, so that a candidate that cannot
+            // receive responses does not block the others for ever.
             if let Role::Follower(follower) = &mut self.role
                 && !core::mem::replace(&mut follower.has_yielded, true)
             {

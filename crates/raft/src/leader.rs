@@ -31,7 +31,7 @@ pub(crate) struct Leader {
     cursor: usize,
     pub reads: ReadIndexState,
     pub transfer: Option<LeaderTransfer>,
-    /// `TimeoutNow` was sent, so a peer may take over at any later time.
+    /// Whether `TimeoutNow` was sent. If so, a peer may take over at any time, so the read lease is not valid.
     pub has_sent_timeout_now: bool,
 }
 
@@ -151,7 +151,7 @@ impl Raft {
                 return self.step_down(now, ElectionReason::NoMajority);
             }
             if let Role::Leader(leader) = &mut self.role {
-                // Clamp: a sole voter yields `u64::MAX`, and more voters may join.
+                // Limit the time to `now`: for a sole voter it is `u64::MAX`, which would be wrong once others join.
                 leader.quorum_seen_at = acked.min(now);
             }
         }

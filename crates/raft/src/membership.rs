@@ -33,7 +33,7 @@ named_enum! {
 pub struct MemberConfig {
     pub member: Member,
     pub role: MemberRole,
-    /// Equal to `role`, except during a membership change.
+    /// The role in the old configuration. It equals `role` except during a membership change.
     pub old_role: MemberRole,
 }
 

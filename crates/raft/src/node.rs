@@ -383,7 +383,7 @@ impl Raft {
     /// Adapts the timeout to the current round-trip times; `None` marks an unreachable node.
     pub fn update_timeout(&mut self, round_trip: impl Fn(NodeId) -> Option<Duration>) {
         let (_, members) = self.log.members();
-        // Invert the times: `quorum::agreed` finds the highest value, and the shortest is needed.
+        // Invert the times, because the quorum function finds the highest value and the shortest time is needed.
         let inverted = |member: Member| match member == self.me {
             true => u64::MAX,
             false => round_trip(member.node).map_or(0, |span| u64::MAX - span.as_nanos()),

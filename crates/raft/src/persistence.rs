@@ -106,7 +106,7 @@ impl Raft {
             let lsn = write(&RaftRecord::Entries { first, entries })?;
             self.log.on_written(first, count, lsn);
         }
-        // One record at a time, so that a snapshot never holds up votes and entries.
+        // Write one snapshot record at a time, so that a snapshot never holds up votes and entries.
         if let Some(saving) = &mut self.snapshots.saving
             && saving
                 .records

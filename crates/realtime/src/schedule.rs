@@ -121,7 +121,7 @@ impl Schedule {
             self.idle_until = event;
         }
         if self.free_at > now && self.all().all(|it| it.rank >= Rank::new(Band::Kernel, 0)) {
-            // All tasks have caught up.
+            // No task has reserved time left to use, so new tasks may start at once.
             self.free_at = now;
         }
         self.workers_pass = self.workers_pass.max(self.share_clock);
@@ -252,7 +252,7 @@ impl Schedule {
     }
 }
 
-/// Methods called by the running task. `finish`, `request` and `release` must be followed by `decide`.
+/// Methods called by the running task. Finishing, requesting or releasing needs a new scheduling decision afterwards.
 impl Schedule {
     /// Starts the task's released job, if there is one.
     pub fn begin(&mut self, index: usize, now: Nanos) -> Option<RealTimeSpec> {

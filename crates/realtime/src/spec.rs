@@ -66,7 +66,7 @@ impl Rank {
     /// The rank of a task that cannot run.
     pub(crate) const NONE: Self = Self(u64::MAX);
 
-    /// Keys have 61 bits, enough for 73 years in nanoseconds.
+    /// Creates a rank. `key` must fit in 61 bits, which is enough for 73 years in nanoseconds.
     #[inline]
     pub(crate) const fn new(band: Band, key: u64) -> Self {
         Self((band as u64) << 61 | key)

@@ -148,7 +148,7 @@ impl Task {
         }
         let refill = self.budget.serve(&self.spec, since, now);
         self.rank = if !self.spec.has_budget() {
-            // Sleeping earns no credit.
+            // Advance to the shared virtual time, so that a task gains no advantage from sleeping.
             self.pass = self.pass.max(share_clock);
             Rank::new(Band::Share, self.pass)
         } else if self.budget.left > 0 {
@@ -281,7 +281,7 @@ impl Task {
 #[derive(Default)]
 pub(crate) struct Budget {
     pub left: Nanos,
-    /// For a sporadic server: when the budget spent now is replenished.
+    /// The current deadline or, for a sporadic server, the time at which budget spent now is replenished.
     deadline: Nanos,
     /// Overrun caused by a late timer.
     debt: Nanos,

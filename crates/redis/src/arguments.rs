@@ -5,7 +5,7 @@ pub(crate) const PREFIX_BYTES: usize = 8;
 /// An iterator over a command's arguments. Argument 0 of a whole command is its name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Arguments<'a> {
-    /// Each argument is prefixed with its 4-byte length.
+    /// The encoded arguments, each prefixed with its 4-byte length.
     bytes: &'a [u8],
     count: usize,
 }

@@ -70,7 +70,7 @@ pub struct RedisClients {
     ready: Vec<ClientId>,
     /// Subscribers that have missed a message.
     overflowed: BTreeSet<ClientId>,
-    /// The work that matching each pattern may take during the current entry. The entry's first message sets it.
+    /// The work limit for matching one pattern during the current entry. It is set by the entry's first `PUBLISH`.
     pattern_work_max: Option<usize>,
     /// Units of work that the store has done on this node.
     pub work: usize,
@@ -119,7 +119,7 @@ impl RedisClients {
         limit.saturating_sub(self.memory).max(GUARANTEED_BYTES)
     }
 
-    /// The value of `work` at which a loop that begins now has to yield.
+    /// Returns the value of `work` at which a work slice that starts now is used up, and the caller must yield.
     pub const fn slice_end(&self) -> usize {
         self.work + STORE_WORK_SLICE
     }
@@ -144,7 +144,7 @@ impl RedisClients {
                     channel,
                     payload,
                 };
-                // Each iteration uses memory or ends a subscription, which bounds the fan-out.
+                // This loop is bounded, because each subscriber either is charged memory or loses its subscription.
                 topic.clients.retain(|&client| {
                     let bytes = delivered.entry(client).or_default();
                     *bytes += event.bytes();

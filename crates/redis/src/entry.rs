@@ -48,8 +48,8 @@ pub(crate) const PART_END: u8 = 8;
 const OPERATION: u8 = 16;
 /// The entry holds a `SystemRequest` instead of commands.
 const SYSTEM: u8 = 128;
-/// The first version with the system keyspace. `EntryBuilder` must not use an older one, or commands could reach keys
-/// that are not migrated yet.
+/// The first entry version with the system keyspace. `EntryBuilder` must not write an older version, or commands could
+/// access system keys that have not been migrated yet.
 pub(crate) const SYSTEM_VERSION: u8 = 5;
 /// The lowest client ID of the kernel's own requests.
 pub const FIRST_SYSTEM_CLIENT: u64 = 1 << 62;
@@ -61,11 +61,11 @@ const PART_BYTES_MAX: usize = STORE_ENTRY_BYTES_MAX - HEADER_BYTES - PART_HEADER
 /// replayed without limits. `CrashGuard` handles any that crash the node.
 pub(crate) const BOUNDED_VERSION: u8 = 5;
 
-/// Work for a byte of a request or a reply.
+/// Work units charged for each byte of a request or a reply.
 pub(crate) const BYTE_WORK: usize = 8;
-/// Work to step over an element.
+/// Work units charged for each element visited.
 pub(crate) const VISIT_WORK: usize = 8;
-/// Work to look up or insert members in a tree, per byte of their quota size.
+/// Work units charged for tree lookups and inserts, for each byte that the members count towards the quota.
 pub(crate) const TREE_WORK: usize = 4;
 /// Work charged for each argument, since any argument may be a key or a member that has to be looked up.
 const ARGUMENT_WORK: usize = 256;
@@ -432,7 +432,7 @@ impl<'a> EntryPart<'a> {
 /// Long entries whose last part has not arrived. They belong to the replicated state.
 #[derive(Default)]
 pub(crate) struct PartialEntries {
-    /// Oldest first.
+    /// The owner and the bytes received so far of each incomplete entry, oldest first.
     pub incomplete: Vec<(PartOwner, Vec<u8>)>,
 }
 

@@ -50,7 +50,7 @@ pub struct Settings {
     pub command_line: String,
     /// What the real-time clock shows at boot; `None` for a machine without one.
     pub rtc: Option<WallTime>,
-    /// May panic, to crash the kernel while it applies an entry.
+    /// A hook that runs while the kernel applies a log entry. It may panic, to simulate a crash there.
     pub failpoint: Option<fn(&[u8])>,
     /// Columns of the screen; `None` for a machine without one.
     pub screen_columns: Option<u16>,
@@ -232,7 +232,7 @@ fn ports(settings: &Settings) -> Vec<SegmentPort> {
     pairs.map(|(name, segment)| segment.join(name)).collect()
 }
 
-/// No image was loaded, so placeholders stand in for the kernel's code and data.
+/// Returns the inputs of measured boot. No image was loaded, so placeholders stand in for its code and data.
 fn inputs(boot: &BootView, settings: &Settings) -> BootInputs {
     BootInputs {
         code: [b"the read-only data of a simulated kernel", b"its code"],
@@ -528,7 +528,7 @@ pub struct Workers {
 }
 
 impl Workers {
-    /// With more than one core, the first is reserved for the control loop.
+    /// Creates one worker per core. With more than one core, the first is reserved for the control loop.
     pub fn new(cores: usize) -> Self {
         Self {
             count: cores.saturating_sub(1).max(1),

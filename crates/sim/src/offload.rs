@@ -7,7 +7,7 @@ use smoltcp::wire::{Ipv4Packet, Ipv6Packet, TcpPacket};
 const ETHERNET_HEADER_BYTES: usize = 14;
 const TCP: u8 = 6;
 
-/// Hands every frame that goes over the wire to `send`.
+/// Applies `offload` to `frame` as a NIC would, and passes each resulting frame to `send`.
 pub fn perform(frame: &mut [u8], offload: Offload, send: &mut dyn FnMut(&[u8])) {
     match offload {
         Offload::None => send(frame),

@@ -281,7 +281,7 @@ impl SegmentPort {
         });
     }
 
-    /// Sends a frame that is complete.
+    /// Sends `bytes` as one Ethernet frame, without offloads.
     pub fn send(&mut self, bytes: &[u8]) {
         if let Some(mut frame) = self.take_frame(bytes.len()) {
             frame.bytes_mut().copy_from_slice(bytes);

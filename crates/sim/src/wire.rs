@@ -59,7 +59,7 @@ impl Wire {
         self.loss_one_in = one_in;
     }
 
-    /// While stuck, the device accepts bytes only until its buffer is full.
+    /// Stalls or resumes transmission. A stalled line accepts bytes only until its buffer is full.
     pub fn set_stuck(&mut self, is_stuck: bool) {
         self.is_stuck = is_stuck;
     }
@@ -95,7 +95,7 @@ impl Wire {
         (!self.is_stuck && !self.from_kernel.is_empty()).then_some(self.next_out_at)
     }
 
-    /// Everything that arrived at the other end and was not taken yet.
+    /// Takes the kernel's output that has reached the remote end since the last call.
     pub fn take_arrived(&mut self) -> Vec<u8> {
         core::mem::take(&mut self.arrived)
     }

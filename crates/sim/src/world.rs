@@ -212,7 +212,7 @@ impl World {
         }
     }
 
-    /// Types a line, even if the kernel is busy; returns the answer if it arrives in time.
+    /// Sends a command line, even if the kernel is busy. Returns `None` if no answer arrives `within` that time.
     pub fn try_ask(&mut self, node: usize, line: &str, within: Duration) -> Option<Answer> {
         self.serial(node).take_arrived();
         self.feed(node, format!("{line}\n").as_bytes());

@@ -64,7 +64,7 @@ impl RttEstimator {
         self.smoothed
     }
 
-    /// The minimum RTT of the last minutes; `None` until measured.
+    /// The minimum RTT over the last two windows of `MIN_RTT_WINDOW`, or `None` before the first sample.
     pub fn minimum(&self) -> Option<Duration> {
         self.smoothed?;
         Some(self.minimum.min(self.previous_minimum))

@@ -59,7 +59,7 @@ pub struct Negotiated {
     ciphers: [Algorithm; 2],
     pub is_strict: bool,
     pub supports_ext_info: bool,
-    /// The next packet is for a method that the client has guessed wrongly.
+    /// Whether to ignore the next packet, because the client sent it for a wrongly guessed method.
     pub has_wrong_guess: bool,
 }
 

@@ -31,7 +31,7 @@ const _: () = assert!(FIRST + TCP_CONNECTIONS_MAX < Chunk::MAX as usize);
 /// Index of a chunk or of a small buffer.
 pub(crate) type Chunk = u16;
 
-/// At most `chunks / CHUNKS_PER_SPILL` connections at a time can spill their lists into pooled memory.
+/// The pool has one spill vector of each kind per this many chunks, for connections that outgrow their inline lists.
 const CHUNKS_PER_SPILL: usize = 16;
 
 /// Who uses a chunk. The default state is that of a free chunk.
@@ -157,7 +157,7 @@ impl ChunkPool {
         (address - self.bytes.as_ptr().addr()) / TCP_CHUNK_BYTES
     }
 
-    /// Returns true once if memory was freed after a failed allocation.
+    /// Returns whether memory was freed after a failed allocation, and clears that flag.
     pub(crate) const fn take_wakeup(&mut self) -> bool {
         core::mem::replace(&mut self.should_wake, false)
     }

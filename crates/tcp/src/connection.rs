@@ -120,7 +120,7 @@ pub(crate) struct Connection {
     /// Hash bucket of the peer's address, for fair sharing.
     pub group: u16,
     pub kind: ConnectionKind,
-    /// When the connection last made progress in either direction, and that time as of the last LRU update.
+    /// When data was last received or acknowledged. `ranked_at` is the value that it had at the last LRU update.
     pub progress_at: Instant,
     pub ranked_at: Instant,
     /// When the connection was opened or last transferred a full `BUSY_BYTES`, and the bytes transferred since.
@@ -215,7 +215,7 @@ impl Connection {
     pub(crate) fn apply_syn(&mut self, now: Instant, syn: &Header) {
         let mss = default_mss(self.flow.remote.address);
         self.peer_mss = syn.mss.map_or(mss, |bytes| {
-            // A smaller MSS indicates an attack rather than a real network.
+            // Enforce a minimum of 88 bytes, because a smaller MSS indicates an attack rather than a real network.
             usize::from(bytes).max(88)
         });
         self.has_sack = syn.is_sack_permitted;

@@ -111,7 +111,7 @@ impl Tcp {
         }
     }
 
-    /// Updates the LRU order, at most once per `QUIET`, which is precise enough.
+    /// Marks a connection that has made progress as recently used, at most once per second.
     pub(crate) fn touch(&mut self, index: u16) {
         let Some(connection) = self.table.get_mut(index) else {
             return;
@@ -208,7 +208,7 @@ impl Tcp {
         self.reschedule(index);
     }
 
-    /// Fails connections still waiting on addresses that no longer exist, so that their owners can try elsewhere.
+    /// Fails the connections that still expect data from a removed address, so that their owners can try elsewhere.
     pub fn fail_unreachable(&mut self, is_gone: impl Fn(core::net::IpAddr) -> bool) {
         for index in self.table.indexes() {
             if let Some(connection) = self.table.get_mut(index)

@@ -22,7 +22,7 @@ use rayos_base::time::{Duration, Instant};
 /// SYN-ACK retransmissions before the entry is dropped: after 1, 2, 4, 8 and 16 s.
 const RETRIES_MAX: u32 = 5;
 
-/// A cookie is valid in the period in which it was sent and in the next.
+/// How often SYN cookies change. A cookie is valid in the period in which it was sent and in the next.
 const PERIOD: Duration = Duration::from_secs(64);
 /// MSS values that a cookie can encode; the largest that the peer accepts is chosen.
 const MSS_TABLE: [u16; 8] = [88, 536, 1200, 1360, 1400, 1440, 1460, 8940];

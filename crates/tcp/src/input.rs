@@ -263,8 +263,8 @@ impl Tcp {
         });
     }
 
-    /// Finds the connection if `sequence` is in flight on it, so guessing the endpoints is not enough to forge an ICMP
-    /// error.
+    /// Finds the connection that an ICMP error quotes. `sequence` must be in flight on it, so that guessing the
+    /// endpoints is not enough to forge an error.
     fn find_quoted(&self, flow: &Flow, sequence: u32) -> Option<u16> {
         let hash = self.flows.hash(flow);
         let Some(FlowSlot::Connection(index)) = self.lookup(hash, flow) else {

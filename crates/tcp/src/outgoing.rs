@@ -270,8 +270,8 @@ impl Connection {
             return (is_forced || (is_worth_it && sender.scoreboard.is_empty()))
                 .then(|| window.min(unsent).min(mss));
         }
-        // With segmentation offload one large send is cheaper than several small ones, and ACKs for the data in flight
-        // will open the window soon.
+        // Consider waiting for more ACKs to open the window, because with segmentation offload one large send is
+        // cheaper than several small ones.
         let is_worth_waiting = batch_max > mss
             && in_flight > 0
             && sender.phase == Phase::Open

@@ -163,8 +163,8 @@ impl Tcp {
 
     /// Charges the connection's future buffers to a memory share that belongs to `client`.
     pub(crate) fn charge_to(&mut self, id: ConnectionId, client: IpAddr) {
-        // Use a different group from the client's own connections: if they exhausted a shared quota, their data could
-        // never be forwarded.
+        // Use a different group from the client's own connections. If those used up a shared quota, this connection
+        // would have no memory left to forward their data.
         let group = self.secret.group(client) ^ 1;
         if let Some((_, connection)) = self.table.of_mut(id) {
             connection.sender.ring.set_group(group);

@@ -21,7 +21,8 @@ const DAY_SECS: u64 = 86_400;
 const LIFETIME_SECS: u64 = 7 * DAY_SECS;
 /// The root certificate's validity period, from 2020 to 2100, in Unix seconds.
 const ROOT_VALIDITY: Range<u64> = 1_577_836_800..4_102_444_800;
-/// Key-stretching rounds, which slow down guessing the secret; anyone with a certificate can test guesses.
+/// The number of key-stretching rounds. Anyone with a certificate can test guesses of the secret, so each guess must be
+/// slow.
 const STRETCH_ROUNDS: usize = 1 << 15;
 
 const INTEGER: u8 = 0x02;
@@ -128,7 +129,7 @@ impl Authority {
             Extension::AuthorityKeyId.with(&value(SEQUENCE, &[&value(KEY_ID, &[&self.key_id])])),
             Extension::AlternativeNames.with(&value(SEQUENCE, &[&alternatives])),
         ];
-        // Backdate by a day, for clocks that are set to local time.
+        // Backdate by a day, in case a machine's clock shows local time instead of UTC.
         let now = provider.unix_secs();
         let validity = now.saturating_sub(DAY_SECS)..now + LIFETIME_SECS;
         let subject = names.first().ok_or(TlsError::Internal)?;
@@ -174,7 +175,7 @@ impl Extension {
     }
 }
 
-/// A value in DER: tag, length, content.
+/// Encodes a DER value: the tag, the length, then the concatenated `parts`.
 fn value(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
     let content = parts.concat();
     let length = content.len().to_be_bytes();

@@ -12,7 +12,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 
-/// A chain that this node can present.
+/// A certificate chain with its private key, which this node can present to peers.
 #[derive(Clone, Debug)]
 pub struct Certificate {
     pub(crate) chain: Arc<CertifiedKey>,

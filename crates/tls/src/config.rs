@@ -107,7 +107,7 @@ impl Config {
         })
     }
 
-    /// Begins a connection. For a client, that takes a public-key operation.
+    /// Creates a connection in the given role. For a client this is slow, because it generates a key share.
     pub fn begin(&self, role: &Role, peer: SocketAddr) -> Result<Connection, TlsError> {
         let accept = |config: &ServerConfig, alpn: Alpn| {
             let mut config = config.clone();
@@ -180,7 +180,8 @@ impl Resolver {
         found.map(|it| it.chain.clone())
     }
 
-    /// Issues a certificate for one service. Clients would refuse `*.mesh`, a wildcard for a top-level domain.
+    /// Issues a certificate for a mesh service, `NAME.mesh`. Each service needs its own, because clients reject a
+    /// wildcard for a top-level domain.
     fn issue(&self, name: &str) -> Option<Arc<CertifiedKey>> {
         name.strip_suffix(".mesh").filter(|it| !it.contains('.'))?;
         let name = String::from(name);

@@ -20,7 +20,7 @@ pub struct Buffers {
     pub plain: Vec<u8>,
     /// Bytes to send to the peer.
     pub outgoing: Vec<u8>,
-    /// The peer has sent `close_notify`.
+    /// Whether the peer has sent `close_notify`.
     pub is_ended: bool,
 }
 
@@ -107,7 +107,7 @@ impl Connection {
                 handle_status(server.process_tls_records(&mut incoming), buffers, output)
             }
         };
-        // An idle connection holds no buffer.
+        // Keep the buffer only if it has unprocessed bytes, so that an idle connection uses no memory for it.
         if used < incoming.len() {
             incoming.drain(..used);
             buffers.incoming = incoming;

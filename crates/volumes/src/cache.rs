@@ -44,7 +44,7 @@ enum FrameState {
     Empty,
     Reading,
     Clean,
-    /// Modified by the open transaction; holds the volume's slot.
+    /// The page was modified by the open transaction. The field is the slot of its volume.
     Dirty(usize),
     /// Modified by the committing transaction.
     Sealed,
@@ -118,7 +118,7 @@ impl MapCache {
         pointer: BlockPointer,
         position: PagePosition,
     ) -> Result<usize, TreeMiss> {
-        // Match the position too, so that a forged pointer cannot pass one valid page off as another.
+        // Compare the position too, so that a corrupt pointer cannot substitute one valid page for another.
         let is_match = |frame: &Frame| {
             frame.state != FrameState::Empty
                 && frame.pointer == pointer

@@ -140,7 +140,7 @@ impl VolumeCommands {
         self.slots.iter().filter(is_used).count()
     }
 
-    /// When to reply that a scrub is still running.
+    /// Returns the earliest time at which a waiting scrub command replies that the scrub is still running.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let deadlines = self.slots.iter().map(|slot| match slot.state {
             SlotState::Scrubbing(until) => Some(until),

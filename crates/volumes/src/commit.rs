@@ -303,8 +303,8 @@ impl BlockPool {
     }
 
     fn append_transaction(&mut self, journal: &mut dyn Journal) -> Result<Lsn, JournalError> {
-        // Record the members that missed writes of this transaction. The extra row fits, because each change leaves
-        // spare space in the record.
+        // Record as stale the members that missed a write of this transaction. The extra row fits, because
+        // `can_fit_change` reserves more space than a change needs.
         let missed = self.unrecorded_stale_members();
         if missed != 0 {
             self.table.mark_stale(missed);

@@ -82,7 +82,7 @@ impl DistributedVolumes {
 }
 
 impl Volumes {
-    /// A local volume or snapshot shadows a distributed volume of the same name.
+    /// Looks up a distributed volume. Returns `None` if a local volume or snapshot has the same name.
     pub fn distributed_named(&self, name: &str) -> Option<&DistributedVolume> {
         self.distributed
             .named(name)

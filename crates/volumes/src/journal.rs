@@ -63,7 +63,7 @@ impl Journal for Log {
 
     fn wants_checkpoint(&self) -> bool {
         let view = self.view();
-        // Check the record count too, because released space counts as used until a superblock records the release.
+        // Require a minimum number of records too: just after a checkpoint, the freed space still counts as used.
         let records = view.next.0.saturating_sub(view.first.0);
         records > RECORDS_MIN && view.used_sectors > view.area_sectors / CHECKPOINT_DIVISOR
     }

@@ -343,7 +343,7 @@ impl Volumes {
         matches!(self.pool.phase, Phase::Ready)
     }
 
-    /// Time of the next step if no event occurs.
+    /// Returns when `step` must next be called, even if nothing else happens.
     pub fn next_deadline(&self) -> Option<Instant> {
         if self.has_more_work {
             return Some(self.pool.now);

@@ -165,8 +165,8 @@ impl Volumes {
         self.pool.table.pool()
     }
 
-    /// Gives a disk a member index. This is the disk's previous index, the index of a missing member, or a new index.
-    /// The resync starts once no other walk is running.
+    /// Adds a disk to the pool and returns its member index. A returning disk gets its previous index; any other gets
+    /// the first free one. The disk is resynced once no scrub is running.
     pub fn add_member(&mut self, location: MemberLocation) -> Result<usize, VolumeError> {
         self.pool.check_ready()?;
         let pool = self.pool.table.pool().ok_or(VolumeError::NotMounted)?;

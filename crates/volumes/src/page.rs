@@ -148,7 +148,7 @@ pub struct BlockPointer {
 }
 
 impl BlockPointer {
-    /// The pointer for a hole, which reads as zeroes. It uses block 0, which is the pool's header.
+    /// The null pointer, for an unmapped range that reads as zeroes. Block 0 is the pool's header, so never holds data.
     pub(crate) const NONE: Self = Self {
         block: 0,
         crc: 0,

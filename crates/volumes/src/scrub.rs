@@ -66,7 +66,7 @@ pub(crate) struct ScrubRun {
     walk: TreeWalk,
     map_pages: u64,
     exclusive_blocks: u64,
-    /// Whether no block of this tree has been lost, and none has been skipped as shared with an earlier tree.
+    /// Whether every block of this tree so far was checked and found intact.
     is_root_intact: bool,
     is_pin_requested: bool,
     pub jobs: [Option<ScrubJob>; JOBS],
@@ -140,7 +140,7 @@ impl Scrub {
         self.requested = pool.members.first_stale().map(ScrubMode::Resync);
     }
 
-    /// When to count again. Counting waits until there are no requests, commits or trees to reap.
+    /// Returns when the next counting walk is due. None is due while there are requests, commits or trees to free.
     pub(crate) fn next_deadline(&self, pool: &BlockPool, has_requests: bool) -> Option<Instant> {
         let is_old = self.counted != Some(pool.table.generation());
         let waits = is_old && self.is_idle() && pool.phase == Phase::Ready && pool.lost_pages == 0;

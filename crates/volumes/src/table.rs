@@ -150,7 +150,7 @@ impl VolumeTable {
     /// change nothing.
     pub fn visit_changed(&self, bytes: &[u8], visit: &mut dyn FnMut(&VolumeName)) {
         let mut is_change = true;
-        // An invalid remainder is ignored.
+        // Ignore a parse error: the rows before it have already been visited.
         let _ = JournalRecord::parse(bytes, &mut |_, row| {
             is_change &= !matches!(row, JournalRow::TableBegin | JournalRow::TableContinue);
             let name = match &row {

@@ -320,8 +320,8 @@ impl PoolTransfers {
                 if !is_read && (has_others || members.state(member) == MemberState::Resyncing) {
                     members.set_state(member, MemberState::Stale);
                 } else if !is_read {
-                    // The write failed on the only member that serves reads, so it fails even if another member took
-                    // it.
+                    // The only healthy member failed the write, so the transfer fails even if a resyncing member has
+                    // the data.
                     return self.finish(slot, Err(error));
                 }
             }

@@ -382,7 +382,7 @@ impl Reaper {
 }
 
 impl BlockPool {
-    /// Runs one step. Returns whether more can be done immediately.
+    /// Frees some of the blocks of dropped trees. Returns whether more can be freed immediately.
     pub(crate) fn reap(&mut self) -> bool {
         for _ in 0..ENTRIES_PER_STEP {
             if self.reaper.walk.is_done() {

@@ -11,8 +11,7 @@ use rayos_block::region::DiskRegion;
 pub(crate) const SUPERBLOCK_SECTORS: u64 = 8;
 /// First sector after the superblocks.
 const AREA_FIRST: u64 = 2 * SUPERBLOCK_SECTORS;
-/// Every batch is written twice, so that one bad sector loses nothing. Logs of format
-/// version 1 have one copy.
+/// The number of copies of each batch, so that one bad sector loses nothing. Logs of format version 1 have one copy.
 const COPIES: u64 = 2;
 /// Minimum size of a copy, in full batches: the padding at the end of the ring, one retained batch, and one being
 /// written.
@@ -195,7 +194,7 @@ impl LogArea {
     pub const AUDIT: Self = Self::small("audit", 4, 8);
     /// The kernel's own messages.
     pub const MESSAGES: Self = Self::small("messages", 12, 4);
-    /// Parts from this index on hold no log until the subsystem that claims them opens it.
+    /// The first part that formatting leaves empty. Logs from here on are created when their subsystem opens them.
     pub const FREE_FIRST: u64 = 16;
     pub const PART_COUNT: u64 = 32;
 

@@ -119,7 +119,7 @@ impl LogBatch {
 pub struct BatchHeader {
     /// Random id that distinguishes this log from the remains of another.
     pub identity: u64,
-    /// Incremented whenever LSNs are reused.
+    /// The log's epoch, which is incremented whenever LSNs may be reused.
     pub epoch: u64,
     pub number: u64,
     pub position: u64,

@@ -180,7 +180,7 @@ impl SectorFetch {
         self.state = match result {
             Ok(()) if is_written => State::Idle,
             Ok(()) => State::Ready,
-            // This range has only one copy until the sector is writable again.
+            // Ignore a failed repair write. The data stays in one copy until the sector is writable again.
             Err(error) if is_written && error.is_medium_error() => State::Idle,
             Err(error) if self.may_fail_over && error.is_medium_error() => {
                 self.run.copy = 1 - self.run.copy;

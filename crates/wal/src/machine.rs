@@ -49,7 +49,7 @@ pub struct Log {
     pub(crate) truncate_after: Option<u64>,
     pub(crate) truncation: Option<Truncation>,
     pub(crate) recovery: Option<LogRecovery>,
-    /// Reads the batches after the damage.
+    /// The walk that reads the batches after the damage, so that the lost records can be reported.
     pub(crate) survey: Option<ChainWalk>,
     /// An event not yet reported.
     pub(crate) event: Option<WalEvent>,
@@ -594,7 +594,7 @@ impl Log {
         matches!(self.state, LogState::Failed(_))
     }
 
-    /// Whether reopening could help. An active reader must see the failure first.
+    /// Whether the log has failed in a way that `reopen` may fix, and no I/O or read is still active.
     pub fn may_reopen(&self) -> bool {
         let is_recoverable = match self.state {
             LogState::Failed(LogError::Disk(_)) => true,

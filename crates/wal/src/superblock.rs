@@ -13,7 +13,7 @@ use rayos_block::image::FormatImage;
 use rayos_block::{IoError, SubmitIo};
 
 const MAGIC: &[u8; 8] = b"rayoslog";
-/// The format version equals the number of copies of each batch.
+/// The supported format versions. The version number is also the number of copies of each batch.
 const VERSIONS: core::ops::RangeInclusive<u64> = 1..=2;
 /// Offset of `head` and `fork`, after the scalar fields.
 const CURSORS_AT: usize = 72;
@@ -22,7 +22,7 @@ const CHECKED_BYTES: usize = CURSORS_AT + 2 * LogCursor::BYTES;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Superblock {
     pub identity: u64,
-    /// Of two valid superblocks, the higher generation wins.
+    /// A counter of superblock writes. Of two valid superblocks, the one with the higher generation is current.
     pub generation: u64,
     pub epoch: u64,
     pub copies: u64,

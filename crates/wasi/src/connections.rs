@@ -55,17 +55,17 @@ pub enum DialState {
 pub struct WasiConnection {
     pub received: Queue<u8, WINDOW_BYTES>,
     pub sent: Queue<u8, WINDOW_BYTES>,
-    /// Opened by the program, on this node.
+    /// Whether the program opened this connection. The flag does not survive a migration.
     pub is_outgoing: bool,
     /// The client's address and the node's port, if the connection came over the network.
     pub endpoints: Option<(IpAddr, u16)>,
-    /// The peer has finished sending.
+    /// Whether the peer has finished sending.
     pub is_ended: bool,
-    /// The other side is gone.
+    /// Whether the peer is gone, so that nothing more can be sent.
     pub is_broken: bool,
-    /// The program has finished sending.
+    /// Whether the program has finished sending.
     pub is_finished: bool,
-    /// Closed by the program; queued data is still sent.
+    /// Whether the program has closed the connection. Queued data is still sent.
     pub is_closed: bool,
     pub dial: DialState,
     /// Why connecting failed.

@@ -50,7 +50,7 @@ pub struct WasiContext {
     /// Calls that failed with `NotPermitted` and with `Fault` since the kernel last read these counters.
     pub forbidden_calls: u16,
     pub bad_buffers: u16,
-    /// How often the program has read the clock, which is its only timer for a side-channel attack.
+    /// The number of clock reads. The threat monitor watches it, because timing side channels need many.
     pub clock_reads: u64,
     random: Csprng,
     /// Bytes that the `random_get` in progress has filled.

@@ -16,7 +16,7 @@ pub(crate) struct ResolvedPath {
     pub name: Box<str>,
     /// The node that the path names, or `None` if its last component does not exist.
     pub node: Option<InodeId>,
-    /// The path ends with a slash.
+    /// Whether the path ends with a slash, and so must name a directory.
     pub is_directory_wanted: bool,
 }
 

@@ -14,7 +14,7 @@ use rayos_socket::packet::Endpoint;
 const INET4: u32 = 1;
 const INET6: u32 = 2;
 const STREAM: u32 = 2;
-/// Levels and names of options.
+/// Socket options, as `(level, name)`.
 const OPTION_TYPE: (u32, u32) = (0, 1);
 const OPTION_ERROR: (u32, u32) = (0, 2);
 const HOST_BYTES_MAX: u32 = 256;

@@ -57,7 +57,7 @@ pub struct Transit {
     pub wants_batch: bool,
     /// Pages being passed from or to the engine.
     pub batch: Option<PageBatch>,
-    /// Set while the program is stopped.
+    /// The saved call stack and globals, while the program is stopped.
     pub call: Option<SavedCall>,
     stage: Stage,
     scanner: DirtyPageScanner,

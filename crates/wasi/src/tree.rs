@@ -24,9 +24,9 @@ pub struct InodeId {
 #[derive(Serialize, Deserialize)]
 pub struct FileTree {
     number: u8,
-    /// Incremented by every change.
+    /// A counter that every change to the tree increments.
     version: u64,
-    /// `None` if the tree is not backed by a disk.
+    /// The write-back state, or `None` if the tree is not backed by a disk.
     #[serde(skip)]
     pub writeback: Option<WritebackState>,
     nodes: Vec<Option<Inode>>,
@@ -41,7 +41,7 @@ pub struct FileTree {
 pub struct WritebackState {
     /// The latest version that is on disk.
     pub saved: u64,
-    /// Immediate write-back was requested.
+    /// Whether an immediate write-back has been requested.
     pub is_requested: bool,
     pub failures: u64,
     /// The error of the last failed write-back.

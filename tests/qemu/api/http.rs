@@ -185,7 +185,7 @@ fn requests_are_authorised_and_the_token_never_leaks() {
         ("GET", "/audit/tail", &good, 200),
         ("GET", "/tpm/pcrs", "", 401),
         ("GET", "/tpm/pcrs", &good, 200),
-        // A script produces many outputs, but a request has only one response.
+        // The API refuses scripts: they produce many reports, but a request has only one response.
         ("POST", "/run/start.txt", "", 401),
         ("POST", "/run/start.txt", &good, 400),
         ("GET", "/nothing", "", 404),

@@ -13,7 +13,7 @@ use xtask::session::{Failure, Session};
 
 const REPORT_WITHIN: Duration = Duration::from_secs(60);
 const END_WITHIN: Duration = Duration::from_secs(60);
-/// An instruction takes 64 ns on the machine's clock, so the watchdog's timeout costs little real time.
+/// QEMU arguments that advance the guest's clock by 64 ns per instruction, so that the watchdog fires sooner.
 const FAST_CLOCK: [&str; 2] = ["-icount", "shift=6,sleep=on"];
 
 fn shape(cores: u32) -> Shape {

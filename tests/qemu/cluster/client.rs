@@ -45,7 +45,7 @@ pub fn term_as(cluster: &mut Cluster, node: u8, role: &str) -> anyhow::Result<Op
         .transpose()
 }
 
-/// A node that was the leader a moment ago.
+/// Waits until a node reports that it is the Raft leader, and returns its number.
 pub fn leader(cluster: &mut Cluster) -> anyhow::Result<u8> {
     poll::until("a leader", TIMEOUT, || {
         for node in cluster.node_numbers() {

@@ -36,7 +36,7 @@ fn all_clients_that_send_at_once_are_answered() -> anyhow::Result<()> {
     let mut guest = Guest::boot_with_disk(&lab, shape, DISK_MEBIBYTES)?;
     client::run(&mut guest.session, "kv set crowd nobody")?;
     lab.add_address(BURST_SOURCE)?;
-    // A switch would buffer this many short frames; by default a tap drops all after the first thousand.
+    // Lengthen the tap's queue to match a real switch. By default it holds only 1,000 frames, and would drop the burst.
     lab.namespace().ip("link set tap0 txqueuelen 20000")?;
 
     let is_over = AtomicBool::new(false);

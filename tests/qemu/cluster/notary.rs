@@ -104,7 +104,7 @@ impl Rig {
         }
         self.expect_one_ledger(&honest)?;
         self.run_on(&byzantine, "bft inject none")?;
-        // All nodes must get past any equivocation before other nodes turn Byzantine.
+        // Wait for the formerly Byzantine nodes to catch up before the next fault is injected into other nodes.
         self.expect_one_ledger(&all)
     }
 
@@ -256,7 +256,7 @@ mod interop {
 
     #[test]
     fn tpm2_tools_accept_the_quote_in_a_certificate() -> anyhow::Result<()> {
-        // A single node does not anchor its audit trail in the ledger.
+        // Boot two nodes, because a single node does not anchor its audit trail in the ledger.
         let mut rig = Rig::boot(2)?;
         rig.append(1, "the first entry")?;
         let quote = rig.export_quote(1)?;

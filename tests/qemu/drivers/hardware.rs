@@ -65,7 +65,7 @@ fn unplug_disk(guest: &mut Guest) -> Result<()> {
     })
 }
 
-/// Returns the disk's image after the machine has powered off.
+/// Resets and unplugs a busy disk, checks that its files survive, powers off, and returns the image's path.
 fn reset_and_unplug_under_load(scratch: &Scratch, model: Model) -> Result<PathBuf> {
     let (path, device) = disk(scratch, model)?;
     let device = device.with_property("share-rw=on");

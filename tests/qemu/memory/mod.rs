@@ -1,4 +1,4 @@
-//! The heap grows and shrinks.
+//! Tests that the heap grows on demand and returns its memory.
 
 mod interop;
 

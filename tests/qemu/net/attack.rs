@@ -41,7 +41,8 @@ fn an_attack_at_most_doubles_the_instructions_for_a_request() -> anyhow::Result<
     lab.namespace().ip(&format!("addr add {address}"))?;
     // Enlarge the tap's queue, because dropped frames would be retransmitted during a measurement.
     lab.namespace().ip("link set tap0 txqueuelen 20000")?;
-    // The kernel's self-measurement would otherwise be charged to the first requests.
+    // Wait until the kernel has hashed its image for measured boot, or that work would count towards the first
+    // requests.
     poll::until("the kernel to measure itself", WITHIN, || {
         let report = guest.ask("tpm | where phase=kernel")?;
         Ok((report.column("phases", "state")? == ["measured"]).then_some(()))

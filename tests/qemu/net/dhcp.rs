@@ -18,7 +18,7 @@ const LEASED_WITHIN: Duration = Duration::from_secs(120);
 /// The number of DHCP clients: one for the NIC itself and one per tenant.
 const CLIENTS: usize = 8;
 const LOGGED_WITHIN: Duration = Duration::from_secs(60);
-/// The minimum lease time of dnsmasq; T1 and T2 are configurable.
+/// The shortest lease that dnsmasq grants. Tests shorten the renewal (T1) and rebinding (T2) timers instead.
 const DNSMASQ_LEASE_SECONDS: u32 = 120;
 
 /// A field of the first client in `dhcp status`.
@@ -288,7 +288,7 @@ mod interop {
         dhcp.server.stop();
         expect_state(&mut guest, &["selecting"], LEASED_WITHIN);
         assert_eq!(client(&mut guest, "address").unwrap(), "none");
-        // A lease this short also expires when the host pauses.
+        // Allow more than one expiry: a stalled host can also make such a short lease run out.
         assert!(times(&mut guest, "lease expired") >= 1);
         guest.check_health().unwrap();
     }

@@ -15,7 +15,7 @@ const WITHIN: Duration = Duration::from_secs(60);
 const FLOWS: u16 = 32;
 const DATAGRAMS: u8 = 20;
 
-/// The node is 10.0.0.9 on the first card; the hosts are 10.0.0.1 and 10.0.0.2.
+/// A node that bridges two hosts. The node is 10.0.0.9 on its first NIC; the hosts are 10.0.0.1 and 10.0.0.2.
 struct Site {
     node: Guest,
     hosts: [Namespace; 2],
@@ -61,7 +61,7 @@ impl Site {
         }
         for number in 0..DATAGRAMS {
             let (mut got, lost) = ([0], || format!("port {port} has lost datagrams"));
-            // Empty datagrams are late probes of `wait_for_flow`.
+            // Skip empty datagrams, which are left over from `wait_for_flow`.
             while receiver.recv(&mut got).with_context(lost)? == 0 {}
             ensure!(
                 got == [number],

@@ -191,7 +191,7 @@ fn a_task_whose_job_panics_is_deleted_and_a_full_core_refuses() -> Result<()> {
     Ok(())
 }
 
-/// The simulator checks the resulting latency, in `real_time_reads_are_answered_within_50_ms_under_a_flood`.
+/// Checks only the I/O class. `real_time_reads_are_answered_within_50_ms_under_a_flood` checks the latency.
 #[test]
 fn only_the_reads_of_a_real_time_tenant_are_in_the_real_time_class() -> Result<()> {
     let scratch = Scratch::new()?;

@@ -11,7 +11,7 @@ use xtask::session::Session;
 const TITLE: &str = "self test";
 /// Time allowed for a self-test beyond its requested duration.
 const END_WITHIN: Duration = Duration::from_secs(120);
-/// Repetitions to hit a rare race: one core finishes before the next starts, which must not end the test.
+/// How often the exception test is repeated, to hit the rare case of one core finishing before the next has started.
 const ROUNDS: usize = 30;
 
 fn boot(cores: u32) -> anyhow::Result<Session> {

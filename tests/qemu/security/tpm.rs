@@ -126,7 +126,7 @@ fn storing_requires_the_owner_password_and_the_error_says_so() {
 #[test]
 fn machines_that_are_switched_off_hard_do_not_lock_the_tpm() {
     let state = Scratch::new().unwrap();
-    // A power loss after using a key with dictionary attack protection counts as a failed attempt; three are allowed.
+    // Boot more than three times: a TPM locks after three power losses that follow the use of a lockout-protected key.
     for round in 0..6 {
         let mut guest = Guest::boot_plain(&shape(TpmInterface::Crb, &state)).unwrap();
         let (ok, output) = guest.attempt("tpm quote 00").unwrap();

@@ -20,7 +20,7 @@ use xtask::workspace::Scratch;
 
 const MEBIBYTES: u64 = 32;
 const WITHIN: Duration = Duration::from_secs(60);
-/// Each boot first completes some operations, fewer than this, so even a slow host has data to lose.
+/// Exclusive bound on the operations that complete before a cut is scheduled, so that a slow host also writes data.
 const UNCUT_OPERATIONS_BELOW: u64 = 4;
 /// Maximum time from the end of a boot's uninterrupted operations to the power cut.
 const CUT_DELAY_MS_MAX: u64 = 150;

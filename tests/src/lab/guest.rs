@@ -46,7 +46,7 @@ impl Guest {
         Ok(guest)
     }
 
-    /// Boots with these settings and no others.
+    /// Boots `shape` with a JSON shell, without adding the lab's address or services.
     pub fn boot_plain(shape: &Shape) -> anyhow::Result<Guest> {
         let session = report::boot(shape)?;
         Ok(Guest { session })

@@ -136,7 +136,7 @@ impl Lab {
     }
 }
 
-/// Runs a line in the scratch directory; `$clients` is `tests/clients`.
+/// Runs `line` with `sh` in the lab's namespace and scratch directory. `$clients` is set to `tests/clients`.
 pub fn shell(lab: &Lab, line: &str) -> anyhow::Result<String> {
     let files = lab.scratch().path().display();
     lab.run(

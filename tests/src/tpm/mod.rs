@@ -24,7 +24,7 @@ pub fn set_owner_password(state: &Path, password: &str) -> anyhow::Result<()> {
     const HIERARCHY_CHANGE_AUTH: u32 = 0x129;
     const SHUTDOWN: u32 = 0x145;
     const OWNER: &[u8] = b"\x40\0\0\x01";
-    /// Size, `TPM_RS_PW`, no nonce, no attributes, and the old password, which is empty.
+    /// An authorisation area: its size, `TPM_RS_PW`, no nonce, no attributes, and the old (empty) password.
     const PASSWORD_SESSION: &[u8] = b"\0\0\0\x09\x40\0\0\x09\0\0\0\0\0";
     let swtpm = Swtpm::for_tools(state, None)?;
     let length = u16::try_from(password.len())?.to_be_bytes();

@@ -70,7 +70,7 @@ impl<'a> EventLog<'a> {
     /// The registers of a bank after all events, as a TPM would have them.
     pub fn replay(&self, bank: Bank) -> Vec<Vec<u8>> {
         let mut registers = vec![vec![0; bank.digest_bytes()]; PCR_COUNT];
-        // Only a debugger or a dynamic launch of a measured environment resets these PCRs (section 4.6.2 of the TIS).
+        // PCRs 17 to 22 start as all ones, and only a dynamic launch resets them (section 4.6.2 of the TIS).
         for register in &mut registers[17..=22] {
             register.fill(0xff);
         }

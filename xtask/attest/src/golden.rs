@@ -45,7 +45,7 @@ pub enum Measured {
     Digests(Vec<(Bank, Vec<u8>)>),
 }
 
-/// One thing that must be in the log.
+/// A measurement that the log must contain.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Expected {
     pub name: &'static str,

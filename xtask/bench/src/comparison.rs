@@ -107,7 +107,7 @@ impl Bench {
                             result.values.push(sample.value);
                             result.command_line = sample.command_line;
                         }
-                        // A peer that hangs now and then must not keep the rest from being measured.
+                        // Tolerate a few failed runs, so that an occasional hang does not abort the whole benchmark.
                         Err(error) if result.failures < FAILURES_MAX => {
                             eprintln!("{}: {error:#}; ignoring this run", contender.name);
                             result.failures += 1;

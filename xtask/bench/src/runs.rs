@@ -12,7 +12,7 @@ use super::quantity::{RatioTarget, Unit};
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Report {
     pub per_second: f64,
-    /// Seconds.
+    /// The median latency, in seconds.
     pub p50: f64,
     pub p99: f64,
 }

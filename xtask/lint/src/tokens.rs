@@ -100,7 +100,7 @@ fn push(tree: &TokenTree, is_test: bool, tokens: &mut Vec<Token>) {
 
 /// The code that an attribute applies to.
 enum AttributeScope {
-    /// `#[...]`
+    /// An outer attribute, `#[...]`, which applies to the next item.
     NextItem,
     /// An inner attribute, `#![...]`, which applies to all the enclosing code.
     WholeStream,

@@ -40,7 +40,7 @@ pub fn command(_: &Options) -> anyhow::Result<ExitCode> {
     Ok(Outcome::Success.into())
 }
 
-/// Plays all steps with this HTTP handler, and prints what each took. A request that fails in a planned step is an error.
+/// Runs the demo with `program` as the HTTP handler, timing each step. Requests may fail only when a node is killed.
 pub fn show(program: Vec<u8>) -> anyhow::Result<Cluster> {
     let began = Instant::now();
     let mut demo = Demo::boot("")?;

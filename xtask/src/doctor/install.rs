@@ -110,7 +110,7 @@ impl Plan {
     }
 }
 
-/// The installed and the available versions of a package.
+/// Returns the output of `apt-cache policy`, which lists a package's installed and available versions.
 fn policy(package: &str) -> anyhow::Result<String> {
     let mut command = Command::new("apt-cache");
     command.env("LC_ALL", "C").args(["policy", package]);

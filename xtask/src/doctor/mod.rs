@@ -93,7 +93,7 @@ fn is_interactive() -> bool {
     io::stdin().is_terminal() && io::stderr().is_terminal()
 }
 
-/// Asks the user, if there is one.
+/// Asks the user for confirmation, and fails if they decline. Without a terminal, succeeds without asking.
 fn confirm(question: &str) -> anyhow::Result<()> {
     if !is_interactive() {
         return Ok(());

@@ -62,7 +62,7 @@ fn from_entry(path: &Path, entry: &Path, mounts: &str, swaps: &str) -> anyhow::R
         path: path.to_path_buf(),
         model: model(entry),
         size_bytes: number("size")?.saturating_mul(SYS_UNIT_BYTES),
-        // A partition has no queue and is refused anyway.
+        // A partition has no `queue` directory. Any sector size will do, because partitions are rejected later.
         sector_bytes: if is_partition {
             SYS_UNIT_BYTES
         } else {

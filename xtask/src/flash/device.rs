@@ -28,7 +28,7 @@ pub enum Kind {
     },
 }
 
-/// One reason why a device is not free. `part` is the name of the device or of the partition.
+/// A current use of a device, which forbids overwriting it. `part` names the affected device or partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Use {
     Mounted { part: String, on: String },

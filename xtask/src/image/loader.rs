@@ -42,7 +42,7 @@ const EDITS: &[Edit] = &[
         before: r#"try_load_file("ramdisk", ramdisk_start,"#,
         after: r#"try_load_file("rayos.cfg", ramdisk_start,"#,
     },
-    // An empty file has no first cluster, and following its chain fails.
+    // Return early for an empty file: it has no first cluster, so following its cluster chain would fail.
     Edit {
         file: "bios/stage-2/src/main.rs",
         before: "    let file_size = file.file_size().into();\n",
@@ -91,7 +91,7 @@ const EDITS: &[Edit] = &[
         before: r#"load_file_from_boot_method(image, st, "ramdisk\0", boot_mode)"#,
         after: r#"load_file_from_boot_method(image, st, "rayos.cfg\0", boot_mode)"#,
     },
-    // Allocating zero pages fails.
+    // Treat an empty file as absent, because allocating zero pages for it would fail.
     Edit {
         file: "uefi/src/main.rs",
         before: "    let file_size = usize::try_from(file_info.file_size()).unwrap();\n",

@@ -74,7 +74,7 @@ pub fn setting(secret: &[u8; 32]) -> String {
     })
 }
 
-/// The kernel as the boot loader gets it.
+/// Returns the kernel executable without its symbols and debug information.
 pub fn stripped(kernel: &Path) -> Result<Vec<u8>> {
     let scratch = Scratch::new()?;
     let file = scratch.path().join("kernel");

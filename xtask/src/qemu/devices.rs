@@ -11,7 +11,7 @@ use std::time::Duration;
 /// The hardware address of the usual network device: QEMU's prefix, "RO", and a number.
 pub const HARDWARE_ADDRESS: &str = "52:54:00:52:4f:01";
 
-/// These variables replace the virtio devices of every machine, also in tests and benchmarks.
+/// Environment variables that select an emulated disk or NIC model in place of virtio, for every machine.
 const DISK_VARIABLE: &str = "RAYOS_DISK";
 const CARD_VARIABLE: &str = "RAYOS_CARD";
 
@@ -99,7 +99,7 @@ impl Device {
         self
     }
 
-    /// Offers a feature bit or withholds it, by QEMU's name.
+    /// Enables or disables a virtio feature bit. `name` is QEMU's property for it, such as `mrg_rxbuf`.
     pub fn feature(self, name: &str, is_offered: bool) -> Self {
         self.with_property(&format!("{name}={}", if is_offered { "on" } else { "off" }))
     }

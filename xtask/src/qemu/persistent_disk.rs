@@ -33,7 +33,7 @@ pub fn take(directory: &Path) -> anyhow::Result<PersistentDisk> {
     Ok(PersistentDisk { image, lock })
 }
 
-/// Locks the first free number in this directory.
+/// Locks the first unlocked file `<name><number>.lock` in `directory`, and returns its number and the lock.
 pub(super) fn take_number(
     directory: &Path,
     name: &str,

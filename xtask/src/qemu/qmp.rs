@@ -197,7 +197,7 @@ impl Qmp {
     }
 }
 
-/// Timeouts are retried until the deadline; an interrupted call had no effect.
+/// Returns whether a socket call merely timed out or was interrupted, and so can be repeated.
 pub(crate) fn is_retryable(error: &io::Error) -> bool {
     matches!(
         error.kind(),

@@ -64,7 +64,7 @@ pub struct Shape {
     pub processor: String,
     /// `key=value` settings for the kernel, separated by blanks.
     pub command_line: String,
-    /// A file that QEMU hands to a kernel which it loads itself.
+    /// The file passed as `-initrd`. Requires `Boot::Pvh`.
     pub initrd: Option<PathBuf>,
     pub tpm: Option<TpmDevice>,
     /// Whether a reset reboots the machine; otherwise QEMU exits.
@@ -204,7 +204,7 @@ impl Shape {
             .any(|word| word.split_once('=').is_some_and(|(name, _)| name == key))
     }
 
-    /// Why QEMU could not start this machine, when that is known beforehand.
+    /// Returns an error message if QEMU cannot start a machine with this configuration.
     pub fn problem(&self) -> Option<String> {
         if self.platform == Platform::Microvm && self.boot != Boot::Pvh {
             return Some("microvm cannot boot disk images; use --boot pvh or --machine q35".into());

@@ -96,7 +96,7 @@ impl Swtpm {
         fs::create_dir_all(state).with_context(|| format!("cannot create {}", state.display()))?;
         let scratch = Scratch::new().context("cannot create a temporary directory")?;
         let commands = scratch.path().join("tpm");
-        // The tools' library derives this path from that of the command socket.
+        // tpm2-tools expects the control socket at the command socket's path plus `.ctrl`.
         let control = scratch.path().join("tpm.ctrl");
         let ready = scratch.path().join("ready");
         let stderr =

@@ -73,7 +73,8 @@ impl Selection {
                 .iter()
                 .any(|it| has_module(&root.join(it), filter));
             let may_match = |directory: &String| match is_area {
-                // Benchmarks are named after areas, but their tests only check the tool.
+                // Skip the benchmark crate: its modules are named after areas, but their tests only check the
+                // benchmarks.
                 true if directory.starts_with("xtask/bench") => false,
                 true => has_module(&root.join(directory), filter),
                 false => may_name_test(&root.join(directory), filter),

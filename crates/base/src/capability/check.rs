@@ -34,7 +34,7 @@ pub struct CapabilityRequest {
 }
 
 impl CapabilityRequest {
-    /// An operation with no port and no data.
+    /// Creates a request for an operation that has no port and transfers no data.
     pub const fn of(subject: Subject, capability: Capability) -> Self {
         Self {
             subject,
@@ -157,8 +157,8 @@ impl Grants {
         Err(nearest)
     }
 
-    /// All capabilities that the subject holds now, constrained or not, and that the policy
-    /// allows.
+    /// Returns the capabilities that the subject holds and the security policy allows, including those with
+    /// constraints.
     pub fn held_capabilities(&self, subject: Subject) -> CapabilitySet {
         let rights = self.rights.iter().filter(|right| right.to == subject);
         let held = rights.fold(self.standing(subject), |held, right| {
@@ -174,7 +174,7 @@ impl Grants {
         }
     }
 
-    /// Undoes the check of an operation that was not carried out.
+    /// Returns the bandwidth and concurrency slots that `check` charged, for an operation that was not carried out.
     pub fn refund(&mut self, request: &CapabilityRequest, permit: CapabilityPermit) {
         if let Some(AccessBasis::Right(number)) = permit.basis {
             for right in self.rights.chain(number) {

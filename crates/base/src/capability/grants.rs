@@ -34,7 +34,7 @@ const CACHED: usize = 8;
 pub struct Grants {
     pub(super) cache: Box<CapabilityCache>,
     standing: [CapabilitySet; SUBJECTS_MAX],
-    /// The upper bound that the security policy sets for each subject.
+    /// For each subject, the capabilities that the security policy allows it to use.
     mandatory: [CapabilitySet; SUBJECTS_MAX],
     pub(super) rights: Rights,
     pub(super) conditions: ActiveConstraints,
@@ -75,10 +75,10 @@ impl Grants {
         grants
     }
 
-    /// Applies a change. If the change creates a right, returns the number of that right.
+    /// Applies a change on behalf of `by`, and returns the number of the new right if one is created.
     ///
-    /// Applies a change on behalf of `by`. The caller must check that `by` may change rights at all; this method checks
-    /// only that `by` may delegate or revoke the right in question.
+    /// The caller must check that `by` may change rights at all. This method checks only that `by` may delegate or
+    /// revoke the right in question.
     pub fn apply(
         &mut self,
         now: Instant,
@@ -127,7 +127,7 @@ impl Grants {
         self.count_if_refused(created)
     }
 
-    /// Ends a right and everything delegated from it before it returns.
+    /// Revokes a right and every right delegated from it, with immediate effect.
     pub fn revoke(&mut self, now: Instant, by: Subject, number: u64) -> Result<(), GrantError> {
         self.on_time(now);
         let checked = match self.rights.find(number) {
@@ -141,7 +141,7 @@ impl Grants {
         Ok(())
     }
 
-    /// Sets the standing capabilities of a subject.
+    /// Sets the subject's standing capabilities, which never expire.
     pub fn set_standing(
         &mut self,
         now: Instant,
@@ -180,7 +180,7 @@ impl Grants {
         Ok(())
     }
 
-    /// Sets the security policy's upper bound for the subject.
+    /// Sets the capabilities that the security policy allows the subject to use.
     pub fn set_mandatory(&mut self, subject: Subject, allowed: CapabilitySet) {
         let before = core::mem::replace(&mut self.mandatory[subject.index()], allowed);
         if before != allowed {
@@ -222,7 +222,7 @@ impl Grants {
         self.mandatory[subject.index()]
     }
 
-    /// Grants, then delegations, each oldest first.
+    /// Returns all grants followed by all delegations, oldest first.
     pub fn rights(&self) -> impl Iterator<Item = &Right> {
         self.rights.iter()
     }
@@ -231,7 +231,7 @@ impl Grants {
         self.rights.find(number)
     }
 
-    /// How many rights were delegated from this one, directly or not.
+    /// Returns the number of rights delegated from right `number`, directly or indirectly.
     pub fn descendant_count(&self, number: u64) -> usize {
         let is_descendant = |right: &&Right| {
             let mut sources = self.rights.chain(right.number).skip(1);
@@ -246,7 +246,7 @@ impl Grants {
         own.find_map(|handle| self.conditions.in_flight(*handle))
     }
 
-    /// Oldest first.
+    /// Returns the logged events, oldest first.
     pub fn events(&self) -> impl ExactSizeIterator<Item = &CapabilityEvent> {
         self.events.ring.iter()
     }
@@ -622,13 +622,13 @@ impl Rights {
         }
     }
 
-    /// The right, its source, and so on up to the grant.
+    /// Returns the delegation chain, from right `number` up to the original grant.
     pub(crate) fn chain(&self, number: u64) -> impl Iterator<Item = &Right> {
         let first = self.find(number);
         core::iter::successors(first, |right| self.find(right.source?))
     }
 
-    /// Grants, then delegations, each oldest first.
+    /// Returns all grants followed by all delegations, oldest first.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Right> {
         self.grants.iter().chain(self.delegations.iter())
     }
@@ -649,7 +649,7 @@ impl Rights {
         }
     }
 
-    /// The number of an expired right, if any; a source comes before its delegations.
+    /// Returns the number of the first expired right. A right is found before those delegated from it.
     pub(crate) fn find_expired(&self, now: Instant) -> Option<u64> {
         let mut rights = self.iter();
         let right = rights.find(|right| right.expires_at <= now)?;

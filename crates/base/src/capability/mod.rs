@@ -1,6 +1,6 @@
 //! Capabilities, capability sets, and `Grants`, which tracks their holders.
 //!
-//! This module is in layer L0 because the device handlers in layer L2 check capabilities at every operation.
+//! The device handlers check a capability at every operation.
 
 mod check;
 mod constraint;
@@ -119,12 +119,12 @@ impl CapabilitySet {
         self.0 == 0
     }
 
-    /// One bit per capability, the first in the lowest bit.
+    /// Returns the set as a bit mask, in which bit n is the capability with index n.
     pub const fn bits(self) -> u16 {
         self.0
     }
 
-    /// Ignores unknown bits.
+    /// Creates a set from a bit mask, ignoring unknown bits.
     pub const fn from_bits(bits: u16) -> Self {
         Self(bits & Self::ALL.0)
     }

@@ -31,7 +31,7 @@ impl<T, const N: usize> Ring<T, N> {
         }
     }
 
-    /// Oldest first.
+    /// Returns the items, oldest first.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = &T> + ExactSizeIterator {
         self.items.iter()
     }

@@ -325,7 +325,7 @@ impl Report {
         };
         filter(self);
         self.compact();
-        // Each pass scans all rows, so a pass must free enough space that the next one is not needed soon.
+        // Filtering scans all rows, so give up unless an eighth of the space is free. Otherwise it would run too often.
         self.cells.len() <= REPORT_CELLS_MAX / 8 * 7 && self.text.len() <= REPORT_TEXT_BYTES / 8 * 7
     }
 

@@ -137,14 +137,14 @@ impl From<usize> for Value<'_> {
 }
 
 impl From<Instant> for Value<'_> {
-    /// Nanoseconds, for a key that ends in `_ns`.
+    /// Converts the instant to nanoseconds. Use it with a key that ends in `_ns`.
     fn from(value: Instant) -> Self {
         Self::Count(value.as_nanos())
     }
 }
 
 impl From<Duration> for Value<'_> {
-    /// Nanoseconds, for a key that ends in `_ns`.
+    /// Converts the duration to nanoseconds. Use it with a key that ends in `_ns`.
     fn from(value: Duration) -> Self {
         Self::Count(value.as_nanos())
     }

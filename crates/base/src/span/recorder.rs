@@ -23,7 +23,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 
-/// When the pool is full, live spans older than this are considered lost.
+/// The age at which a live span is assumed to be leaked. Leaked spans are ended when the pool is full.
 const LOST_AFTER: Duration = Duration::from_secs(60);
 /// The minimum interval between scans for lost spans.
 const LOST_SCAN_INTERVAL: Duration = Duration::from_secs(1);
@@ -293,7 +293,7 @@ impl SpanRecorder {
         }
     }
 
-    /// The retained ended spans, oldest first, with the sequence number of the first.
+    /// Returns the sequence number of the oldest stored ended span, and all stored ended spans, oldest first.
     pub fn ended(&self) -> (u64, impl DoubleEndedIterator<Item = &Span>) {
         let ended = self.pool.ended();
         (self.written - ended.len() as u64, ended)
@@ -312,7 +312,7 @@ impl SpanRecorder {
         self.written
     }
 
-    /// The live spans; their `end` equals their `start`.
+    /// Returns the spans that have not ended yet. Their `end` equals their `start`.
     pub fn live(&self) -> impl Iterator<Item = &Span> {
         self.pool.live()
     }

@@ -77,8 +77,8 @@ impl BlockQueue {
     }
 }
 
-/// A set of writers. All logs share one owner, but each log must see its own errors. The top byte of the tag number
-/// therefore identifies the log.
+/// A set of writers, used to report a lost write to its owner. A writer is an `IoOwner`, except that each log counts
+/// separately and is identified by the top byte of its tag number.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(crate) struct WriterSet {
     /// One bit for each `IoOwner` other than `Log`.

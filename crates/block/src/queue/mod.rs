@@ -307,7 +307,7 @@ impl BlockQueue {
         }
     }
 
-    /// Releases the tenant's oldest throttled request, so that smaller ones cannot overtake it.
+    /// Releases the tenant's oldest throttled request if its limit allows. Smaller requests cannot overtake that one.
     fn next_throttled(&mut self, now: Instant, tenant: Tenant) -> Option<SlotIndex> {
         let is_candidate = |queued: &QueuedIo| {
             queued.stage == IoStage::Throttled && queued.request.tenant == tenant
@@ -465,7 +465,7 @@ impl BlockQueue {
             return;
         }
         if transfer.members > 1 {
-            // The disk does not report which of the merged requests failed.
+            // The disk does not say which of the merged requests failed, so this attempt counts against none of them.
             queued.tries = 0;
         }
         self.counts.retried += 1;

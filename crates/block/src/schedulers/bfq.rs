@@ -13,8 +13,8 @@ use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::sparse::SparseTable;
 use rayos_base::time::{Duration, Instant};
 
-/// The minimum budget in sectors (256 KiB). The budget of a sequential flow grows to 8 MiB. Other flows would save no
-/// seeks with longer turns.
+/// The minimum budget in sectors (256 KiB). Only a sequential flow's budget grows (to 8 MiB), because longer turns save
+/// no seeks for other flows.
 const BUDGET_MIN: u64 = 512;
 const BUDGET_MAX: u64 = 16_384;
 /// The time limit of a turn. After it, the flow is requeued and charged for the part of its budget that it used.

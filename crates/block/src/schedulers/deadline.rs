@@ -27,11 +27,11 @@ pub(super) const BATCH_REQUESTS: u32 = 16;
 /// Maximum number of read batches dispatched while writes are waiting.
 pub(super) const WRITES_STARVED: u32 = 2;
 
-/// The wait after which a request overtakes higher classes. Linux uses 10 seconds (`prio_aging_expire`), but with that
-/// value the queue's own 5-second bound, which ignores classes, would apply first.
+/// How long a request waits before it overtakes higher classes. Linux uses 10 s (`prio_aging_expire`), but the value
+/// here must be below the queue's own limit, `WAIT_MAX`.
 const AGING: Duration = Duration::from_secs(2);
 const _: () = assert!(AGING.as_nanos() < WAIT_MAX.as_nanos());
-/// A real-time request up to this age goes before aged requests, of which there are many under overload.
+/// A real-time request younger than this goes before aged requests, so that it stays fast under overload.
 const FRESH: Duration = Duration::from_millis(50);
 const CLASSES: usize = IoPriority::CLASSES.len();
 

@@ -28,7 +28,7 @@ const WINDOW: Duration = Duration::from_millis(100);
 /// Samples needed to compute the p99; after a second, fewer are enough.
 const SAMPLES: u32 = 100;
 const SAMPLES_FOR: Duration = Duration::from_secs(1);
-/// How long achievable targets may be missed after the disk or the load changes. This is ten evaluation windows.
+/// The time that Kyber may need to meet its targets again after the disk or the load changes (ten windows).
 pub const ADAPTATION_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Default)]

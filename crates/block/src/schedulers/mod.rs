@@ -52,7 +52,7 @@ pub struct WaitingIo {
 pub struct DispatchState {
     /// The sector after the last one submitted.
     pub head: u64,
-    /// The size of the disk.
+    /// The size of the disk in sectors.
     pub sectors: u64,
     /// Transfers in flight, including flushes; `depth` is the maximum.
     pub in_flight: usize,

@@ -144,7 +144,7 @@ impl IoFlows {
         self.patterns[flow.index()].is_sequential()
     }
 
-    /// Returns until when the disk should wait for this empty flow's next request, or `None` not to wait.
+    /// Returns the time until which the disk should idle for this empty flow's next request, if it should.
     pub(crate) fn idle_until(
         &self,
         now: Instant,
@@ -205,7 +205,7 @@ impl AccessPattern {
         self.run >= SEQUENTIAL_RUN
     }
 
-    /// Returns until when the disk should wait for the flow's next request, or `None` not to wait.
+    /// Returns the time until which the disk should idle for the flow's next request, if it should.
     pub(crate) fn idle_until(&self, now: Instant, turn_end: Instant) -> Option<Instant> {
         if !self.is_sequential() || !self.is_reading || self.think_time >= IDLE_MAX {
             return None;

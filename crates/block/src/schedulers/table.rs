@@ -6,7 +6,7 @@ use alloc::boxed::Box;
 use alloc::vec;
 
 pub struct WaitingTable {
-    /// Allocated directly on the heap, because schedulers are built on the stack.
+    /// The requests, indexed by slot. Boxed to keep schedulers small, since they are built on the stack.
     entries: Box<[Option<Entry>]>,
     len: usize,
     arrivals: u64,

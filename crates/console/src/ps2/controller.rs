@@ -1,18 +1,17 @@
-//! The PS/2 controller (i8042): reset, tested and configured.
+//! Resets, tests and configures the PS/2 controller (i8042).
 //!
-//! All waits together read the status register at most `PS2_STATUS_READS_MAX` times, so a
-//! missing or broken controller costs bounded time and gives an error. The mouse port stays
-//! disabled.
+//! All waits together read the status register at most `PS2_STATUS_READS_MAX` times, so a missing or broken controller
+//! costs bounded time and gives an error. The mouse port stays disabled.
 
 use super::keyboard::ScancodeSet;
 use crate::limits::PS2_STATUS_READS_MAX;
 
 /// The controller's two ports. Reading the status takes about a microsecond.
 pub trait Ps2Ports {
-    /// Port 0x60.
+    /// Reads the data port, 0x60.
     fn read_data(&mut self) -> u8;
     fn write_data(&mut self, byte: u8);
-    /// Port 0x64.
+    /// Reads the status register at port 0x64.
     fn read_status(&mut self) -> u8;
     fn write_command(&mut self, byte: u8);
 }
@@ -54,8 +53,7 @@ const KEYBOARD_TEST_PASSED: u8 = 0xaa;
 
 /// Attempts to send a byte to a keyboard that keeps asking for a resend.
 const SENDS_MAX: u32 = 3;
-/// The controller buffers one byte; a device that still has data after this many reads is
-/// broken.
+/// The most bytes to discard in a flush. The controller buffers one byte, so a device with more data is broken.
 const FLUSH_READS_MAX: u32 = 64;
 /// The most unexpected bytes to skip while waiting for an answer. They come from keys pressed in the meantime.
 const STRAY_BYTES_MAX: u32 = 16;

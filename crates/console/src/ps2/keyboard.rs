@@ -16,7 +16,7 @@ use rayos_base::input::{KeyboardLeds, Keymap};
 /// Answers of the keyboard to a command; no key has these codes in either set.
 const ACKNOWLEDGE: u8 = 0xfa;
 const RESEND: u8 = 0xfe;
-/// The keyboard's buffer has overflowed (set 2 and set 1).
+/// The codes that report an overflow of the keyboard's buffer, in set 2 and set 1.
 const OVERRUN: [u8; 2] = [0x00, 0xff];
 
 const ESCAPE: char = '\x1b';

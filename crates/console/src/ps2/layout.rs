@@ -28,7 +28,7 @@ pub(crate) struct Shifts {
 
 pub(crate) struct Layout {
     levels: [&'static str; 3],
-    /// The dead keys of each row.
+    /// The dead keys of each level: plain, Shift and AltGr.
     dead: [&'static str; 3],
     /// Whether the right Alt key is AltGr.
     pub has_alt_gr: bool,

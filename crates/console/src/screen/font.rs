@@ -63,7 +63,7 @@ impl Font {
         self.glyph_height() * self.scale
     }
 
-    /// The coverage of each pixel, line by line from the top.
+    /// Rasterises `character` into `buffer`. Returns the coverage of each pixel, row by row from the top.
     pub(crate) fn draw<'a>(
         &self,
         character: char,

@@ -53,7 +53,7 @@ pub struct Framebuffer<M = &'static mut [u8]> {
 }
 
 impl<M: AsMut<[u8]>> Framebuffer<M> {
-    /// Checks that the picture fits into `memory`.
+    /// Creates a frame buffer, after checking that `geometry` is valid and fits into `memory`.
     pub fn new(geometry: Geometry, memory: M) -> Result<Self, FramebufferError> {
         Self::try_new(geometry, memory).map_err(|(error, _)| error)
     }

@@ -12,7 +12,7 @@ use core::ops::Range;
 pub(crate) struct Grid {
     columns: usize,
     rows: usize,
-    /// `rows + SCREEN_SCROLL_BACK_LINES` lines, one after the other.
+    /// A ring of `rows + SCREEN_SCROLL_BACK_LINES` lines of cells, stored row by row.
     cells: Vec<Cell>,
     /// The index of the screen's top row in the ring.
     top: usize,
@@ -52,8 +52,8 @@ impl Grid {
         self.rows + SCREEN_SCROLL_BACK_LINES
     }
 
-    /// The range of the line `down` lines below the top of the screen; negative for
-    /// scroll-back.
+    /// Returns the range in `cells` of the line that is `down` lines below the screen's top. A negative `down` selects
+    /// a line of scroll-back.
     fn line(&self, down: isize) -> Range<usize> {
         let lines = self.lines();
         // The index wraps at most once, so avoid a modulo, which would cost a division per character.
@@ -118,7 +118,7 @@ impl Grid {
         self.move_view(isize::MIN);
     }
 
-    /// The line `down` lines below the top of the screen; negative for scroll-back.
+    /// Returns the line that is `down` lines below the screen's top. A negative `down` selects scroll-back.
     pub(crate) fn line_cells(&self, down: isize) -> &[Cell] {
         &self.cells[self.line(down)]
     }

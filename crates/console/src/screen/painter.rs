@@ -19,7 +19,7 @@ pub struct Painter<M> {
     pub(super) font: Font,
     columns: usize,
     rows: usize,
-    /// The margin at the left, and between panel and text.
+    /// The margin in pixels, at the left and between the panel and the text.
     pub(super) margin: usize,
     /// The height of the strip reserved for the status panel.
     pub(super) band: usize,

@@ -18,7 +18,7 @@ const TAB_COLUMNS: usize = 8;
 struct Cursor {
     row: usize,
     column: usize,
-    /// The last column was written; the next character wraps to a new line.
+    /// Whether the last column was just written, so that the next character wraps to a new line.
     is_past_end: bool,
 }
 

@@ -107,7 +107,7 @@ impl Acpi {
         }
     }
 
-    /// Where the legacy interrupt `irq` is connected.
+    /// Returns the interrupt line, polarity and trigger mode of the legacy interrupt `irq`.
     pub fn line_of(&self, irq: u8) -> IrqOverride {
         let own = self.overrides.iter().find(|entry| entry.legacy == irq);
         own.copied().unwrap_or(IrqOverride {

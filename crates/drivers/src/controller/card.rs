@@ -58,7 +58,7 @@ pub(crate) trait NicRings {
     fn is_sent(&mut self, end: usize) -> Result<bool>;
 }
 
-/// A started card and its hardware address.
+/// A NIC that has started but has no name yet, with its MAC address.
 pub struct PendingCard(Box<dyn NicRings>, [u8; 6]);
 
 impl Host {

@@ -28,7 +28,7 @@ pub(crate) enum DeviceState {
     },
     /// Failed to start, or had too many protocol errors.
     Failed,
-    /// Unplugged.
+    /// The device was unplugged.
     Gone,
 }
 
@@ -269,7 +269,7 @@ pub struct DeviceView {
     pub driver: &'static str,
     /// The device's name, such as `eth0` or `disk0`, or empty if it has none.
     pub label: &'static str,
-    /// `driven`, `idle`, `starting`, `failed` or `gone`.
+    /// The device's state: `driven`, `idle`, `starting`, `failed` or `gone`.
     pub state: &'static str,
     /// The reason for the state; may be empty.
     pub reason: Reason,
@@ -277,7 +277,7 @@ pub struct DeviceView {
     pub needs_driver: bool,
     /// When the state last changed.
     pub since: Instant,
-    /// `msi-x`, `message`, `intx`, `line` or `polled`; empty without a driver.
+    /// The kind of interrupt: `msi-x`, `message`, `intx`, `line` or `polled`. Empty if there is no driver.
     pub interrupts: &'static str,
     /// The number of interrupts; unknown for INTx lines, which are shared.
     pub interrupts_count: Option<u64>,

@@ -189,7 +189,7 @@ impl Devices {
         self.entries[index].link(config, platform, &capabilities, index, source)
     }
 
-    /// An idle driver of this type, or a new one.
+    /// Returns the index of an idle driver for this device type, creating one if there is none.
     fn driver_for(
         &mut self,
         kind: u16,
@@ -286,7 +286,7 @@ impl Devices {
         self.continue_reset(index, now);
     }
 
-    /// Continues when the device has completed its reset.
+    /// Checks on a device that is resetting, and attaches its driver once the reset is complete.
     pub(super) fn continue_reset(&mut self, index: usize, now: Instant) {
         let entry = &mut self.entries[index];
         let (DeviceState::Resetting { until }, Some(link)) = (entry.state, &mut entry.link) else {

@@ -277,7 +277,7 @@ impl Devices {
         next
     }
 
-    /// Driver number `instance` of a type, whether it has a device or not.
+    /// Returns the driver with this device type and instance number, even if it has no device at present.
     pub(crate) fn of_kind(
         &mut self,
         kind: u16,

@@ -20,7 +20,7 @@ pub struct Signals {
     pub lines: u64,
 }
 
-/// The bit that an interrupt sets.
+/// Identifies the bit in `Signals` that an interrupt sets.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Signal {
     Config(usize),

@@ -48,7 +48,7 @@ pub fn windows_of(config: &dyn ConfigSpace, bridge: &PciFunction) -> BridgeWindo
     ];
     let mut windows = BridgeWindows::new();
     for window in found.into_iter().flatten() {
-        // Two fit.
+        // Cannot fail: there are at most two windows.
         let _ = windows.push(window);
     }
     windows

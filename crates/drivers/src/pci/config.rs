@@ -57,7 +57,7 @@ pub const BUS_BYTES: usize = 1 << 20;
 const FUNCTION_BYTES: usize = 4096;
 
 impl Ecam {
-    /// `registers` start at the first bus.
+    /// Creates the accessor. `registers` must start at the configuration space of `first_bus`.
     pub fn new(registers: SharedRegisters, first_bus: u8, last_bus: u8) -> Self {
         Self {
             registers,
@@ -111,7 +111,7 @@ impl PciAddress {
     pub(crate) const DEVICES: u8 = 32;
     pub(crate) const FUNCTIONS: u8 = 8;
 
-    /// `None` when there is no such device or function on a bus.
+    /// Creates an address. Returns `None` if the device or function number is out of range.
     pub const fn new(bus: u8, device: u8, function: u8) -> Option<Self> {
         if device >= Self::DEVICES || function >= Self::FUNCTIONS {
             return None;

@@ -65,7 +65,7 @@ pub(crate) fn visit_bus(
                         true => 1,
                         false => PciAddress::DEVICES,
                     };
-                    // With too many bridges some devices are not found.
+                    // If the queue is full, the devices behind this bridge are not enumerated.
                     let _ = waiting.push((buses.first, devices));
                 }
             });

@@ -120,7 +120,7 @@ impl Keyboard<'_> {
             code: key.into(),
             value,
         };
-        // The queue counts dropped events.
+        // The event is dropped if the queue is full.
         let _ = self.host.keys.borrow_mut().push(event);
     }
 }

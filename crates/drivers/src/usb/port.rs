@@ -114,7 +114,7 @@ impl<'a> UsbPort<'a> {
     /// Disables a hub port, so that the attached device does not respond once its address is given to another.
     async fn disable(&self) {
         if let Some(hub) = self.hub {
-            // If the hub fails, all its ports are disabled.
+            // Ignore the error: a hub that has failed disables all its ports anyway.
             let _ = hub::disable_port(hub, self.number).await;
         }
     }

@@ -1,10 +1,7 @@
 //! Virtio disks (virtio 1.2, 5.2), with many requests in flight.
 //!
-//! Limits: `BLOCK_REQUESTS_MAX` in flight.
-//! Invariants: a request stays in its slot from `submit` until `completed` returns it; when
-//! the device is reset or removed, all requests come back as `Gone`.
-//!
-//! The configuration of a virtio disk (virtio 1.2, 5.2.4), validated once.
+//! Limits: `BLOCK_REQUESTS_MAX` in flight. Invariants: a request stays in its slot from `submit` until `completed`
+//! returns it; when the device is reset or removed, all requests come back as `Gone`.
 
 use super::queue::{DmaRegion, QueueView, UsedElement, Virtqueue};
 use super::transport;

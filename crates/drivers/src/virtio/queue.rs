@@ -15,9 +15,9 @@ const DESCRIPTOR_BYTES: usize = 16;
 const USED_BYTES: usize = 8;
 const NEXT: u16 = 1;
 const WRITABLE: u16 = 2;
-/// In the available ring: the device need not interrupt.
+/// A flag of the available ring, which tells the device that it need not interrupt.
 const NO_INTERRUPT: u16 = 1;
-/// In the used ring: the driver need not notify.
+/// A flag of the used ring, which tells the driver that it need not notify.
 const NO_NOTIFY: u16 = 1;
 
 /// A contiguous memory region of a request.
@@ -286,7 +286,7 @@ impl Virtqueue {
         }
     }
 
-    /// Publishes, and notifies the device if it wants that.
+    /// Publishes the added requests, and notifies the device unless it has suppressed notifications.
     pub(crate) fn flush(&mut self, transport: &mut dyn Transport) {
         self.flush_as(transport, [self.index]);
     }

@@ -123,7 +123,7 @@ impl Adapter<'_> {
             }
             let execute = async |cdb, data: &mut [u8]| self.execute(lun, cdb, data).await;
             if let Some(found) = scsi::identify(host, &unit, "SCSI disk", execute).await? {
-                // The page with the unit's identifiers.
+                // Read the Device Identification page (0x83), which serves as the serial number.
                 let (mut inquiry, mut page) = (scsi::cdb6(0x12, 0x83, 64), [0; 64]);
                 inquiry[1] = 1;
                 self.execute(lun, inquiry, &mut page).await?;

@@ -198,7 +198,7 @@ pub(crate) fn negotiate(
     }
 }
 
-/// Sets DRIVER_OK.
+/// Tells the device that the driver is ready, which completes its initialisation.
 pub(crate) fn finish(transport: &mut dyn Transport) {
     transport
         .set_status(STATUS_ACKNOWLEDGE | STATUS_DRIVER | STATUS_FEATURES_OK | STATUS_DRIVER_OK);

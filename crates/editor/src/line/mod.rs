@@ -83,7 +83,7 @@ pub enum LineError {
 
 #[derive(Debug)]
 struct Paste {
-    /// A pasted line has ended, and will be queued if more text follows.
+    /// Whether a pasted line has ended. The line is queued only if more text follows.
     has_line_end: bool,
     deadline: Instant,
 }
@@ -102,13 +102,13 @@ pub struct LineEditor {
     paste: Option<Paste>,
     pasted: PasteQueue,
     size: SizeDetector,
-    /// A line was started and has not ended.
+    /// Whether a line has been started and has not ended yet.
     is_editing: bool,
     /// Whether characters were dropped from this line, with no key press since to show that the user noticed.
     is_overlong: bool,
     /// Whether the last key was a Tab with several candidates, so that another Tab lists them.
     is_list_next: bool,
-    /// The last key rang the bell; a run of rejected keys rings only once.
+    /// Whether the last key rang the bell. Consecutive rejected keys ring it only once.
     has_rung: bool,
     refused_characters: u64,
 }
@@ -562,7 +562,7 @@ pub(crate) struct PasteQueue {
     /// Offset of the next line to run.
     at: usize,
     is_running: bool,
-    /// Part of the paste did not fit.
+    /// Whether part of the paste did not fit.
     is_overlong: bool,
 }
 

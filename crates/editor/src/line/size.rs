@@ -29,9 +29,9 @@ pub struct TerminalSize {
 #[derive(Debug, Default)]
 pub(crate) struct SizeDetector {
     size: Option<TerminalSize>,
-    /// The console supplied the size, so there is no terminal to query.
+    /// Whether the console supplied the size, so that there is no terminal to query.
     is_explicit: bool,
-    /// The input shows that the peer is a terminal.
+    /// Whether the input has shown that the peer is a terminal.
     has_terminal: bool,
     unanswered: u8,
 }

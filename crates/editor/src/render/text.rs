@@ -16,7 +16,7 @@ const GAP: usize = 2;
 /// Minimum width for wrapping text beside its key or in a table's last column.
 const WRAP_WIDTH_MIN: usize = 20;
 
-/// Headings for poorly named keys that must stay unchanged in JSON.
+/// Replacement headings for text output, by key. The keys themselves cannot change, because JSON clients use them.
 const HEADINGS: &[(&str, &str)] = &[
     ("acts_in_ns", "next_action_in"),
     ("anchors_that_fit", "anchors_verified"),

@@ -32,7 +32,7 @@ pub struct TextEditor {
     /// Whether the file's lines end in CR LF. The carriage returns are not stored in `text`.
     has_carriage_returns: bool,
     is_changed: bool,
-    /// Ctrl-Q was pressed with unsaved changes.
+    /// Whether the last key was Ctrl-Q with unsaved changes, so that another Ctrl-Q quits.
     is_warned: bool,
     message: Text<120>,
     size: TerminalSize,

@@ -75,7 +75,7 @@ impl SectorCache {
         lines.any(|line| line.state == State::Loading(number))
     }
 
-    /// The first sector of each line to read ahead; none unless the two preceding lines are cached.
+    /// Returns the first sector of each line to read ahead. It is empty unless the access looks sequential.
     pub(crate) fn read_ahead(&self, sector: u64, end: u64) -> impl Iterator<Item = u64> + use<> {
         let number = sector / LINE_SECTORS;
         let holds = |number| {

@@ -139,7 +139,7 @@ impl Files {
             .map(|operation| &mut **operation)
     }
 
-    /// Appends the output so far to `out`; returns true when it is complete.
+    /// Appends the operation's new output to `out`. Returns whether the operation has finished.
     pub fn show(&mut self, id: FileId, out: &mut Report) -> bool {
         let mut stats = self.stats();
         let Some(operation) = self.operation(id) else {
@@ -225,7 +225,7 @@ pub enum FileAction {
     Show,
     /// Computes the file's SHA-256.
     Sum,
-    /// Reads a script to run; fails unless all of it fits.
+    /// Reads a script to run. Fails if the script does not fit in the operation's buffer.
     Script,
     /// Reads the text verbatim; a missing file counts as empty.
     Edit,
@@ -320,7 +320,7 @@ pub enum FileError {
     /// The data read so far is stale.
     #[error("the file was changed meanwhile")]
     Changed,
-    /// The `FileId` refers to no suitable operation.
+    /// The `FileId` is unknown, or its operation does not support this call.
     #[error("the file was given up")]
     NotOpen,
     /// The contents exceed the reader's limit or the free memory.

@@ -98,7 +98,7 @@ impl FatCommit {
         self.error.filter(|_| self.in_flight == 0).map(Err)
     }
 
-    /// Submits all requests that may go now; returns whether the commit is complete.
+    /// Submits every request that the stage order allows now. Returns whether the commit is complete.
     fn advance(&mut self, cx: &mut CommitContext<'_>) -> Result<bool, IoError> {
         loop {
             let next = self.order.get(self.next);
@@ -121,7 +121,7 @@ impl FatCommit {
         }
     }
 
-    /// Submits the stage's consecutive sectors from `first` on; `Full` if there is no buffer or queue space.
+    /// Submits one write of consecutive sectors from `first`. Fails with `Full` if no buffer or queue slot is free.
     fn write_run(&mut self, first: u64, cx: &mut CommitContext<'_>) -> Result<(), IoError> {
         if cx.io.space(cx.volume.region.disk) == 0 {
             return Err(IoError::Full);

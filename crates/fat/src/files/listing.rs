@@ -36,7 +36,7 @@ pub(crate) fn push(buffer: &mut [u8], filled: usize, item: &FatEntry) -> Option<
     Some(end)
 }
 
-/// The entries of a buffer.
+/// Decodes the directory entries in `bytes`.
 pub fn rows(mut bytes: &[u8]) -> impl Iterator<Item = ListingRow<'_>> {
     core::iter::from_fn(move || {
         let (head, rest) = bytes.split_first_chunk::<HEAD_BYTES>()?;

@@ -145,7 +145,7 @@ impl FatStats {
 
 pub(crate) struct ReclaimSchedule {
     is_due: bool,
-    /// No command has run yet, so reclaiming need not wait for any to finish.
+    /// Whether the volume has just been mounted. If so, reclaiming starts ahead of the waiting commands.
     is_fresh: bool,
     /// Commands that write wait for reclaiming until this time.
     priority_until: Instant,
@@ -255,7 +255,7 @@ impl Files {
         self.has_more = true;
     }
 
-    /// The time of the next step, if one is needed without a disk completion.
+    /// Returns when `step` must next be called, even if no disk request completes.
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         let mut operations = self.operations.iter().flatten();
         let has_output = operations.any(|operation| operation.needs_notification());
@@ -426,7 +426,7 @@ impl Files {
         mounted.generation += u64::from(is_visible || result.is_err());
         self.overlay.clear();
         if result.is_err() {
-            // It is unknown which sectors reached the disk.
+            // Some of the sectors may have been written, so the cache and the free count are no longer valid.
             self.counts.failures += 1;
             self.cache.clear();
             mounted.free = None;
@@ -565,7 +565,7 @@ impl Files {
         ));
         visit(&usage!(FILE_LINES_MAX, used: self.cache.used()).ring());
         visit(&self.overlay.usage());
-        // Large writes use every slot, so a full table is normal.
+        // Large writes use every buffer, so being full is normal and not worth a warning.
         visit(&usage!(FILE_WRITES_MAX, used: self.writes.in_use()).ring());
     }
 

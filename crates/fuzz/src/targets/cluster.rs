@@ -88,7 +88,7 @@ fn raft_node(input: &[u8]) -> Option<()> {
     (raft.status().commit > founded).then_some(())
 }
 
-/// These formats share most of their parts, so an input for one is a good start for the others.
+/// Feeds the input to all PBFT parsers. Their formats overlap, so a seed for one is useful for the others.
 fn pbft(input: &[u8]) -> Option<()> {
     accepted(rayos_pbft::BftEnvelope::parse(input))
         .or(accepted(rayos_pbft::BftMessage::parse(input)))
@@ -105,7 +105,7 @@ fn diststore_peer(input: &[u8]) -> Option<()> {
     )
 }
 
-/// Each message is a migration message without its length. Pages are written and connections are restored.
+/// Decodes a migration message without its length prefix, then writes its pages or restores its connections.
 fn migration(input: &[u8]) -> Option<()> {
     match wire::decode(input).ok()? {
         (wire::MigrationMessage::Pages(mut batch), payload) => {

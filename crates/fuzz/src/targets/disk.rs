@@ -116,7 +116,7 @@ fn cidata(input: &[u8]) -> Option<()> {
     accepted(files.ok()?.concat().bytes())
 }
 
-/// The input is the header, followed directly by the entries.
+/// Parses a GPT. The input is the header, followed directly by the entries.
 fn partition_table(input: &[u8]) -> Option<()> {
     let (header, entries) = input.split_at_checked(92)?;
     let mut sector = padded(header);

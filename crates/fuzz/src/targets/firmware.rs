@@ -24,8 +24,8 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("boot-loader", boot_loader),
 ];
 
-/// Message N is placed at address N, counting from 1. The first is the root pointer; each later message is a table's
-/// signature and body.
+/// Parses ACPI tables. Message N is placed at address N, counting from 1. The first is the root pointer; each later
+/// message is a table's signature and body.
 fn acpi(input: &[u8]) -> Option<()> {
     let checksum = |bytes: &[u8]| bytes.iter().fold(0_u8, |sum, it| sum.wrapping_sub(*it));
     let mut messages = messages(input);

@@ -27,7 +27,7 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("vm-gpu", vm_gpu),
 ];
 
-/// The first message is the program's memory. Each later message is a function index followed by arguments.
+/// Calls WASI functions. The first message is the program's memory; each later one is a function index and arguments.
 fn wasi(input: &[u8]) -> Option<()> {
     let mut world = WasiContext::new(WasiConfig {
         arguments: vec!["fuzz".into()],
@@ -55,7 +55,7 @@ fn wasi(input: &[u8]) -> Option<()> {
     accepted(outcome)
 }
 
-/// Each message is a two-byte register number followed by a little-endian value.
+/// Decodes each message as a register write: a two-byte register number followed by a little-endian value.
 fn writes<'a>(messages: impl Iterator<Item = &'a [u8]>) -> impl Iterator<Item = (u16, u64)> {
     let parts = messages.filter_map(<[u8]>::split_first_chunk).take(64);
     parts.map(|(register, value)| {
@@ -83,7 +83,7 @@ fn virtio(input: &[u8]) -> Option<()> {
     has_sent.then_some(())
 }
 
-/// The input is the guest's memory, with the available ring at 0 and 8 descriptors at 0x20.
+/// Runs virtio-blk requests. The input is guest memory, with the available ring at 0 and 8 descriptors at 0x20.
 fn vm_disk(input: &[u8]) -> Option<()> {
     let (mut transport, mut memory) = (GuestTransport::default(), GuestMemory::new(2 << 20).ok()?);
     memory.write(0, input)?;

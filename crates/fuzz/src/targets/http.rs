@@ -33,7 +33,7 @@ fn request(input: &[u8]) -> Option<()> {
     accepted(cgi::variables(&head, bytes, None))
 }
 
-/// The result must not depend on how TCP splits the body.
+/// Decodes a chunked body both whole and byte by byte, and asserts that the results are equal.
 fn chunked(input: &[u8]) -> Option<()> {
     let decode = |piece_bytes: usize| {
         let (mut decoder, mut rest, mut data) = (ChunkedDecoder::default(), input, Vec::new());
@@ -64,7 +64,7 @@ fn mesh_response(input: &[u8]) -> Option<()> {
     messages(&input[response.length..]).try_for_each(|it| accepted(response.body.advance(it)))
 }
 
-/// Servers disagree about a bare CR or LF, so forwarding one allows request smuggling.
+/// Asserts that `head` has no bare CR or LF. Servers interpret those differently, which allows request smuggling.
 fn assert_crlf(head: &[u8]) {
     let is_paired = |pair: &[u8]| (pair[0] == b'\r') == (pair[1] == b'\n');
     assert!(head.windows(2).all(is_paired), "{}", head.escape_ascii());

@@ -76,7 +76,7 @@ fn streams(http3: &mut Http3) -> impl Streams {
     Http3Streams::new(http3, MemoryStreams::default(), 1)
 }
 
-/// Each message holds the frames of an Initial packet, whose keys anybody can derive.
+/// Sends each message to a server as the frames of an Initial packet, whose keys anybody can derive.
 fn initial(input: &[u8]) -> Option<()> {
     let (mut server, destination) = (Peer::server(), &[1; 8]);
     let keys = KeyPair::initial(destination, true).local;
@@ -97,7 +97,7 @@ fn initial(input: &[u8]) -> Option<()> {
     connection.failure().is_none().then_some(())
 }
 
-/// Each message holds the frames of a 1-RTT packet.
+/// Completes a handshake, then sends each message as the frames of a 1-RTT packet.
 fn established(input: &[u8], is_server: bool) -> Option<()> {
     let (mut client, mut server, mut flight) = (Peer::new(2), Peer::server(), Vec::new());
     let id = streams(&mut client.http3).connect_with(

@@ -17,7 +17,7 @@ fn bytes(input: &[u8]) -> Option<()> {
     messages(input).try_for_each(|it| client.feed(it)).ok()
 }
 
-/// A message is the payload of a packet, which is encrypted as the stage requires.
+/// Sends each message as the payload of a packet, encrypted if the connection already has keys.
 fn packets(input: &[u8], mut client: Client) -> Option<()> {
     for payload in messages(input).take(64) {
         let mut packet = Vec::new();

@@ -147,8 +147,8 @@ fn commands(input: &[u8]) -> Option<()> {
     cluster.finish()
 }
 
-/// An unknown name selects some command of the table, and missing arguments are added. `a*3` stands for `a a a`, `a#3`
-/// for `a0 a1 a2`, and `a^3` for `aaa`.
+/// Encodes `line` as a RESP request. An unknown name selects some known command, and missing arguments are added. `a*3`
+/// stands for `a a a`, `a#3` for `a0 a1 a2`, and `a^3` for `aaa`.
 fn request(line: &str, free_bytes: &mut usize) -> Option<Vec<u8>> {
     let mut words = line.split(' ');
     let name = words.next()?.as_bytes();
@@ -199,7 +199,7 @@ fn entries(input: &[u8]) -> Option<()> {
         .try_for_each(|it| accepted(state.apply(it, &mut clients, None)))
 }
 
-/// The first message is the header; the others are records without their length. The checksum is added.
+/// Restores a snapshot whose header is the first message and whose records are the others. Adds lengths and checksum.
 fn snapshot_records(input: &[u8]) -> Option<()> {
     let mut messages = messages(input);
     let mut bytes = messages.next()?.to_vec();

@@ -41,7 +41,8 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 const SLOW_TIME: Duration = Duration::from_secs(2);
 /// Like `SLOW_TIME`, for a client that holds more connections than the waiting clients do.
 const GREEDY_TIME: Duration = Duration::from_millis(250);
-/// Input is drained for this long before closing, so that the client does not lose the response.
+/// How long input is drained before closing. Closing with unread input would reset the connection, and the client could
+/// lose the response.
 const LINGER_TIME: Duration = Duration::from_secs(2);
 /// The maximum number of state transitions per step, so that no client starves the others.
 const TRANSITIONS_PER_STEP: usize = 48;
@@ -97,7 +98,7 @@ struct Exchange {
     sent_bytes: u64,
     /// The tracing span, which lasts from the request head to the end of the response.
     span: Option<OpenSpan>,
-    /// The client sent a trace context, so the response identifies this span.
+    /// Whether the client sent a trace context. If so, the response identifies this span.
     echoes_trace: bool,
     /// Upload bytes still to be received and passed to the job.
     upload_left: usize,

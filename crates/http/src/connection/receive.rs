@@ -252,7 +252,7 @@ impl Connection {
         Transition::Closed
     }
 
-    /// Some clients send an extra CRLF after a body (RFC 9112, 2.2).
+    /// Skips empty lines before a request. Some clients send an extra CRLF after a body (RFC 9112, 2.2).
     fn skip_empty_lines(&mut self, cx: &mut ConnectionContext<'_>) {
         let arrived = cx.streams.readable(self.stream).iter();
         let blank = arrived

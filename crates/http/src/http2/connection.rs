@@ -58,7 +58,7 @@ pub(crate) struct Stream {
     pub window_size: usize,
     /// Bytes that the stream may still send in this round.
     pub quota: usize,
-    /// A write was short, and the writer awaits a readiness event.
+    /// Whether the last write was short, so that the writer is waiting for a readiness event.
     pub is_blocked: bool,
     pub account: PeerAccount,
     pub charged: usize,
@@ -85,7 +85,7 @@ pub(crate) struct Connection {
     pub peer_streams_max: usize,
     /// The next header block must acknowledge a new table size (RFC 7541, 4.2).
     pub owes_table_size: bool,
-    /// No new requests are accepted.
+    /// Whether the connection has stopped accepting new requests.
     pub is_draining: bool,
     pub has_blocked: bool,
     /// When the connection started or last released a stream.
@@ -184,7 +184,7 @@ impl Connection {
             send_credit: 0,
             receive_window: WINDOW_INITIAL as i64,
             window_size: WINDOW_INITIAL,
-            // New streams must not prolong a round indefinitely.
+            // While other streams are blocked, a new stream waits for the next round, so that it cannot starve them.
             quota: if self.has_blocked { 0 } else { self.quota() },
             is_blocked: false,
             account,
@@ -209,7 +209,7 @@ impl Connection {
         }
     }
 
-    /// Lets the peer send more once half of the window has been read.
+    /// Consumes `count` received bytes, and sends a WINDOW_UPDATE once half of the window has been read.
     pub(crate) fn consume(&mut self, key: u32, count: usize, shared: &mut Shared) {
         let Some(stream) = self.streams.get_mut(&key) else {
             return;

@@ -13,7 +13,7 @@ use rayos_base::codec::{BIG_ENDIAN, ByteReader, DecodeError};
 const TABLE_BYTES_MAX: usize = 4096;
 /// The overhead that is added to the lengths of a field's name and value to give its size (4.1).
 const FIELD_OVERHEAD: usize = 32;
-/// Sets the size of the dynamic table to 0 (6.3).
+/// The instruction that sets the size of the dynamic table to 0 (6.3).
 pub(crate) const NO_TABLE: u8 = 0x20;
 
 /// The static table (RFC 7541, appendix A).

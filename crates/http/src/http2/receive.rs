@@ -14,8 +14,8 @@ use alloc::vec::Vec;
 use rayos_base::token_bucket::TokenBucket;
 use rayos_socket::stream::{StreamState, Streams};
 
-/// The connection's receive window. It never closes, so a stalled stream cannot block the others. Memory is bounded by
-/// the stream windows instead.
+/// The connection's receive window. It is so large that a stalled stream cannot block the others; the stream windows
+/// bound the memory.
 pub(crate) const CONNECTION_WINDOW: u32 = 1 << 30;
 /// Bytes read or decompressed before yielding to other connections. Each frame adds `FRAME_COST`.
 const STEP_BYTES: usize = 256 * 1024;
@@ -46,7 +46,7 @@ pub(crate) struct FrameReceiver {
     block: Option<PartialBlock>,
     decoder: HpackDecoder,
     pub has_settings: bool,
-    /// The peer has acknowledged our settings.
+    /// Whether the peer has acknowledged our settings.
     is_acknowledged: bool,
     /// Bytes of data received since the connection's last window update.
     received: u32,
@@ -507,7 +507,7 @@ impl Connection {
     fn on_go_away(&mut self, payload: &[u8], shared: &mut Shared) {
         let last = read_u31(payload);
         self.is_draining = true;
-        // A server that processed no stream would also refuse a retry on a new connection.
+        // Do not invite a retry if the server processed no stream at all: a new connection would be refused too.
         let message = if last == 0 {
             "it refuses requests"
         } else {

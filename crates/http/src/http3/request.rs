@@ -141,7 +141,7 @@ impl RequestStream {
             let head = head::response(&fields, is_last, self.traits);
             self.incoming.on_head(head.ok_or(frame::MALFORMED)?);
         } else {
-            // FIN may come in a later packet, but these methods have no body unless they announce one.
+            // The FIN may arrive in a later packet, so assume that GET and HEAD have no body unless they announce one.
             let has = |name: &[u8], values: &[&[u8]]| {
                 let mut all = fields.iter();
                 all.any(|(it, value)| it == name && values.contains(&value))
@@ -155,7 +155,7 @@ impl RequestStream {
         Ok(())
     }
 
-    /// Releases the stream. Only a complete response is still transmitted.
+    /// Fails the request and releases its stream. Buffered output is still sent if the response is complete.
     pub(crate) fn fail(
         &mut self,
         QuicError(code, reason): QuicError,

@@ -66,7 +66,7 @@ pub struct QuicConnection {
     pub users: usize,
     pub used_at: Instant,
     pub(super) local_id: ConnectionId,
-    /// Destination id of the client's first packet; `retry_id` replaces it after a Retry.
+    /// The destination connection id of the client's first packet. After a Retry, the client uses `retry_id` instead.
     pub(super) original_id: ConnectionId,
     pub(super) retry_id: Option<ConnectionId>,
     pub(super) token: Vec<u8>,
@@ -100,7 +100,8 @@ pub struct QuicConnection {
 }
 
 impl QuicConnection {
-    /// Creates a connection, as a client if `server_name` is set. `own` has our ids and the cap on peer requests.
+    /// Creates a connection, as a client if `server_name` is set. `own` supplies our connection ids and the limit on
+    /// the peer's requests.
     pub(super) fn new(
         now: Instant,
         path: QuicPath,

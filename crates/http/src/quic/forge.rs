@@ -1,4 +1,4 @@
-//! Lets tests and fuzzers act as a peer that has the keys and breaks rules.
+//! Lets tests and fuzzers send arbitrary frames in correctly sealed packets.
 
 use super::Quic;
 use super::wire::OutgoingHeader;

@@ -41,7 +41,8 @@ use wire::{FIXED, ID_BYTES, QuicPacketKind, QuicReader};
 /// Maximum number of stateless replies queued in one tick.
 const REPLIES_MAX: usize = 32;
 const TOKEN_LIFETIME: Duration = Duration::from_secs(30);
-/// Sizes of a stateless reset. Each is shorter than its trigger, so two servers cannot trade resets forever.
+/// The size range of a stateless reset. A reset is shorter than the packet it answers, so two servers cannot reset each
+/// other for ever.
 const RESET_BYTES: core::ops::RangeInclusive<usize> = 21..=42;
 
 limits! {

@@ -13,7 +13,7 @@ pub enum ApiAuthError {
     NoToken,
     Missing,
     Wrong,
-    /// A wrong token, after many others from the same address.
+    /// The token is wrong, and this address has already sent many wrong tokens.
     RateLimited,
 }
 

@@ -172,7 +172,7 @@ impl LiveViews {
         }
     }
 
-    /// Returns the next deadline. New rows and freed stream space need none, as they wake the event loop anyway.
+    /// Returns `now` if events remain to be sent. New rows and acknowledgements wake the event loop without a deadline.
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         self.has_more.then_some(now)
     }

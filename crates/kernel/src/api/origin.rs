@@ -39,7 +39,7 @@ pub fn check(
     let origin = core::str::from_utf8(origin).unwrap_or_default();
     let (scheme, site) = origin.split_once("://").unwrap_or_default();
     match scheme {
-        // A proxy may use another port or TLS, and may address us by IP.
+        // Behind a trusted proxy, `Host` may differ from the origin: it may be our IP address or have another port.
         "http" | "https" if is_trusted(name_of(site)) => Ok(()),
         "http" | "https" if site.eq_ignore_ascii_case(host) => Ok(()),
         _ => Err(OriginError::Origin),

@@ -2,7 +2,7 @@
 
 use rayos_http::{HttpResponse, StatusCode};
 
-/// Forbids external resources and framing by other pages.
+/// Response headers that forbid external resources and framing by other pages.
 const HEADERS: &str = concat!(
     "Cache-Control: no-cache\r\n",
     "Content-Security-Policy: default-src 'none'; script-src 'self'; style-src 'self'; ",

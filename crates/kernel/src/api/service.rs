@@ -98,7 +98,7 @@ pub struct Api {
     counters: ApiCounters,
     /// Maximum size of an uploaded image.
     pub file_bytes_max: usize,
-    /// Whether the gate would let a client with the token store an image.
+    /// Whether a client with the token is authorised to store images.
     pub may_store_images: bool,
     /// Denied requests that have not been audited yet.
     denials: Queue<(IpAddr, ApiAuthError), API_DENIALS_MAX>,
@@ -476,7 +476,8 @@ impl HttpService for Api {
                 is_complete: true,
             };
         };
-        // Assume success: an error response would already be complete instead of streaming.
+        // A response that starts streaming before the command ends gets status 200: errors are too short to be
+        // streamed.
         let assumed = WorkerOutcome::Verdict(Verdict::Succeeded);
         let end = worker
             .outcome()

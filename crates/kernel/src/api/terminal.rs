@@ -54,7 +54,7 @@ struct Terminal {
     /// A command that waits for a worker.
     line: Option<ApiLine>,
     worker: Option<HttpJobId>,
-    /// A part of the report has been sent.
+    /// Whether part of the current report has been sent.
     is_responding: bool,
     out: Vec<u8>,
     last_progress: Instant,

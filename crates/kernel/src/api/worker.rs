@@ -49,7 +49,7 @@ pub enum WorkerOutcome {
 }
 
 pub struct ApiWorker {
-    /// The session waits for a line.
+    /// Whether the session is waiting for a command line.
     is_ready: bool,
     /// The command's deadline; set until the request releases the worker.
     busy_until: Option<Instant>,

@@ -20,7 +20,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 
 static STACKS: IrqLock<Vec<Stack, CORES_MAX>> = IrqLock::new(Vec::new());
 
-/// Gives a core guarded stacks for the exceptions that need their own.
+/// Allocates and installs a core's dedicated exception stacks, each with a guard page.
 pub fn load_exception_stacks(core: usize) {
     const NAMES: [&str; gdt::EXCEPTION_STACK_COUNT] =
         ["double-fault", "nmi", "machine-check", "page-fault"];
@@ -99,7 +99,7 @@ fn start_listed(ids: &[u32]) -> Result<(), MemoryError> {
     Ok(())
 }
 
-/// Waits until the first core and `others` are online; false when time ran out.
+/// Waits until `others` cores besides the boot core are online. Returns `false` on timeout.
 fn wait_for(others: usize, timeout: Duration) -> bool {
     let (pauses, mut cursor) = (PauseDetector::default(), PauseCursor::default());
     let mut deadline = None;

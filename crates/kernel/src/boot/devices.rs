@@ -122,7 +122,7 @@ impl Platform for MetalPlatform {
             Signal::Queues(function) => (on_queues, function),
             Signal::Slot(slot) => (on_slot, slot),
         };
-        // The field has eight bits, so larger APIC IDs cannot be addressed.
+        // The destination field of an MSI address has eight bits, so larger APIC IDs cannot be addressed.
         let core = u8::try_from(apic::id()).ok()?;
         let vector = interrupts::allocate(source, None, 0, run, argument)?;
         Some(MsiMessage {

@@ -19,7 +19,7 @@ const PADDING_BYTES: [u8; 2] = [0, 0xff];
 /// Reads up to the given length of physical memory, stopping where the firmware's memory ends.
 pub type FirmwareReader<'f, 'a> = &'f dyn Fn(u64, usize) -> Option<&'a [u8]>;
 
-/// Complete events, and a warning if some may be missing.
+/// The complete events of the firmware's TPM log, and a warning if some may be missing.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct FirmwareLog {
     pub bytes: Box<[u8]>,
@@ -104,7 +104,7 @@ fn skip_events(
     (length, None)
 }
 
-/// The final events that are not yet in `log`; they use the same banks.
+/// Returns the events of the final events table that are not yet in `log`, parsed with the PCR banks of `log`.
 fn final_events<'a>(
     log: &TcgEvents<'_>,
     location: FinalEvents,

@@ -28,7 +28,7 @@ pub struct HandOver<'a> {
 }
 
 impl<'a> HandOver<'a> {
-    /// `None` if the bytes are not in the stage's format.
+    /// Splits the RAM disk into its parts. Returns `None` if it does not end with a valid trailer.
     pub fn parse(bytes: &'a [u8]) -> Option<Self> {
         let (content, trailer) = bytes.split_at_checked(bytes.len().checked_sub(TRAILER_BYTES)?)?;
         let words = trailer.strip_prefix(MAGIC)?;

@@ -22,7 +22,7 @@ pub const CONFIG: BootloaderConfig = {
 
 /// UEFI memory types for ACPI tables and for ACPI NVS.
 const UEFI_ACPI: [u32; 2] = [9, 10];
-/// The corresponding memory types in the BIOS memory map.
+/// BIOS (E820) memory types for ACPI tables and for ACPI NVS.
 const BIOS_ACPI: [u32; 2] = [3, 4];
 
 pub fn describe(info: &mut BootInfo) -> Result<BootDescription, BootError> {

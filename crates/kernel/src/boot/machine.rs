@@ -103,7 +103,7 @@ impl Metal {
         self
     }
 
-    /// Draws pending changes to the virtual display; true if more remain.
+    /// Draws pending changes to the virtual display. Returns whether more remain.
     pub fn draw(&mut self) -> bool {
         let display = self.devices.as_mut().and_then(Devices::display);
         display.is_some_and(|display| display.draw(clock::now(), CELLS_PER_TICK))

@@ -109,7 +109,7 @@ pub fn power_off() -> ! {
     cpu::halt_forever()
 }
 
-/// Waits about a second, because a hypervisor may act late. Uses port reads, since the clock may be broken.
+/// Waits about a second for a reset or power-off to take effect. It counts port reads, as the clock may be broken.
 fn io_delay() {
     (0..1_000_000).for_each(|_| {
         port::read_u8(0x80);
@@ -145,7 +145,7 @@ pub fn start(acpi: &Acpi, missing: &mut Missing) {
     }
 }
 
-/// Disables all other ACPI events. Handling them needs AML, so they would keep the interrupt raised.
+/// Disables all ACPI events but the power button. They cannot be handled without AML, so they would never clear.
 fn disable_other_events(button: &PowerButton) {
     for (status, enable) in button.general_events.into_iter().flatten() {
         (0..enable - status).for_each(|index| port::write_u8(enable + index, 0));

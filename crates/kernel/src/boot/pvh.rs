@@ -58,8 +58,8 @@ pub fn describe(start_info: u64, read: &PhysicalReader<'_>) -> Result<BootDescri
     Ok(description)
 }
 
-/// The RAM disk (QEMU's `-initrd` creates one module) and an optional warning. It must be read before the kernel takes
-/// over its memory.
+/// Returns the RAM disk (the first module, from QEMU's `-initrd`) and an optional warning. Call this before the kernel
+/// reuses the module's memory.
 fn first_module<'a>(
     info: &[u8],
     read: &PhysicalReader<'a>,

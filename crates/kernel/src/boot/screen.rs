@@ -27,7 +27,7 @@ const INPUT_FULL: u8 = 1 << 1;
 /// Cells painted in one tick: a few milliseconds at most.
 const PAINT_BUDGET: usize = 400;
 
-/// Locked only by the control loop and by the panic report.
+/// The screen console. Only the control loop and the panic report lock it.
 static CONSOLE: Mutex<LateInit<ScreenConsole>> = Mutex::new(LateInit::new());
 static SCANCODES: IrqLock<Queue<u8, KEYBOARD_SCANCODES_MAX>> = IrqLock::new(Queue::new());
 

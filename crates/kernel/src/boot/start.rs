@@ -55,7 +55,7 @@ pub fn from_pvh(start_info: u64) -> ! {
 
 /// Continues the boot from the entry point of the `bootloader` crate.
 pub fn from_loader(info: &'static mut BootInfo) -> ! {
-    // Time zero is stored in `.bss`, so this does not affect the measurement.
+    // Starting the clock writes only to `.bss`, so it does not change the data segment that is measured next.
     clock::start_now();
     let data = image::measure_data();
     prepare_core();
@@ -111,7 +111,7 @@ fn take_over(description: Result<BootDescription, BootError>, data: SizedDigest)
 
 static BOOT_STATE: IrqLock<LateInit<EarlyBootState>> = IrqLock::new(LateInit::new());
 
-/// The rest of boot; becomes the boot core's idle thread.
+/// Runs the rest of boot on the kernel's own stack, then becomes the boot core's idle thread.
 extern "C" fn on_own_stack(_: usize) -> ! {
     let Some(mut state) = BOOT_STATE.with(LateInit::take) else {
         panic!("the boot state is missing");
@@ -181,8 +181,8 @@ extern "C" fn on_own_stack(_: usize) -> ! {
     sched::idle()
 }
 
-/// Copies the log after the heap exists and before the loader's memory is freed. No reference to the loader's data is
-/// retained.
+/// Copies the firmware's TPM event log to the heap. Call this after the heap is set up and before the loader's memory
+/// is freed.
 fn read_firmware_log(description: &mut BootDescription, acpi: Option<&Acpi>) -> FirmwareLog {
     let hand_over = description.hand_over.take();
     let memory = &description.memory;

@@ -36,8 +36,8 @@ pub struct HttpDelivery {
 }
 
 impl HttpDelivery {
-    /// Creates a delivery for receivers that specify which statuses are retryable, such as OpenTelemetry's. A payload
-    /// that they cannot process then does not block later ones.
+    /// Creates a delivery that does not retry statuses 500 and 501, as OpenTelemetry specifies. A payload that the
+    /// receiver cannot process then does not block later ones.
     pub fn strict() -> Self {
         Self {
             is_strict: true,

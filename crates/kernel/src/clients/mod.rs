@@ -63,7 +63,7 @@ pub struct NetClients {
 impl NetClients {
     pub const BUSY: &str = "too many fetches are running; try again";
 
-    /// `seed` must be unpredictable.
+    /// Creates the clients. `seed` must be unpredictable, because it protects DNS and SNTP against spoofing.
     pub fn new(seed: u64, boot: &BootView) -> Self {
         let mut resolver = Resolver::new(seed);
         if let Some(name) = &boot.config.dns_tls {

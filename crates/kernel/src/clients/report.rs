@@ -71,7 +71,7 @@ pub fn fetch(fetch: &Fetch, report: &mut Report) {
 #[error("could not resolve host {0}: {1}")]
 pub struct UnresolvedHost<H>(pub H, pub DnsError);
 
-/// Why a fetch has failed.
+/// Returns the error message for a failed fetch.
 pub fn failure(error: FetchError, fetch: &Fetch) -> String {
     let (host, port) = (&fetch.url().host, fetch.url().port);
     match error {

@@ -70,7 +70,7 @@ impl EchoService {
             if kind == REQUEST {
                 let mut response = [REPLY; ECHO_BYTES_MIN];
                 response[1..].copy_from_slice(&number.to_le_bytes());
-                // If the queue is full, the ping times out, which reflects the state of the link.
+                // If the send queue is full, the reply is dropped and the peer's ping times out.
                 let _ = transport.send(from, ClusterChannel::Echo, &response);
             } else if let Some(index) = self.waiting.iter().position(is_answered)
                 && let Some(echo) = self.waiting.remove(index)

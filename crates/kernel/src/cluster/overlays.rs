@@ -30,7 +30,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 
 const ANNOUNCE_PERIOD: Duration = Duration::from_secs(1);
 const PEER_TIMEOUT: Duration = Duration::from_secs(10);
-/// The top byte of a frame's sequence number is its lane, because frames of different lanes can be reordered.
+/// The position of the lane in a frame's sequence number. Lanes count separately, as their frames can be reordered.
 const LANE_SHIFT: u32 = 56;
 
 #[derive(Serialize, Deserialize)]

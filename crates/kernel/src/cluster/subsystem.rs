@@ -32,8 +32,8 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     ..SubsystemEntry::of(|cx| Box::new(Cluster::new(cx)))
 };
 
-/// How often the transport is reseeded. It starts before the entropy device, the TPM and the disk have contributed any
-/// entropy.
+/// How often the transport's random generator is reseeded. Its first seed is taken before the entropy device, the TPM
+/// and the disk have contributed.
 const RESEED_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The cluster subsystem, which exchanges messages with other nodes.
@@ -133,7 +133,7 @@ impl Cluster {
         self.transport().map(ClusterTransport::node)
     }
 
-    /// Sends a message at the end of this tick; see `Transport::send`.
+    /// Queues a message, which is sent at the end of this tick; see `ClusterTransport::send`.
     pub fn send(
         &mut self,
         node: u8,

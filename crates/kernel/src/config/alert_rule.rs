@@ -62,7 +62,7 @@ pub enum AlertCondition {
 pub struct AlertThreshold {
     pub is_above: bool,
     pub limit: Quantity,
-    /// The recovery threshold (hysteresis): the limit itself, or a value on its healthy side.
+    /// The value that the measurement must return to for the alert to end (hysteresis). Defaults to `limit`.
     pub until: Quantity,
     pub scale: ThresholdScale,
     /// The unit of the limit: bytes, a time, or none.

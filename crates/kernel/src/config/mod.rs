@@ -78,7 +78,7 @@ pub type TimeServers = Option<Vec<Text<TIME_SERVER_NAME_MAX>, LEASE_ADDRESSES_MA
 
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The `debug` command may break the kernel on purpose.
+    /// Whether the `debug` command is allowed to crash the kernel on purpose.
     pub is_debug: bool,
     pub on_panic: OnPanic,
     pub keymap: Keymap,
@@ -124,7 +124,7 @@ pub struct Config {
     pub syslog: Option<Text<SYSLOG_BYTES_MAX>>,
     /// The OpenTelemetry collector that gets spans.
     pub otlp: Option<Text<URL_BYTES_MAX>>,
-    /// The compiler that is trusted to make machine code for the kernel.
+    /// The SHA-256 of the compiler that is trusted to generate machine code for the kernel.
     pub compiler: Option<Digest>,
     pub update_key: Option<[u8; 32]>,
     /// Compiled programs that containers may run.
@@ -230,7 +230,7 @@ impl Config {
         }
     }
 
-    /// The password of Redis clients, or `None` if they need none. An error says why no client is accepted.
+    /// Returns the password that Redis clients must give, `None` if there is none, or why all clients are refused.
     pub fn store_password(&self) -> Result<Option<&Secret>, &'static str> {
         match (&self.store_password, &self.token) {
             (Some(Ok(password)), Some(token)) if password == token => {

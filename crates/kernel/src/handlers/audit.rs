@@ -42,7 +42,7 @@ pub enum AuditEvent {
         reason: CapabilityDenial,
         times: u64,
     },
-    /// Allowed, and audited by a rule of the security policy.
+    /// An allowed use of a capability that the security policy audits.
     Used {
         capability: Capability,
         times: u64,

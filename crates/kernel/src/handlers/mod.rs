@@ -32,7 +32,6 @@ use rayos_base::token_bucket::TokenBucket;
 use rayos_drivers::limits::INPUT_TENANT_EVENTS_MAX;
 
 pub struct DeviceHandlers {
-    /// The state of each tenant.
     tenants: SparseTable<TenantState>,
     grants: Grants,
     audit: Audit,
@@ -50,7 +49,7 @@ struct TenantState {
 #[derive(Clone)]
 struct QuotaState {
     limit: Option<u64>,
-    /// The current usage. It applies only to quotas that limit usage.
+    /// The amount currently held. Used only for `QuotaKind::Held`.
     used: u64,
     high_water: u64,
     denied: u64,
@@ -77,7 +76,7 @@ pub struct QuotaView {
     pub resource: Resource,
     /// The limit, or `None` if the resource is unlimited.
     pub limit: Option<u64>,
-    /// The current usage; `None` for quotas that have none.
+    /// The amount currently held, or `None` if the quota limits a rate or is an upper bound.
     pub used: Option<u64>,
     pub high_water: Option<u64>,
     pub denied: u64,
@@ -102,7 +101,7 @@ impl DeviceHandlers {
         }
     }
 
-    /// The capabilities of all subjects, which are checked here at every operation.
+    /// Returns the capability grants that every device operation is checked against.
     pub const fn grants(&self) -> &Grants {
         &self.grants
     }
@@ -121,7 +120,7 @@ impl DeviceHandlers {
         self.admit_frame(now, tenant, operation, || None)
     }
 
-    /// Like `admit`, for a frame; the remote port is parsed only if a constraint may need it.
+    /// Like `admit`, for a network frame. `port` returns the remote port, and is called only if the fast check fails.
     pub fn admit_frame(
         &mut self,
         now: Instant,
@@ -192,7 +191,7 @@ impl DeviceHandlers {
         Ok(None)
     }
 
-    /// Ends an authorised operation, once its memory is freed, its request has completed or its event was taken.
+    /// Releases the resources that `admit` charged. Call this when the operation has ended.
     pub fn release(
         &mut self,
         tenant: Tenant,
@@ -220,13 +219,13 @@ impl DeviceHandlers {
         }
     }
 
-    /// The standard tenants, and those that have used a device or have quotas of their own.
+    /// Returns the standard tenants, and every tenant that has used a device or has its own quotas.
     pub fn tenants(&self) -> impl Iterator<Item = Tenant> {
         let is_listed = |index| index < Tenant::STANDARD_COUNT || self.tenants.get(index).is_some();
         Tenant::all().filter(move |tenant| is_listed(tenant.index()))
     }
 
-    /// Gives a tenant the default quotas of `template`; its usage and counters stay.
+    /// Resets a tenant's limits to the defaults for the tenant `template`. Usage and counters are kept.
     pub fn reset_quotas(&mut self, tenant: Tenant, template: Tenant) {
         for (quota, resource) in self.tenants[tenant.index()]
             .quotas
@@ -313,7 +312,7 @@ impl DeviceHandlers {
             visit(&usage.high_water(0).ring());
             for state in self.tenants.entries().iter().skip(1) {
                 let quota = &state.quotas[resource.index()];
-                // Denials are not reported as overload: they are the purpose of a quota.
+                // Report a ring, so that a full quota does not count as overload: tenants are expected to reach it.
                 visit(&usage.used(quota.used).high_water(quota.high_water).ring());
             }
         }

@@ -58,11 +58,11 @@ named_enum! {
 /// How a quota is enforced.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum QuotaKind {
-    /// Usage that is taken and released.
+    /// Limits the amount that a tenant holds at one time.
     Held,
     /// A rate per second.
     Rate,
-    /// An upper bound; nothing is used up.
+    /// Limits a value in each request, such as the disk offset. Nothing is consumed.
     Bound,
 }
 

@@ -75,7 +75,7 @@ impl Tx<'_> {
         let body = &mut frame[ETHERNET_HEADER_BYTES..];
         repr.emit(&mut ArpPacket::new_unchecked(body));
         self.stack.protocols.arp.sent += 1;
-        // The drop is already counted, and requests are retried.
+        // Ignore a failure: `submit` counts the drop, and ARP requests are retried.
         let _ = self.submit(interface, tenant, buffer, Offload::None);
     }
 }
@@ -167,7 +167,7 @@ pub struct AddressDefence {
 }
 
 impl AddressDefence {
-    /// Returns whether to defend the address now.
+    /// Records that another host claims our address. Returns whether to defend it with an announcement now.
     pub fn on_claim(&mut self, now: Instant, conflict: AddressConflict) -> bool {
         let is_due = self
             .defended_at

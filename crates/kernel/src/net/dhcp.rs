@@ -85,7 +85,7 @@ impl Rx<'_> {
                 self.set_leased_address(interface, address, LINK_LOCAL_LENGTH);
             }
             DhcpOutput::Deconfigure { address } => self.drop_address(interface, address),
-            // Nothing to do: the client stores this information, and it is read on demand.
+            // The client itself stores the options from a DHCPINFORM reply, so there is nothing to configure.
             DhcpOutput::Informed(_) => {}
         }
     }
@@ -134,7 +134,7 @@ impl Rx<'_> {
             let gateway = (!route.router.is_unspecified()).then_some(IpAddr::V4(route.router));
             let prefix = Prefix::new(IpAddr::V4(route.destination), route.prefix);
             let routes = &mut self.tx.stack.routes;
-            // If the table is full, it records the failure, which `limits` shows.
+            // Ignore a full routing table: it counts the refusal, which the `limits` command shows.
             let _ = routes.add(interface, prefix, gateway, RouteSource::Dhcp);
         }
     }

@@ -8,9 +8,8 @@ use smoltcp::wire::{EthernetFrame, EthernetProtocol};
 /// Not a valid port, so it matches no port range.
 const INVALID_PORT: u16 = 0;
 
-/// Returns the frame's remote port, or `None` for protocols without ports and for non-initial fragments.
-///
-/// Returns the frame's remote port, or port 0 if the frame is malformed.
+/// Returns the frame's remote port, or `None` for protocols without ports and for non-initial fragments. A malformed
+/// frame yields port 0.
 pub fn remote_port(frame: &[u8], direction: Direction) -> Option<u16> {
     let Ok(frame) = EthernetFrame::new_checked(frame) else {
         return Some(INVALID_PORT);

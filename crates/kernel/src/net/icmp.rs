@@ -23,7 +23,7 @@ const IPV4_NEEDS_FRAGMENTS: u8 = 4;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum IcmpError {
     PortUnreachable,
-    /// `pointer` is the offset of the protocol number in the packet.
+    /// The protocol is not supported. `pointer` is the offset of the protocol number in the packet.
     ProtocolUnreachable {
         pointer: u32,
     },

@@ -144,7 +144,7 @@ pub struct NeighbourCache {
 }
 
 impl NeighbourCache {
-    /// Preallocates all memory.
+    /// Creates an empty cache and allocates all of its memory.
     pub fn new(seed: u64) -> Self {
         Self {
             keys: Vec::with_capacity(NEIGHBOURS_MAX),

@@ -93,8 +93,8 @@ impl Stack {
         sum
     }
 
-    /// Whether to stop waiting for an address that can reach `target`, because configuration is complete or waiting
-    /// will not help. `None` stands for an unresolved name, and is treated as IPv4.
+    /// Whether the node has a source address for `target`, or none is being configured, so that waiting is pointless.
+    /// `None` stands for an unresolved name, and is treated as IPv4.
     pub fn is_ready_for(&self, target: Option<IpAddr>) -> bool {
         let external = || {
             let interfaces = self.interfaces.iter();
@@ -135,7 +135,7 @@ pub struct Network {
 }
 
 impl Network {
-    /// Preallocates all memory.
+    /// Creates the network stack and allocates its tables and pools.
     pub fn new(config: NetworkConfig) -> Self {
         let [a, b, c, d, e, f, g, h, rest @ ..] = config.secret;
         let secret = core::array::from_fn(|index| rest[index]);
@@ -346,7 +346,7 @@ impl Network {
     }
 }
 
-/// NICs by index; an unplugged one is `None` until it returns.
+/// Access to the NICs by index. An unplugged NIC is `None`.
 pub trait Nics {
     fn port(&mut self, index: usize) -> Option<&mut dyn NetworkPort>;
 }

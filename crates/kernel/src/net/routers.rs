@@ -292,7 +292,7 @@ fn push_newest<T, const N: usize>(list: &mut Vec<T, N>, item: T) {
     invariant!(pushed.is_ok(), "no room was made in a list");
 }
 
-/// Returns whether anything was removed.
+/// Removes the items that match. Returns whether there were any.
 pub(super) fn remove<T, const N: usize>(
     list: &mut Vec<T, N>,
     is_unwanted: impl Fn(&T) -> bool,

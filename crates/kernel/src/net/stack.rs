@@ -52,7 +52,8 @@ pub struct Stack {
     pub reassembly: Reassembly,
     pub udp: Udp,
     pub dhcp: DhcpClients,
-    /// Scratch space, empty between steps; too large for the call stack.
+    /// A buffer for the DHCP clients' outputs. It is empty between steps, and kept here because it is too large for the
+    /// stack.
     pub dhcp_outputs: Box<DhcpOutputs>,
     pub pings: Box<Pings>,
     pub firewall: Firewall,
@@ -70,7 +71,7 @@ pub struct Stack {
 }
 
 impl Stack {
-    /// Preallocates all memory. The seed must be secret.
+    /// Creates the stack and allocates its tables and pools. The seed must be secret.
     pub fn new(seed: u64, memory_bytes: u64) -> Self {
         let mut prng = Prng::new(seed);
         let mut firewall = Firewall::new(prng.next_u64(), memory_bytes);

@@ -1,4 +1,4 @@
-//! Observes the lower layers and reports on them to operators.
+//! Observability: metrics, logs, traces, profiles and alerts.
 
 pub mod commands;
 pub mod exporter;

@@ -63,7 +63,7 @@ impl LimitRejections {
     }
 }
 
-/// A line for the log.
+/// A log message that reports a table's new rejections.
 pub struct RejectionNotice<'a> {
     rejections: &'a LimitRejections,
     count: u64,

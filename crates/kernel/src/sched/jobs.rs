@@ -128,7 +128,7 @@ fn set_role(task: TaskId, role: Role) {
             if let Role::Task(_, Some(tenant)) = worker.role {
                 jobs.has_task[tenant.index()] = true;
             }
-            // Both lists have the same capacity.
+            // The push cannot fail, because `all` has the same capacity as `workers`.
             let _ = all.push(worker.thread);
         }
     });

@@ -32,7 +32,7 @@ static FIRST_FAILURE: AtomicU64 = AtomicU64::new(NO_FAILURE);
 static SWITCHES_BEFORE: AtomicU64 = AtomicU64::new(0);
 /// Number of test threads that are still running.
 static LEFT: AtomicUsize = AtomicUsize::new(0);
-/// The goal of the test: a count, or its end time.
+/// When the test ends: after this many wake-ups or, for the pre-emption test, at this time in nanoseconds.
 static GOAL: AtomicU64 = AtomicU64::new(0);
 
 pub fn view() -> SelfTestView {

@@ -44,7 +44,7 @@ named_enum! {
         Sleeping => "sleeping",
         /// Waiting for a wake-up.
         Parked => "parked",
-        /// Has returned; its slot and stack can be reused.
+        /// The thread has returned, so its slot and stack can be reused.
         Ended => "ended",
     }
 }
@@ -85,7 +85,7 @@ pub(super) struct Thread {
     pub stack_scanned_at: AtomicU64,
 }
 
-/// Scans are rate-limited, because each reads the whole unused part of the stack.
+/// The interval between scans for a stack's high-water mark. A scan reads the whole unused part of the stack.
 const STACK_SCAN_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Thread {

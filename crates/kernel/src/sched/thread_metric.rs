@@ -21,7 +21,7 @@ const TEST_THREADS_MAX: usize = 5;
 struct Test {
     /// The priority of each thread.
     priorities: &'static [u8],
-    /// Called with the thread's index.
+    /// The function that each thread runs, with the thread's index as its argument.
     body: fn(usize),
     handler: fn(usize),
     /// Number of threads whose rounds count towards the result.

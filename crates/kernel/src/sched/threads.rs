@@ -162,7 +162,7 @@ pub(super) fn enqueue(core: usize, queue: &mut RunQueue, slot: usize, now: Insta
     CORES[core].ready.store(queue.policy.ready(), Relaxed);
 }
 
-/// Waits for `unpark`, which may have been called already.
+/// Blocks the current thread until `unpark` is called. Returns at once if a wake-up is already pending.
 pub fn park() {
     wait(None);
 }
@@ -185,7 +185,7 @@ pub fn sleep_until(deadline: Instant) {
     }
 }
 
-/// Makes this thread's context switches save the state that compiled programs need, at about 100 ns each.
+/// Makes this thread's context switches also save the state that compiled programs use. This costs about 100 ns.
 pub fn enable_programs() {
     THREADS[current_slot()].context.enable_programs();
 }

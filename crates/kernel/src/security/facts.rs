@@ -37,7 +37,7 @@ impl Security {
     }
 }
 
-/// Tenants in the grant table, except the kernel; all others have never held a right.
+/// Returns the tenants in the grant table, except the kernel. Tenants outside the table have never held a right.
 fn tenants(handlers: &DeviceHandlers) -> impl Iterator<Item = Tenant> {
     handlers
         .grants()

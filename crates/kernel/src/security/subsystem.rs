@@ -34,7 +34,7 @@ use rayos_tpm::client::TpmError;
 
 /// Time that a simulated core takes to hash a byte.
 const HASH_NANOS: u64 = 5;
-/// The consoles whose lines are all audited. The owner of the virtual machine has access to them.
+/// The consoles that the host of this virtual machine can access. The device handlers record every line from them.
 const AUDITED: [Option<Subject>; 2] = [Subject::console(2), Subject::console(3)];
 const SAVED_SEED: &str = "random seed";
 
@@ -212,7 +212,7 @@ impl Security {
                 None
             }
         };
-        // Without a worker, one long tick is better than an unmeasured boot.
+        // If no worker core is available, hash the code here: one long tick is better than an unmeasured boot.
         let code = code.unwrap_or_else(|| SizedDigest::of_parts(&parts));
         self.code = None;
         self.measured.on_code(cx.now(), &code, &self.policy);

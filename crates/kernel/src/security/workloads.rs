@@ -58,7 +58,7 @@ impl Security {
         self.sync_masks(handlers);
         let (subject, name) = (request.subject, request.capability.name());
         let why = match handlers.grants().explain(now, request) {
-            // These two errors are transient.
+            // Concurrency and bandwidth denials are temporary, so the subject does hold the capability.
             Ok(_) | Err(CapabilityDenial::Concurrency | CapabilityDenial::Bandwidth { .. }) => {
                 return Ok(());
             }
@@ -122,7 +122,7 @@ impl Security {
         Ok(())
     }
 
-    /// Audits the start of a virtual machine. The event log is bounded, so it gets each digest only once.
+    /// Audits the start of a virtual machine. Each image digest is measured only once, to save space in the event log.
     pub fn measure_machine(
         &mut self,
         now: Instant,

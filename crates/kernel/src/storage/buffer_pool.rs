@@ -41,12 +41,12 @@ impl DmaBufferPool {
         usage!(SHELF_BUFFERS_MAX, used: self.buffers.len(), refused: self.refused).ring()
     }
 
-    /// Takes the smallest buffer that is large enough, but less than twice the size.
+    /// Removes and returns the smallest buffer that holds `bytes`, unless that buffer is twice as large as needed.
     fn take(&mut self, bytes: usize) -> Option<Buffer> {
         let buffers = self.buffers.iter().enumerate();
         let fits = buffers.filter(|(_, buffer)| {
             let capacity = buffer.capacity();
-            // Memory comes in pages of 4 KiB.
+            // Buffers are allocated in whole pages, so treat a smaller request as 4 KiB.
             (bytes..2 * bytes.max(4096)).contains(&capacity)
         });
         let (index, _) = fits.min_by_key(|(_, buffer)| buffer.capacity())?;

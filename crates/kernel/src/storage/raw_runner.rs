@@ -20,7 +20,7 @@ use rayos_block::{IoDone, IoError, IoMemory, IoRequest, SubmitIo};
 /// Maximum number of sectors that one command reads or writes.
 pub const SECTORS_MAX: u64 = (DISK_ERRAND_BYTES / SECTOR_BYTES) as u64;
 
-/// The sectors transferred, or the disk's error.
+/// The bytes that were read or written, or the disk's error.
 pub type RawDiskResult = Result<Box<[u8]>, Failure>;
 
 /// Runs a request; fails if it cannot be started. A write stores `bytes`, padded with zeroes.
@@ -47,7 +47,7 @@ pub struct RawDiskRunner {
 struct Slot {
     /// The slot's buffer, or `None` while a disk is using it.
     buffer: Option<Buffer>,
-    /// The disk's name and the caller of the command in flight.
+    /// While a command is in flight: the name of its disk, and the channel for its result.
     running: Option<(&'static str, Sender<RawDiskResult>)>,
 }
 

@@ -140,7 +140,7 @@ impl Storage {
 
     /// Opens or closes the system disk, and mounts or unmounts its files.
     fn update_system_disk(&mut self, now: Instant, memory: &mut dyn IoMemory) {
-        // A new identity keeps the logs of a reformatted disk from accepting old records.
+        // Give new logs a fresh identity, so that they reject records left on the disk from before it was reformatted.
         let identity = self.pool_id ^ now.as_nanos();
         let open = |layout: &_, buffers: &mut DmaBufferPool| {
             let memory = &mut buffers.with_fallback(memory);

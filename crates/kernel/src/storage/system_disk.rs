@@ -45,7 +45,7 @@ pub enum SystemDiskChange {
 }
 
 impl SystemDisk {
-    /// Checks whether the disk in use is still there, or another one can be used.
+    /// Closes the system disk if it has gone, or opens the first usable disk if there is none. Returns the change.
     pub fn step(
         &mut self,
         now: Instant,
@@ -126,7 +126,7 @@ impl SystemDisk {
         None
     }
 
-    /// The time of the next step, if one is needed without a disk completion.
+    /// Returns when `step` must next be called, even if no disk request completes.
     pub fn next_deadline(&self) -> Option<Instant> {
         match self {
             Self::InUse { logs, .. } => logs.next_deadline(),
@@ -214,7 +214,7 @@ struct OpenLog {
     retry: DiskBackoff,
 }
 
-/// Reports damage to the kernel log, once.
+/// Writes the log's pending damage or repair event, if any, to the kernel log.
 pub fn log_events(log: &mut Log, name: &str, emit: &mut LogFn<'_>) {
     let Some(event) = log.take_event() else {
         return;
@@ -341,7 +341,7 @@ impl SubsystemLogs {
             .entries
             .iter()
             .filter_map(|it| match it.log.may_reopen() {
-                // The next step schedules the retry.
+                // If no retry is scheduled yet, ask for an immediate step, which schedules it.
                 true => it.retry.next_deadline().or(Some(Instant::ZERO)),
                 false => it.log.next_deadline(),
             });

@@ -85,29 +85,29 @@ pub const READ_ONLY: Access = Access {
     needs: CapabilitySet::NONE,
     is_change: false,
 };
-/// Read-only access to records of what others did.
+/// The access level of commands that read records of other users' activity.
 pub const AUDIT: Access = Access {
     needs: CapabilitySet::of(Capability::Audit),
     is_change: false,
 };
-/// Changes settings, rules, rights or the power state.
+/// The access level of commands that change settings, rules, rights or the power state.
 pub const ADMINISTER: Access = Access::change(Capability::Administer);
-/// Sends packets.
+/// The access level of commands that send packets.
 pub const NET: Access = Access::change(Capability::Net);
 pub const DISK_READ: Access = Access::change(Capability::DiskRead);
 pub const DISK_WRITE: Access = Access::change(Capability::DiskWrite);
-/// Reads and rewrites a file.
+/// The access level of commands that read and rewrite a file.
 pub const DISK_READ_WRITE: Access = Access {
     needs: CapabilitySet::of(Capability::DiskRead).with(Capability::DiskWrite),
     is_change: true,
 };
 
-/// Writes administrator-only data to a file.
+/// The access level of commands that write administrator-only data to a file.
 pub const ADMINISTER_TO_FILE: Access = Access {
     needs: CapabilitySet::of(Capability::Administer).with(Capability::DiskWrite),
     is_change: true,
 };
-/// Applies administrative changes from a file.
+/// The access level of commands that apply administrative changes from a file.
 pub const ADMINISTER_FROM_FILE: Access = Access {
     needs: CapabilitySet::of(Capability::Administer).with(Capability::DiskRead),
     is_change: true,
@@ -268,7 +268,7 @@ impl Action {
     }
 }
 
-/// The command with its subcommand: `net ping`.
+/// Displays a command's name with its subcommand, such as `net ping`.
 pub struct FullName<'a> {
     pub command: &'a Command,
     pub action: &'a Action,
@@ -284,7 +284,7 @@ impl fmt::Display for FullName<'_> {
     }
 }
 
-/// The syntax of an action: `log [LEVEL...]`.
+/// Displays the syntax of an action, such as `log [LEVEL...]`.
 pub struct UsageLine<'a> {
     pub command: &'a Command,
     pub action: &'a Action,

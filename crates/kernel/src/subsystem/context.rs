@@ -162,7 +162,7 @@ impl KernelContext {
         boxed_view(|view| self.machine.memory(view))
     }
 
-    /// The heap bytes available for work that can be rejected.
+    /// Returns the free heap bytes above the kernel's reserve. Optional work must not allocate more than this.
     pub fn spare_bytes(&self) -> usize {
         self.machine
             .heap_free_bytes()
@@ -277,7 +277,7 @@ impl KernelContext {
         }
     }
 
-    /// Like `each_awake`, in reverse order.
+    /// Like `for_each_awake`, in reverse order.
     pub fn each_awake_rev(&mut self, mut work: impl FnMut(&mut dyn Subsystem, &mut Self)) {
         let mut end = self.slots.len();
         while let Some(index) = self.wake_set.awake_before(end) {
@@ -402,7 +402,7 @@ impl KernelContext {
         self.request_power(PowerAction::PowerOff);
     }
 
-    /// Excludes pauses from the driver and power-off timeouts.
+    /// Extends the driver and power-off timeouts by any time for which the machine was paused.
     pub fn skip_pauses(&mut self, now: Instant) {
         if let Some(pause) = self.pauses.take(now, &mut self.pause_cursor) {
             self.machine.on_pause(pause);

@@ -36,7 +36,7 @@ pub struct Pipe {
     pub is_disconnected: bool,
     /// The exit status; set once the program has ended and all its output is in the pipe.
     pub verdict: Option<Verdict>,
-    /// A line that runs in the next tick, for the audit trail.
+    /// The command line that will run in the next tick. The server writes it to the audit trail.
     pub started_line: Option<String>,
     /// Whether the program holds a resource that others may be waiting for.
     pub is_holding: bool,

@@ -40,7 +40,7 @@ pub trait Machine: Any {
     fn now(&self) -> Instant;
     /// A handle to the same clock, for use on another core.
     fn clock_handle(&self) -> Clock;
-    /// Raw entropy for seeding the RNG, if the source has any available. All other code uses `KernelContext::seed`.
+    /// Returns raw entropy for seeding the RNG, if `source` has any. Other code uses `KernelContext::random_bytes`.
     fn entropy(&mut self, source: SeedSource) -> Option<Seed>;
     /// Console `index`: 0 is the serial line, 1 the screen with its keyboard, 2 the virtual display, 3 the virtio
     /// console. `None` if it is unplugged.

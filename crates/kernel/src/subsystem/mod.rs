@@ -111,8 +111,8 @@ pub trait Subsystem: Any {
         None
     }
 
-    /// Whether the subsystem expects no event that needs an immediate response. A busy node visits an idle subsystem
-    /// only at its deadline, when it is mutated, when a client connects, and at least every 20 ms.
+    /// Whether the subsystem expects no event that needs an immediate response. Ticks skip an idle subsystem until its
+    /// deadline passes, it is mutated or a client connects. A busy node still visits it at least every 20 ms.
     fn is_idle(&self, _cx: &KernelContext) -> bool {
         false
     }

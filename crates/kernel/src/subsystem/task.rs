@@ -36,7 +36,7 @@ pub enum CommandOutcome {
     Done,
     /// The command continues as a task.
     Wait(Task),
-    /// An action that runs after the output is sent, because no output is possible afterwards.
+    /// An action, such as a reboot, that ends all output. The session runs it once the report has been sent.
     AfterOutput(DeferredAction),
     /// Attaches the user's terminal to another program.
     Attach(Box<dyn Terminal>),

@@ -20,7 +20,7 @@ pub struct WakeSet {
     awake: u64,
     /// Subsystems mutated in this tick; they stay awake for the whole next tick.
     touched: u64,
-    /// Every subsystem has been visited since this time.
+    /// The start of the last completed round or sweep. Every subsystem has been visited since then.
     last_round: Instant,
     short_ticks: u32,
     /// The index of the next subsystem in the sweep, and when to visit it.

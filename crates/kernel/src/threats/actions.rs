@@ -21,7 +21,8 @@ use rayos_base::token_bucket::TokenBucket;
 use rayos_peer::PeerState;
 use rayos_socket::address::network_of;
 
-/// How long a response to an address lasts. It expires because addresses are reassigned and mistakes happen.
+/// How long a response against an address stays in force. It expires because the address may be reassigned, or the
+/// detection may be wrong.
 const ACTION_TTL: Duration = Duration::from_secs(600);
 /// Grace period in which a shutdown can be undone.
 const SHUTDOWN_AFTER: Duration = Duration::from_secs(10);
@@ -139,7 +140,7 @@ impl Threats {
         request: &ThreatRequest,
     ) -> Result<(), &'static str> {
         let (response, suspect) = (request.response, &request.suspect);
-        // Forged scans must not use up the slots needed for real actions.
+        // A spoofed port scan triggers `Monitor`, so give that response only a small share of the table.
         let capacity = match response {
             ThreatResponse::Log | ThreatResponse::Alert => return Ok(()),
             ThreatResponse::Monitor => THREAT_ACTIONS_MAX / 4,
@@ -221,7 +222,7 @@ impl Threats {
         number: u64,
     ) -> Result<Option<&'static str>, &'static str> {
         let index = self.actions.iter().position(|it| it.number == number);
-        // A repeated response takes its latest event's number, so resolve older numbers through their event.
+        // A response that is applied again gets a new number. For an older number, find the response through its event.
         let event = self.events.iter().find(|it| it.number == number);
         let index = index.or_else(|| event.and_then(|it| self.action(it.response, &it.suspect)));
         let index = index.ok_or("no response with that number is in force; see threat status")?;

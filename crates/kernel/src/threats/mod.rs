@@ -47,7 +47,8 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 
 /// Within this window, repeats of a sign for one suspect form a single event.
 const DEDUPLICATION_WINDOW: Duration = Duration::from_secs(60);
-/// After a burst, only one scan is reported per this many seconds, so forged scans cannot fill the audit trail.
+/// After `SCANS_BURST` reports, one port scan is reported per this many seconds, so that spoofed scans cannot fill the
+/// audit trail.
 const SCAN_SECONDS: u64 = 30;
 const SCANS_BURST: u64 = 8;
 
@@ -69,7 +70,7 @@ counters! {
 
 pub struct ThreatEvent {
     pub number: u64,
-    /// When the evidence was complete, or the command was given.
+    /// When the threat was detected, or when the operator requested the response.
     pub at: Instant,
     /// The sign of attack that was detected, or `None` for a manual response.
     pub sign: Option<Sign>,

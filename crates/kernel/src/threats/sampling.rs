@@ -20,14 +20,14 @@ use rayos_base::time::{Duration, Instant};
 
 pub const PERIOD: Duration = Duration::from_secs(1);
 
-/// Levels are kept in 1/65536 of their unit.
+/// The number of fractional bits in the fixed-point levels.
 const FRACTION_BITS: u32 = 16;
 const AVERAGED: u64 = 8;
 /// Divisors that limit the baseline's change: it takes at least 12 minutes to double, about a week to halve.
 const RISE_OVER: u64 = 1 << 10;
 const FALL_OVER: u64 = 1 << 20;
 
-/// One baseline of the node or of a workload; there are up to three for each workload.
+/// Tracks one sign's baseline for the node or for a workload. A workload has up to three watches.
 pub struct ThreatWatch {
     pub sign: Sign,
     pub suspect: Suspect,
@@ -38,7 +38,7 @@ pub struct ThreatWatch {
     total: u64,
 }
 
-/// One pass over all counters. Their order is stable, so the next watch usually matches without a search.
+/// One sampling pass. Counters are visited in the same order each time, so the next watch is usually the right one.
 struct Round<'a> {
     watches: &'a mut Vec<ThreatWatch>,
     done: usize,

@@ -61,9 +61,9 @@ pub const CATEGORIES: [(&str, &[Sign]); 12] = [
 /// How a sign is recognised.
 #[derive(Clone, Copy)]
 pub enum DetectionMethod {
-    /// By counting a suspect's violations.
+    /// Counts each suspect's violations.
     Tally(Tolerance),
-    /// By comparing a level with its baseline.
+    /// Compares a measured rate with its learned baseline.
     Baseline(BaselineAllowance),
 }
 

@@ -127,7 +127,7 @@ pub struct KernelSlot {
 pub struct BootState {
     guid: [u8; 16],
     pub trial: UpdateTrial,
-    /// Whether the new kernel needs an address to count as ready. Set if the node had one at installation.
+    /// Whether the new kernel must get an IP address to be confirmed. Set if the node had one during the update.
     pub needs_address: bool,
     pub good: KernelSlot,
     pub new: KernelSlot,
@@ -137,7 +137,7 @@ const SLOTS_AT: usize = 40;
 const SLOT_BYTES: usize = 16 + 32 + UpdatePackage::NAME_BYTES;
 
 impl BootState {
-    /// Parses the boot state. A sector that does not belong to this installation means that there has been no update.
+    /// Parses the boot state. Returns the default (no update) if the sector is not from this installation.
     pub fn parse(table_header: &[u8], sector: &[u8]) -> Option<Self> {
         let guid = *table_header.get(GUID_AT..)?.first_chunk()?;
         if sector.get(..32)? != [*MAGIC, guid].as_flattened() {

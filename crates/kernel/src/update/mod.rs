@@ -78,7 +78,7 @@ async fn run_trial(mut cx: TaskContext, area: UpdateArea) -> Result<(), Failure>
             "did not get ready and was rolled back",
         );
     }
-    // Another kernel may have booted from a USB stick during the trial.
+    // Confirm the new kernel only if it is the one running; a different kernel may have booted from a USB stick.
     if state.trial != UpdateTrial::Started
         || measure_own_code(&mut cx).await?.digest != state.new.code
     {

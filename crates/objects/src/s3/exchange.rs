@@ -96,7 +96,7 @@ impl S3Exchange {
                 return false;
             }
         }
-        // Closing with unread input would reset the connection before the client has read the error.
+        // Drain the request body first: closing with unread input resets the connection, and the response may be lost.
         let (mut left, deadline) = (self.unread, self.node.now() + SHORT_TIMEOUT);
         let drain = || {
             let mut socket = self.socket.borrow_mut();

@@ -207,7 +207,7 @@ pub struct GptHeader {
 }
 
 impl GptHeader {
-    /// Parses the header read from sector `at` of a disk of `sectors`.
+    /// Parses the header that was read from sector `at`. `sectors` is the size of the disk.
     pub fn parse(sector: &[u8; SECTOR_BYTES], at: u64, sectors: u64) -> Result<Self, GptError> {
         let field = |name, value| Err(GptError::Field { name, value });
         if &sector[..8] != SIGNATURE {

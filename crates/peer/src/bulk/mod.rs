@@ -235,7 +235,7 @@ pub struct BulkHeader {
     pub number: u64,
     /// Stream offset of the payload.
     offset: u64,
-    /// Bytes that the sender has received in the other direction, and how many of them were read.
+    /// How many bytes this header's sender has received, and how many of them its application has read.
     received: u64,
     read: u64,
 }

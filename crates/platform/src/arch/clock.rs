@@ -31,7 +31,7 @@ fn zero() -> &'static AtomicU64 {
     unsafe { &early_tsc }
 }
 
-/// Sets time zero, for boot paths that have not done it.
+/// Records the current TSC value as time zero. The PVH entry does this itself; other boot paths must call it.
 pub fn start_now() {
     zero().store(ticks(), Relaxed);
 }

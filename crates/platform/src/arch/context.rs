@@ -47,7 +47,8 @@ impl ThreadContext {
             self.state.load(Acquire) != RUNNING,
             "a running context cannot be prepared"
         );
-        // r15, r14, r13, r12, rbx, rbp, return address, and an end for backtraces.
+        // Build the frame that `swap_stacks` pops: r15, r14, r13, r12, rbx, rbp, return address. The last 0 ends
+        // backtraces.
         let frame: [u64; 8] = [
             0,
             0,
@@ -86,7 +87,7 @@ impl Default for ThreadContext {
 /// Switches from `from`, which is running, to `to`; returns when something switches back.
 /// Interrupts must be off.
 pub fn switch(from: &'static ThreadContext, to: &'static ThreadContext) {
-    // A new thread starts with a thread word of zero.
+    // Save and clear the thread-local word, so that a new thread starts with zero.
     let word = core_local::swap_thread_word(0);
     let runs_programs = from.runs_programs.load(Relaxed);
     let mut vectors = SavedVectors::empty();
@@ -97,14 +98,14 @@ pub fn switch(from: &'static ThreadContext, to: &'static ThreadContext) {
     swap(from, to);
     core_local::swap_thread_word(word);
     if runs_programs {
-        // SAFETY: they were saved above.
+        // SAFETY: `vectors.save()` was called above.
         unsafe { vectors.restore() };
         // Flush the TLB: the thread may now be on another core, or pages may have been unmapped meanwhile.
         x86_64::instructions::tlb::flush_all();
     }
 }
 
-/// Switches only the stack. Both contexts must stay where they are until something switches back.
+/// Switches stacks without saving any other state. Neither context may be moved until `from` is resumed.
 #[inline(always)]
 pub(super) fn swap(from: &ThreadContext, to: &ThreadContext) {
     invariant!(
@@ -127,7 +128,7 @@ pub(super) fn swap(from: &ThreadContext, to: &ThreadContext) {
     };
 }
 
-/// The state of `from` becomes SAVED only when its stack is no longer used.
+/// Switches to the stack `to`. Sets `from_state` to `SAVED` only once the old stack is no longer in use.
 ///
 /// # Safety
 ///

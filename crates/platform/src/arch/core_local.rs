@@ -17,7 +17,7 @@ pub struct CoreLocal {
     pub interrupts: AtomicU64,
     /// The number of nested interrupt handlers.
     pub interrupt_depth: AtomicUsize,
-    /// The vector of the exception that a self-test expects, plus 1.
+    /// One more than the vector of the exception that a self-test expects, or 0 if none is expected.
     pub expected_exception: AtomicU64,
     /// The address at which the self-test resumes after the expected exception.
     pub resume_at: AtomicU64,

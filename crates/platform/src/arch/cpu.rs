@@ -139,9 +139,9 @@ pub fn halt_forever() -> ! {
     }
 }
 
-/// Writes all caches to memory, which a reset may not do.
+/// Writes all caches back to memory, because a reset may discard their contents.
 pub fn write_back_caches() {
-    // SAFETY: it changes nothing that software can see.
+    // SAFETY: `wbinvd` has no effect that software can observe.
     unsafe { core::arch::asm!("wbinvd", options(nostack, preserves_flags)) };
 }
 

@@ -162,7 +162,7 @@ pub(super) fn maybe_preempt(frame: &mut TrapFrame) {
         let mut vectors = SavedVectors::empty();
         vectors.save();
         match suspend() {
-            // SAFETY: they were saved above.
+            // SAFETY: `vectors.save()` was called above.
             Ok(()) => unsafe { vectors.restore() },
             Err(Cancelled) => wasmtime_hooks::force_trap(frame, &control.text.trap),
         }

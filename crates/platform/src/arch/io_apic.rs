@@ -3,7 +3,7 @@
 use rayos_base::fixed::Vec;
 use rayos_base::sync::IrqLock;
 
-/// A controller for the lines from `first_line` on.
+/// One I/O APIC, which handles `lines` interrupt lines starting at `first_line`.
 #[derive(Clone, Copy)]
 struct Controller {
     registers: u64,

@@ -13,21 +13,21 @@ pub fn write_u8(port: u16, value: u8) {
 }
 
 pub fn read_u16(port: u16) -> u16 {
-    // SAFETY: as for one byte.
+    // SAFETY: see `read_u8`.
     unsafe { Port::new(port).read() }
 }
 
 pub fn write_u16(port: u16, value: u16) {
-    // SAFETY: as for one byte.
+    // SAFETY: see `write_u8`.
     unsafe { Port::new(port).write(value) }
 }
 
 pub fn read_u32(port: u16) -> u32 {
-    // SAFETY: as for one byte.
+    // SAFETY: see `read_u8`.
     unsafe { Port::new(port).read() }
 }
 
 pub fn write_u32(port: u16, value: u32) {
-    // SAFETY: as for one byte.
+    // SAFETY: see `write_u8`.
     unsafe { Port::new(port).write(value) }
 }

@@ -53,7 +53,7 @@ pub fn raise(vector: u8) -> bool {
         3 => raise!(3u8, "int3") == 0,
         6 => raise!(6u8, "ud2") == 0,
         7 => with_float_trap(|| raise!(7u8, "fld1") == 0),
-        // An invalid selector, which is the error code.
+        // Loads an invalid selector, which the processor reports as the error code.
         13 => raise!(13u8, "mov eax, 0x1000", "mov ds, ax") == 0x1000,
         // Reads an unmapped page.
         14 => raise!(14u8, "mov rax, 0xdead0000", "mov rax, [rax]") == 0,
@@ -117,8 +117,8 @@ fn non_maskable_arrives() -> bool {
     local.seen_error.load(Relaxed) == 0
 }
 
-/// Keeps fourteen registers at values derived from `seed` during `rounds` of a loop;
-/// returns 0 if all kept their values. Interrupts must restore them.
+/// Tests that interrupts preserve the general registers. Fills fourteen of them with values derived from `seed`, spins
+/// for `rounds` iterations, and returns 0 if none has changed.
 #[unsafe(naked)]
 pub extern "C" fn hold_registers(seed: u64, rounds: u64) -> u64 {
     naked_asm!(

@@ -100,7 +100,7 @@ unsafe extern "C" {
 /// The offset of the parameters in the page.
 pub const PARAMETERS_OFFSET: usize = 0x800;
 
-/// The trampoline reads these fields at fixed offsets.
+/// The parameters for starting the other cores. The trampoline reads the fields at fixed offsets.
 #[repr(C)]
 pub struct TrampolineParameters {
     page_tables: u64,

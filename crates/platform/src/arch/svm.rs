@@ -187,7 +187,7 @@ impl SvmVcpu {
         self.state.efer = features.bits();
     }
 
-    /// `code` and `data` each pack a segment's limit, attributes and selector.
+    /// Resets the guest's registers. `code` and `data` each pack a segment's limit, attributes and selector.
     fn reset(&mut self, code: u64, data: u64) {
         self.pages.bytes_mut()[SEGMENTS..SAVE_AREA_END].fill(0);
         let (table, task) = (0xffff << 32 | 0x82 << 16, 0xffff << 32 | 0x8b << 16);
@@ -237,7 +237,7 @@ impl SvmVcpu {
         let words: [[u8; 8]; 6] = words.as_chunks().0.try_into().ok()?;
         let [undelivered, shadow, breakpoints @ ..] = words.map(u64::from_le_bytes);
         self.vectors.0 = *vectors;
-        // Loading reserved bits of MXCSR would fault in the kernel.
+        // Clear the reserved bits of MXCSR, because loading them would fault in the kernel.
         self.vectors.0[26..28].fill(0);
         self.pages.bytes_mut()[SEGMENTS..SAVE_AREA_END].copy_from_slice(area);
         self.set(EXIT_INT_INFO, undelivered);

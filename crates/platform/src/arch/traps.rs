@@ -159,7 +159,7 @@ fn handle_page_fault(frame: &mut TrapFrame) -> bool {
         return false;
     };
     let copy = (frame.rsp - size_of::<TrapFrame>() as u64) & !15;
-    // SAFETY: no code has a red zone; an interrupt would put its frame there too.
+    // SAFETY: the memory below the stack pointer is unused, because no code is compiled with a red zone.
     unsafe { (copy as *mut TrapFrame).write(*frame) };
     (frame.rsp, frame.rbp, frame.rbx) = (copy, copy, copy);
     (frame.rdi, frame.rsi) = (address, u64::from(frame.error & WAS_WRITE != 0));

@@ -1,6 +1,6 @@
 //! The numbers and names of the interrupt vectors.
 
-/// The vectors of the masked legacy controllers: anything here is spurious.
+/// The first vector of the legacy 8259 controllers. They are masked, so any interrupt from them is spurious.
 pub const LEGACY_FIRST: u8 = 0x20;
 pub const DEVICE_FIRST: u8 = 0x30;
 pub const DEVICE_LAST: u8 = 0xef;

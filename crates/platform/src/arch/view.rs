@@ -54,7 +54,7 @@ pub struct InterruptsView {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct InterruptView {
     pub vector: u8,
-    /// `timer`, `serial`, `keyboard`, `reschedule`, `spurious` ...
+    /// The name of the source, such as `timer`, `serial` or `spurious`.
     pub source: &'static str,
     /// The interrupt line (GSI), if it has one.
     pub line: Option<u32>,

@@ -22,8 +22,6 @@ const DIVISION: u64 = 0;
 const INVALID_OPCODE: u64 = 6;
 const PAGE_FAULT: u64 = 14;
 
-/// Forwards a fault to the engine if it occurred outside kernel code. Returns whether it was forwarded.
-///
 /// Redirects a program's fault to Wasmtime's handler, and returns whether it did. The handler runs on the program's
 /// stack, because it ends with a jump that is not possible from an exception stack.
 pub(super) fn handle_fault(frame: &mut TrapFrame) -> bool {
@@ -53,7 +51,7 @@ fn return_into(frame: &mut TrapFrame, function: *const ()) {
     frame.rsp = (frame.rsp & !15) - 8;
 }
 
-/// Tries each address of the function, since only the engine knows which one is the trap.
+/// Ends the program by reporting a trap at each address in `start..end`, as only Wasmtime knows the right one.
 extern "C" fn end_by_trap(start: usize, end: usize, frame: usize) -> ! {
     if let Some(handler) = HANDLER.get() {
         (start..end).for_each(|at| handler(at, frame, false, 0));
@@ -147,7 +145,7 @@ locks! {
     wasmtime_sync_rwlock_write_release: |lock| lock.release(WRITER);
 }
 
-/// There is nothing to free.
+/// Does nothing, because a lock owns no resources.
 #[unsafe(no_mangle)]
 extern "C" fn wasmtime_sync_lock_free(_lock: *mut usize) {}
 

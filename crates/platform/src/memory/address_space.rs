@@ -44,7 +44,7 @@ impl PageProtection {
 /// The bits of an entry that hold its frame.
 pub(super) const FRAME_MASK: u64 = 0x000f_ffff_ffff_f000;
 const WRITE_THROUGH: Flags = Flags::WRITE_THROUGH;
-/// Entries at the upper levels permit everything. Only the last level restricts access.
+/// The flags of an entry that points to another table. They permit everything; only leaf entries restrict access.
 const LINK: Flags = Flags::PRESENT.union(Flags::WRITABLE);
 
 pub struct AddressSpace {
@@ -128,7 +128,7 @@ impl AddressSpace {
         Ok(())
     }
 
-    /// The unused entry of a 4 KiB page, for the caller to fill in.
+    /// Returns the empty page table entry for a 4 KiB page, for the caller to fill in.
     pub(super) fn prepare(
         &mut self,
         frames: &mut FrameAllocator,

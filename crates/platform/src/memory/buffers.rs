@@ -68,7 +68,7 @@ pub fn device_address_of(bytes: &[u8]) -> Option<u64> {
     Some(first.physical)
 }
 
-/// Fake devices use the host's addresses.
+/// Returns the DMA address of `bytes`. On the host, this is their virtual address.
 #[cfg(not(target_os = "none"))]
 pub fn device_address_of(bytes: &[u8]) -> Option<u64> {
     Some(bytes.as_ptr() as u64)

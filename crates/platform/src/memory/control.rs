@@ -6,7 +6,7 @@ use super::sweep::{SweepMode, SweepProgress};
 use rayos_base::limits::{CORES_MAX, NUMA_RANGES_MAX};
 use rayos_base::numa::NumaTopology;
 
-/// Functions that depend on a `heap-debug` mode return `None` if it is off.
+/// The memory operations that commands use. Those that need a `heap-debug` mode return `None` if it is off.
 pub struct MemoryControl {
     pub has_surplus: fn() -> bool,
     /// Shrinks the heap. Like `sweep`, it waits for other cores, so it runs as a job.
@@ -49,7 +49,7 @@ pub const fn control() -> Result<&'static MemoryControl, &'static str> {
     })
 }
 
-/// Fragmentation of the unused frames, reserved or not.
+/// Fragmentation statistics for all unallocated frames, including reserved ones.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Fragmentation {
     pub unused_bytes: u64,
@@ -97,7 +97,7 @@ impl HeapError {
     pub const NAMES: [&str; 4] = ["overrun", "underrun", "double free", "write after free"];
 }
 
-/// A call stack that allocates.
+/// A call stack that has allocated heap memory, with its statistics.
 #[derive(Clone, Copy)]
 pub struct AllocationSite {
     /// The stack frames, innermost first and padded with zeros.

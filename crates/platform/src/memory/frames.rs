@@ -84,7 +84,7 @@ impl FrameAllocator {
             (share_bytes / FRAME_BYTES, margin_bytes / FRAME_BYTES);
     }
 
-    /// Frees the whole frames in `start..end` that are not known yet; returns their number.
+    /// Marks the whole frames in `start..end` as free. Returns the number that were not free before.
     pub fn add(&mut self, start: u64, end: u64) -> u64 {
         let frames = start.div_ceil(FRAME_BYTES) as usize..(end / FRAME_BYTES) as usize;
         let count = self.buddy.mark(frames, true) as u64;
@@ -144,7 +144,7 @@ impl FrameAllocator {
         align: u64,
         purpose: FramePurpose,
     ) -> Result<u64, MemoryError> {
-        // Use a run unless alignment is needed: a power-of-two block leaves a gap of 15 after 17 frames.
+        // Use a buddy block only if alignment is needed, as it can leave a large gap: 17 frames need a block of 32.
         let first = match align > FRAME_BYTES {
             true => self
                 .buddy
@@ -161,7 +161,7 @@ impl FrameAllocator {
         self.take(first, 1, FramePurpose::Programs)
     }
 
-    /// The highest free frame of a node, or overall.
+    /// Returns the address of the highest free frame on NUMA node `node`, or on any node if it is `None`.
     pub fn highest_free(&self, node: Option<u32>) -> Option<u64> {
         let within = |range: core::ops::Range<u64>| {
             let frame = self

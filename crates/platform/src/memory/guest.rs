@@ -35,7 +35,7 @@ const READABLE: u64 = 0b101;
 const WRITABLE: u64 = 0b010;
 /// The accessed and dirty bits. They are set in advance so that the processor need not write to the tables.
 const ACCESSED_DIRTY: u64 = 0b11 << 5;
-/// The host polls a ring in this page, so it is never compressed.
+/// Marks a page that holds a ring which the host polls. Such a page is never compressed.
 const PINNED: u64 = 1 << 53;
 /// Pages allocated per fault. Several are allocated at once because a fault costs more than clearing a page.
 const PAGES_PER_FAULT: usize = 32;
@@ -267,7 +267,7 @@ impl GuestMemory {
         written
     }
 
-    /// A copy that shares all pages.
+    /// Creates a copy-on-write clone of the memory.
     pub fn fork(&mut self) -> Result<Self, &'static str> {
         let mut copy = Self::new(self.bytes())?;
         self.write_protect();

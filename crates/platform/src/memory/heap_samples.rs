@@ -45,7 +45,7 @@ static BLOCKS: IrqLock<[HeapSample; HEAP_SAMPLES_MAX]> = IrqLock::new(
     }; HEAP_SAMPLES_MAX],
 );
 
-/// Enables sampling.
+/// Sets the function that captures call stacks, which enables sampling.
 pub fn set_callers(callers: CaptureStackFn) {
     CALLERS.call_once(|| callers);
 }

@@ -84,7 +84,7 @@ impl Lease {
         if bytes < mapped {
             unmap(start + bytes..start + mapped);
         } else if bytes > mapped {
-            // Page faults are handled on the stack, so stacks are not movable.
+            // Only linear memories are movable. A stack is not, because page faults are handled on it.
             extend(
                 start + mapped,
                 bytes - mapped,

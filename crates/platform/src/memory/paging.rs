@@ -45,8 +45,8 @@ static BATCHES: AtomicU64 = AtomicU64::new(0);
 #[repr(align(4096))]
 struct Sink([AtomicU64; 512]);
 
-/// A page that absorbs the last accesses of programs that have lost their memory. It is needed because the kernel
-/// cannot abandon a copy halfway.
+/// A dummy page that is mapped in place of one that cannot be restored for lack of memory. It lets the kernel finish a
+/// copy in progress before the program is terminated.
 static SINK_PAGE: Sink = Sink([const { AtomicU64::new(0) }; 512]);
 
 pub(super) fn set_compressing(is_on: bool) {
@@ -223,7 +223,7 @@ pub extern "C" fn page_in(address: u64, is_write: bool) {
         return;
     }
     let frame = frame_for(address, is_write);
-    // SAFETY: the entry owns it, and is overwritten below.
+    // SAFETY: the entry owns the compressed page, and is overwritten below.
     let stored = unsafe { CompressedPage::from_bits(old >> 2) };
     let new = frame.map(|frame| {
         // SAFETY: the frame is new.

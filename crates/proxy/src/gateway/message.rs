@@ -43,7 +43,7 @@ pub struct MeshRequest<'a> {
     pub body: BodyFraming,
     pub is_version_1_1: bool,
     pub keeps_alive: bool,
-    /// The client requests another protocol, such as WebSocket.
+    /// Whether the client asks to upgrade to another protocol, such as WebSocket.
     pub upgrades: bool,
     is_https: bool,
     /// Length of the head in bytes.
@@ -65,7 +65,7 @@ impl<'a> MeshRequest<'a> {
         headers
             .extend_from_slice(head.headers)
             .map_err(|_| TOO_LONG)?;
-        // Every proxy hop adds one of these headers.
+        // Detect loops by counting `X-Forwarded-For` headers, since every proxy adds one.
         let hops = headers
             .iter()
             .filter(|it| it.name.eq_ignore_ascii_case("x-forwarded-for"));

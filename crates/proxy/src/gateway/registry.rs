@@ -213,7 +213,7 @@ impl MeshRegistry {
         Some(service)
     }
 
-    /// `services` is sorted by name.
+    /// Returns the index of the named service, or the index at which to insert it to keep `services` sorted.
     fn index_of(&self, name: &str) -> Result<usize, usize> {
         self.services
             .binary_search_by(|service| service.name.as_str().cmp(name))
@@ -364,7 +364,7 @@ pub struct MeshService {
     pub canary: Option<TrafficSplit>,
     /// Another service that receives copies of requests.
     pub mirror: Option<TrafficSplit>,
-    /// The service has been removed and is finishing its last requests.
+    /// Whether the service has been removed and is finishing its last requests.
     pub is_leaving: bool,
     limiter: Option<TokenBucket>,
 }

@@ -29,7 +29,7 @@ pub struct RouteQuery<'a> {
 }
 
 impl<'a> RouteQuery<'a> {
-    /// `target` is the path, with the query if there is one.
+    /// Creates a query from a request's host, its target (the path and any query string) and a header lookup.
     pub(crate) fn new(
         host: &'a str,
         target: &'a str,

@@ -360,7 +360,7 @@ impl Session {
         let since = pending.since;
         let service = self.service(cx.registry)?;
         let deadline = since + service.settings.timeout;
-        // Only health checks count here; failures of other requests say nothing about this one.
+        // Consult only the health checks, not the breaker: other requests' failures do not mean that this one fails.
         let is_dead = !service.group.get(upstream.backend)?.health.is_healthy;
         let is_over = has_peer_finished(server, streams);
         let problem = match read {
@@ -579,7 +579,7 @@ impl Session {
             self.stage = GatewayStage::Closing;
             return None;
         }
-        // A long timeout also lets a gRPC stream stay silent for that long.
+        // Use the service's timeout if it is longer, so that a gRPC stream may stay silent for that long.
         let timeout = cx
             .registry
             .get(pending.service)
@@ -648,7 +648,7 @@ pub struct ProxiedRequest {
     pub head: Vec<u8>,
     pub sent: usize,
     pub body: BodyFraming,
-    /// Part of the body has been consumed, so the request cannot be retried.
+    /// Whether part of the body has been forwarded, after which the request cannot be retried.
     pub has_sent_body: bool,
     pub is_head: bool,
     pub is_idempotent: bool,

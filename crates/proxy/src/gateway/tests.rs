@@ -409,7 +409,7 @@ fn ambiguous_chunk_lines_are_not_forwarded() {
 #[test]
 fn a_connection_with_half_a_request_is_not_reused() {
     let mut rig = Rig::new("");
-    // The forwarded head is longer than this.
+    // Make the window smaller than the forwarded head, so that the request is only partly sent.
     rig.streams.window = OK.len();
     let client = rig.send_request(GET);
     let server = rig.server(1);

@@ -32,7 +32,7 @@ pub struct Faults {
     kinds: Vec<Fault>,
     /// Mean interval between faults.
     pause: u64,
-    /// Leases require bounded clock drift.
+    /// Whether lease reads are enabled. They require bounded clock drift.
     pub has_leases: bool,
     has_wild_clocks: bool,
 }

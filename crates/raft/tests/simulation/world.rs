@@ -94,7 +94,7 @@ pub struct World {
     pending: [Option<Request>; CLIENTS],
     /// The node that each client believes to be the leader.
     targets: [usize; CLIENTS],
-    /// Keyed by time and serial number.
+    /// The scheduled events, keyed by time and serial number.
     events: BTreeMap<(u64, u64), Event>,
     serial: u64,
 }

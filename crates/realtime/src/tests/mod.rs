@@ -52,7 +52,7 @@ fn is_admitted(specs: &[RealTimeSpec], reserve: Nanos) -> bool {
 }
 
 impl Core {
-    /// With seed 0, all tasks start together.
+    /// Creates a core whose tasks start at random offsets, or all together if `seed` is 0.
     fn new(specs: &[RealTimeSpec], seed: u64) -> Self {
         let (mut schedule, mut prng) = (Schedule::default(), Prng::new(seed));
         for (index, spec) in specs.iter().enumerate() {

@@ -49,7 +49,7 @@ fn deadline_policies_miss_nothing_at_full_utilization_and_admit_no_more_for_any_
     }
 }
 
-/// These tests are exact, and a common start is the worst case.
+/// The schedulability tests of these algorithms are exact, and starting all tasks together is the worst case.
 #[test]
 fn a_set_is_refused_exactly_if_it_misses_for_any_seed() {
     let algorithms = [
@@ -83,7 +83,7 @@ fn a_set_is_refused_exactly_if_it_misses_for_any_seed() {
     assert!(has_both || chosen_seed().is_some(), "{verdicts:?}");
 }
 
-/// Task 0 is a group, task 1 a service.
+/// Returns a random task, which may refer to task 0 as its group or to task 1 as its service.
 fn any_task(prng: &mut Prng) -> RealTimeSpec {
     let period = one_of(prng, &PERIODS_MS) * MS + prng.below(MS);
     let budget = BUDGET_MIN + prng.below(period / 4);

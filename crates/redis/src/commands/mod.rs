@@ -33,7 +33,7 @@ use crate::state::{Keyspace, ReadContext, WriteContext};
 
 pub(crate) use expiry::timeout;
 
-/// Handlers get all arguments, starting with the command's name.
+/// The handler of a read command. Every handler gets all arguments, starting with the command's name.
 type Read = fn(&ReadContext, Arguments, &mut RespWriter) -> RedisResult;
 type Write = fn(&mut WriteContext, Arguments, &mut RespWriter) -> RedisResult;
 type SessionFn = fn(&mut RedisSession, SessionCall) -> RedisResult;

@@ -46,7 +46,7 @@ enum Bound<'a> {
         member: &'a [u8],
         is_excluded: bool,
     },
-    /// `-` and `+`: before all members, and after them.
+    /// The bound `-`, which sorts before all members. `Highest` is `+`, which sorts after them.
     Lowest,
     Highest,
 }

@@ -23,7 +23,7 @@ pub struct RespWriter<'a> {
     start_weight: usize,
     /// Maximum weight of one command's reply.
     bytes_max: usize,
-    /// The length that `out` may reach. It depends on the node, so it must not affect `weight`.
+    /// The maximum length of `out`. It differs between nodes, so it must not affect `weight`.
     buffer_max: usize,
     /// Where the current command's reply begins in `out`, and whether it has exceeded `buffer_max`.
     start: usize,
@@ -248,7 +248,7 @@ impl<'a> RespWriter<'a> {
         }
         let sign: &[u8] = if number < 0 { b"-" } else { b"" };
         self.weight += ELEMENT_WEIGHT;
-        // The digits of a count may differ between nodes (`PUBLISH`), so they have no weight.
+        // Do not add the digits to the weight, because a count can differ between nodes (`PUBLISH`).
         self.append(&[&[kind], sign, &digits[start..], b"\r\n"]);
     }
 

@@ -63,7 +63,7 @@ pub struct SessionCall<'a> {
 /// An action that the node must perform before the session can continue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SessionAction<'a> {
-    /// Call `read` once the node's data includes everything that was acknowledged before now.
+    /// A read. Call `read` once this node has applied every write that was acknowledged before now.
     Read,
     /// An entry to propose. When this node applies it, write the replies to `replies` and then call `on_executed`.
     Write(&'a [u8]),
@@ -477,7 +477,7 @@ impl RedisSession {
                 self.batch = Some(Batch { builder, kind });
                 true
             }
-            // Reads need no log, as long as no write comes before them.
+            // A read can join any batch, but a write cannot join a batch of reads, which bypasses the log.
             Some(batch) => {
                 let fits = command.blocking.is_none()
                     && (batch.kind == BatchKind::Writes || kind == BatchKind::Reads);

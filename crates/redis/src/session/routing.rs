@@ -1,4 +1,4 @@
-//! Commands that the first shard cannot answer alone go to the router.
+//! Hands commands that the first shard cannot serve alone to the router.
 
 use super::{BatchKind, Phase, RedisSession, SessionCall, SessionContext};
 use crate::clients::RedisClients;

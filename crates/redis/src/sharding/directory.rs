@@ -45,7 +45,7 @@ pub struct ShardPlacement {
 /// A replica of a shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ShardReplica {
-    /// The replica's Raft identity; unique, so that a node that gets a shard a second time cannot vote twice.
+    /// The replica's Raft identity. It is never reused, so a node that hosts the shard again cannot vote twice.
     pub id: u32,
     pub node: u8,
     /// The identity of the node's disk.

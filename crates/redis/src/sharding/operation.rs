@@ -26,8 +26,8 @@ pub struct ShardWork {
     pub entry: Blob,
     /// Keys with values, to be stored after the commands.
     pub items: Blob,
-    /// Commands on all keys run only if the shard has this epoch, and therefore owns the blocks that the caller
-    /// expects.
+    /// The shard epoch that the caller expects. Commands on all keys run only if it matches, which proves that the
+    /// shard still owns the same blocks.
     pub epoch: u64,
 }
 
@@ -86,7 +86,7 @@ pub enum ShardOperation {
     /// Asks the primary for its decision. If the primary has not decided, the transaction is aborted.
     Resolve(TransactionId),
     Forget(TransactionId),
-    /// The steps of a transfer, in their order. Each may be repeated at any later time.
+    /// The first step of a slot transfer; the next four variants follow in order. Each step is safe to repeat.
     Freeze(SlotTransfer),
     Export(SlotTransfer, ExportCursor),
     Import(SlotTransfer, TransferChunk),

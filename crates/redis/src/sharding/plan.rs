@@ -106,7 +106,7 @@ impl<'a> TransactionPlan<'a> {
             plan.steps.push(step);
         }
         for key in plan.gathered.clone() {
-            // Only locks the key; the reply is ignored.
+            // Add an `EXISTS` just to make the shard lock the key. Its reply is ignored.
             plan.part(directory.owner(key)).push_args(&[b"exists", key]);
         }
         Ok(plan)

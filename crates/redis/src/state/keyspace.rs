@@ -14,7 +14,7 @@ pub struct Keyspace {
     pub(super) items: Table<Item>,
     /// Expiry time and key hash of each key that expires.
     expiring: BTreeSet<(u64, u64)>,
-    /// Counts changes; the newest item has this version.
+    /// The number of changes so far, which is also the version of the most recently changed item.
     pub(super) changes: u64,
     pub(super) snapshot: Option<KeyspaceSnapshot>,
     /// The keys that have changed. They are tracked only while a `kv watch` is active.

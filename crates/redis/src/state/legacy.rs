@@ -80,7 +80,7 @@ impl StoreState {
         self.databases[0].get(&[PREFIX, name.as_bytes()].concat(), self.clock)
     }
 
-    /// Reads bypass the log, so they can arrive before the migration.
+    /// Refuses a read of the kernel's old keys. Reads bypass the log, so they can arrive before the migration.
     pub(super) fn check_legacy_read(&self, mut args: Arguments<'_>) -> Result<(), RedisError> {
         match self.needs_migration() && args.any(|arg| HASHES.contains(&arg)) {
             true => Err(RedisError::Other("NOPERM No permissions to access a key")),

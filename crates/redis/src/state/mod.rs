@@ -41,7 +41,7 @@ const TRANSACTION_WEIGHT_MAX: usize = 4 * STORE_REPLY_BYTES_MAX;
 
 #[derive(Default)]
 pub struct StoreState {
-    /// The kernel's state has left database 0 (`legacy.rs`).
+    /// Whether the kernel's state has been moved from database 0 to the system keyspace (see `legacy.rs`).
     is_migrated: bool,
     /// The clients' databases, then the system keyspace.
     databases: [Keyspace; STORE_DATABASES + 1],
@@ -50,7 +50,7 @@ pub struct StoreState {
     parts: PartialEntries,
     pending_restore: Option<PendingRestore>,
     progress: Option<snapshot::StoreSnapshotProgress>,
-    /// `None` in a store that was never split.
+    /// The sharding state, or `None` in a store that was never split.
     shard: Option<Box<shard::Shard>>,
 }
 
@@ -465,7 +465,7 @@ impl WriteContext<'_> {
         fits.then_some(()).ok_or(RedisError::Full)
     }
 
-    /// See `Keyspace::change`.
+    /// Changes a value as `Keyspace::change` does, and wakes the clients that are blocked on the key.
     pub(crate) fn change<T: Stored, R>(
         &mut self,
         key: &[u8],

@@ -148,14 +148,14 @@ impl StoreState {
         })
     }
 
-    /// Whether this shard can run an entry from a node that may be unaware of other shards.
+    /// Whether this shard can run an unrouted entry now: it must own all the keys, and none may be locked.
     pub fn admits(&self, entry: &StoreEntry<'_>) -> bool {
         self.shard.as_ref().is_none_or(|shard| {
             self.rejection(entry, shard.epoch).is_none() && !(self.is_split() && entry.is_global())
         })
     }
 
-    /// Why the entry cannot run now.
+    /// Returns the response that rejects the entry, or `None` if it can run now.
     pub(super) fn rejection(&self, entry: &StoreEntry<'_>, epoch: u64) -> Option<ShardResponse> {
         let shard = self.shard.as_ref()?;
         let is_owned = |key| block_of(key).is_none_or(|block| shard.owned.has(block));
@@ -467,7 +467,7 @@ impl StoreState {
         }
     }
 
-    /// Stores what `dump` has written, with new versions.
+    /// Stores serialised keys and values, and gives them new versions.
     pub fn load(&mut self, database: u8, items: &[u8]) -> Result<(), EntryError> {
         if items.is_empty() {
             return Ok(());

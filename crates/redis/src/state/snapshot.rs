@@ -54,8 +54,8 @@ impl Sink for Vec<u8> {
     }
 }
 
-/// Records that have not been returned yet. One value may be as large as the store, so they are kept in chunks: a
-/// vector would need three times their size to grow, and would free nothing until all are taken.
+/// Snapshot bytes that wait to be returned. They are kept in chunks because one value may be as large as the store: a
+/// single vector would need three times that size to grow, and could free nothing until it was empty.
 #[derive(Default)]
 struct Pending {
     chunks: VecDeque<Vec<u8>>,

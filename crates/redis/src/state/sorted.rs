@@ -72,7 +72,7 @@ impl SortedSet {
         old
     }
 
-    /// Begins up to `count` changes, if the budget covers their worst case.
+    /// Returns an editor for up to `count` changes. Fails if the budget does not cover their worst-case cost.
     pub(crate) fn edit<'a>(
         &'a mut self,
         count: usize,

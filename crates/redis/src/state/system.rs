@@ -24,7 +24,7 @@ pub(super) const SYSTEM: usize = STORE_DATABASES;
 pub struct TableUpdate {
     table: String,
     conditions: Vec<(String, FieldCondition)>,
-    /// `None` deletes the field.
+    /// The fields to write. A value of `None` deletes the field.
     writes: Vec<(String, Option<Vec<u8>>)>,
     ttl_ms: Option<u64>,
     is_for_client: bool,
@@ -66,7 +66,7 @@ impl TableUpdate {
         self
     }
 
-    /// Marks a change that clients can cause at will, and that therefore must not use up the reserve.
+    /// Marks the update as caused by a client. Such updates may use only part of the system reserve.
     pub const fn for_client(mut self) -> Self {
         self.is_for_client = true;
         self
@@ -109,7 +109,7 @@ pub enum SystemError {
 }
 
 impl StoreState {
-    /// A table and the number of its last change. An empty table does not exist.
+    /// Returns a table's version and contents, or `None` if it has no fields.
     pub fn table(&self, name: &str) -> Option<(u64, &Hash)> {
         let item = match self.is_migrated {
             true => self.databases[SYSTEM].get(name.as_bytes(), self.clock),

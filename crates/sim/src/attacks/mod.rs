@@ -60,7 +60,7 @@ impl Case {
         })
     }
 
-    /// The runs that count: detections of an attack, or false positives.
+    /// Runs the case once per seed. Returns the correct detections of an attack, or a benign case's false positives.
     fn flagged(&self, seeds: Range<u64>) -> Vec<Detection> {
         let detections = seeds.filter_map(|seed| self.run(seed));
         detections
@@ -318,7 +318,7 @@ impl Stage {
     }
 }
 
-/// One step of a script.
+/// Returns the WebAssembly text of one script step, which calls `verb` with `number`.
 pub fn call(verb: &str, number: u64) -> String {
     format!("(call ${verb} (i32.const {number}))")
 }

@@ -449,7 +449,7 @@ impl Readers {
     pub fn read(&mut self, world: &mut World) {
         let now = world.now();
         let storage = world.kernel(0).cx().get_mut::<Storage>();
-        // The kernel drains these completions only once it has run a load of its own.
+        // Reclaim the buffers of finished reads. The kernel drains this queue only after it has run a load itself.
         self.buffers.extend(
             storage
                 .load_completions

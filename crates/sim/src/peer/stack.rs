@@ -18,7 +18,7 @@ const PORTS_START: u16 = 49_152;
 const CALL_TIME: Duration = Duration::from_micros(1);
 
 thread_local! {
-    /// smoltcp takes a plain function for timestamps, so the clock cannot be a field of `Peer`.
+    /// The clock for TCP timestamps. smoltcp reads it through a plain function, so it cannot be a field of `Peer`.
     static CLOCK_MS: Cell<u32> = const { Cell::new(0) };
 }
 

@@ -36,11 +36,11 @@ pub enum Anomaly {
     Lost,
     /// A transaction does not see its own writes in their order.
     Internal,
-    /// G1a.
+    /// G1a: a transaction read a value that an aborted transaction wrote.
     AbortedRead,
-    /// G0.
+    /// G0: a cycle of write-write dependencies.
     WriteCycle,
-    /// G1c.
+    /// G1c: a cycle of write-write and write-read dependencies.
     ReadCycle,
     /// G2, which includes read skew, write skew and intermediate reads.
     AntiDependencyCycle,
@@ -154,8 +154,8 @@ fn is_acyclic(nodes: usize, edges: &[Edge], kind: Anomaly) -> bool {
 mod tests {
     use super::*;
 
-    /// `x+1` appends and `x=12` reads. `|` separates concurrent transactions, `;` later ones. `!` is an abort, and `?`
-    /// a missing answer.
+    /// Parses a history. `x+1` appends and `x=12` reads. `|` separates concurrent transactions, and `;` sequential
+    /// ones. `!` marks an abort, and `?` a missing answer.
     fn history(text: &str) -> Vec<Transaction> {
         let step = |word: &str| match word.as_bytes() {
             [key, b'+', value] => Some(Step::Append((*key).into(), (*value).into())),

@@ -1,4 +1,4 @@
-//! Kernels at 10.77.0.1 and up, and three hosts with plain TCP sockets.
+//! Test rig: nodes from 10.77.0.1 up, and three hosts with TCP sockets.
 
 use rayos_base::time::Duration;
 use rayos_sim::Host;

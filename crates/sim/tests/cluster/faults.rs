@@ -192,7 +192,7 @@ fn crash_on_poison(input: &[u8]) {
     }
 }
 
-/// A cluster whose first `fragile` nodes crash at one entry.
+/// Boots a cluster whose first `fragile` nodes crash when they apply an entry that contains `poison`.
 fn fragile_cluster(nodes: usize, fragile: usize) -> World {
     let mut world = cluster_with(nodes, |node, settings| {
         settings.failpoint = (node < fragile).then_some(crash_on_poison);

@@ -6,7 +6,7 @@ use rayos_sim::{Settings, World};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Two nodes of a cluster, and two machines that have numbers but no key.
+/// Boots a two-node cluster, and two more machines that have node numbers but no cluster key.
 fn world() -> World {
     let lan = Segment::new(0);
     let mut machines = Settings::founders(&lan, 2, "");

@@ -27,7 +27,7 @@ fn leader(world: &mut World, node: usize) -> usize {
     field(world, node, "raft", "leader") as usize - 1
 }
 
-/// The host resumes one node after the other, beginning with `first`.
+/// Pauses all nodes, then resumes them 30 ms apart, beginning with node `first`.
 fn pause_all(world: &mut World, first: usize) {
     for rank in 0..NODES {
         let delay = Duration::from_millis(30 * rank as u64);

@@ -66,7 +66,7 @@ fn renews_at_half_of_the_lease_and_never_loses_it() {
     let mut link = one(1, None);
     let first = bind(&mut link);
     link.run_for(hours(10));
-    // T1 counts from the first request, then from each renewal.
+    // One initial request, then a renewal every half hour (T1) for ten hours.
     assert_eq!(sent(&link, DhcpMessageType::Request), 1 + 2 * 10);
     assert_eq!(address(&link, 0), Some(first));
     assert_eq!(link.checkers[0].configurations, 1);

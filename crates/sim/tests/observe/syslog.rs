@@ -30,7 +30,7 @@ fn no_record_of_a_burst_is_lost_during_address_resolution() {
     world.run_with(&mut server, Duration::from_secs(2), |_, _| false);
 
     let mut frames: Vec<_> = std::iter::from_fn(|| capture.fetch()).collect();
-    // The server's ICMP errors quote the datagrams.
+    // Keep only the kernel's frames, because the server's ICMP errors contain copies of the datagrams.
     frames.retain(|it| it[6..12] == world.machine(0).ports[0].hardware_address());
     for number in 0..5 {
         let text = format!("burst {number}");

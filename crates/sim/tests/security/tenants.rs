@@ -24,7 +24,7 @@ use crate::storage::log::bench::OneDisk;
 
 const FLOODING: Tenant = Tenant::new(1).unwrap();
 const MODEST: Tenant = Tenant::new(2).unwrap();
-/// 100 Mbit/s.
+/// A tenant's network quota in bytes per second (100 Mbit/s).
 const QUOTA: u64 = 12_500_000;
 const HALF: u64 = QUOTA / 2;
 const SECONDS: u64 = 3;

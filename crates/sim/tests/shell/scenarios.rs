@@ -1,4 +1,6 @@
-//! Every scenario, simulated; RAYOS_REWRITE=1 rewrites them, RAYOS_SCENARIO=WORD,WORD chooses by path.
+//! Runs every scenario file on a simulated machine.
+//!
+//! `RAYOS_REWRITE=1` updates the expected output. `RAYOS_SCENARIO=WORD,WORD` selects files by path.
 
 use rayos_sim::scenario::{self, Only, Scenario, SimTarget};
 use std::path::{Path, PathBuf};

@@ -166,7 +166,7 @@ fn an_answer_longer_than_the_screen_is_read_page_by_page() {
     // Type-ahead goes to the prompt, not to the pager.
     let text = rig.type_in("limits\recho ahead\r");
     assert!(text.ends_with("\nahead\nrayos>"), "{text}");
-    // Unanswered size queries have made the size unknown again.
+    // The shell has forgotten the terminal's size, because its last size queries got no reply.
     rig.resize(100, 24);
     rig.type_in("pager off\r");
     rig.type_in("limits\r");

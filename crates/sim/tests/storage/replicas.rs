@@ -133,7 +133,7 @@ fn each_disk_alone_holds_what_was_acknowledged_while_both_were_whole_for_any_see
             other = Some(disks.remove(1 - alone));
             disks
         });
-        // The missing disk was in sync when last seen, so it may be newer.
+        // The pool must not start by itself: the missing disk was in sync when last seen, so it may hold newer data.
         rig.until("waits");
         assert!(!rig.0.ask(0, "storage get bag first").has_succeeded);
         rig.ask_ok("storage degraded");

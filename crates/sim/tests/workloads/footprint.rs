@@ -23,7 +23,7 @@ fn module(open: &str, close: &str, count: usize) -> Vec<u8> {
     wat::parse_str(text).unwrap()
 }
 
-/// Counts are just above a power of two, where vectors waste the most.
+/// Arguments for `module`. Each count makes a vector grow just past a power of two, which wastes the most memory.
 const SHAPES: &[(&str, &str, usize)] = &[
     ("", "", 0),
     ("block", "end", 4100),

@@ -85,7 +85,7 @@ impl Connection {
         bytes.len() - rest.len()
     }
 
-    /// Reports that `count` bytes of `Event::Data` have been freed.
+    /// Reports that `count` bytes of `Event::Data` have been processed, so that the client may send more.
     pub fn on_consumed(&mut self, id: u32, count: usize) {
         let Some(channel) = self.running(id) else {
             return;

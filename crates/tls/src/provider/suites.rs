@@ -45,7 +45,8 @@ pub static AES_128: Tls13CipherSuite =
 static AES_256: Tls13CipherSuite =
     suite!(TLS13_AES_256_GCM_SHA384, Aes256Gcm, SHA384, GCM_RECORDS_MAX);
 
-/// The cipher suites. ChaCha20 is first, as AES instructions need vector registers, which the kernel avoids.
+/// The cipher suites in order of preference. ChaCha20 is first because the kernel does not use the vector registers
+/// that AES instructions need.
 pub static ALL: [SupportedCipherSuite; 3] = [
     SupportedCipherSuite::Tls13(&CHACHA20),
     SupportedCipherSuite::Tls13(&AES_128),

@@ -142,7 +142,7 @@ impl PacketKey {
         }
     }
 
-    /// The key after the next update.
+    /// Derives the key that replaces this one in a key update.
     pub fn next(&self) -> Self {
         let from = self.suite.hkdf_provider.expander_for_okm(&self.secret);
         Self::new(self.suite, derive(&*from, b"quic ku", &[]))
@@ -191,7 +191,7 @@ pub fn retry_tag(original_id: &[u8], packet: &[u8]) -> [u8; TAG_BYTES] {
     tag.unwrap_or_default().into()
 }
 
-/// Makes connection ids and tokens that others can neither guess nor forge.
+/// A key from which to derive connection ids and tokens that others can neither guess nor forge.
 pub struct Secret(pub [u8; 32]);
 
 impl Secret {

@@ -110,7 +110,7 @@ pub fn alpn_extension() -> Vec<u8> {
     )
 }
 
-/// SHA-1 and RSA with PKCS #1 may sign only certificates (RFC 8446, 4.2.3).
+/// Whether `scheme` may sign a handshake. SHA-1 and RSA PKCS #1 may sign only certificates (RFC 8446, 4.2.3).
 pub const fn signs_handshakes(scheme: u16) -> bool {
     matches!(scheme, 0x0403 | 0x0503 | 0x0603 | 0x0804..=0x0808)
 }

@@ -63,7 +63,7 @@ pub struct Handshake {
     side: Side,
     /// Our transport parameters.
     parameters: Vec<u8>,
-    /// The level being read; `incoming` holds a partial message.
+    /// The encryption level at which the peer's next message is expected.
     level: Level,
     incoming: Vec<u8>,
 }

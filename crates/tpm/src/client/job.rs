@@ -85,7 +85,7 @@ pub struct PcrReport {
     pub values: [Digest; PCRS_SHOWN],
 }
 
-/// Everything that a verifier needs.
+/// A signed quote, with the public key and the PCR values needed to verify it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct QuoteReport {
     pub nonce: Nonce,

@@ -37,7 +37,7 @@ const EVENTS_PER_STEP: usize = 4;
 const STARTS_MAX: u32 = 3;
 const START_PAUSE: Duration = Duration::from_millis(1000);
 const START_DURATION_MAX: Duration = Duration::from_secs(90);
-/// Extra time for a late job to flush its keys and sessions.
+/// The extra time that a timed-out job gets to flush its keys and sessions.
 const GRACE: Duration = Duration::from_secs(10);
 
 /// Maximum retries of a command while the TPM is busy.

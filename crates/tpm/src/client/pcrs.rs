@@ -14,7 +14,7 @@ use crate::limits::PCRS_SHOWN;
 use alloc::boxed::Box;
 use rayos_base::digest::sha256;
 
-/// PCRs 0 to 15.
+/// The selection bitmap of PCRs 0 to 15.
 pub(crate) const SHOWN: u32 = (1 << PCRS_SHOWN) - 1;
 /// Maximum read attempts; reading restarts when a PCR changes.
 const READS_MAX: u32 = 8;
@@ -40,7 +40,7 @@ pub(crate) async fn read(tpm: &Tpm) -> Result<TpmOutput, TpmError> {
     Ok(TpmOutput::Pcrs(Box::new(report)))
 }
 
-/// Collects values that belong to the same update counter.
+/// Reads the PCRs over several commands, and starts again if the TPM's update counter changes in between.
 #[derive(Default)]
 pub(crate) struct PcrCollector {
     report: PcrReport,

@@ -264,7 +264,7 @@ fn parse_template(public: &[u8]) -> Result<(&[u8], &[u8]), Malformed> {
     }
 }
 
-/// The created key.
+/// The attestation key that `CreatePrimary` returns.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct QuoteKey {
     pub handle: u32,

@@ -13,7 +13,7 @@ pub mod attribute {
     pub const WRITTEN: u32 = 1 << 29;
 }
 
-/// Writable by the owner, readable by everyone.
+/// The attributes of an index that the owner can write and everyone can read.
 pub(crate) const OWNED_ATTRIBUTES: u32 = attribute::OWNER_WRITE
     | attribute::OWNER_READ
     | attribute::AUTH_READ
@@ -92,7 +92,7 @@ impl NvPublic {
         })
     }
 
-    /// The name, which authorisations are bound to (part 1, 16).
+    /// Returns the index's TPM name: the hash of its public area, which session HMACs cover (part 1, 16).
     pub fn name(&self) -> [u8; NAME_BYTES] {
         let mut buffer = [0; PUBLIC_BYTES_MAX];
         let mut out = Writer::new(&mut buffer);

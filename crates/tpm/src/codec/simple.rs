@@ -3,7 +3,7 @@
 use super::codes::CommandCode;
 use super::packet::{HANDLES_MAX, Malformed, Reader, TpmCommand, Writer};
 
-/// Part 3, 9.3: the first command after power-on.
+/// The `Startup` command, which must be the first after power-on (part 3, 9.3).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Startup {
     /// Whether to send TPM_SU_CLEAR instead of TPM_SU_STATE.
@@ -23,7 +23,7 @@ impl TpmCommand<'_> for Startup {
     }
 }
 
-/// Part 3, 9.4: the last command before power-off.
+/// The `Shutdown` command, which is the last before power-off (part 3, 9.4).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Shutdown {
     /// TPM_SU_CLEAR: no state is kept for the next startup.

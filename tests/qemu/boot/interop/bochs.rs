@@ -90,7 +90,7 @@ impl Bochs {
             }
             Err(error) => Err(error.into()),
         })?;
-        // Bochs offers only TCP. Posing as a `UnixStream` works, as `SerialLine` uses only calls common to both.
+        // `SerialLine` wants a `UnixStream`, but Bochs offers only TCP. The calls that it makes work on either socket.
         let stream = UnixStream::from(OwnedFd::from(stream));
         let mut session = Session::over(SerialLine::over(stream)?);
         session.wait_until_ready(WITHIN)?;

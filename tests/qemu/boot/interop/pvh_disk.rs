@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use rayos_tests::spoiled_kernel::{PT_LOAD, program_headers};
 
 pub const MEMORY_MIB: u64 = 128;
-/// The disk is a copy of the physical memory from this address on.
+/// The physical address to which the boot sector copies the whole disk.
 const BASE: u64 = 1 << 20;
 const SECTOR_BYTES: usize = 512;
 /// Bochs derives the disk's geometry from its size, with 16 heads and 63 sectors a track.

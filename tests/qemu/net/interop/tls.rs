@@ -128,7 +128,7 @@ fn check_certificates(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
         ))?;
     }
     guest.ask("tls reload")?;
-    // The certificate that was loaded stays in use.
+    // A reload with a mismatched key must fail, and leave the previous certificate in use.
     guest.ask("cp tls/p256.key tls/rsa.key")?;
     guest.expect_error("tls reload", "tls/rsa.crt: the key does not match")?;
     for (name, _, port) in KEYS {

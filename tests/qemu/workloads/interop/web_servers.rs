@@ -117,7 +117,7 @@ fn run_offender(node: &mut Node, resource: &str) -> anyhow::Result<f64> {
         .as_f64()
         .context("no time")?
         / 1e9;
-    // The wait for the next slice continues during a pause, so the share slightly exceeds the limit.
+    // The CPU range exceeds the 5 % limit, because time spent paused also counts towards the throttling delay.
     let (got, allowed, unit) = match resource {
         "memory" | "disk" => (node.logs(resource)?.parse()?, 512.0..=1024.0, "KiB"),
         "network" => (

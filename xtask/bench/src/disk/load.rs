@@ -90,7 +90,7 @@ fn rate_in_terse(output: &str) -> Option<f64> {
 
 /// Checks that RayOS sees the fresh image as blank.
 pub fn check_rayos(guest: &mut Guest) -> anyhow::Result<()> {
-    // Without a confirmation code, this only shows the disk's contents once they are known.
+    // Without a confirmation code, this command formats nothing. It only waits until the disk has been probed.
     guest.run_rayos("storage format disk0", TIMEOUT)?;
     let document = guest.run_rayos("storage status", TIMEOUT)?;
     let is_blank = document.to_string().contains("\"blank\"");

@@ -16,13 +16,13 @@ const HEADERS_BYTES: usize = 42;
 /// Where to find the counts of frames that the guest received and sent, as (side, `net/dev` column).
 const TAKEN: (usize, usize) = (0, 9);
 const ARRIVED: (usize, usize) = (1, 1);
-/// Frames that wait in the tap: twice a device's ring, so that the guest never waits for the sender.
+/// The number of frames kept queued in the tap: twice a NIC's ring size, so that the guest never runs dry.
 const WINDOW: u64 = 512;
 const PAUSE: Duration = Duration::from_micros(200);
 const LOST_AFTER: Duration = Duration::from_millis(100);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 const PORT: u16 = 9;
-/// DSCP CS6 and CS1.
+/// Values of the IP TOS byte for the highest and lowest traffic classes (DSCP CS6 and CS1).
 const HIGHEST: u8 = 48 << 2;
 const LOWEST: u8 = 8 << 2;
 

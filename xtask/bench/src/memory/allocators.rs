@@ -18,7 +18,7 @@ use crate::net::load::measure_http;
 use crate::raft::single::redis_benchmark;
 
 const TIMEOUT: Duration = Duration::from_secs(600);
-/// The disk size determines the store's quota.
+/// The size of the store's disk, from which the store derives its quota.
 const STORE_DISK_MIB: usize = 1024;
 const PORT: u16 = 20_000;
 const SETTINGS: &str = "heap-debug=trace store=open";

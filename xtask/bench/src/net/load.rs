@@ -103,7 +103,7 @@ pub fn flood(
     let before = count(guest)?;
     let (sent, elapsed) = guest.within(|| send_flood(GUEST))?;
     let arrived = count(guest)?.saturating_sub(before);
-    // Allow a 1 % excess: the `boot_limit` guest counts all frames, including the host's background traffic.
+    // Allow a 1 % excess: the baseline guest counts all frames, including the host's background traffic.
     ensure!(
         arrived <= sent + sent / 100,
         "{arrived} of {sent} datagrams arrived, which cannot be"

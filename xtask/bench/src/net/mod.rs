@@ -26,7 +26,7 @@ struct Task {
 const FASTER: RatioTarget = RatioTarget::AtLeast(2.0);
 const SOONER: RatioTarget = RatioTarget::AtMost(1.0);
 
-/// The only load that needs no replies, and so the only one that the `boot_limit` guest supports.
+/// A UDP flood. It needs no replies, so it is the only load that the baseline guest can run.
 const FLOOD: Task = Task {
     conditions: "UDP into the guest, flooded",
     unit: Unit::PerSecond("packets"),

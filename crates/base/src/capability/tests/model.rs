@@ -52,7 +52,7 @@ impl BandwidthHistory {
     fn charge(&mut self, rate: u64, now: Instant, amount: u64) {
         self.charges.push((now, amount));
         if self.charges.len() == CHARGES_MAX {
-            // The last charge can still be refunded.
+            // Compact all charges but the last, which may still be refunded.
             self.charges.pop();
             let last = self.charges.last().map_or(now, |(at, _)| *at);
             self.before = Some((last, self.level(rate, last)));

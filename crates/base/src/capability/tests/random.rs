@@ -30,7 +30,7 @@ struct Rig {
     tickets: Vec<(ConcurrencyTicket, Slots)>,
     /// True for many long-lived rights, false for few short-lived ones.
     is_long_lived: bool,
-    /// For each kind of constraint, one right in this many gets it.
+    /// A new right gets each kind of constraint with a probability of 1 in this number.
     constraint_odds: u64,
     revoked: BTreeSet<u64>,
     seen: BTreeMap<String, u64>,

@@ -89,7 +89,7 @@ impl Usb {
         (SUCCESS, slot)
     }
 
-    /// `None` while the device has nothing to send.
+    /// Runs one transfer and returns its completion code, or `None` while the device has nothing to send.
     fn transfer(&mut self, bus: &mut Bus, slot: u64, kind: u64, buffer: (u64, u64)) -> Option<u32> {
         let route = *self.slots.get(&slot)? as usize;
         let descriptors = self.devices.get(route.wrapping_sub(1)).map_or(HUB, |it| it);

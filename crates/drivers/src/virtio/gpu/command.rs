@@ -14,7 +14,7 @@ pub(crate) const RESPONSE_BYTES_MAX: usize = HEADER_BYTES + SCANOUTS * MODE_BYTE
 const OK: u32 = 0x1100;
 const OK_DISPLAY_INFO: u32 = 0x1101;
 const OUT_OF_MEMORY: u32 = 0x1201;
-/// B8G8R8X8.
+/// The pixel format: B8G8R8X8.
 const FORMAT: u32 = 2;
 /// The largest plausible width and height.
 const SIDE_MAX: u32 = 16_384;

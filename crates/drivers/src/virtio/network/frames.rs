@@ -158,7 +158,7 @@ impl FramePools {
         pool.free.pop()
     }
 
-    /// A frame of `bytes` to fill; never takes a buffer that the receive queue needs.
+    /// Allocates a transmit frame of `bytes` bytes, without using a buffer that the receive queue needs.
     pub(crate) fn take_to_send(&mut self, bytes: usize) -> Option<Frame> {
         let needed = FRAME_START + bytes;
         let is_small = needed <= self.small.bytes;

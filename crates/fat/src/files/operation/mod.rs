@@ -119,7 +119,7 @@ pub(crate) struct FileOperation {
     new_chain: NewChain,
     /// `new_chain` as of the last successful commit.
     committed_chain: NewChain,
-    /// A read suspended because a directory changed or a copy began to write.
+    /// The position of a read that is suspended, either to look the file up again or while a copy writes.
     paused: Option<FatReader>,
     /// The number of free clusters counted.
     pub counted: Option<u32>,
@@ -334,7 +334,7 @@ impl FileOperation {
                 if counted.is_some() {
                     self.counted = counted;
                     self.phase = Phase::Ended;
-                    // Clusters allocated meanwhile may have been counted as free.
+                    // Cache the count only if the volume did not change while it was being counted.
                     if before == cx.changes {
                         *cx.free = counted;
                     }
@@ -533,9 +533,8 @@ impl FileOperation {
         }
     }
 
-    /// Starts reading the file, or resumes if only other files have changed. A replaced file is always detected by its
-    /// new clusters. To get its old ones back it would have to be replaced twice between two steps, which cannot
-    /// happen.
+    /// Starts reading the file, or resumes a suspended read if the file is unchanged. Comparing the first cluster and
+    /// size is enough: a replacement gets different clusters, and a file cannot be replaced twice between two steps.
     fn begin_reading(&mut self, item: &FatEntry) -> Phase {
         let paused = self.paused.take();
         if let Some(reading) = paused.filter(|reading| reading.is_reading(item)) {

@@ -147,7 +147,7 @@ fn device_names_cannot_be_created_but_existing_ones_work() {
     bench.run("aux.txt", FileAction::Remove).unwrap();
 }
 
-/// The slot of a short name.
+/// Returns the directory slot that holds the given short name.
 pub(crate) fn slot<'a>(bench: &'a mut Bench, name: &[u8; 11]) -> &'a mut [u8] {
     let (slots, _) = bench.rig.disks[0].as_chunks_mut::<32>();
     let mut named = slots.iter_mut().filter(|slot| slot.starts_with(name));

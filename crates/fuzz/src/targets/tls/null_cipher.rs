@@ -1,4 +1,4 @@
-//! Records without encryption or tag, so that mutations reach the messages after the hellos.
+//! A null cipher, so that mutations reach encrypted handshake messages.
 
 use rustls::crypto::CipherSuiteCommon;
 use rustls::crypto::cipher::*;

@@ -53,13 +53,13 @@ pub(crate) struct QuicStream {
     final_size: Option<u64>,
     /// The code with which we have asked the peer to stop.
     stopped: Option<u64>,
-    /// The peer has reset its sending side.
+    /// Whether the peer has reset its sending side.
     pub is_reset: bool,
     send_buffer: QuicSendBuffer,
     capacity: usize,
     peer_limit: u64,
     send_state: SendState,
-    /// No memory could be reserved; the stream must be released.
+    /// Whether reserving memory for the stream failed, in which case the stream must be released.
     pub is_refused: bool,
     charged: usize,
 }
@@ -131,7 +131,7 @@ pub struct StreamTable {
 }
 
 impl StreamTable {
-    /// The peer may have `bidi` bidirectional and `uni` unidirectional streams open.
+    /// Creates a table that lets the peer have `bidi` bidirectional and `uni` unidirectional streams open.
     pub(super) fn new(is_client: bool, [bidi, uni]: [u64; 2], account: PeerAccount) -> Self {
         Self {
             all: BTreeMap::new(),
@@ -213,7 +213,7 @@ impl StreamTable {
         id
     }
 
-    /// Lets the peer send more once half of the window has been read.
+    /// Consumes `count` received bytes, and raises the peer's flow control limit once half of the window has been read.
     pub(crate) fn consume(&mut self, id: u64, count: usize, shared: &mut QuicShared) {
         let Some(stream) = self.all.get_mut(&id) else {
             return;
@@ -319,7 +319,7 @@ impl StreamTable {
                 ] {
                     self.controls.remove(&control(id));
                 }
-                // The layer above counts streams in 32 bits.
+                // Stop raising the stream limit at `u32::MAX`, because HTTP/3 identifies requests by 32-bit keys.
                 let kind = id as usize & 3;
                 if id & 1 != self.side && self.allowed[kind] < u64::from(u32::MAX) {
                     self.allowed[kind] += 1;

@@ -93,7 +93,7 @@ counters! {
 struct AuthorizedKey {
     fingerprint: Fingerprint,
     comment: String,
-    /// The key comes from `ssh-key=` and so is not saved.
+    /// Whether the key comes from the `ssh-key=` setting. Such keys are not saved to disk.
     is_setting: bool,
 }
 

@@ -22,7 +22,8 @@ use rayos_ssh::{
     Connection, Event, Fingerprint, HostKey, Outcome, Program, Size, SshError, Stream, Work,
 };
 
-/// The connections accepted per step. It is small, so that each is served before a flood can displace it.
+/// The maximum number of connections accepted per step. It is small so that a flood cannot evict a client that has not
+/// been served yet.
 const ACCEPTS_PER_STEP: usize = 4;
 /// Number of unauthenticated clients that are admitted even when the node has no spare memory.
 const RESERVED_UNAUTHENTICATED: usize = 8;
@@ -311,7 +312,7 @@ pub struct SessionChannel {
     pub kind: &'static str,
     pub is_admitted: bool,
     channel: u32,
-    /// Input bytes still counted against the window.
+    /// The number of received bytes that have not yet been credited back to the client's window.
     unconsumed: usize,
     /// When data was last transferred. While no file is open, every step resets this time.
     last_progress: Instant,

@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The `key=value` settings of the first disk labelled `cidata`.
 pub fn fetch(machine: &mut dyn Machine) -> Result<Vec<String>, &'static str> {
-    // Device start-up has its own timeout.
+    // This loop ends, because device start-up has its own timeout.
     while !machine.are_devices_started() {
         poll(machine);
     }

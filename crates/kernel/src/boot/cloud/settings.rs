@@ -46,7 +46,7 @@ pub fn translate([meta, network, user]: &NoCloudFiles) -> Result<Vec<String>, &'
     // Drop values that contain whitespace, because a secret would be only partly redacted. The resulting empty value is
     // reported as a problem.
     let format_setting = |(key, value): (&str, String)| {
-        // cloud-init's own keys have underscores.
+        // Accept underscores in place of hyphens, as cloud-init's own keys use them.
         let key = key.replace('_', "-");
         match value.contains(char::is_whitespace) {
             true => format!("{key}="),
@@ -56,7 +56,7 @@ pub fn translate([meta, network, user]: &NoCloudFiles) -> Result<Vec<String>, &'
     Ok(settings.into_iter().map(format_setting).collect())
 }
 
-/// The second field of each line in `ssh_authorized_keys`. A line with options before the key is reported as invalid.
+/// Returns the key (second field) of each `ssh_authorized_keys` line. Options before the key are not supported.
 fn ssh_keys<'a>(user: &Scalars<'a>) -> impl Iterator<Item = &'a str> {
     let lines = subtree(user, "ssh_authorized_keys").into_iter();
     lines.map(|(_, line)| line.split_whitespace().nth(1).unwrap_or_default())

@@ -62,7 +62,7 @@ impl Backup {
         self.reader.is_none()
     }
 
-    /// Whether a new snapshot of `bytes`, which the log needs, fits in memory alongside the backup's snapshot.
+    /// Whether a new snapshot of `bytes` bytes fits in memory alongside the snapshot that this backup is reading.
     pub fn allows_snapshot(&self, raft: &Raft, bytes: u64) -> bool {
         let reader = self.reader.as_ref();
         reader.is_none_or(|reader| raft.snapshot_fits_beside(reader.snapshot(), bytes))
@@ -70,7 +70,7 @@ impl Backup {
 }
 
 impl Replica {
-    /// Gives a waiting backup the latest snapshot, if recent enough. Returns whether a new snapshot is needed.
+    /// Hands the latest snapshot to a waiting backup if it is recent enough. Returns whether a newer one is needed.
     pub fn wants_backup(&mut self) -> bool {
         // Cancel a waiting backup if the store has been split, because its snapshot would lack the keys moved to other
         // shards.

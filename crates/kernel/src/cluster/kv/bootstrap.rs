@@ -25,7 +25,7 @@ const MEMBER_PERIOD: Duration = Duration::from_secs(1);
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub struct ClusterBootstrap {
-    /// There will never be other nodes.
+    /// Whether this node runs alone, without a cluster configuration.
     is_standalone: bool,
     /// Number of nodes that bootstrap the cluster; `None` if an operator does it.
     bootstrap_nodes: Option<u8>,
@@ -141,7 +141,7 @@ impl ClusterBootstrap {
         let learners = current.iter().filter(|it| it.role == MemberRole::Learner);
         let mut learners = learners.map(|it| it.member.node).collect::<Vec<_>>();
         learners.truncate(RAFT_VOTERS_MAX.saturating_sub(raft.members().voters().count()));
-        // A lagging learner must not delay the others.
+        // Retry without each lagging learner, so that it does not delay the promotion of the others.
         while !learners.is_empty() {
             let changes = learners.iter().copied().map(MembershipChange::Promote);
             let Err(RaftError::Lagging(behind)) =

@@ -22,7 +22,7 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 const STARTUP: Duration = Duration::from_secs(60);
 /// How far this node may run ahead of the quorum's store clocks.
 const LEAD_MS_MAX: i64 = 100;
-/// Slewing changes the rate by 1 %. One adjustment is at most `SLEW_MS_MAX`, even after a long idle time.
+/// Slewing changes the clock's rate by 1 %. One adjustment is at most `SLEW_MS_MAX`, even after a long idle time.
 const SLEW_DIVISOR: i64 = 100;
 const SLEW_MS_MAX: i64 = 100;
 
@@ -37,7 +37,7 @@ pub struct ClockReading {
     is_past_startup: bool,
 }
 
-/// A reading that was taken at some point between two local instants.
+/// A voter's clock reading, taken between the local times `sent` and `received`.
 #[derive(Clone, Copy)]
 struct Sample {
     sent: Instant,
@@ -76,14 +76,14 @@ impl StoreClock {
         (millis(now) + self.offset_ms).max(0) as u64
     }
 
-    /// Whether requests may use the clock. After a boot, a pause or a jump of the monotonic clock, other nodes validate
-    /// it first.
+    /// Whether requests may use the clock. After a boot, a pause or a jump of the monotonic clock, they wait until a
+    /// quorum has reported its clocks, or for `QUORUM_TIMEOUT`.
     pub fn is_usable(&self, now: Instant) -> bool {
         let has_timed_out = |since| now.since(since) >= QUORUM_TIMEOUT;
         self.has_quorum || self.waiting_since.is_some_and(has_timed_out)
     }
 
-    /// Whether the wall clocks alone would fail to restore the current store time after a restart.
+    /// Whether the store time must be logged periodically, because wall clocks could not restore it after a restart.
     pub fn needs_checkpoints(&self) -> bool {
         self.ahead_ms.is_none_or(|ahead| ahead > 1000)
     }

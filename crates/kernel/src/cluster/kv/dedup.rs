@@ -19,7 +19,7 @@ pub struct DedupTable {
 struct Origin {
     name: Member,
     low_water: u64,
-    /// Applied proposal numbers, from `low_water` on.
+    /// The proposal numbers at or above `low_water` that have been applied.
     applied: BTreeSet<u64>,
 }
 

@@ -47,7 +47,7 @@ pub const COMMANDS: CommandTable = &[extend_command(
 /// The version byte of a credential record. It distinguishes the record from Raft's, which have version 1.
 const VERSION: u8 = 2;
 
-/// A joining machine that waits for its token to be consumed.
+/// A pending check of the token that a joining machine has presented.
 pub struct JoinTokenCheck {
     guest: JoinId,
     pub result: Receiver<SystemResult>,
@@ -211,7 +211,7 @@ fn reason(outcome: JoinOutcome, address: IpAddr) -> Failure {
 
 pub struct ClusterCredential {
     pub key: Key,
-    /// Address of another node, which broadcasts may not reach.
+    /// The address of a node to contact directly, in case broadcasts do not reach the cluster.
     pub contact: IpAddr,
     /// The latest record written, and the latest durable one.
     written: Option<Lsn>,

@@ -35,7 +35,7 @@ pub enum KvMessage<'a> {
     Progress(&'a [u8]),
     /// A bundle of messages about shards.
     Shards(&'a [u8]),
-    /// Carries the sender's monotonic time, which the reply echoes.
+    /// Requests the receiver's clock reading. It carries the sender's monotonic time, which the reply echoes.
     ClockRequest(Instant),
     ClockReply(Instant, ClockReading),
 }

@@ -151,7 +151,7 @@ impl Database {
         replicas.filter_map(|(shard, replica)| Some((shard, replica.error?)))
     }
 
-    /// Fails if the store is sharded; for operations that need all data on this node.
+    /// Fails if the store is sharded. Operations that need all data on this node call it first.
     fn check_unsplit(&self) -> Result<(), Failure> {
         match self.running()?.replica.state.is_split() {
             true => Err("not possible while the store is split; see shard resize".into()),

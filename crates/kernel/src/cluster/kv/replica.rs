@@ -25,8 +25,8 @@ use rayos_redis::state::{EntryOutcome, RestoreError, SnapshotLoader, StoreState}
 
 /// Snapshot bytes written per step; small, to keep client latency low.
 const SNAPSHOT_STEP_BYTES: usize = 64 * 1024;
-/// The first byte of a skip entry, followed by an index. Other entries have the `ProposalId` version there, so older
-/// kernels stop at a skip entry.
+/// The first byte of a skip entry; the index to skip follows. Other entries start with the `ProposalId` version, so
+/// older kernels take this for a newer version and stop.
 const SKIP: u8 = 2;
 /// How often a stopped replica gives up leadership. If all replicas have stopped, one of them must lead for long enough
 /// to accept `raft skip`.
@@ -44,7 +44,7 @@ pub struct Replica {
     /// Why the replica has stopped applying committed entries.
     pub error: Option<ApplyError>,
     crash_guard: &'static CrashGuard,
-    /// The entries that committed but unapplied skip entries refer to, and the last log index scanned for them.
+    /// The indexes of entries to skip, found by scanning committed entries ahead, up to index `scanned`.
     skips: BTreeSet<Index>,
     scanned: Index,
     step_down_at: Instant,
@@ -247,7 +247,7 @@ impl Replica {
         if is_incomplete || self.raft.applied_index() == latest || self.raft.is_saving() {
             return;
         }
-        // Log compaction cannot wait for a slow backup.
+        // Cancel a backup whose snapshot leaves no room for the new one: log compaction cannot wait for it.
         let bytes = self.state.bytes();
         self.backup
             .take_if(|backup| !backup.allows_snapshot(&self.raft, bytes));

@@ -52,7 +52,7 @@ const MEMORY_DIVISOR: u64 = 8;
 /// entries after them.
 const AREA_DIVISOR: u64 = 4;
 const EXPIRE_PERIOD: Duration = Duration::from_millis(100);
-/// How far a restart may set the store clock back if the wall clocks are behind it.
+/// The interval at which the store time is logged while wall clocks lag. A restart loses at most this much time.
 const CLOCK_CHECKPOINT_MS: u64 = 5000;
 /// The number of rounds per tick. In each round, clients that got a reply can send their next command.
 const ROUNDS: usize = 4;

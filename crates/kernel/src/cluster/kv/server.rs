@@ -25,8 +25,8 @@ use rayos_socket::stream::{StreamId, StreamState, Streams};
 pub const REDIS_PORT: u16 = 6379;
 /// The maximum number of connections accepted per step, so that new ones cannot starve established ones.
 const ACCEPTS_PER_STEP: usize = 256;
-/// Maximum unauthenticated connections; the limit is lower on small machines. A client that sends the password first is
-/// never counted.
+/// The maximum number of unauthenticated connections; it is lower on small machines. A client whose first bytes already
+/// hold the password is never counted.
 const UNAUTHENTICATED_MAX: usize = 256;
 
 /// The state needed to serve clients.
@@ -42,7 +42,7 @@ pub struct ServeContext<'a> {
 #[derive(Default)]
 pub struct RedisServer {
     connections: BTreeMap<ClientId, Box<Connection>>,
-    /// Run queue; holds each client at most once.
+    /// The clients that are ready to run. Each appears at most once.
     ready: VecDeque<ClientId>,
     /// The last step may have left connections to accept.
     has_accept_backlog: bool,

@@ -27,7 +27,7 @@ use rayos_redis::state::value::Hash;
 const RESERVE_DIVISOR: u64 = 4;
 
 impl Database {
-    /// This node's copy of a table, and the number of its last change. `None` while there is no data at all.
+    /// Returns the version and this node's copy of a table, or `None` if the store is not running.
     pub fn table(&self, name: &str) -> Option<(u64, Option<&Hash>)> {
         let table = self.running().ok()?.replica.state.table(name);
         Some(table.map_or((0, None), |(version, hash)| (version, Some(hash))))
@@ -68,7 +68,7 @@ pub struct SystemQueue {
     /// System entries forwarded by followers, with their IDs. They are queued while the log is busy, because dropping
     /// them would let client writes starve them.
     pub forwarded: Vec<Vec<u8>>,
-    /// `poll` has work to do.
+    /// Whether `poll` has work to do.
     pub is_due: bool,
 }
 

@@ -37,7 +37,7 @@ struct EntrySpans {
     at: LogPosition,
     /// Parent of the entry's spans.
     cause: TraceContext,
-    /// `Server` if the entry came from another node.
+    /// The span kind: `Server` if the entry came from another node, and `Internal` otherwise.
     kind: SpanKind,
     /// The waiting client is connected to this node.
     has_local_client: bool,

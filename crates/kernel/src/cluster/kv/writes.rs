@@ -66,7 +66,7 @@ pub struct WriteQueue {
 }
 
 impl WriteQueue {
-    /// `origin` must have a random per-boot identity.
+    /// Creates an empty queue. `origin` must have a random identity that is new at each boot.
     pub fn new(origin: Member, entry_bytes_max: usize) -> Self {
         Self {
             origin,
@@ -130,7 +130,7 @@ impl WriteQueue {
         };
         let mut id = Vec::with_capacity(PROPOSAL_ID_BYTES);
         proposal.emit(&mut id);
-        // Copies the entry only if an earlier attempt is still in Raft's log.
+        // `make_mut` copies the entry only if Raft's log still holds the buffer from an earlier attempt.
         Arc::make_mut(&mut write.proposal)[..PROPOSAL_ID_BYTES].copy_from_slice(&id);
         Some(OutgoingWrite {
             number: *number,

@@ -24,7 +24,7 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 pub struct KeyAnnouncement {
     pub key: PublicKey,
     pub ledger: Option<Digest>,
-    /// The founders, if the ledger already exists. An announcement that has them is a response, and gets no reply.
+    /// The founders, if the ledger already exists. Only replies carry them, and replies are not answered.
     pub founders: Option<LedgerMembers>,
 }
 

@@ -73,7 +73,7 @@ impl NotaryDocument {
         Ok(document)
     }
 
-    /// Extracts the hexadecimal lines from a node's text or JSON output.
+    /// Parses a document from the hexadecimal lines in a node's text or JSON output.
     pub fn find(text: &str) -> Result<Self, DecodeError> {
         let words = text.split(|it: char| !it.is_ascii_alphanumeric());
         let is_full_line = |word: &&str| {

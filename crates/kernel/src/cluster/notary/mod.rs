@@ -46,8 +46,8 @@ use subsystem::NotaryReplay;
 /// The version byte of the notary's records. It distinguishes them from consensus records, which have version 1.
 const VERSION: u8 = 2;
 
-/// Retained entries may use the log area divided by this number. They are logged twice, and the open batches need space
-/// too.
+/// Retained entries may fill the log area divided by this number. Each is logged twice, and undecided batches need
+/// space too.
 const AREA_DIVISOR: u64 = 6;
 /// Simulated cost of verifying one signature.
 const SIGNATURE_NANOS: u64 = 50_000;
@@ -88,12 +88,12 @@ enum Stage {
 const CRASHED: &str = "the notary crashed this node twice and is off; reboot to retry";
 
 impl Notary {
-    /// Why the notary was not started.
+    /// Returns an explanation if the notary is disabled because it crashed.
     pub fn problem(&self) -> Option<&'static str> {
         matches!(self.stage, Stage::Crashed).then_some(CRASHED)
     }
 
-    /// Whether start-up is about to determine if a ledger exists.
+    /// Whether start-up is still in progress, so that it is not yet known if a ledger exists.
     fn is_starting(&self) -> bool {
         let has_key = !matches!(
             self.stage,
@@ -306,7 +306,7 @@ impl RunningLedger {
     pub fn receive(&mut self, now: Instant, cluster: &mut Cluster) {
         while let Some((from, message)) = cluster.take(ClusterChannel::Notary) {
             if !KeyAnnouncement::matches(message) {
-                // Decode errors are counted.
+                // Ignore decoding errors, which the consensus node counts itself.
                 let _ = self.consensus.receive(now, from, message);
                 if self.workers == 0 {
                     self.consensus.bft.verify_inline();

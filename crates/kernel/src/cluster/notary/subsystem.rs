@@ -28,7 +28,7 @@ const LOG: LogArea = LogArea::small("notary", 30, 2);
 /// A log record must have room for a batch, a state and the signatures of a quorum.
 const _: () = assert!(BFT_BATCH_BYTES + 4096 <= LOG_SMALL_BATCH_BYTES);
 
-/// Signed batches cannot be skipped one by one, so the crash guard covers the notary as a whole.
+/// The crash guard's ID for the notary. It covers the whole notary, because single signed batches cannot be skipped.
 const CRASH_GUARD_ID: u64 = u64::from_le_bytes(*b"notary\0\0");
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {

@@ -76,7 +76,7 @@ struct Running {
     listed_epoch: u64,
     /// Last logged values: the damaged chunk count, and whether the disk is unusable.
     logged: (u64, bool),
-    /// A subsystem that runs earlier in the tick has new work.
+    /// Whether another tick is needed, because this one left work for a subsystem that runs earlier.
     wants_tick: bool,
 }
 
@@ -328,8 +328,8 @@ impl Running {
     }
 }
 
-/// Starts a request; the result holds any data read. The request's buffer stays outside the engine, which may be
-/// dropped.
+/// Starts a volume request, and returns a receiver for the data read. Data is copied, so that the request keeps its
+/// buffer even if the engine is dropped.
 fn start_request(
     node: &ObjectNode,
     request: &VolumeRequest,
@@ -384,8 +384,8 @@ impl Subsystem for ObjectStore {
         self.running.is_none()
     }
 
-    /// Protects the replica volume: if changed or rolled back without the cluster's knowledge, it could outvote correct
-    /// replicas.
+    /// Refuses commands that would change the replica volume. If it were changed or rolled back without the cluster's
+    /// knowledge, it could outvote correct replicas.
     fn authorize(
         &mut self,
         _: &mut KernelContext,

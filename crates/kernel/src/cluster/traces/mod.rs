@@ -260,7 +260,7 @@ impl NodeSpan {
     }
 }
 
-/// Writes a name or attribute, which must be shorter than 256 bytes.
+/// Writes a length-prefixed string, truncated to 255 bytes.
 fn put(text: &str, out: &mut WireWriter<'_>) {
     let length = text.floor_char_boundary(255);
     out.u8(length as u8).bytes(&text.as_bytes()[..length]);

@@ -44,7 +44,7 @@ pub const COMMANDS: CommandTable = &[command(
 )];
 
 const BLOCK_BYTES: usize = 64 << 10;
-/// The most memory consumed per sample. The limits per sample bound a tick's length and a file's memory.
+/// The most bytes that an injected fault consumes per sample, so that ticks stay short and file buffers small.
 const MEMORY_STEP_MAX: u64 = 128 << 20;
 const FILE_STEP_MAX: u64 = 1 << 20;
 pub const FILE_TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,7 +1,7 @@
-//! Watches signals of the node, and warns of failures before they happen.
+//! Tracks signals of the node, and warns of failures before they happen.
 //!
-//! Limits: `WATCHES_MAX` watches, and the last `WARNINGS_MAX` warnings.
-//! Invariant: watches exist only for the signals read in the last sample.
+//! Limits: `WATCHES_MAX` signal trackers, and the last `WARNINGS_MAX` warnings. Invariant: trackers exist only for the
+//! signals read in the last sample.
 
 pub mod commands;
 pub mod signals;
@@ -50,7 +50,7 @@ pub struct Health {
 }
 
 impl Health {
-    /// Updates the watches, and calls `notify` for each watch whose warning begins or ends.
+    /// Feeds `readings` to the signal trackers, and calls `notify` for each tracker whose warning begins or ends.
     pub fn sample(
         &mut self,
         now: Instant,

@@ -98,7 +98,7 @@ signals! {
     LateSamples "late-samples" "analysis" "analysis failure" None;
 }
 
-/// Values that are available only as measurements.
+/// The inputs of signals that can be read only from metrics, not directly from their subsystem.
 #[derive(Default)]
 pub struct Gauges {
     store_used: Option<u64>,

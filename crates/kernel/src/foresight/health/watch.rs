@@ -1,7 +1,7 @@
 //! Tracks one signal of one subject, and predicts its failure.
 //!
 //! A model is a logistic regression over a few interpretable features; `weights.rs` has its parameters. Levels and
-//! features are fractions of `ONE`.
+//! features are fractions of `FIXED_ONE`.
 
 use super::signals::{Family, Signal};
 use super::weights;
@@ -87,7 +87,7 @@ named_enum! {
 pub struct SignalTracker {
     pub key: WatchKey,
     pub trend: Trend,
-    /// The signal's limit, in the signal's own unit.
+    /// The value at which the signal counts as failed, in the signal's own unit.
     pub limit: u64,
     pub confidence: i64,
     /// When the signal's current warning began.

@@ -45,7 +45,7 @@ named_enum! {
     }
 }
 
-/// Lengths in samples; `0 < horizon < season < retained`.
+/// A series' forecast horizon, season length and history length, in samples; `0 < horizon < season < retained`.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SeriesLengths {
     pub horizon: usize,
@@ -148,7 +148,7 @@ impl Forecaster {
         self.samples.len()
     }
 
-    /// The recent mean absolute error of a model, or of the forecasts that were used.
+    /// Returns the recent mean absolute error of `model` or, for `None`, of the forecasts that were actually used.
     pub fn error(&self, model: Option<Model>) -> Option<u64> {
         let error = model.map_or(self.error, |model| self.errors[model as usize]);
         (self.scored >= SCORED_MIN).then(|| from_fixed(error))

@@ -168,7 +168,7 @@ pub struct Resource {
     /// Name of the measurements to sum; empty if the value comes from `Totals::of_machine`.
     measurement: &'static str,
     form: Form,
-    /// A change of this size is never an anomaly.
+    /// The noise floor: a change of up to this size is never reported as an anomaly.
     pub noise: u64,
 }
 
@@ -268,7 +268,7 @@ impl Totals {
         }
     }
 
-    /// The substitute for a missing sample, which keeps seasons aligned.
+    /// Returns the value that replaces a missing sample. Skipping the sample would shift the seasonal pattern.
     pub fn filler(index: usize, last: u64) -> u64 {
         match RESOURCES[index].form {
             Form::Latency => last,

@@ -20,7 +20,7 @@ use rayos_drivers::pci::config::PciAddress;
 use rayos_platform::memory::control::control;
 
 pub const ACTION_TIMEOUT: Duration = Duration::from_secs(60);
-/// How often the containers' CPU share may be halved. They keep at least an eighth of it.
+/// The maximum number of times that the containers' CPU share is halved, which leaves them an eighth of it.
 const HALVINGS_MAX: u32 = 3;
 /// For how long the CPU time of throttled containers is measured.
 const THROTTLE_CHECK: Duration = Duration::from_millis(500);

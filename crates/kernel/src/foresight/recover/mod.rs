@@ -31,8 +31,8 @@ limits! {
     RECOVERIES_MAX = 64;
 }
 
-/// The two times at which an action is evaluated. The action is ineffective if, at the first, its signal is worse or at
-/// its limit. It is also ineffective if the signal still warns at the second.
+/// How long after an action its effect is judged. The first timeout applies if the signal has become worse or is at its
+/// limit, and the second otherwise. The action counts as ineffective if the signal still warns by then.
 const EFFECT_TIMEOUTS: [Duration; 2] = [Duration::from_secs(30), Duration::from_secs(150)];
 /// How long an incident stays open, and its restrictions stay in force, after its last warning.
 const QUIET_PERIOD: Duration = Duration::from_secs(300);

@@ -134,7 +134,7 @@ fn the_concurrency_constraint_counts_unreleased_operations() {
     for ticket in [second, third] {
         handlers.release(FIRST, READ, ticket);
     }
-    // Instant operations never wait for a release.
+    // Sending a frame needs no `release`, so it never occupies a concurrency slot.
     let net = request(Net, two);
     grant(&mut handlers, at_ms(1), net);
     for _ in 0..9 {

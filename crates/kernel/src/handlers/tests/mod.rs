@@ -15,7 +15,7 @@ use std::string::ToString;
 const FIRST: Tenant = Tenant::new(1).unwrap();
 const SECOND: Tenant = Tenant::new(2).unwrap();
 
-/// Handlers whose tenants hold all capabilities, so that only quotas apply.
+/// Creates handlers in which every tenant holds all capabilities, so that only quotas can deny an operation.
 fn handlers() -> DeviceHandlers {
     let mut handlers = DeviceHandlers::new();
     for tenant in Tenant::all() {

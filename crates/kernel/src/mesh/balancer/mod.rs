@@ -69,7 +69,7 @@ pub struct Balancer {
     pub settings: ProxySettings,
     pub group: BackendGroup,
     pub counters: Counters,
-    /// The next step removes the balancer and closes its connections.
+    /// Whether the balancer has been deleted. The next step then removes it and closes its connections.
     is_deleted: bool,
 }
 

@@ -82,7 +82,8 @@ fn report_flows(firewall: &Firewall, report: &mut Report) {
         .value("followed", flows.used())
         .value("capacity", flows.capacity())
         .counters(&counts)
-        // These counts are always zero now that old flows are evicted, but programs still read the keys.
+        // These counts are always zero, because a full table evicts old flows. They remain for programs that read the
+        // keys.
         .count("refused_for_room", 0)
         .count("refused_for_tenant", 0);
     let mut stages = report.table("flows by stage", columns![stage flows time_out_ns]);
@@ -91,7 +92,7 @@ fn report_flows(firewall: &Firewall, report: &mut Report) {
     }
 }
 
-/// Maximum flows listed, longest idle first.
+/// The maximum number of flows listed. Those that have been idle longest come first.
 const FLOWS_SHOWN: usize = 100;
 /// Maximum remote addresses listed with their flow counts.
 const REMOTES_SHOWN: usize = 10;

@@ -250,7 +250,7 @@ pub struct FastPathConfig {
     /// Each NIC's egress settings. `None` means that it is down or shaped, so the control loop must send its frames.
     pub egress: [Option<EgressConfig>; NIC_COUNT],
     pub ingress: [IngressMode; NIC_COUNT],
-    /// Networks with a mirror port or a limit.
+    /// Whether each network has a mirror port or a rate limit.
     pub is_monitored: [bool; VIRTUAL_NETWORKS_MAX],
 }
 
@@ -324,7 +324,7 @@ pub struct FastPath {
     pub config: FastPathConfig,
     pub flows: FlowCache,
     pub missed: Vec<(FabricPacket, FastPathMiss)>,
-    /// Frames that the loop has handed back; they are older than those in the rings.
+    /// Frames that the control loop has handed back. They are older than those in the receive rings, so they go first.
     pub retry: Vec<FabricPacket>,
     pub counters: FastPathCounters,
     outboxes: [Vec<FabricPacket>; NIC_COUNT],
@@ -455,7 +455,7 @@ impl FastPath {
         });
     }
 
-    /// Takes back a frame that the loop does not need any more.
+    /// Queues the buffer of a packet that the control loop has finished with for return to its NIC.
     pub fn release(&mut self, packet: FabricPacket) {
         self.returned.push((packet.owner, packet.frame));
     }

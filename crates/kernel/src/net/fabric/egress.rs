@@ -70,7 +70,7 @@ impl DataPath<'_> {
         }
     }
 
-    /// Sends a frame as it is.
+    /// Sends a frame on port `index` without changing its VLAN tag, queueing it if necessary.
     pub(super) fn send(&mut self, index: usize, mut packet: FabricPacket) {
         let (port, bytes) = (&self.fabric.ports[index], packet.frame.len());
         let excess = packet

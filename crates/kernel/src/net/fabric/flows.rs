@@ -87,7 +87,7 @@ impl FlowCache {
         self.epoch
     }
 
-    /// The verdict if it still holds, without counting a packet.
+    /// Returns the flow's cached verdict if it is still valid. Does not count a packet.
     #[inline]
     pub fn verdict(&self, now: Instant, tag: FlowTag) -> Option<&FlowVerdict> {
         let flow = self.entries.get(usize::from(tag.slot))?;
@@ -425,7 +425,7 @@ impl DataPath<'_> {
         }
     }
 
-    /// Whether the node would accept this frame from that port's wire.
+    /// Whether the node's own stack would accept a frame for `to` if it arrived on port `index`.
     pub(super) fn is_for_node(&self, index: usize, vlan: u16, to: Mac) -> bool {
         let port = &self.fabric.ports[index];
         port.kind == PortKind::Nic

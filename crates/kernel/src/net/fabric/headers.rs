@@ -56,7 +56,8 @@ impl fmt::Display for Mac {
 /// The header fields that identify a flow.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub struct FrameKey {
-    /// The ICMP identifier is the source port of an echo request and the destination port of a reply.
+    /// The source and destination ports. The ICMP identifier acts as source port in an echo request and as destination
+    /// port in a reply.
     pub ports: [u16; 2],
     pub origin: PortPeer,
     pub to: Mac,

@@ -64,7 +64,7 @@ limits! {
 }
 
 /// The number of ports reserved for the node's NICs, which come first. The stack sees the gateway of network `n` as
-/// port `NICS + n`.
+/// port `NIC_COUNT + n`.
 pub const NIC_COUNT: usize = rayos_drivers::limits::NETWORK_PORTS_MAX;
 /// The value of `FabricPacket::owner` for buffers that come from the pool rather than from a NIC.
 pub const POOL_OWNER: usize = NIC_COUNT;
@@ -116,7 +116,7 @@ pub struct Fabric {
     routes: Vec<(usize, usize)>,
     /// The upstream DNS server, for names outside the virtual networks.
     name_server: Option<Ipv4Addr>,
-    /// Number of frames held in queues or NICs, per NIC or pool that lent the buffer. `lendable` is the limit.
+    /// For each NIC and for the pool, how many of its buffers are held in queues or devices. `lendable` is the limit.
     lent: [usize; POOL_OWNER + 1],
     lendable: [usize; POOL_OWNER + 1],
     /// The frames of the current batch. It is empty between batches.
@@ -131,7 +131,7 @@ pub struct Fabric {
     is_changed: bool,
     /// Leases may have changed since the last tick.
     leases_changed: bool,
-    /// The next tick has work.
+    /// Whether work is left for the next tick.
     has_more: bool,
     serve_at: Option<Instant>,
     sweep_at: Instant,

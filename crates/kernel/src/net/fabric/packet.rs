@@ -81,7 +81,7 @@ impl FabricPacket {
     }
 }
 
-/// The payload offset according to the header at `tcp`; may be past the frame's end.
+/// Returns the offset of the TCP payload, given the TCP header's offset. The result may be past the end of the frame.
 pub fn tcp_payload_start(frame: &[u8], tcp: usize) -> usize {
     tcp + frame
         .get(tcp + 12)
@@ -158,7 +158,7 @@ pub struct FabricHandoff {
     pub pool: FabricPool,
     /// NICs whose outgoing frames take the data path.
     pub(super) is_switched: [bool; NIC_COUNT],
-    /// The node's frames, with the stack's port index; bounded by the number of buffers.
+    /// Frames sent by the node's stack that wait for the data path, each with the stack's port index.
     pub(super) waiting: VecDeque<(usize, FabricPacket)>,
 }
 
@@ -210,7 +210,7 @@ impl FabricPool {
     /// Returns free buffers to the allocator.
     pub fn shrink(&mut self) {
         for buffer in self.free.iter_mut().flat_map(core::mem::take) {
-            // Fails only for partial buffers.
+            // Releasing fails only for part of a buffer, and these buffers are whole.
             let _ = release_buffer(buffer);
         }
     }

@@ -330,7 +330,7 @@ impl TrafficClass {
     }
 }
 
-/// A tick may be this late without reducing the achieved rate.
+/// How late a tick may be without reducing the achieved rate.
 const CATCH_UP: Duration = Duration::from_millis(4);
 /// How far a sender may be ahead of its limit before frames are dropped.
 const BURST: Duration = Duration::from_millis(100);
@@ -360,7 +360,7 @@ impl RateShaper {
         )
     }
 
-    /// The time at which the debt falls to `debt_bytes`.
+    /// Returns when the bytes sent in excess of the rate will have fallen to `debt_bytes`.
     #[inline]
     pub fn ready_at(&self, debt_bytes: usize) -> Instant {
         Instant::from_nanos(

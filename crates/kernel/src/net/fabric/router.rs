@@ -59,7 +59,7 @@ pub struct NextHop {
 }
 
 impl NextHop {
-    /// Checks the TTL and the MTU.
+    /// Returns why the packet must be dropped, if its TTL has run out or it exceeds the MTU.
     #[inline]
     pub fn drop_reason(&self, headers: &FrameHeaders, packet: &FabricPacket) -> Option<FabricDrop> {
         if packet.frame.bytes()[headers.ip + TTL_OFFSET] <= 1 {
@@ -399,7 +399,7 @@ impl RoutedConnection {
         let timeout_s = match self.is_closed {
             [true, true] => 5,
             _ if is_tcp && flags & RST != 0 => 5,
-            // A spoofed SYN gets a SYN-ACK too, so keep the timeout short.
+            // The handshake is incomplete. Keep the timeout short, because even a spoofed SYN gets a SYN-ACK.
             _ if !self.has_seen_reply || is_tcp && flags & SYN != 0 => 30,
             // Minimum timeouts from RFC 5382 and RFC 4787.
             [false, false] if is_tcp => 7440,

@@ -404,7 +404,7 @@ impl Network {
         Some((switch, switch.gateway.as_ref()?))
     }
 
-    /// The address of `HOST` or `HOST.NETWORK.internal` in that network.
+    /// Resolves `HOST` or `HOST.NETWORK.internal` in the attached network.
     pub fn find_neighbour(&self, attachment: &NetworkAttachment, name: &str) -> Option<IpAddr> {
         let (switch, gateway) = self.switch_of(attachment)?;
         let host = name.strip_suffix(&alloc::format!(".{}.{DOMAIN}", switch.name));

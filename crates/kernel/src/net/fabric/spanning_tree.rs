@@ -36,7 +36,7 @@ pub const AGREEMENT: u8 = 0x40;
 pub const TOPOLOGY_CHANGE_ACK: u8 = 0x80;
 
 named_enum! {
-    /// The discriminants are the role values in BPDUs.
+    /// The role of a port in the spanning tree. Each discriminant is the role's value in a BPDU.
     #[derive(Clone, Copy, PartialEq, Eq, Debug)]
     pub enum PortRole {
         Disabled => "disabled",

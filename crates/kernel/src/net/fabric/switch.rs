@@ -43,7 +43,7 @@ named_enum! {
         Configuring => "configuring",
         Active => "active",
         Suspended => "suspended",
-        /// It has uplinks, and all of them are down.
+        /// The network has uplinks, and all of them are down.
         Failed => "failed",
         /// Deleted, but workloads are still attached.
         Deactivating => "deactivating",
@@ -250,7 +250,7 @@ pub struct PortPeer {
     pub peer: u8,
 }
 
-/// The node's own stack, which acts like one more host on a NIC's link.
+/// The peer index of the node's own stack, which acts like one more host on a NIC's link.
 pub const NODE_PEER: u8 = u8::MAX;
 
 impl PortPeer {

@@ -161,8 +161,8 @@ impl Fabric {
         hosts.truncate(ANNOUNCED_HOSTS_MAX);
         for host in &hosts {
             let key = (host.vlan, Mac::of(host.mac));
-            // A node keeps announcing a host that left silently, so only newly announced hosts override learned
-            // entries.
+            // A node keeps announcing a host that has silently moved away, so only a host's first announcement may
+            // override a learned entry.
             let is_new = !peer.hosts.iter().any(|it| it.mac == host.mac);
             if !key.1.is_multicast()
                 && (is_new || !addresses.entries.contains_key(&key))

@@ -73,7 +73,7 @@ pub struct MdnsResponder {
     pub name: DomainName,
     pub state: MdnsState,
     pub counters: Counters,
-    /// The first label of the preferred name. A conflict raises `number` above 1, and it is then appended.
+    /// The first label of the preferred name. After a conflict, `-` and `number` are appended to it.
     label: String,
     number: u32,
     conflicts_in_a_row: u32,
@@ -82,7 +82,7 @@ pub struct MdnsResponder {
 }
 
 impl MdnsResponder {
-    /// With `is_eager`, the responder claims its name as soon as it has an address.
+    /// Creates a responder for `label.local`. If `is_eager`, it claims the name without waiting for a query.
     pub fn new(label: &str, is_eager: bool, seed: u64) -> Self {
         Self {
             name: DomainName::parse(&format!("{label}.local")).unwrap_or(DomainName::root()),

@@ -39,7 +39,7 @@ pub struct TimeKeeper {
 }
 
 impl TimeKeeper {
-    /// `seed` must be unpredictable.
+    /// Creates the clock, set from the RTC if there is one, and its SNTP client. `seed` must be unpredictable.
     pub fn new(seed: u64, boot: &BootView) -> Self {
         let mut clock = WallClock::default();
         let mut client = NtpClient::new(seed, boot.config.time_servers.clone());

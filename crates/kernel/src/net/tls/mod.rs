@@ -102,7 +102,7 @@ pub struct Tls {
     pub(super) spare_bytes: usize,
 }
 
-/// The work of the current tick.
+/// The current tick, with the number of bytes decrypted and encrypted in it.
 #[derive(Default)]
 struct Tick {
     number: u64,

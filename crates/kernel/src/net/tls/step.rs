@@ -322,7 +322,8 @@ impl Tls {
                 }
             }
         }
-        // Do not spend a signature on a client that closed after its ClientHello.
+        // Fail if the peer has closed. This also avoids computing a signature for a client that left after its
+        // ClientHello.
         if link.is_drained(tcp) && (is_new || !has_work) {
             let reason = status.end.and_then(TcpCloseReason::error);
             return Err(reason.unwrap_or("connection closed during the TLS handshake"));

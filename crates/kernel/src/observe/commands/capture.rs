@@ -1,4 +1,4 @@
-//! `network capture`: the frames at a mirror port, as pcap.
+//! `network capture`: exports the frames of a mirror port as pcap.
 
 use crate::net::network::Network;
 use crate::observe::profile::pprof::HexLines;

@@ -24,7 +24,7 @@ pub const COMMANDS: CommandTable = &[command(
     },
 )];
 
-/// `/metrics` for clients that accept OpenMetrics.
+/// The `/metrics` route for clients that accept the OpenMetrics format.
 pub const OPENMETRICS_ROUTE: CommandRoute = CommandRoute {
     path: "/metrics",
     line: "observe export openmetrics | text",

@@ -44,9 +44,9 @@ pub struct SpanExport {
     pub counters: SpanCounters,
     /// The sequence number of the next span to export.
     next: u64,
-    /// End of the batch in flight.
+    /// The sequence number after the last span of the batch that is being sent.
     in_flight_end: Option<u64>,
-    /// When waiting spans are sent even if the batch is not full.
+    /// The time at which waiting spans are sent even if the batch is not full.
     due: Option<Instant>,
 }
 

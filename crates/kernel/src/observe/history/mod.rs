@@ -1,7 +1,7 @@
 //! One hour of history for the key metrics.
 //!
-//! Limits: `HISTORY_SERIES_MAX` series, `HISTORY_SECONDS` and `HISTORY_TENS` rows.
-//! Invariant: a series has a value or `UNKNOWN` for every row; only values and rows expire.
+//! Limits: `HISTORY_SERIES_MAX` series, `HISTORY_SECONDS` and `HISTORY_TENS` rows. Invariant: a series has a value or
+//! `UNKNOWN` for every row. Rows expire, but series do not.
 
 pub mod commands;
 mod packed;
@@ -29,7 +29,7 @@ limits! {
     HISTORY_TENS = 360;
 }
 
-/// The metrics that operators look at first. The web page decides how to show them.
+/// The names of the metrics whose history is recorded.
 const RECORDED: &[&str] = &[
     "cpu_busy",
     "memory_total_bytes",
@@ -236,7 +236,7 @@ named_enum! {
         Counter => "count",
         /// The value at the end of the row.
         Gauge => "level",
-        /// Nanoseconds that were spent.
+        /// The time spent during the row, in nanoseconds.
         Spent => "spent",
         /// The 99th percentile, in nanoseconds.
         Latency => "times",
@@ -256,7 +256,7 @@ impl SeriesKind {
 
 pub struct HistorySeries {
     pub name: &'static str,
-    /// The core, disk or interface that the series is about. It is empty if there is only one.
+    /// The core, disk or interface that the series describes. Empty if the metric has no labels.
     pub label: Text<LABEL_BYTES>,
     pub kind: SeriesKind,
     /// The counter at the end of the previous row.

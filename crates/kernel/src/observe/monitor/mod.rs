@@ -104,7 +104,7 @@ impl Monitor {
             let origin = self.watcher.find(name).map(|watch| watch.origin);
             match verb {
                 "add" if origin != Some(RuleOrigin::Added) => {
-                    // A full table counts the rejection.
+                    // The error can be ignored, because a full rule table counts the rejection itself.
                     let rule = AlertRule::parse(argument).ok();
                     let _ = rule.map(|rule| self.add(cx, rule, RuleOrigin::Added));
                 }

@@ -180,7 +180,7 @@ impl Webhook {
             .push_evicting(notice, |notice| notice.event.number);
     }
 
-    /// The notice to post now.
+    /// Returns the next notice and marks it as in flight, or returns `None` if nothing may be posted now.
     pub fn begin(&mut self, now: Instant) -> Option<&AlertNotice> {
         let is_free = self.sending.is_none() && self.sender.may_post(now);
         let first = self.waiting.first().filter(|_| is_free)?;

@@ -1,10 +1,9 @@
 //! Evaluates alert rules against measurements, and emits events.
 //!
-//! To run an evaluation, call `maybe_begin`, then `record` for each measurement, and finally `end`. This module uses no
-//! clock, log or network.
+//! To run an evaluation, call `maybe_begin_evaluation`, then `record` for each measurement, and finally
+//! `end_evaluation`. This module uses no clock, log or network.
 //!
-//! Limits: `ALERT_RULES_MAX` rules and `ALERT_SERIES_MAX` series.
-//! Invariant: every series belongs to an existing rule.
+//! Limits: `ALERT_RULES_MAX` rules and `ALERT_SERIES_MAX` series. Invariant: every series belongs to an existing rule.
 
 use super::reading::{AlertReading, RawSample, TimedSample};
 use super::{ALERT_RULES_MAX, ALERT_SERIES_MAX};

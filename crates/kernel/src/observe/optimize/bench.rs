@@ -100,7 +100,7 @@ pub struct BenchResults {
     fast_path: (u64, u64),
 }
 
-/// The `traceparent` of a sampled request, as the parent of the spans.
+/// The `traceparent` header of a sampled request. The benchmark's spans use it as their parent.
 const SAMPLED: &[u8] = b"00-00000000000000000000000000000001-0000000000000001-01";
 /// Number of packets per sample.
 const PACKETS: usize = 64;
@@ -161,7 +161,7 @@ impl Bench {
 }
 
 impl BenchResults {
-    /// Measures everything at once, for a program that does nothing else.
+    /// Runs all benchmarks in one blocking call, instead of one per tick.
     pub fn measure_all(clock: &mut dyn FnMut() -> Instant) -> Self {
         let (mut results, mut tables) = (Self::default(), Tables::boxed());
         for series in Series::ALL {

@@ -80,7 +80,7 @@ impl Subsystem for Optimizer {
     }
 }
 
-/// Each level includes the optimisations of the lower ones.
+/// How much CPU time the kernel trades for speed. Each level includes the optimisations of the lower ones.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum OptimizeLevel {
     /// The baseline for comparisons: the firewall searches its rules without a cache.

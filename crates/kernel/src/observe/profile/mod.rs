@@ -38,7 +38,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 const RATE_DEFAULT: u64 = 100;
 /// Length of an automatic profile: 2000 samples of a busy core.
 const AUTO_DURATION: Duration = Duration::from_secs(20);
-/// Drain the buffers whenever a core may have taken this many samples, long before they are full.
+/// The number of samples that a core may take between two drains of its buffer. The buffer holds many more.
 const SAMPLES_PER_DRAIN: u64 = 100;
 /// Profiles may use at most 1/16 of the heap.
 const HEAP_SHARE: u64 = 16;

@@ -18,7 +18,7 @@ use rayos_base::symbols::Symbols;
 /// The index that means "no node". 0 is available because the root is never a child.
 const NONE: u16 = 0;
 
-/// Fixed-point 1: all shares here are in millionths.
+/// The fixed-point scale of shares, which are given in millionths.
 pub const SHARE_SCALE: i64 = 1_000_000;
 /// 3.29 squared, as a fraction; 0.1 % of a normal distribution lies beyond 3.29 standard deviations.
 const Z_SQUARED: u128 = 10_828;
@@ -26,7 +26,7 @@ const Z_SQUARED_SCALE: u128 = 1_000;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CallNode {
-    /// The function's start address, encoded as a frame.
+    /// The low 32 bits of the function's start address.
     pub function: u32,
     /// Samples in which this was the innermost frame.
     pub self_samples: u32,
@@ -61,7 +61,7 @@ impl Default for CallTree {
 }
 
 impl CallTree {
-    /// Counts a sample: its functions, outermost first.
+    /// Adds one sampled call stack. `functions` lists its frames, outermost first.
     pub fn add(&mut self, functions: impl Iterator<Item = u32>) {
         self.add_many(functions, 1);
     }

@@ -77,7 +77,7 @@ fn stored_in(cx: &KernelContext) -> &'static str {
     }
 }
 
-/// The entries stored on disk, of this boot and of earlier ones.
+/// Reports how many audit entries are stored on disk, from this boot and from earlier ones.
 fn report_persisted(cx: &KernelContext, report: &mut Report) {
     let Some(logs) = cx.get::<Storage>().system_disk.logs() else {
         return;

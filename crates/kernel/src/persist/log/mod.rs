@@ -29,7 +29,7 @@ use rayos_wal::{Log, LogArea, Lsn};
 /// Timeout for reading from the disk.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Messages copied per batch; their ring is locked meanwhile, with interrupts off.
+/// The most messages copied in one step. It is small because the message ring is locked, with interrupts off.
 const MESSAGES_PER_BATCH: usize = 16;
 const SOURCE_BYTES_MAX: usize = 32;
 const HEADER_BYTES: usize = 3 * 8 + 2;
@@ -178,13 +178,13 @@ fn range(
 pub struct KernelLogWriter {
     /// The newest boot with messages on the disk.
     last: Option<Boot>,
-    /// The number of the newest message of the boot `last`. `before` is the boot that preceded `last`.
+    /// The sequence number of the newest message on the disk.
     newest: Option<u64>,
     before: Option<Boot>,
     /// The number of this boot, once the log is open.
     boot: Option<u64>,
     next: u64,
-    /// Identity of the log that `boot` refers to.
+    /// The identity of the log in which this boot has the number `boot`.
     identity: u64,
     /// Identity of the previously used log, and this boot's number in it.
     previous_log: Option<(u64, u64)>,
@@ -324,7 +324,7 @@ impl KernelLogWriter {
         log.is_open() && !self.is_blocked && self.next < messages.view().written
     }
 
-    /// The newest messages of the boot before this one.
+    /// Returns the first and last LSN of the previous boot's newest messages.
     pub fn previous_boot_range(&self, log: &Log) -> Option<(Lsn, Lsn)> {
         let last = self.last?;
         let shown = last.last.0.saturating_sub(CHRONICLE_SHOWN_MAX as u64 - 1);
@@ -362,7 +362,7 @@ struct NewestBoot {
 struct CurrentBoot {
     boot: u64,
     lsn: Lsn,
-    /// A record at or after this LSN carries this boot's number.
+    /// The LSN of a start record with this boot's number. The record is written again when the log evicts it.
     marker_lsn: Lsn,
     /// The chain link after the newest entry in the log.
     at: ChainLink,
@@ -436,7 +436,7 @@ impl AuditTrailWriter {
                 marker_lsn,
                 at,
             });
-            // Record the link as a chain entry too, so that it cannot be altered.
+            // Also add an audit entry that names the previous boot's last hash, so that the hash chain protects it.
             trail.append(now, TrailEvent::joined(before.as_ref()));
         }
     }
@@ -497,7 +497,7 @@ impl AuditTrailWriter {
         self.current.map_or(0, |current| current.at.entries)
     }
 
-    /// The newest `count` records of earlier boots.
+    /// Returns the first and last LSN of the newest `count` records of earlier boots.
     pub fn earlier_range(&self, log: &Log, count: u64) -> Option<(Lsn, Lsn)> {
         let end = self.current?.lsn.0;
         let first = log.first_lsn().0.max(end.saturating_sub(count));

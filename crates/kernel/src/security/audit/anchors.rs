@@ -60,7 +60,7 @@ impl AnchorError {
 pub struct AnchorRecord {
     pub number: u64,
     pub anchor: Anchor,
-    /// Time of the result.
+    /// When the anchor succeeded or failed.
     pub at: Instant,
     pub result: Result<AnchoredIn, AnchorError>,
 }

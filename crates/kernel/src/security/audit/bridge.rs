@@ -29,8 +29,8 @@ struct OpenRecord {
     copied: u64,
 }
 
-/// Converts a device record, which holds only names and numbers and so no secrets. Returns `None` for a console line,
-/// which gets its own entry.
+/// Converts a record of the device handlers to an event. Records hold only names and numbers, so nothing needs
+/// redacting. Returns `None` for a console line, which is audited separately.
 pub fn from_device_record(record: &AuditRecord) -> Option<TrailEvent> {
     let subject = Subject::Tenant(record.tenant);
     let used = |name| {
@@ -148,8 +148,8 @@ impl DeviceCursor {
             until: record.at + DENIAL_MERGE_WINDOW,
             copied: times(record),
         };
-        // If the list is full, the handlers have overwritten records too. The repeats are then missing from
-        // `uncopied_denials`, which the compliance check detects.
+        // The list is full only if the handlers have overwritten records. Repeats of this record then go uncounted, and
+        // the compliance check reports the missing denials.
         let _ = self.open.push(open);
     }
 

@@ -47,7 +47,7 @@ const LABEL: &[u8] = b"rayos audit trail";
 pub const ENCODED_BYTES_MAX: usize = 20 + 5 * 16 + 2 + AUDIT_OBJECT_MAX + AUDIT_TEXT_MAX;
 const _: () = assert!(size_of::<AuditEntry>() + size_of::<Digest>() <= 192);
 
-/// An unambiguous encoding: two different entries never have the same bytes.
+/// The bytes of an entry that are hashed. Two different entries never have the same encoding.
 pub type Encoding = Vec<u8, ENCODED_BYTES_MAX>;
 
 impl AuditEntry {
@@ -88,7 +88,7 @@ impl AuditEntry {
 }
 
 impl ChainLink {
-    /// The point before the first entry. `boot` is a secret of this boot, so the trails of two
+    /// Returns the position before the first entry. `boot` is a secret unique to this boot, so that the hashes of two
     /// boots differ.
     pub fn genesis(boot: &[u8]) -> Self {
         Self {
@@ -97,7 +97,7 @@ impl ChainLink {
         }
     }
 
-    /// The point after an entry.
+    /// Returns the position just after `entry`, whose chain hash is `hash`.
     pub const fn after(entry: &AuditEntry, hash: Digest) -> Self {
         Self {
             entries: entry.number + 1,
@@ -165,7 +165,7 @@ words! {
         /// An operation on a device.
         Use = "use",
         SetQuota = "set-quota",
-        /// The state of the TPM.
+        /// The state of the TPM changed.
         Tpm = "tpm",
         Anchor = "anchor",
         Verify = "verify",
@@ -296,8 +296,8 @@ impl TrailEvent {
         }
     }
 
-    /// A line was typed at a console or sent by a client. Its commands get entries of their
-    /// own.
+    /// Creates the event for a line typed at a console or sent by a client. Each command in the line gets a separate
+    /// event.
     pub fn line(subject: Subject, line: &str) -> Self {
         Self::line_at(subject, "shell", line)
     }
@@ -309,8 +309,8 @@ impl TrailEvent {
             .text(format_args!("{}", redacted::<LINE_MAX>(line)))
     }
 
-    /// A command was allowed, denied or failed. `name` is the policy's name for it, `line` what
-    /// was typed.
+    /// Creates the event for a command that was allowed, was denied or failed. `name` is the command's name in the
+    /// policy, and `line` is the text that was typed.
     pub fn command(subject: Subject, name: &str, line: &str, outcome: Outcome) -> Self {
         let event = Self::new(Kind::User, Verb::Run, name)
             .by(subject)
@@ -323,7 +323,7 @@ impl TrailEvent {
         }
     }
 
-    /// A command that was allowed was not carried out.
+    /// Creates the event for a command that was authorised but could not be carried out.
     pub fn failure(subject: Subject, name: &str, reason: &str) -> Self {
         Self::new(Kind::System, Verb::Perform, name)
             .by(subject)
@@ -340,7 +340,7 @@ impl TrailEvent {
             .text(format_args!("{reason}"))
     }
 
-    /// An address is blocked for a while after too many wrong tokens.
+    /// Creates the event for an address that is temporarily blocked after too many wrong tokens.
     pub fn blocked(from: fmt::Arguments<'_>) -> Self {
         Self::remote(Verb::ShutOut, from)
             .level(Level::Error)
@@ -353,7 +353,7 @@ impl TrailEvent {
         Self::new(Kind::Security, verb, &from).level(Level::Warning)
     }
 
-    /// The state of the TPM has changed.
+    /// Creates the event for a change of the TPM's state.
     pub fn tpm(state: &str, is_healthy: bool, why: fmt::Arguments<'_>) -> Self {
         let event = Self::new(Kind::Security, Verb::Tpm, state).text(why);
         match is_healthy {
@@ -362,7 +362,7 @@ impl TrailEvent {
         }
     }
 
-    /// A phase of the boot has ended.
+    /// Creates the event for the end of a boot phase.
     pub fn boot(phase: &str, text: fmt::Arguments<'_>) -> Self {
         Self::new(Kind::System, Verb::Boot, phase).text(text)
     }
@@ -376,7 +376,7 @@ impl TrailEvent {
         }
     }
 
-    /// Anchoring has started to fail, or to work again.
+    /// Creates the event that reports that anchoring has started to fail, or has recovered.
     pub(super) fn anchored(record: &AnchorRecord) -> Self {
         let event = Self::new(Kind::Security, Verb::Anchor, "pcr 12");
         let entries = record.anchor.entries;
@@ -395,7 +395,7 @@ impl TrailEvent {
         }
     }
 
-    /// A verification has found a new problem.
+    /// Creates the event for a problem that verification has just found.
     pub(super) fn finding(finding: &ChainFinding) -> Self {
         Self::new(Kind::Security, Verb::Verify, "audit trail")
             .level(Level::Critical)

@@ -8,7 +8,7 @@ use rayos_base::quantity::parse_duration;
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 
-/// An entry matches when all given clauses match.
+/// A filter for audit entries. An entry matches if it satisfies every field that is set.
 #[derive(Debug, Default)]
 pub struct AuditFilter {
     pub kind: Option<Kind>,

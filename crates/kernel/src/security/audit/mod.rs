@@ -67,7 +67,7 @@ pub struct AuditCounts {
 }
 
 impl AuditTrail {
-    /// Allocates everything up front. `boot` is a secret of this boot.
+    /// Creates a trail and allocates all its memory. `boot` is a secret unique to this boot, which seeds the chain.
     pub fn new(boot: &[u8]) -> Self {
         Self::from_chain(AuditChain::with_capacity(AUDIT_ENTRIES_MAX, boot))
     }
@@ -89,8 +89,8 @@ impl AuditTrail {
         }
     }
 
-    /// Records an event and returns its entry number. Identical denials or failures within a second return the first
-    /// one's number, and a later entry records how many there were.
+    /// Records an event and returns its entry number. A denial or failure that repeats within `MERGE_WINDOW` gets the
+    /// number of its first occurrence, and a later entry records the number of repeats.
     pub fn append(&mut self, now: Instant, event: TrailEvent) -> u64 {
         let event = event.without_secrets();
         self.flush_repeats(now);
@@ -171,7 +171,7 @@ impl AuditTrail {
         }
     }
 
-    /// Anchors the head now.
+    /// Makes an anchor due now.
     pub fn request_anchor(&mut self) {
         self.anchors.request();
     }
@@ -282,12 +282,12 @@ impl AuditChain {
         evicted.map(|evicted| evicted.entry)
     }
 
-    /// The point before the oldest entry in the ring.
+    /// Returns the position before the oldest entry in memory.
     pub const fn base(&self) -> ChainLink {
         self.base
     }
 
-    /// The point after the newest entry.
+    /// Returns the position after the newest entry.
     pub const fn head(&self) -> ChainLink {
         self.head
     }
@@ -325,7 +325,7 @@ impl AuditChain {
         self.head.hash = hash;
     }
 
-    /// The hash after `entries` entries; `None` if it has left the ring.
+    /// Returns the chain's hash after the first `entries` entries, or `None` if that position is not in memory.
     pub fn hash_at(&self, entries: u64) -> Option<&Digest> {
         let index = entries.checked_sub(self.base.entries)?;
         match index {

@@ -16,9 +16,9 @@ use rayos_base::oneshot::Sender;
 use rayos_base::report::Report;
 use rayos_base::time::{Duration, Instant};
 
-/// Entries per slice; the whole ring takes 128 ticks.
+/// The number of entries verified in one tick (a slice). A full trail takes 128 ticks.
 const SLICE_ENTRIES: usize = 64;
-/// The pause between slices while no operation waits.
+/// The pause between slices when no command is waiting for the result.
 const PAUSE: Duration = Duration::from_millis(10);
 /// The period of automatic verification.
 pub const VERIFY_PERIOD: Duration = Duration::from_secs(300);
@@ -29,9 +29,9 @@ pub const VERIFY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A chain to verify: in memory, or in an export.
 pub trait ChainSource {
-    /// The point before the first entry.
+    /// Returns the position before the first entry.
     fn base(&self) -> ChainLink;
-    /// The point after the last entry.
+    /// Returns the position after the last entry.
     fn head(&self) -> ChainLink;
     fn entry(&self, index: usize) -> Option<LinkedEntry<'_>>;
 
@@ -48,7 +48,7 @@ pub struct LinkedEntry<'a> {
     pub previous: Option<&'a Digest>,
 }
 
-/// A problem in a trail, with the numbers of the entries.
+/// The first problem that verification found in a chain.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ChainFinding {
     #[error("entry {number} was modified")]
@@ -103,7 +103,7 @@ fn fmt_inserted(number: &u64, after: &Option<u64>, f: &mut fmt::Formatter<'_>) -
 #[derive(Clone, Copy, Debug)]
 pub struct ChainCheck {
     index: usize,
-    /// The point that the next entry must continue from.
+    /// The chain position that the next entry must continue from.
     at: ChainLink,
     /// The number of the previous entry.
     after: Option<u64>,

@@ -85,7 +85,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
     Ok(())
 }
 
-/// Shows an empty string as unknown: it was not read from the device.
+/// Converts a device string to a report value. A missing or empty string is shown as unknown.
 fn known(text: Option<&str>) -> Value<'_> {
     match text {
         None | Some("") => Value::Unknown,

@@ -66,7 +66,7 @@ enum Recovery {
 const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 
-/// The state of a machine whose TPM does not cover the whole boot.
+/// The state that reports show when part of the boot is missing from the TPM's PCRs.
 pub const NOT_MEASURED: &str = "not attested: a measurement is missing";
 const UNLOGGED_EVENTS: &str =
     "not attested: the PCRs contain events that the firmware's log does not";
@@ -533,7 +533,7 @@ impl MeasuredBoot {
         self.random_bytes.take()
     }
 
-    /// Takes the latest problem of the TPM, for the log.
+    /// Takes the latest TPM warning, which the caller writes to the kernel log.
     pub fn take_warning(&mut self) -> Option<Reason> {
         self.warning.take()
     }

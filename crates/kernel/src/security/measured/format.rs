@@ -9,11 +9,11 @@ use rayos_base::codec::{ByteReader, LITTLE_ENDIAN, ReadError};
 use rayos_base::fixed::Vec;
 use rayos_base::hash::{DIGEST_BYTES_MAX, HashAlgorithm};
 
-/// Not extended into a PCR: information about the log itself.
+/// The type of an event that describes the log itself and extends no PCR.
 pub const EV_NO_ACTION: u32 = 3;
 pub const EV_SEPARATOR: u32 = 4;
 pub const EV_ACTION: u32 = 5;
-/// Measured by a boot loader; the data is text.
+/// The type of an event measured by a boot loader. Its data is text.
 pub const EV_IPL: u32 = 0x0d;
 
 /// The name of a type of event (PC Client Platform Firmware Profile, table 27).

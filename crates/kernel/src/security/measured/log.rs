@@ -91,7 +91,7 @@ impl EventLog {
         format::emit_header(banks, &mut |part| bytes.extend_from_slice(part));
     }
 
-    /// Continues the firmware's log; on an error the log stays as it was.
+    /// Replaces the log with the firmware's log and returns its event count. On error, the log is unchanged.
     pub fn adopt(&mut self, firmware: &[u8]) -> Result<usize, AdoptError> {
         let events = format::read(firmware).map_err(AdoptError::Damaged)?;
         let banks = events.banks().clone();
@@ -231,7 +231,7 @@ impl EventLog {
 pub struct PcrBank([Digest; PCR_COUNT]);
 
 impl PcrBank {
-    /// The reset state (PC Client Platform TPM Profile, 4.6).
+    /// Creates PCRs with their reset values (PC Client Platform TPM Profile, 4.6).
     pub fn new() -> Self {
         let mut registers = [[0; DIGEST_BYTES]; PCR_COUNT];
         registers[17..23].fill([0xff; DIGEST_BYTES]);
@@ -246,8 +246,8 @@ impl PcrBank {
         core::array::from_fn(|pcr| self.0.get(pcr).copied().unwrap_or_default())
     }
 
-    /// PCR extend: hashes the old value with the digest, so that neither order nor number of
-    /// extends can be forged.
+    /// Extends a PCR: the new value is the hash of the old value and `digest`, so it depends on the order and number of
+    /// all extends.
     pub fn extend(&mut self, pcr: usize, digest: &[u8]) {
         if let Some(register) = self.0.get_mut(pcr) {
             *register = sha256(&[&register[..], digest]);
@@ -337,7 +337,7 @@ impl Measurement {
         )
     }
 
-    /// The launch of a workload.
+    /// Creates the measurement of a workload launch.
     pub fn launch(subject: Subject, what: fmt::Arguments<'_>) -> Self {
         Self::new(
             pcr::PCR_LAUNCHES,
@@ -345,7 +345,7 @@ impl Measurement {
         )
     }
 
-    /// An anchor of the audit trail.
+    /// Creates the measurement that anchors the audit trail.
     pub fn audit(head: &Digest, entries: u64) -> Self {
         let head = Hex(head);
         Self::new(
@@ -354,7 +354,7 @@ impl Measurement {
         )
     }
 
-    /// The boot path, if the firmware has not logged it.
+    /// Creates the measurement of the boot path, for use when there is no firmware log.
     pub fn loader(path: &str) -> Self {
         Self {
             kind: EV_ACTION,

@@ -124,7 +124,7 @@ impl MeasuredBoot {
     const FULL: &str = "too many TPM requests are pending; try again";
     const NO_TPM: &str = "the PCRs are software (not attested); this command needs a TPM";
 
-    /// Starts a request. `current` is the record that would be stored.
+    /// Starts a request. `current` is the record to write if the request is `Store`.
     pub fn start(
         &mut self,
         reply: Sender<TpmExchange>,

@@ -21,7 +21,7 @@ pub const COMMANDS: CommandTable = &[command(
     )],
 )];
 
-/// Searches names and explanations.
+/// The option that searches the names and descriptions of commands.
 const SEARCH: &str = "-s";
 
 fn offer(words: &[&str], offer: &mut dyn FnMut(&'static str)) {

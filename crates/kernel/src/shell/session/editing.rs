@@ -23,7 +23,7 @@ const LISTING_TIMEOUT: Duration = Duration::from_secs(2);
 /// An open text editor, and the command to resume when it exits.
 pub struct EditSession {
     pub editor: TextEditor,
-    /// The screen is up to date.
+    /// Whether the screen shows the editor's current state.
     pub is_drawn: bool,
     execution: CommandExecution,
 }

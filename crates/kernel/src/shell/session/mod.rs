@@ -112,7 +112,7 @@ pub struct ShellSession {
     state: State,
     /// Type-ahead buffer.
     input: Box<Queue<u8, SESSION_INPUT_BYTES>>,
-    /// `input` filled up, so the console may have more.
+    /// Whether reading stopped because `input` was full, so that the console may hold more input.
     has_more_input: bool,
     /// The line being run.
     line: Box<Text<LINE_MAX>>,
@@ -124,9 +124,9 @@ pub struct ShellSession {
     /// Whether long reports are paged.
     is_paging: bool,
     notices: LogNotices,
-    /// Ctrl-C was received while a line ran.
+    /// Whether Ctrl-C was received while a line was running.
     is_interrupted: bool,
-    /// A line is about to run and `take_started_line` has not returned it yet.
+    /// Whether a line is about to run that `take_started_line` has not returned yet.
     has_started_line: bool,
     /// Stack of running scripts, innermost last.
     scripts: Vec<Script>,
@@ -138,7 +138,7 @@ pub struct ShellSession {
     edit: Option<Box<EditSession>>,
     /// The caller on whose behalf commands run.
     caller: Caller,
-    /// Whether to report the kind of failure; console clients get only success or failure.
+    /// Whether the session serves API requests, which are told the kind of a failure. Consoles are not.
     is_for_requests: bool,
     remote: Option<Box<remote::Remote>>,
 }
@@ -276,7 +276,7 @@ impl ShellSession {
     /// Does up to one tick's work.
     pub fn step(&mut self, cx: &mut ContextOwner) {
         let now = cx.now();
-        // The line must be recorded before it runs.
+        // Wait until the caller has taken the line for the audit trail.
         if self.has_started_line {
             return;
         }

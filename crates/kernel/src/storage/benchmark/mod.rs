@@ -41,7 +41,7 @@ pub struct DiskBenchConfig {
     pub disk: usize,
     /// How long each load runs.
     pub seconds: u64,
-    /// Restrict the benchmark to one load and one depth.
+    /// If set, only the load with this name is run. `depth` likewise selects a single queue depth.
     pub load: Option<&'static str>,
     pub depth: Option<usize>,
     /// The permission to write to the disk. Without it, only read loads are run.
@@ -168,7 +168,7 @@ impl DiskBenchmark {
         Ok(())
     }
 
-    /// Takes the pending scheduler change and its disk index. The caller must apply it before the next step.
+    /// Returns the disk and the scheduler to switch it to, if a switch is due. The caller does so before the next step.
     pub fn take_scheduler_change(&mut self) -> Option<(usize, IoPolicy)> {
         let run = self.run.as_mut()?;
         let has_ended = run.current().is_none();
@@ -286,7 +286,7 @@ impl DiskBenchRun {
         TASKS.get(self.task).copied().filter(|_| is_ok)
     }
 
-    /// Whether nothing is left to submit, complete or restore.
+    /// Whether the run has finished: no load is left, no request is in flight, and the disk's scheduler is restored.
     fn is_over(&self) -> bool {
         let has_own_scheduler = self
             .comparison
@@ -519,7 +519,7 @@ impl IoPolicyComparison {
         self.applied == self.target_policy()
     }
 
-    /// The scheduler to switch to, if it differs from the current one.
+    /// Returns the scheduler that the caller must switch the disk to, or `None` if the disk already uses it.
     pub fn take_change(&mut self) -> Option<IoPolicy> {
         let is_applied = self.is_applied();
         self.applied = self.target_policy();

@@ -16,7 +16,7 @@ pub struct DiskBenchTask {
 }
 
 const SMALL: usize = 4 << 10;
-/// Bytes of the largest request.
+/// The size of the largest request, in bytes.
 pub const LARGE_BYTES: usize = 128 << 10;
 
 const fn task(
@@ -38,7 +38,7 @@ const fn task(
 
 const DEEP: usize = MEASURE_DEPTH_MAX;
 
-/// Sequential writes come first, so that a thinly provisioned disk is filled before it is read.
+/// All benchmark tasks, in order. Sequential writes come first, to fill a thinly provisioned disk before it is read.
 pub const TASKS: [DiskBenchTask; 17] = {
     use DiskOperation::{Read, Write};
     [

@@ -136,7 +136,7 @@ fn bench_writes(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandR
     measure(call, 2, Some(permission), cx)
 }
 
-/// Starts a benchmark. `first` is the index of the seconds argument, which load and depth follow.
+/// Starts a benchmark. The SECONDS, LOAD and DEPTH arguments start at index `first`.
 fn measure(
     call: &Call,
     first: usize,

@@ -77,7 +77,7 @@ pub fn logs(storage: &Storage) -> impl Iterator<Item = (&Log, &'static str)> {
     of_volumes.chain(others.map(|(area, log)| (log, area.name)))
 }
 
-/// Damaged logs and missing disks, for `status`.
+/// Calls `visit` with a message for each damaged log, and for a pool that cannot be mounted.
 pub fn visit_problems(storage: &Storage, visit: &mut dyn FnMut(&'static str, fmt::Arguments<'_>)) {
     for (log, name) in logs(storage) {
         if let Some(damage) = log.damage() {

@@ -44,7 +44,7 @@ pub const COMMANDS: CommandTable = &[extend_command(
     },
 )];
 
-/// Volume types; the last one needs a cluster.
+/// The volume types that `storage create` accepts. `distributed` needs a cluster.
 pub const TYPES: &[&str] = &["block", "object", "file", "distributed"];
 
 /// Reports the mounted pool for `storage status`.

@@ -30,7 +30,7 @@ impl DiskPool {
         })
     }
 
-    /// Retries the last record on the logs that could not accept it.
+    /// Appends the pending record again to each log that was too full or too busy to accept it.
     pub(super) fn retry_pending(&mut self) {
         let record = core::mem::take(&mut self.pending_record);
         let mut lost = [false; DISKS_MAX];
@@ -172,7 +172,7 @@ pub struct JournalReplay {
 #[derive(Clone, Copy, Debug)]
 pub struct Joined {
     pub member: usize,
-    /// This log's LSN minus the pool's LSN, modulo 2^64. `None` until a full table has started the log.
+    /// The offset from the pool's LSNs to this log's (wrapping). `None` until the volume table is first written here.
     pub offset: Option<u64>,
     /// Whether the log still lacks the last record.
     pub is_behind: bool,
@@ -198,7 +198,7 @@ impl JournalReplay {
         self.generation = table.generation();
     }
 
-    /// Handles a valid record found after the damage.
+    /// Notes which volumes `record` changed. The record is readable, but is lost because it follows a damaged one.
     pub fn record_loss(&mut self, record: &[u8]) {
         let (Some(table), lost) = (&self.table, &mut self.lost) else {
             return;
@@ -290,9 +290,9 @@ impl JournalCopy {
     pub fn next_deadline(&self) -> Option<Instant> {
         match (&self.state, &self.log) {
             (JournalCopyState::Closing, _) => None,
-            // I/O is still in flight, or a retry would not help.
+            // No timer is needed: either I/O is still in flight, or the error is permanent.
             (JournalCopyState::Failed, Some(log)) if !log.may_reopen() => None,
-            // The next step schedules the retry.
+            // If no retry is scheduled yet, ask for an immediate step, which schedules it.
             (JournalCopyState::Failed, _) => self.retry.next_deadline().or(Some(Instant::ZERO)),
             (_, log) => log.as_ref()?.next_deadline(),
         }

@@ -104,7 +104,7 @@ impl DiskPool {
         }
     }
 
-    /// Submits appended records within the same tick.
+    /// Submits the records that were just appended, so that they do not wait for the next tick.
     pub fn send(&mut self, now: Instant, io: &mut dyn SubmitIo) {
         (0..DISKS_MAX).for_each(|disk| self.step_log(disk, now, io));
     }
@@ -176,8 +176,8 @@ impl DiskPool {
                 self.mount(now, volumes, system_disk, new_id, memory);
             }
         } else if volumes.view().failure == Some(PoolFailure::Journal) {
-            // The last up-to-date member is gone, and the others cannot be used alone. Replay all logs and await its
-            // return.
+            // The last up-to-date disk is gone, and the remaining disks are stale. Unmount the pool, replay all logs,
+            // and wait for that disk to return.
             (0..DISKS_MAX).for_each(|disk| self.leave(disk));
             volumes.force_unmount();
         } else if is_joined {
@@ -289,8 +289,8 @@ impl DiskPool {
                 let (log, replay) = copy.recovered()?;
                 let (own, pool) = (replay.pool.as_ref()?, volumes.pool()?);
                 let is_ours = own.id == pool.id && is_member(pool, log.identity());
-                // It is a split brain if the returning disk was used without any of the members that are up to date
-                // here.
+                // The disks have diverged (split brain) if each member is marked as stale by either the returning disk
+                // or the mounted pool.
                 let is_split_brain =
                     own.disks == pool.disks && own.stale | pool.stale == member_mask(pool.members);
                 copy.location().filter(|_| is_ours && !is_split_brain)
@@ -346,13 +346,13 @@ impl DiskPool {
         copies.filter_map(|copy| copy.log.as_deref().zip(copy.joined()))
     }
 
-    /// A disk whose log is damaged.
+    /// Returns the index of the first disk whose log is damaged.
     pub fn damaged_disk(&self) -> Option<usize> {
         let mut logs = self.logs().filter(|log| log.damage().is_some());
         logs.next().map(|log| log.view().region.disk)
     }
 
-    /// Returns the volumes and snapshots changed by those of the disk's lost records that are still readable.
+    /// Returns the volumes and snapshots known to have lost changes because the log on `disk` is damaged.
     pub fn affected_by_loss(&self, disk: usize) -> &[VolumeName] {
         match self.copies[disk].as_ref().map(|copy| &copy.state) {
             Some(JournalCopyState::Open(replay)) => &replay.lost,

@@ -150,7 +150,7 @@ impl Update {
         failures
     }
 
-    /// Starts a service, unless it is already running or is a job that has completed. Returns the action taken.
+    /// Starts a service, unless it is running or is a completed job. Returns the verb to print, such as "started".
     async fn start(
         &self,
         cx: &mut TaskContext,

@@ -19,7 +19,7 @@ pub struct BehaviourCounters {
     cpu_time: Duration,
     clock_reads: u64,
     slice_ended: Instant,
-    /// Extra cap in percent of a core, in addition to the container's own limit.
+    /// A CPU limit imposed by the threat monitor, in percent of a core. The container's own limit also applies.
     cpu_cap: Option<u64>,
 }
 
@@ -50,7 +50,7 @@ pub struct ContainerBehaviour<'a> {
 }
 
 impl Container {
-    /// Reports a slice's violations, and returns the pause that the CPU cap requires.
+    /// Reports a slice's suspicious actions. Returns how long the program must pause to stay within `cpu_cap`.
     pub(super) fn watch_slice(
         &mut self,
         now: Instant,
@@ -78,7 +78,7 @@ impl Container {
                 report(SuspectAction::MemoryTrap);
                 slice.elapsed
             }
-            // A program whose waits expire immediately keeps a core busy, however short its slices are.
+            // Count the gap between slices too: a program whose waits expire immediately keeps a core busy.
             SliceOutcome::Blocked(Some(until)) if *until <= now => {
                 slice.elapsed.max(since.min(SLICE))
             }

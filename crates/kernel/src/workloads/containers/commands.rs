@@ -118,7 +118,7 @@ fn new_container(call: &Call, is_started: bool) -> CommandResult {
     })
 }
 
-/// Pins the settings to the current digest of their image.
+/// Looks up or imports the image that `settings` names, and stores its canonical name and digest in `settings`.
 pub async fn resolve(
     cx: &mut TaskContext,
     subject: Subject,

@@ -17,7 +17,7 @@ use spin::Once;
 
 /// Memory limit of the compiler, enough for a large program.
 const MEMORY_BYTES_MAX: usize = 1 << 30;
-/// Fixed allowance for the output, on top of a multiple of the module size.
+/// File space for the compiled code, in addition to `CODE_EXPANSION` times the module's size.
 const CODE_OVERHEAD_BYTES: usize = 1 << 20;
 const CODE_EXPANSION: usize = 16;
 const MODULE_NAME: &str = "module";
@@ -31,7 +31,7 @@ pub fn install(code: &[u8], trusted: &Digest) -> Result<(), ProgramError> {
     compiler.map(|_| ())
 }
 
-/// Compiles a module; `None` without a compiler.
+/// Compiles a module. Returns `None` if no compiler is installed.
 pub fn compile(module: &[u8]) -> Option<Result<Vec<u8>, ProgramError>> {
     Some(run(COMPILER.get()?, module))
 }

@@ -25,7 +25,7 @@ pub type Dependencies = Vec<(String, DependencyCondition)>;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DependencyCondition {
     Ready,
-    /// Exited with code 0.
+    /// The dependency has exited with code 0.
     Completed,
 }
 
@@ -37,7 +37,7 @@ struct Service {
     name: String,
     settings: ContainerSettings,
     has_restart_policy: bool,
-    /// The first invalid value.
+    /// The error from the service's first invalid value.
     error: Option<Failure>,
     deploy: DeployOptions,
     dependencies: Dependencies,
@@ -101,7 +101,7 @@ pub fn parse(text: &str) -> Result<Vec<(ContainerSettings, Dependencies)>, Strin
         let as_job = (rest[next].name.clone(), DependencyCondition::Completed);
         if rest.iter().any(|it| it.dependencies.contains(&as_job)) && !rest[next].has_restart_policy
         {
-            // A job runs once by default.
+            // Another service waits for this one to complete, so do not restart it by default.
             rest[next].settings.restart = RestartPolicy::Never;
         }
         let dependencies = core::mem::take(&mut rest[next].dependencies);

@@ -79,7 +79,7 @@ pub enum InstanceSlot {
     OnWorker(Receiver<SliceResult>),
 }
 
-/// Reports whether a program has started.
+/// The channel on which a caller learns whether its program has started.
 pub type StartSender = Sender<Result<(), ProgramError>>;
 
 #[derive(Default)]
@@ -104,7 +104,7 @@ pub struct Container {
     pub exit_reason: Text<160>,
     /// How the last run ended, even if a restart follows.
     pub ended_as: Option<State>,
-    /// The exit has not been reported yet.
+    /// Whether the program has ended and the subsystem has yet to report that.
     pub has_unreported_exit: bool,
     pub busy: Duration,
     pub behaviour: BehaviourCounters,
@@ -116,7 +116,7 @@ pub struct Container {
     pub reserved_bytes: usize,
     /// Mounted volumes, while there is an instance.
     pub mounts: Vec<Mount>,
-    /// Another program currently holds one of the volumes.
+    /// Whether the container is waiting for a volume that another program is using.
     pub lacks_volume: bool,
     /// The volumes of the container and of its pod, as they were when the container started.
     pub volumes: Vec<(Name, String)>,
@@ -135,9 +135,9 @@ pub struct Container {
     /// Whether the container is to be removed, because its first start failed and the caller has the error.
     pub is_discarded: bool,
     pub has_run: bool,
-    /// Created by `run`, and discarded if it cannot start.
+    /// Whether this is the first start by `containers run`, which discards the container if it fails.
     pub is_provisional: bool,
-    /// Paused by recovery to shed load.
+    /// Whether the recovery subsystem has paused the container to shed load.
     pub is_shed: bool,
 }
 
@@ -163,7 +163,7 @@ impl Container {
         Ok(())
     }
 
-    /// Takes the instance back from a worker core.
+    /// Takes the instance back after a slice and schedules the next one. The CPU share is halved `halvings` times.
     pub fn on_slice(&mut self, now: Instant, slice: SliceResult, halvings: u32) {
         let SliceResult {
             mut instance,
@@ -232,7 +232,7 @@ impl Container {
         }
     }
 
-    /// Linear memory limit: the container's limit minus the interpreter's share.
+    /// Returns the limit for linear memory: the container's limit minus what the interpreter itself needs.
     pub fn memory_bytes_max(&self) -> usize {
         let footprint = self
             .program
@@ -394,7 +394,7 @@ pub struct StdoutBuffer {
 }
 
 impl StdoutBuffer {
-    /// Drains `from`. Returns whether it held any output.
+    /// Moves all bytes of `from` into this buffer. Returns whether there were any.
     pub fn drain_from<const N: usize>(&mut self, from: &mut Queue<u8, N>) -> bool {
         let is_any = !from.is_empty();
         while !from.is_empty() {

@@ -115,8 +115,8 @@ impl DiskKeyLookup {
 
     fn locate(cx: &mut KernelContext) -> Self {
         if let Some(secret) = &cx.boot().config.disk_key {
-            // The fingerprint slows down brute-force attacks, but is public if the same secret is used as the token. So
-            // the secret itself is mixed in too.
+            // Use the fingerprint, which is slow to brute-force, and mix in the secret itself, because the fingerprint
+            // is public if the same secret also serves as the token.
             return Self::Done(Some(DiskKey(secret.fingerprint()).derive(secret.expose())));
         }
         let measured = &cx.get::<Security>().measured;

@@ -140,7 +140,7 @@ impl Scan {
         let (mut code_bytes, mut labels, mut else_operands) = (0, 0, 0);
         while !reader.eof() && validator.control_stack_height() > 0 {
             let (offset, operator) = (reader.original_position(), reader.read_operator()?);
-            // Without an arity the instruction is invalid, and `op` reports why.
+            // An instruction without an arity is invalid; `validator.op` below returns the error.
             let arity = operator.operator_arity(&validator.visitor(offset));
             let (inputs, outputs) = arity.map_or((0, 0), |it| (it.0 as usize, it.1 as usize));
             let (bytes, new_labels) = instruction_cost(&operator, inputs, outputs);

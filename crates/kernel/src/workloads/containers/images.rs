@@ -65,7 +65,7 @@ pub struct Image {
 pub struct Images {
     all: Vec<Image>,
     refused: u64,
-    /// There are changes that are not in the log yet.
+    /// Whether there are changes that have not been written to the log.
     pub is_dirty: bool,
 }
 
@@ -220,7 +220,7 @@ pub async fn remove_if_unused(cx: &mut TaskContext, digest: Digest) {
         containers.images.contains(&digest) || containers.table.users(digest).next().is_some()
     });
     if !is_needed {
-        // A leftover file only wastes space.
+        // Ignore errors, because a leftover file only wastes space.
         let _ = files::perform(cx, &path_of(&digest), FileAction::Remove).await;
         let _ = files::perform(cx, &code_path_of(&digest), FileAction::Remove).await;
     }
@@ -232,7 +232,7 @@ pub async fn wait_until_persisted(cx: &mut TaskContext) {
         .await;
 }
 
-/// Reads a program, if there is memory to check it.
+/// Reads a program file. Fails if the file is too large to validate with the free memory.
 pub async fn read(cx: &mut TaskContext, path: &str) -> Result<Vec<u8>, Failure> {
     // Validation needs several times the program's size; small programs are always allowed.
     let free = cx.with(|kernel, _| kernel.get::<Containers>().free_bytes(false));
@@ -305,7 +305,7 @@ pub async fn store_image(
     })?;
     let checked = checked.await?;
     let (digest, bytes) = checked.map_err(|why| Failure::new(format_args!("{name}: {why}")))?;
-    // The directory may exist already.
+    // Ignore the error, because the directory may exist already.
     let _ = files::perform(cx, FOLDER, FileAction::MakeDirectory).await;
     files::write_whole(cx, &path_of(&digest), &bytes).await?;
     let image = Image { name, digest, size };

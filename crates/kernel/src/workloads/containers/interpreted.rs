@@ -71,7 +71,7 @@ struct Pause;
 
 impl wasmi::errors::HostError for Pause {}
 
-/// The interpreter with the limits of containers.
+/// Creates a wasmi engine with the limits that apply to containers.
 pub fn engine() -> Engine {
     Engine::new(&config())
 }

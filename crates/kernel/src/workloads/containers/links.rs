@@ -20,7 +20,7 @@ const BACKLOG_MAX: usize = 32;
 
 const PIPE_BYTES: usize = 8 << 10;
 
-/// Maximum bytes taken at once, and the minimum burst.
+/// The most bytes that the traffic meter admits in one call. This is also its minimum burst size.
 const CHUNK_BYTES: usize = 8 << 10;
 /// A burst may use 1/10 of the per-second rate.
 const BURSTS_PER_S: u64 = 10;
@@ -32,7 +32,7 @@ pub struct Links {
     pub(super) pipes: Vec<(usize, Pipe)>,
     /// Pipes waiting for a slot, each with the index of its listener.
     backlog: VecDeque<(usize, Pipe)>,
-    /// A pipe has changed, and its other end may already have been served in this tick.
+    /// Whether a pipe has changed. Another tick is then needed, as the other end may already have been served.
     pub has_pipe_activity: bool,
     pub meter: TrafficMeter,
 }
@@ -45,7 +45,7 @@ pub struct Link {
     pub port: u16,
 }
 
-/// The node's side of the connections.
+/// The network streams and device handlers through which links move data.
 pub struct LinkIo<'a> {
     pub now: Instant,
     pub streams: &'a mut dyn Streams,
@@ -106,7 +106,7 @@ impl Links {
         has_changed
     }
 
-    /// Accepts on `ports`, which belong to the program's first listeners. Returns whether a connection arrived.
+    /// Accepts new connections on `ports`, where `ports[i]` feeds listener `i`. Returns whether any arrived.
     pub fn accept(
         &mut self,
         connections: &mut WasiConnections,

@@ -128,7 +128,7 @@ impl ContainerTable {
 struct Load {
     digest: Digest,
     disk_deadline: Instant,
-    /// Heap budget for the file and its footprint.
+    /// Heap budget for the program's file and for the interpreter's translation of it.
     budget_bytes: usize,
     /// The key that authenticates cached code, if code is cached.
     key: Option<DiskKey>,

@@ -137,7 +137,7 @@ pub struct Containers {
     pub(super) images: Images,
     secrets: Secrets,
     leases: tenants::TenantLeases,
-    /// Programs and secrets uploaded over HTTP and not yet named, by request number.
+    /// Programs and secrets uploaded over HTTP, by request number, until a command stores them.
     pub uploads: Vec<(usize, Vec<u8>)>,
     /// Paths and responses of `containers serve`; the web server takes them in the same tick.
     pub served: Vec<(String, Vec<u8>)>,
@@ -156,7 +156,7 @@ pub struct Containers {
 #[derive(Default)]
 pub struct ContainerTable {
     all: Vec<Container>,
-    /// There are changes that are not in the log yet.
+    /// Whether there are changes that have not been written to the log.
     is_dirty: bool,
     high_water: usize,
     /// Number of containers refused because of `CONTAINERS_MAX`.

@@ -30,7 +30,7 @@ const PENALTY: Duration = Duration::from_secs(1);
 /// How long a connection may wait for its first byte.
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A value of `--connect`.
+/// A host and port that the container may connect to, as given with `--connect`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Destination {
     host: String,
@@ -178,7 +178,7 @@ impl Container {
         }
     }
 
-    /// Accepts connections to the container's own address.
+    /// Accepts connections to the container's address in its virtual network.
     pub fn accept_neighbours(&mut self, now: Instant, network: &mut Network) {
         if let (Some(attachment), InstanceSlot::Idle(instance), State::Running) =
             (&self.attachment, &mut self.instance, self.state)

@@ -33,7 +33,7 @@ pub struct ContainerPersistence {
     /// The snapshot being replayed, and the number of parts read.
     reading: (Vec<u8>, u8),
     replayed: Option<String>,
-    /// The current disk's log has been replayed.
+    /// Whether the current disk's log has been replayed.
     is_loaded: bool,
 }
 
@@ -83,7 +83,7 @@ impl Containers {
             let persistence = &mut self.persistence;
             let log = storage.step_log(&LOG, now, &mut |_, record| persistence.replay(record));
             let Some(log) = log else {
-                // The next disk has its own images and secrets; running containers continue.
+                // The disk is gone, so forget its images and secrets. Running containers continue.
                 if core::mem::take(&mut self.persistence.is_loaded) {
                     self.images = Images::default();
                     self.secrets.all.clear();

@@ -39,7 +39,7 @@ pub enum ProbeAttempt {
     Program(Receiver<ProbeResult>),
 }
 
-/// Begins an attempt; `None` if the program takes no more connections.
+/// A callback that starts a probe attempt. It returns `None` if the program's backlog is full.
 pub type BeginAttempt<'a> = dyn FnMut(&ProbeSettings) -> Option<ProbeAttempt> + 'a;
 
 #[derive(Default)]
@@ -336,7 +336,7 @@ impl ContainerTable {
         let (mut added, mut failed) = (Vec::new(), 0);
         for container in &mut self.all {
             if container.prober.as_ref().is_some_and(Sender::is_closed) {
-                // The probe container may have exited already.
+                // Ignore the error, because the probe's container may have exited already.
                 let _ = container.stop(now);
             }
             if container.state == State::Running {

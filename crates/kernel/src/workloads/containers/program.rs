@@ -24,7 +24,7 @@ use rayos_wasi::{HostCall, HostFunction, IMPORTS, MODULE, WasiArguments, WasiCon
 pub(super) const SLICE: Duration = Duration::from_millis(2);
 /// Maximum number of elements per table.
 pub(super) const TABLE_ELEMENTS_MAX: usize = 100_000;
-/// Compilers emit one table, for function pointers.
+/// Maximum number of tables per module. Compilers normally emit only one, for function pointers.
 pub(super) const TABLES_MAX: usize = 4;
 
 /// Why a program cannot start, or has failed.
@@ -218,7 +218,7 @@ pub(super) fn end_slices() {
     super::slices::end_all();
 }
 
-/// Sets whether one program has the workers to itself.
+/// Tells the slice timer whether only one program is competing for the worker cores.
 pub(super) fn set_alone(is_alone: bool) {
     #[cfg(target_os = "none")]
     super::slices::set_alone(is_alone);

@@ -41,7 +41,7 @@ pub const MANIFEST_TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
 pub const INDEX_TYPE: &str = "application/vnd.oci.image.index.v1+json";
 /// Maximum size of a manifest. The manifest of a single-layer artefact is under 1 KiB.
 pub const MANIFEST_BYTES_MAX: usize = 16 << 10;
-/// The configuration of an artefact that has none.
+/// The placeholder that OCI uses as the config blob of an artefact without configuration.
 pub const EMPTY_CONFIG: &[u8] = b"{}";
 /// Media types of WebAssembly layers: the CNCF type, and those used by older tools.
 const LAYERS: [&str; 3] = [
@@ -173,7 +173,7 @@ impl ImageDownload {
         allowed.ok_or("fetching an image needs NET, which you may not use; see cap list")?;
         let refused = |reason| Failure::malformed(format_args!("\"{url}\": {reason}"));
         let url = Url::parse(url).map_err(refused)?;
-        // The directory may exist already.
+        // Ignore the error, because the directory may exist already.
         let _ = files::perform(cx, FOLDER, FileAction::MakeDirectory).await;
         let part = format!("{FOLDER}/{}.part", self.name.replace(['/', ':'], "-"));
         let mut has_logged_in = false;
@@ -250,7 +250,7 @@ pub enum ManifestTarget {
 }
 
 impl ImageReference {
-    /// As with Docker, the first part is a host if it has a dot or a colon.
+    /// Parses a reference. As in Docker, the first component is a host only if it contains a dot or a colon.
     pub fn parse(text: &str) -> Option<Self> {
         let (host, rest) = text.split_once('/')?;
         if !host.contains(['.', ':']) || host.starts_with('.') || rest.starts_with('/') {
@@ -340,7 +340,7 @@ pub fn basic(login: &[u8]) -> Option<String> {
     is_valid.then(|| format!("Authorization: Basic {}\r\n", base64(login)))
 }
 
-/// Returns the header line to retry with, if the challenge is supported. `login` comes from `basic`.
+/// Answers a `WWW-Authenticate` challenge. Returns the header line to retry with, or `None` if unsupported.
 pub async fn answer_challenge(
     cx: &mut TaskContext,
     registry: &Url,

@@ -59,7 +59,7 @@ impl ContainerTable {
 
     /// Stops the container, and removes it once it has ended. Returns whether it was removed.
     pub fn maybe_unschedule(&mut self, now: Instant, name: &str) -> bool {
-        // The container may be stopping already.
+        // Ignore the error, because the container may be stopping already.
         let _ = self.find(name).and_then(|it| it.stop(now));
         self.has_ended(name) && self.remove(name).is_ok()
     }

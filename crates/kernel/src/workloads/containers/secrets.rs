@@ -47,7 +47,7 @@ pub const COMMANDS: CommandTable = &[extend_command(
 pub struct Secrets {
     pub all: BTreeMap<String, Secret>,
     pub key: DiskKeyLookup,
-    /// There are changes that are not in the log yet.
+    /// Whether there are changes that have not been written to the log.
     pub is_dirty: bool,
 }
 

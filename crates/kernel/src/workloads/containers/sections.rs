@@ -6,8 +6,8 @@ use wasmparser::BinaryReader;
 
 const HEADER: &[u8] = b"\0asm\x01\0\0\0";
 const DATA: u8 = 11;
-/// A module may have one data segment per this many bytes of its file. Go emits up to 100,000 segments, and only large
-/// nodes accept large files.
+/// A large module may exceed the limit on data segments if its file has this many bytes per segment. Go emits up to
+/// 100,000 segments.
 const BYTES_PER_SEGMENT: usize = 32;
 /// Section ID, maximum declaration count and name. Ordinary programs stay far below these limits.
 const COUNT_LIMITS: [(u8, u32, &str); 8] = [

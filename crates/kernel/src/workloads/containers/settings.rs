@@ -182,7 +182,7 @@ impl ContainerOptions {
         }
     }
 
-    /// The names of the options. They include `--` if the program's arguments may follow.
+    /// Returns the option names, including the `--` separator if the command accepts program arguments.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
         let names = self.tables().iter().copied().flatten().map(|it| it.name);
         names.chain((self == Self::All).then_some("--"))
@@ -262,7 +262,7 @@ impl ContainerSettings {
             .collect()
     }
 
-    /// The parent's name, or else the container's own.
+    /// Returns the parent's name for an `exec` or probe container, and the container's own name otherwise.
     pub fn owner(&self) -> &Name {
         self.parent.as_ref().unwrap_or(&self.name)
     }

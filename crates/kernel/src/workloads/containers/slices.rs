@@ -19,7 +19,7 @@ static IS_TICKING: AtomicBool = AtomicBool::new(false);
 static IS_ALONE: AtomicBool = AtomicBool::new(false);
 static THREAD: Once<ThreadId> = Once::new();
 
-/// Starts the thread that ticks.
+/// Starts the preemption timer's thread, unless it is already running.
 pub fn start() -> Result<(), SpawnError> {
     let spawned = || {
         spawn(SpawnOptions {

@@ -80,7 +80,7 @@ impl Container {
         let now = cx.now();
         let is_between_slices =
             self.state == State::Running && matches!(self.instance, InstanceSlot::Idle(_));
-        // Blocked programs are not checked, and so cost nothing.
+        // Check only programs that are about to run, so that blocked ones cost nothing.
         if is_between_slices
             && self.due.is_some_and(|due| due <= now)
             && self.checked != Some(self.rights(cx))
@@ -188,7 +188,7 @@ impl TenantLeases {
 
     fn lease(&mut self, cx: &mut KernelContext) -> Result<TenantLease, ProgramError> {
         let lease = TenantLease::new(Security::lease_tenant(cx, CapabilitySet::NONE)?);
-        // Only the container's options limit the tenant, until an operator sets a quota.
+        // Start with the kernel's quotas, so only the container's options limit it until an operator sets a quota.
         cx.handlers.reset_quotas(*lease, Tenant::KERNEL);
         self.0.push(lease.clone());
         Ok(lease)

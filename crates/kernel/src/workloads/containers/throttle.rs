@@ -22,7 +22,7 @@ pub struct ContainerThrottle {
     pub halvings: u32,
 }
 
-/// A container whose program runs or is paused.
+/// The resource usage of a running or paused container.
 pub struct ProgramUsage<'a> {
     pub name: &'a Name,
     pub started: Instant,
@@ -33,7 +33,7 @@ pub struct ProgramUsage<'a> {
     pub is_on_core: bool,
     pub is_paused: bool,
     pub is_scheduled: bool,
-    /// The restart policy allows a restart.
+    /// Whether the restart policy allows a restart.
     pub has_restart_policy: bool,
 }
 
@@ -99,7 +99,7 @@ impl Containers {
         was_any
     }
 
-    /// Images that no container uses, and that the scheduler has not pinned.
+    /// Returns the number of images that no container uses and the scheduler has not pinned.
     pub fn unused_image_count(&self) -> usize {
         self.images.prunable(&self.table).count()
     }

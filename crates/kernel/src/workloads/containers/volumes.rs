@@ -49,7 +49,7 @@ impl ContainerVolumes {
         self.slots.iter().flatten().count() * self.bytes_max
     }
 
-    /// Opens a volume; yields its tree number once it is loaded.
+    /// Opens a volume. Returns the number of its file tree, or `None` while it is loading.
     fn open(&mut self, now: Instant, name: &Name) -> Result<Option<u8>, String> {
         let has_name =
             |it: &Option<ContainerVolume>| it.as_ref().is_some_and(|it| it.name == *name);
@@ -67,7 +67,7 @@ impl ContainerVolumes {
         Ok(volume.is_loaded.then_some(number))
     }
 
-    /// Opens a container's volumes; yields the mounts once all are loaded.
+    /// Opens a container's volumes. Returns their mounts, or `None` while any is loading.
     pub fn open_all(
         &mut self,
         now: Instant,
@@ -105,7 +105,7 @@ impl ContainerVolumes {
         }
     }
 
-    /// Releases the nodes that an ended program left open.
+    /// Releases the inodes that a program left open when it ended.
     pub fn release(&mut self, wasi: &WasiContext) {
         for node in wasi.descriptors.nodes().filter(|node| node.tree() > 0) {
             if let Some(volume) = self.slot_mut(node.tree()) {
@@ -212,14 +212,14 @@ pub struct ContainerVolume {
     pub is_loaded: bool,
     /// Paths on disk, with the version written for files and `None` for directories.
     on_disk: BTreeMap<String, Option<u64>>,
-    /// A write has failed, so `on_disk` may be wrong.
+    /// Whether a write has failed, in which case `on_disk` may be wrong.
     needs_resync: bool,
     steps: VecDeque<Step>,
     running: Option<(Step, u64, FileTask)>,
     /// The tree's version when `steps` was planned.
     planned: Option<u64>,
     next_at: Instant,
-    /// Nodes left open by ended programs, still to be released.
+    /// Inodes that ended programs left open, and that have yet to be released.
     pub released: Vec<InodeId>,
     bytes_max: usize,
 }
@@ -354,7 +354,7 @@ impl ContainerVolume {
             Step::MakeDirectory(path) => (path, FileAction::MakeDirectory),
             Step::Remove(path) => (path, FileAction::Remove),
             Step::Write(path) => {
-                // The file was removed meanwhile; the next plan handles that.
+                // Skip a file that has been removed since planning. The next write-back removes it from the disk.
                 let Some(node) = find(tree, path).and_then(|id| tree.node(id).ok()) else {
                     self.next_at = at;
                     return Ok(());
@@ -392,7 +392,7 @@ impl ContainerVolume {
         result: Result<Vec<u8>, FileError>,
     ) -> Result<(), SyncError> {
         match step {
-            // The directory may exist already; after any other error, the next steps fail.
+            // Ignore the result: the directory may exist already, and any other error makes a later step fail.
             Step::MakeDirectory(path) => drop(self.on_disk.insert(path, None)),
             Step::Remove(path) => {
                 if !self.needs_resync {

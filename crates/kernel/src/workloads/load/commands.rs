@@ -42,7 +42,7 @@ pub const COMMANDS: CommandTable = &[extend_command(
     },
 )];
 
-/// A tenant needs an interface of its own to send from.
+/// Creates a network interface for a tenant, which needs its own to generate network load.
 fn add_interface(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let tenant = invariant!(some call.tenant(0), "the catalog has checked it");
     let now = cx.now();
@@ -111,7 +111,7 @@ fn stop(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResu
     Ok(CommandOutcome::Done)
 }
 
-/// Measures a load's launch, then starts it in its own security context.
+/// Records the launch with the security subsystem, then starts the load in its own security context.
 fn launch(loads: &mut Loads, spec: LoadSpec, cx: &mut KernelContext) -> Result<(), &'static str> {
     let now = cx.now();
     if !loads.is_busy(spec.tenant) {

@@ -259,7 +259,7 @@ impl LoadRun {
         let cost = spec.work.cost();
         let burst = spec.per_s / BURSTS_PER_S;
         let mut pace = TokenBucket::new(spec.per_s, burst.max(cost));
-        // The first operation is due at once, but without a burst.
+        // Drain the bucket down to one operation, so that the load does not begin with a burst.
         let _ = pace.take(now, burst.saturating_sub(cost));
         Self {
             spec,

@@ -102,7 +102,7 @@ struct NamedTask {
     misses: u64,
 }
 
-/// A miss with task names, so that it can outlive the tasks.
+/// A deadline miss with copies of the task names, so that it can be shown after the tasks are deleted.
 struct NamedMiss {
     miss: DeadlineMiss,
     task: Name,
@@ -329,7 +329,8 @@ impl RealTime {
         )))
     }
 
-    /// The first slot where the task fits, or else the first candidate. Isolated cores come first, core 0 last.
+    /// Picks a core and slot, preferring isolated cores and trying core 0 last. If the task is schedulable nowhere,
+    /// returns the first free slot.
     fn find_slot(
         &self,
         options: &TaskOptions,

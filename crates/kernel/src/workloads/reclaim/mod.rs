@@ -29,7 +29,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 };
 
 const JOB: JobOptions = JobOptions::normal(Duration::from_millis(5));
-/// Delay before shrinking, so that a recurring burst finds its memory still mapped.
+/// Delay before the heap is shrunk, so that a repeated burst of allocations finds its memory still mapped.
 const SHRINK_AFTER: Duration = Duration::from_secs(1);
 
 const DEFAULT_PERCENT: u64 = 85;

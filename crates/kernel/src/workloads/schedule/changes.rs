@@ -24,7 +24,7 @@ use rayos_base::options::OptionSpec;
 use rayos_base::report::Report;
 use rayos_base::subject::Subject;
 
-/// Services may use 1/1024 of the heap: a node keeps several plans, each with up to three versions of them.
+/// Encoded services may use 1/1024 of the heap: a node keeps several plans, each with three versions per service.
 const SERVICES_HEAP_DIVISOR: usize = 1024;
 
 pub const COMMANDS: CommandTable = &[extend_command(

@@ -63,7 +63,7 @@ struct Fetch {
     from: Option<NodeNumber>,
     tries: usize,
     resend_at: Instant,
-    /// Set once all bytes have arrived.
+    /// The task that stores the image. It starts once all bytes have arrived.
     storing: Option<Receiver<Result<(), Failure>>>,
 }
 
@@ -261,7 +261,7 @@ impl Fetch {
             digest,
             offset: self.bytes.len(),
         });
-        // The request is retried anyway.
+        // Ignore a send error, because the request is repeated after `RESEND_INTERVAL`.
         let _ = cx
             .get_mut::<Cluster>()
             .send(node, ClusterChannel::Images, &request);
@@ -282,7 +282,7 @@ async fn store(cx: &mut TaskContext, digest: Digest, bytes: Vec<u8>) -> Result<(
         cx.with(|it, _| FileTask::write(&mut it.get_mut::<Storage>().files, path, action, bytes))
     };
     let folder = start(cx, IMAGE_FOLDER, FileAction::MakeDirectory, Vec::new())?;
-    // The directory may exist already.
+    // Ignore the error, because the directory may exist already.
     let _ = finish_file(cx, folder).await;
     let file = start(cx, &image_path(&digest), FileAction::Receive, bytes)?;
     finish_file(cx, file).await?;

@@ -19,7 +19,7 @@ pub struct NodeLeases {
     /// The last heartbeat of each node, and when it was first seen.
     seen: BTreeMap<NodeNumber, (u64, Instant)>,
     sent: Option<(u64, Instant)>,
-    /// When this node sent the most recent of its heartbeats that it has seen in the log.
+    /// The send time of this node's latest heartbeat to have appeared in the log. The lease counts from then.
     renewed: Option<Instant>,
     /// Start of this node's current uninterrupted lease.
     since: Option<Instant>,

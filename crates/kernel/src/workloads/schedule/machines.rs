@@ -25,7 +25,7 @@ const RESTART_AFTER: Duration = Duration::from_secs(5);
 pub struct MachineAgent {
     /// Each machine that may be on this node: its name, and its kill deadline if it is stopping.
     pub started: BTreeMap<ReplicaId, (String, Option<Instant>)>,
-    /// Machines that migrated here count as ready at once; otherwise an immediate drain would replace them.
+    /// The VMs that migrated here. They count as ready at once, so that a drain migrates rather than replaces them.
     migrated: BTreeSet<ReplicaId>,
     active: Option<ActiveMigration>,
 }

@@ -13,7 +13,7 @@ const GPUS: Dimension = |it| it.gpus;
 const NETWORK: Dimension = |it| it.network_bytes_per_s;
 const DISK: Dimension = |it| it.disk_bytes;
 
-/// The first test that a node fails.
+/// The reason why a node cannot take a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum IneligibleReason {
     #[error("the node does not report")]
@@ -53,7 +53,7 @@ pub struct CandidateNode {
     capacity: Resources,
     used: Resources,
     load: Resources,
-    /// Measured CPU or link usage exceeds 90%, regardless of reservations.
+    /// Whether measured CPU or network usage exceeds 90%, regardless of reservations.
     is_saturated: bool,
     /// Number of up-to-date replicas of the request's group that will remain on this node.
     members: i64,

@@ -228,7 +228,8 @@ impl Planner {
                 self.add(service, template, node);
                 continue;
             }
-            // Replacing an old replica does not make up for a missing one.
+            // Preempt if a replica is missing, even during an update: stopping an old one only makes room for its
+            // successor.
             let is_short = self.count(service, |_, it| !it.is_leaving()) < wanted;
             let is_replacing = self.maybe_stop_first(request, wanted);
             if !is_full && (is_short || !is_replacing) {

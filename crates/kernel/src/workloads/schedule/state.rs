@@ -31,7 +31,7 @@ const FORMAT: u8 = 2;
 pub type NodeNumber = u8;
 pub type ReplicaId = u32;
 
-/// Stands for a VM's connection count, which its node cannot see. An `Option` would change the record format.
+/// The connection count reported for a VM, whose connections are unknown. An `Option` would change the format.
 pub const UNCOUNTED: usize = usize::MAX;
 
 /// Replicas listen on these ports of their nodes.
@@ -41,7 +41,7 @@ const ADDRESSES: Ipv4Addr = Ipv4Addr::new(10, 77, 128, 0);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Resources {
-    /// In percent of one core.
+    /// CPU time, in percent of one core.
     pub cpu_percent: u64,
     pub memory_bytes: u64,
     pub containers: u64,
@@ -130,7 +130,7 @@ pub struct Requirements {
     /// The only node that the replica may run on.
     pub node: Option<NodeNumber>,
     pub priority: u8,
-    /// The desired replica count is never exceeded, even during an update or a partition.
+    /// Whether the desired replica count must never be exceeded, even during an update or a partition.
     pub is_exclusive: bool,
 }
 
@@ -151,7 +151,7 @@ pub struct ServiceTemplate {
     pub digest: Digest,
     /// Options of `containers run` or `vm create`.
     pub options: Vec<String>,
-    /// The service has a port to which the mesh sends requests.
+    /// Whether the service has a port to which the mesh sends requests.
     pub is_served: bool,
 }
 
@@ -190,11 +190,11 @@ pub struct Replica {
     pub node: NodeNumber,
     pub needs: Requirements,
     pub phase: ReplicaPhase,
-    /// While migrating, the replica holds resources on both nodes, and neither starts it afresh.
+    /// The migration in progress. Meanwhile the replica holds resources on both nodes, and neither restarts it.
     pub migration: Option<PlannedMigration>,
     /// ID of the last migration request that was processed.
     pub last_request_id: Option<u32>,
-    /// Consecutive failures, not counting requested migrations.
+    /// The number of consecutive failed migrations, not counting those that an operator requested.
     pub failed_migrations: u8,
 }
 

@@ -45,11 +45,11 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     ..SubsystemEntry::of(|_| Box::<Scheduler>::default())
 };
 
-/// Interval between rounds; a busy node has thousands of ticks in that time.
+/// The interval between scheduling rounds. Running one in every tick would be wasteful.
 const ROUND: Duration = Duration::from_millis(50);
 /// Interval at which a node without services checks for new ones.
 const IDLE_ROUND: Duration = Duration::from_millis(500);
-/// Planning has priority over container programs.
+/// The job options for planning, which has priority over container programs.
 const PLANNING: JobOptions = JobOptions {
     priority: 2,
     ..JobOptions::normal(Duration::from_millis(1))
@@ -76,7 +76,7 @@ pub struct Scheduler {
     pub(super) state: ScheduleState,
     pub(super) leases: NodeLeases,
     pub(super) images: ImageReplicator,
-    /// Why this node cannot take part.
+    /// The error, if any, that keeps this node from reading or writing the schedule.
     pub(super) problem: Option<String>,
     reader: ScheduleReader,
     agent: ContainerAgent,
@@ -90,7 +90,7 @@ pub struct Scheduler {
     reported: Option<(Instant, NodeReport)>,
     reporting: Option<Receiver<SystemResult>>,
     planning: Planning,
-    /// The state has changed since a plan was last computed.
+    /// Whether the state has changed since a plan was last computed.
     is_stale: bool,
     counters: Counters,
 }

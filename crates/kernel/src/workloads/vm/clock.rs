@@ -19,7 +19,7 @@ fn scale(hz: u64) -> (u32, u8) {
     (((SECOND << 32) / hz) as u32, shift)
 }
 
-/// `pvclock_vcpu_time_info`; the counter is 0 when the machine is switched on.
+/// Encodes a `pvclock_vcpu_time_info` for a TSC that runs at `hz` and starts at 0 at power-on.
 pub fn system_time(hz: u64) -> [u8; 32] {
     let (factor, shift) = scale(hz);
     let mut page = [0; 32];
@@ -30,7 +30,7 @@ pub fn system_time(hz: u64) -> [u8; 32] {
     page
 }
 
-/// `pvclock_wall_clock`: when the guest was started.
+/// Encodes a `pvclock_wall_clock` for a guest that was started `nanos` after the Unix epoch.
 pub fn wall_time(nanos: u64) -> [u8; 12] {
     let mut bytes = [0; 12];
     bytes[..4].copy_from_slice(&2_u32.to_le_bytes());

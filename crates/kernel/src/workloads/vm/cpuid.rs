@@ -4,7 +4,7 @@
 
 /// KVM's signature, which Linux recognises.
 const SIGNATURE: [u32; 4] = [0x4000_0001, 0x4b4d_564b, 0x564b_4d56, 0x4d];
-/// kvmclock, and its stable bit.
+/// The KVM feature bits for kvmclock and for a stable clock source.
 const KVM_FEATURES: u32 = 1 << 3 | 1 << 24;
 
 /// Filters `host`, the host's result for the same leaf and subleaf.

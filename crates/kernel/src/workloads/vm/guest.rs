@@ -39,7 +39,7 @@ const CLEAR_DURATION: Duration = Duration::from_millis(50);
 
 /// Timeout for copying a VM. It is long enough to move gigabytes to a slow disk or over a slow network.
 pub const COPY_TIMEOUT: Duration = Duration::from_secs(3600);
-/// Poll interval for events that trigger a tick anyway.
+/// The fallback poll interval when waiting for an event that normally wakes the control loop itself.
 pub const SLOW_POLL: Duration = Duration::from_millis(20);
 
 pub enum GuestPhase {
@@ -173,7 +173,7 @@ impl Guest {
         };
         self.record_stop(cx, level, reason);
         let machine = running.release(cx);
-        // If no job slot is free, the memory is cleared here.
+        // If no job slot is free, the closure is dropped at once, which clears the memory on this core.
         let job = cx.start_job(JobOptions::long(CLEAR_DURATION), move || drop(machine));
         self.phase = GuestPhase::Clearing(job.ok(), after_stop);
     }
@@ -282,7 +282,7 @@ impl VmLaunch {
 }
 
 impl Guests {
-    /// The launch to advance; VMs start one at a time.
+    /// Returns the launch in progress, or else the next one waiting. VMs start one at a time.
     pub(super) fn next_launch(&self) -> Option<(usize, &VmLaunch)> {
         let starting =
             self.all
@@ -348,7 +348,7 @@ impl VmClaim {
         })
     }
 
-    /// The claimed instance. Fails if the VM has stopped, even if it was restarted since.
+    /// Returns the claimed VM. Fails if it has stopped since it was claimed, even if it has been restarted.
     pub fn running<'a>(&self, guests: &'a mut Guests) -> Result<&'a mut RunningVm, &'static str> {
         let running = guests.find(&self.settings.name)?.running_mut()?;
         (running.claim.as_ptr() == Rc::as_ptr(&self.mode))

@@ -16,9 +16,9 @@ pub const COMMAND_LINE_MAX: usize = 2047;
 const LOW_END: usize = 0x9_fc00;
 pub const ACPI_TABLES: usize = 0xe_0000;
 const HIGH_MEMORY: usize = 0x10_0000;
-/// With hardware-reduced ACPI, Linux reboots by jumping to the BIOS reset vector.
+/// The BIOS reset vector. With hardware-reduced ACPI, Linux reboots by jumping there.
 const RESET_VECTOR: usize = 0xf_fff0;
-/// `mov dx, RESET_PORT; mov al, RESET; out dx, al`
+/// The code at the reset vector: `mov dx, RESET_PORT; mov al, RESET; out dx, al`.
 const RESET_CODE: [u8; 6] = [
     0xba,
     RESET_PORT as u8,
@@ -117,10 +117,10 @@ impl LinuxLoader {
         if initrd_address > end {
             return Err(TOO_SMALL);
         }
-        // Everything that is written here lies below the kernel in guest memory.
+        // These writes cannot fail, because they all lie below the kernel in guest memory.
         let mut put = |at: usize, bytes: &[u8]| memory.write(at as u64, bytes);
         put(BOOT_PARAMS + HEADER, &self.head[HEADER..]);
-        // A boot loader without an assigned ID.
+        // 0xff identifies a boot loader that has no assigned ID.
         put(BOOT_PARAMS + TYPE_OF_LOADER, &[0xff]);
         for (field, value) in [
             (RAMDISK_IMAGE, initrd_address),

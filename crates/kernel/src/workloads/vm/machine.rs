@@ -24,7 +24,7 @@ pub const DAMAGED: &str = "the saved state of the machine is damaged";
 
 pub struct VirtualMachine {
     pub board: Mutex<VmBoard>,
-    /// A device has work for the control loop.
+    /// Whether a device has work for the control loop.
     pub needs_service: AtomicBool,
     /// Set if the control loop failed to get the lock. Devices wait until the holder clears it and wakes the loop.
     pub is_contended: AtomicBool,
@@ -46,7 +46,7 @@ pub struct VmChipset {
     pub devices: VmDevices,
     /// The TSC frequency reported to the guest.
     pub hz: u64,
-    /// The wall time at which the counter was 0.
+    /// The wall-clock time at which the guest's TSC was 0, in nanoseconds since the Unix epoch.
     pub started_ns: u64,
 }
 
@@ -75,8 +75,8 @@ impl VirtualMachine {
         }
     }
 
-    /// Tries to lock for the control loop, which must not spin: on a single core, the holder runs only while the loop
-    /// sleeps.
+    /// Tries to lock the board without spinning. The control loop must use this, because on a single core the lock's
+    /// holder runs only while the loop sleeps.
     pub fn try_lock(&self) -> Option<MutexGuard<'_, VmBoard>> {
         self.is_contended.store(true, SeqCst);
         self.board
@@ -144,7 +144,7 @@ impl VmBoard {
         needs_core
     }
 
-    /// Delivers device interrupts; returns the same as `send`. Interrupts on masked pins stay pending.
+    /// Delivers device interrupts on unmasked pins. Returns whether another vCPU may now need a core.
     pub fn interrupt(&mut self, from: Option<usize>) -> bool {
         let mut needs_core = false;
         for pin in serial::PIN..devices::FIRST_PIN + devices::COUNT {

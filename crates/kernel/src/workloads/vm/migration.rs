@@ -71,7 +71,7 @@ pub struct OutgoingMigration {
     page_cache: BTreeMap<u32, Box<[u8; PAGE_BYTES]>>,
     cached_pages_max: usize,
     rounds: u64,
-    /// When copying last resumed; set only while it competes with the VM for a single core.
+    /// When copying last resumed after yielding to the VM. It is `None` unless the two share a single core.
     busy_since: Option<Instant>,
     sent_bytes: usize,
 }
@@ -422,7 +422,7 @@ impl IncomingMigration {
     ) -> Result<bool, Failure> {
         if let Some(created) = self.creation.as_ref().and_then(Receiver::try_recv) {
             self.creation = None;
-            // Never delete a volume that already existed.
+            // If creation failed, forget the name, so that clean-up does not delete a volume that already existed.
             created?.inspect_err(|_| self.volume = None)?;
         }
         if let Some(done) = self.transfer.as_ref().and_then(Receiver::try_recv) {
@@ -544,7 +544,7 @@ impl IncomingMigration {
         Ok(())
     }
 
-    /// Performs every fallible step, so that the commit cannot fail.
+    /// Creates the VM in a paused state. All fallible work happens here, so that the commit cannot fail.
     fn finish(
         &mut self,
         guests: &mut Guests,

@@ -204,7 +204,7 @@ impl Guests {
         }
     }
 
-    /// Measures a stopped VM and starts it under the rules of its zone.
+    /// Records `digest` as the VM's launch measurement, and starts the VM under the rules of its zone.
     fn power_on(
         &mut self,
         cx: &mut KernelContext,

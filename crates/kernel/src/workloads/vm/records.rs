@@ -23,7 +23,7 @@ const LINE_BYTES: usize = 32;
 pub enum VmRecordKind {
     /// A `VmManifest`; the number is `FORMAT`.
     Manifest = 1,
-    /// Bytes at an address.
+    /// Guest memory contents. The record's number is their guest-physical address.
     Memory,
     /// A chunk of the disk.
     Disk,
@@ -62,7 +62,7 @@ impl VmManifest {
 #[derive(Default)]
 pub struct VmRecordBuffer {
     pub bytes: Vec<u8>,
-    /// Bytes already returned by `take`.
+    /// The number of leading bytes that have already been returned as records.
     taken: usize,
 }
 

@@ -34,8 +34,8 @@ use rayos_base::virtual_processor::Doorbell;
 const SLICES_MAX: u32 = 20;
 /// Minimum time charged to the CPU limit per slice, since each slice also causes control loop ticks.
 const CHARGE_MIN: Duration = Duration::from_millis(2);
-/// A guest that receives this much in one tick gets an undisturbed slice; otherwise every further frame would pre-empt
-/// it.
+/// On a shared core, a guest that receives this many bytes in one tick then runs a slice undisturbed. Otherwise, every
+/// further frame would pre-empt it.
 const STREAM_BYTES: usize = 16 << 10;
 const LOST: SliceOutcome = SliceOutcome::Failed("lost; this is an error of RayOS");
 

@@ -27,7 +27,7 @@ pub struct GuestUart {
     modem_control: u8,
     scratch: u8,
     divisor: [u8; 2],
-    /// A transmitter-empty interrupt is pending.
+    /// Whether a transmitter-empty interrupt is pending.
     is_tx_empty_pending: bool,
     is_asserted: bool,
 }

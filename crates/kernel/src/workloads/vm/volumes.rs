@@ -192,7 +192,7 @@ impl VmVolumeClient {
     }
 }
 
-/// The volume of that name, and how many blocks it has.
+/// Looks up a volume by name, and returns its ID and size in blocks.
 pub fn find(cx: &KernelContext, name: &str) -> Result<SizedVolume, Failure> {
     let volumes = &cx.get::<Storage>().volumes;
     if volumes

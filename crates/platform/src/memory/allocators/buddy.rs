@@ -18,7 +18,7 @@ const STARTS: [u64; WORD_ORDER as usize] = [
 
 #[derive(Debug)]
 pub struct Buddy<'a> {
-    /// A set bit is a free unit.
+    /// The bitmap, in which a set bit marks a free unit.
     words: &'a mut [u64],
     /// Per node, the order of the largest free block plus 1, or 0 if there is none. The root is at index 1; the second
     /// half holds the leaves, one per bitmap word.

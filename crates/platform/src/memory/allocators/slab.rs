@@ -57,14 +57,14 @@ pub fn class_of(layout: Layout) -> Option<usize> {
     index.map(|index| usize::from(*index))
 }
 
-/// Free objects; each holds the address of the next one.
+/// An intrusive list of free objects, each of which stores the address of the next.
 #[derive(Clone, Copy)]
 struct FreeList(usize);
 
 impl FreeList {
     #[inline]
     fn pop(&mut self) -> Option<usize> {
-        // SAFETY: `push` has written that word.
+        // SAFETY: the head is null, or a free object whose first word was written by `push`.
         let next = unsafe { (self.0 as *const usize).as_ref() }?;
         Some(core::mem::replace(&mut self.0, *next))
     }
@@ -86,7 +86,7 @@ struct Slab {
     used: usize,
 }
 
-/// Objects of one size.
+/// A pool of slabs for objects of one size class.
 pub struct Pool {
     pub class: SizeClass,
     capacity: usize,

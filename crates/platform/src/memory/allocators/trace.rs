@@ -14,7 +14,7 @@ const GROUP: usize = 32;
 const ROUNDS: usize = 5;
 const PAGE_BYTES: usize = 4096;
 
-/// A recorded call in one word: 32 bits for the block, 28 for the size, which is 0 for a free, and 4 for the alignment.
+/// Encodes a heap call in one word: 32 bits of block address, 28 of size (0 for a free), and 4 of alignment.
 pub fn encode_event(address: usize, allocated: Option<Layout>) -> u64 {
     let layout = allocated.map_or(0, |it| {
         it.size().min((1 << 28) - 1) << 4 | it.align().ilog2().min(15) as usize
@@ -66,7 +66,7 @@ impl Trace {
         trace
     }
 
-    /// Random sizes up to 16 KiB, most of them small, in at most a thousand blocks.
+    /// Creates a random trace with at most 1,000 live blocks of up to 16 KiB, most of them small.
     pub fn random(allocations: usize, mut below: impl FnMut(u64) -> u64) -> Self {
         Self::new((0..allocations).map(|_| {
             let max = 32 << below(10).min(below(10));
@@ -75,7 +75,8 @@ impl Trace {
         }))
     }
 
-    /// Calls `after` with the address of each new block, or 0 for a freed one; `None` if the region is too small.
+    /// Replays the trace, passing each new block's address (0 for a free) to `after`. Returns `None` if `region` is
+    /// full.
     pub fn replay(
         &self,
         region: &mut dyn Region,
@@ -85,7 +86,7 @@ impl Trace {
         for (index, &(slot, layout)) in self.calls.iter().enumerate() {
             match core::mem::take(&mut blocks[slot]) {
                 0 => blocks[slot] = region.allocate(layout)?,
-                // SAFETY: by the invariant.
+                // SAFETY: a trace frees each block once, with the layout that it was allocated with.
                 address => unsafe { region.free(address, layout) },
             }
             after(index, blocks[slot], layout);

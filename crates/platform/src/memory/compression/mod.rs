@@ -198,7 +198,7 @@ impl Encoder {
     }
 }
 
-/// Not inlined, because it takes much of the stack.
+/// Creates the Deflate compressor. This needs a large stack frame, so it must not be inlined.
 #[inline(never)]
 fn new_deflater() -> Box<deflate::CompressorOxide> {
     let mut deflater = Box::<deflate::CompressorOxide>::default();

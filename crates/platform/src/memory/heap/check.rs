@@ -33,7 +33,7 @@ struct Header {
 
 struct Checker {
     sites: &'static mut [AllocationSite],
-    /// Only blocks with this mark are counted.
+    /// The current generation, which `mark` increments. Only blocks allocated in it are counted.
     mark: u32,
     quarantine: [Option<(usize, Layout)>; QUARANTINE],
     oldest: usize,

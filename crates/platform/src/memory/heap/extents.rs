@@ -15,7 +15,7 @@ use rayos_base::fixed::Vec;
 use rayos_base::late::LateInit;
 use rayos_base::sync::IrqLock;
 
-/// On a machine with less memory than this, a half-used huge page wastes too much.
+/// Machines with less memory than this use small extents, because a half-used huge page would waste too much.
 const SMALL_MACHINE_BYTES: u64 = 96 << 20;
 const SMALL_EXTENT_BYTES: u64 = 256 << 10;
 const HUGE_PAGE_FRAMES: u64 = HUGE_PAGE_BYTES / PAGE_BYTES;

@@ -95,7 +95,8 @@ pub(super) fn start(total_bytes: u64, settings: &MemorySettings) -> Result<(), M
     Ok(())
 }
 
-/// Memory guaranteed to the heap. On small machines it ignores the kernel's size, to keep table sizes stable.
+/// Returns the bytes guaranteed to the heap. On small machines this depends on total rather than free memory, so that
+/// the tables sized from it do not shrink when the kernel grows.
 fn share_of(total: u64, free: u64, settings: &MemorySettings) -> u64 {
     const CLUSTER_NODE_BYTES: u64 = 30 << 20;
     const DEFAULT_BYTES_MAX: u64 = 1 << 30;
@@ -160,7 +161,7 @@ impl Local {
         with_shared(|shared| {
             shared.used_bytes += core::mem::take(&mut self.used_bytes);
             let result = body(&mut shared.slabs);
-            // SAFETY: there are no other slabs.
+            // SAFETY: every cached object came from `shared.slabs`, the heap's only slab allocator.
             unsafe { self.cache.balance(&mut shared.slabs, layout) };
             result
         })
@@ -239,7 +240,7 @@ fn unmap_free(count_max: usize) -> usize {
         .flat_map(|local| (0..CLASS_COUNT).map(move |index| (local, index)))
     {
         local.with(|local| {
-            // SAFETY: there are no other slabs.
+            // SAFETY: every cached object came from `shared.slabs`, the heap's only slab allocator.
             with_shared(|shared| unsafe { local.cache.resize(&mut shared.slabs, index, 0) })
         });
     }

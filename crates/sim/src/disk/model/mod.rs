@@ -115,7 +115,7 @@ pub struct HardDisk {
 }
 
 impl HardDisk {
-    /// Requests are served one at a time, in order.
+    /// The queue depth: a hard disk serves one request at a time, in order.
     pub const REQUESTS_MAX: usize = 1;
 
     pub fn service(&mut self, now: Instant, access: &Access) -> Instant {

@@ -14,7 +14,7 @@ use rayos_sim::Heap;
 
 use crate::cluster::stamp_quota;
 
-/// The quota for data, and also that for clients, as on a node with 64 MiB of free memory.
+/// The memory quota in bytes. Data and clients each get this much, as on a node with 64 MiB free.
 const QUOTA: usize = 8 << 20;
 const TOO_MUCH_WORK: &str = "-ERR too much work";
 

@@ -110,7 +110,7 @@ fn work_that_takes_several_ticks_is_completed_and_replayed() {
     for client in &clients {
         lab.ask(*client, &format!("{AUTH}\nSADD s {}", "a".repeat(50_000)));
     }
-    // Each of these commands takes more than a slice.
+    // Each of these commands exceeds the work budget of one tick.
     let keys = numbered(" s", 200);
     for line in [
         format!("SINTERCARD 200{keys}"),

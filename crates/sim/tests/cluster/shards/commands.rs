@@ -45,7 +45,7 @@ fn replies_of_one_store(state: &mut StoreState, lines: &str) -> Vec<Reply> {
     std::iter::from_fn(|| Reply::read(&mut output)).collect()
 }
 
-/// Lower-case letters stand for keys of one type, `k` for any key, `n` for a number.
+/// Command templates. `n` stands for a number, `k` for any key, and other letters for a key of one data type.
 const SIMPLE: &str = "SET s n;GET k;INCR s;RPUSH l n n;LRANGE l 0 -1;SADD t n n;SMEMBERS t;ZADD z n n;ZRANGE z 0 -1 WITHSCORES;HSET h n n;HGETALL h;TYPE k;EXPIREAT k 9999999999;EXPIRETIME k";
 const CUT: &str = "MSET s n s n;MGET s k s;DEL k k;EXISTS k k k;DBSIZE";
 const GATHERED: &str = "MSET s n s;RENAME k k;RENAMENX s s;MSETNX s n s n;LMOVE l l LEFT RIGHT;RPOPLPUSH l l;LMPOP 2 l l LEFT;SMOVE t t n;SUNION t t;SINTERCARD 2 t t;SDIFFSTORE t t t;SUNIONSTORE t t t;ZUNIONSTORE z 2 z t;ZINTER 2 z z;ZDIFFSTORE z 1 z;ZRANGESTORE z z 0 1;ZMPOP 2 z z MIN";
@@ -283,7 +283,7 @@ fn replicas_leave_dead_nodes_and_lost_disks_and_return_by_load() {
         world.crash(3);
         assert!(world.run_until(|it| on(it, 4) == 0 && it.is_stable()));
         world.start(3);
-        // Below 4 requests per second, nothing is quiet enough to be merged.
+        // With a target below 4 requests per second, the balancer moves replicas but never merges shards.
         world.request(ShardAdminRequest::Balance(Some(3))).unwrap();
         assert!(world.run_until(|it| on(it, 4) >= 2 && it.is_stable()));
         world.request(ShardAdminRequest::Balance(None)).unwrap();

@@ -21,7 +21,7 @@ const PEER_IPV6: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0x5054, 0xff, 0xfe77,
 const BOOT_TIME: Duration = Duration::from_secs(3);
 /// How long a test waits before it reports a hang. The limit allows for exponential backoff.
 const TIMEOUT: Duration = Duration::from_secs(1800);
-/// Loss rates of 0, 1 % and 5 %, as one frame in n.
+/// Frame loss rates of 0, 1 % and 5 %, given as values of `Faults::loss_one_in`.
 pub const LOSSES: [u64; 3] = [0, 100, 20];
 pub const SEEDS: Range<u64> = 0..30;
 

@@ -43,7 +43,7 @@ pub struct Bench {
     pub reads: u64,
     /// Whether the disk may lose or corrupt writes.
     pub is_faulty: bool,
-    /// Whether recovery has been checked; the model follows the log from then on.
+    /// Whether the recovered records have been compared with the model. Only then is the model updated again.
     is_checked: bool,
 }
 

@@ -47,7 +47,7 @@ fn count_outcomes(faults: &DiskFaults) -> (u32, u32) {
     (whole, found)
 }
 
-/// Rare faults seldom hit both copies of a batch; frequent ones often do.
+/// Checks that the second copy of a batch masks rare faults, and that the loss from frequent faults is detected.
 fn check_rare_and_frequent(faults: fn(u64) -> DiskFaults) {
     let (whole, found) = count_outcomes(&faults(60));
     assert!(whole > 280, "rare: {whole} whole, {found} found");

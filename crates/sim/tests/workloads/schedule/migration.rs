@@ -16,7 +16,7 @@ fn cluster_with(lan: &Segment, program: &[u8], options: &str) -> World {
     world
 }
 
-/// Which instances of `pulse` have printed something.
+/// Records which instances of the `pulse` program have produced output, and in what order.
 #[derive(Default)]
 struct History {
     output_bytes: BTreeMap<(usize, &'static str), u64>,

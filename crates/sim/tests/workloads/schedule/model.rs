@@ -260,7 +260,7 @@ impl Node {
         }
     }
 
-    /// Containers take a random time to start and to drain. Containers of the image `bad` fail.
+    /// Starts and stops containers as the plan requires, after random delays. Containers of the image `bad` fail.
     fn follow(&mut self, now: Instant, number: NodeNumber, prng: &mut Prng, bug: Option<Bug>) {
         let mut before = std::mem::take(&mut self.running);
         for replica in self
@@ -330,7 +330,7 @@ impl Node {
                 .map(|(id, it)| (*id, it.1.clone()))
                 .collect(),
             address: Some([10, 77, 0, number].into()),
-            // The program of `d` cannot be saved.
+            // Service `d` stands for a program whose state cannot be saved for migration.
             savable: self
                 .running
                 .values()

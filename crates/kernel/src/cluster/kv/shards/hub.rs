@@ -126,8 +126,8 @@ impl ShardHub {
         }
     }
 
-    /// Reserves memory for a request or a long response. The last reservation may exceed the limit, so that no size is
-    /// too large to ever succeed.
+    /// Reserves memory for a request or a long response. It succeeds whenever usage is below the limit, so that a
+    /// request larger than the limit can still run.
     pub(super) const fn try_reserve(&mut self, bytes: usize) -> bool {
         let fits = self.reserved_bytes < self.config.buffer_bytes;
         self.reserved_bytes += if fits { bytes } else { 0 };
@@ -279,7 +279,7 @@ impl SharedShardHub {
         Ok(())
     }
 
-    /// Executes an operation on a shard. After any failure but `Unknown`, nothing has changed.
+    /// Executes an operation on a shard. Any failure except `Failure::Unknown` means that it had no effect.
     pub fn call(
         &self,
         shard: ShardId,

@@ -106,7 +106,7 @@ pub struct ShardsConfig {
     pub quota: u64,
     /// Limit on bytes in flight; applies separately to requests, replies and messages.
     pub buffer_bytes: usize,
-    /// How long load is observed after a change, and how long a node may be silent before it is replaced.
+    /// How long the balancer waits after a change, and how long a node may be silent before it is replaced.
     pub cooldown: Duration,
     pub node_timeout: Duration,
     pub crash_guard: &'static CrashGuard,
@@ -148,9 +148,9 @@ pub struct Shards {
     /// When this node, as leader, first saw each unfinished transaction.
     unfinished: BTreeMap<(ShardId, TransactionId), Instant>,
     maintenance_at: Instant,
-    /// The next step applies entries from this shard on, so that a busy shard cannot starve later ones.
+    /// The first shard whose entries the next step applies. It rotates, so that a busy shard cannot starve others.
     apply_from: ShardId,
-    /// Like `apply_from`, for reads.
+    /// The first shard whose reads the next step serves.
     read_from: ShardId,
     reported: Instant,
     prng: Prng,
@@ -485,7 +485,7 @@ pub struct ShardGroup {
     pub replica: Option<Box<Replica>>,
     pub calls: ShardCallQueue,
     pub retention: LogRetention,
-    /// The shard's last known size, and the size that the other members have space for.
+    /// The shard's last known size in bytes, and the largest size for which all other members have space.
     pub bytes: u64,
     pub quota: u64,
     /// The number of entries and reads at the last report, and their rate per second.

@@ -376,7 +376,7 @@ impl ShardHub {
 impl SharedShardHub {
     pub async fn execute_admin(&self, request: ShardAdminRequest) -> Result<(), ShardError> {
         let since = self.now();
-        // Nodes report only once they are asked to, and some may be dead.
+        // Wait up to a second for all nodes to report. They may only just have started to, and dead ones never will.
         while !self.view().has_all_reports() && self.now().since(since).as_millis() < 1000 {
             self.back_off(since).await?;
         }

@@ -219,7 +219,7 @@ impl ShardHub {
         let open = open
             .filter(|it| it.summary.stage == TransactionStage::Pending)
             .ok_or(NOT_OPEN)?;
-        // An operator may use, and so abort, any client's transaction.
+        // The shell may access any client's transaction, so that an operator can abort it.
         let buffer = open
             .buffer
             .as_mut()

@@ -17,14 +17,14 @@ pub const COMPLETIONS: &[&str] = &[
     "since=10m",
 ];
 
-/// A record matches when all given clauses match.
+/// A filter for log records. A record passes if it matches every clause that is set.
 #[derive(Debug, Default)]
 pub struct LogFilter {
     level: Option<Level>,
     /// Matches this level and all more severe ones.
     level_min: Option<Level>,
     source: Option<String>,
-    /// The maximum age.
+    /// The maximum age of a matching record.
     since: Option<Duration>,
     trace: Option<TraceId>,
 }

@@ -46,7 +46,7 @@ pub const COMMANDS: CommandTable = &[command(
     },
 )];
 
-/// Records copied per batch; the log is locked meanwhile, with interrupts off.
+/// The number of records visited per batch. It is small because the log is locked, with interrupts off, meanwhile.
 const RECORDS_PER_BATCH: usize = 16;
 const TAIL_DEFAULT: u64 = 16;
 

@@ -67,7 +67,7 @@ impl SyslogTarget {
         Ok(Self { host, port, levels })
     }
 
-    /// Whether to send an audit entry. The trail records user activity, so its level must be set explicitly.
+    /// Whether to send `entry`. Audit entries reveal user activity, so they are sent only if `audit=LEVEL` is set.
     fn wants(&self, entry: &AuditEntry) -> bool {
         let min = self.levels.level_of(AUDIT);
         min.is_some_and(|min| line::level_of(entry.level) <= min)
@@ -102,7 +102,7 @@ impl fmt::Display for SyslogTarget {
 /// The numbers of the next record of the log and the next entry of the audit trail.
 type Cursor = (u64, u64);
 
-/// The current ends of the log and the audit trail.
+/// Returns the cursor that points just past the newest log record and the newest audit entry.
 pub fn end_cursor(cx: &KernelContext) -> Cursor {
     let trail = &cx.get::<Security>().audit;
     (cx.log().view().written, trail.head().entries)

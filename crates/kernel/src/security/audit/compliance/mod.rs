@@ -21,7 +21,7 @@ const STEP_PERIOD_MAX: Duration = Duration::from_secs(10);
 
 /// The maximum age of the last verification, which is three verification periods.
 const VERIFIED_WITHIN: Duration = Duration::from_nanos(VERIFY_PERIOD.as_nanos() * 3);
-/// Grace period for an anchor that is due, and how many entries may arrive meanwhile.
+/// How far past its due time, and past its due entry count, an anchor may be before that is a violation.
 const ANCHOR_GRACE: Duration = Duration::from_secs(120);
 const ANCHOR_GRACE_ENTRIES: u64 = ANCHOR_ENTRIES / 8;
 /// The minimum length of a secret. A shorter one could be guessed by brute force.
@@ -203,7 +203,7 @@ pub struct ComplianceFacts {
     pub secrets: Option<SecretFacts>,
 }
 
-/// Denied operations.
+/// Two counts of denied operations, which must be equal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Denials {
     /// The number of denials that the gate and the device handlers have counted.
@@ -215,9 +215,9 @@ pub struct Denials {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BootFacts {
     pub has_tpm: bool,
-    /// There was a TPM, but it failed.
+    /// Whether the machine has a TPM that has failed.
     pub is_lost: bool,
-    /// A part of the boot is missing from the measurements or the log.
+    /// Whether part of the boot is missing from the PCRs or the event log.
     pub is_incomplete: bool,
     /// Number of boot phases that have not been measured.
     pub phases_unmeasured: u32,

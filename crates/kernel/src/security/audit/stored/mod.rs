@@ -20,7 +20,7 @@ fn is_same_boot(from: &TrailPosition, before: Option<&TrailPosition>) -> bool {
     before.is_some_and(|before| before.boot == from.boot)
 }
 
-/// A point in the trail of a boot.
+/// A position in the audit trail of one boot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TrailPosition {
     /// The boot number, counting from 1. It is 0 if the record with the number was dropped from the log.
@@ -127,7 +127,7 @@ impl StoredTrailCheck {
         let continues = is_same_boot(&from, before.as_ref());
         if self.at.is_none() || !continues {
             self.boots += 1;
-            // The previous boot is named only at the start of a boot.
+            // A start record in the middle of a boot does not refer to the previous boot.
             self.before = before.filter(|_| !continues);
         }
         self.at = Some(from);

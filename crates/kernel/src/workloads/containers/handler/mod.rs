@@ -66,7 +66,7 @@ pub struct HttpHandler {
     variables: usize,
     /// The handler's clients, which are served round-robin.
     pub clients: HandlerClients,
-    /// A migration is pending, so no new request is started.
+    /// Whether new requests are held back because a migration is pending.
     pub is_held: bool,
     /// The client whose request is running, and its deadline.
     current: Option<(HandlerConnection, Instant)>,

@@ -61,13 +61,13 @@ pub struct MigrationTicket {
 /// The final result of a migration on one node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum MigrationOutcome {
-    /// The source still has the container, for this reason.
+    /// The migration failed for the given reason, and the source still has the container.
     Kept(String),
     /// The source has handed the container over. There are statistics if the destination confirmed that it runs.
     Left(Option<MigrationStats>),
     /// The destination runs the container; `broken` connections were lost.
     Arrived { broken: usize },
-    /// The destination has not run the container, for this reason.
+    /// The migration failed for the given reason before the destination ran the container.
     Missed(String),
 }
 
@@ -357,7 +357,7 @@ impl MigrationSource {
         transfer.wire.send(&MigrationMessage::Output, &bytes);
     }
 
-    /// Goes to the next stage if it can.
+    /// Moves to the next stage if the current one is complete. Returns whether it did.
     fn maybe_advance(
         &mut self,
         transfer: &mut Transfer,
@@ -546,7 +546,7 @@ impl MigrationDestination {
         Ok(())
     }
 
-    /// Takes the next message once the engine is done with the one before.
+    /// Handles the next message, once the engine has applied the previous pages. Returns whether there was one.
     fn maybe_receive(
         &mut self,
         transfer: &mut Transfer,

@@ -57,7 +57,7 @@ pub fn bulk(cx: &mut KernelContext) -> Result<&mut BulkStreams, ProgramError> {
 }
 
 pub fn encode(value: &impl Serialize) -> Vec<u8> {
-    // Serialises `value`. Writing to a vector cannot fail.
+    // Serialising into a vector cannot fail.
     postcard::to_allocvec(value).unwrap_or_default()
 }
 

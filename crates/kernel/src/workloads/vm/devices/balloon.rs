@@ -15,7 +15,7 @@ const MESSAGE_BYTES_MAX: usize = 1024;
 #[derive(Default, Serialize, Deserialize)]
 pub struct Balloon {
     pub target_pages: u32,
-    /// The balloon's size, as reported by the guest. A false report only costs the guest its own reservation.
+    /// The balloon's size according to the guest. A guest that overstates it only shrinks its own reservation.
     pub pages: u32,
 }
 

@@ -180,7 +180,7 @@ impl GpuResourceQuota {
     ) {
         const CONTROL: usize = 0;
         const CURSOR: usize = 1;
-        /// Each of the 16 scanouts has a position, a size and an enabled flag.
+        /// The size of the display info response: a header, and six words for each of 16 scanouts.
         const DISPLAYS_WORDS: usize = HEADER_WORDS + 16 * 6;
         let (transport, gpu) = (
             &mut chipset.devices.transports[VmDeviceKind::Gpu as usize],

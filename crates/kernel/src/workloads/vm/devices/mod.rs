@@ -78,7 +78,7 @@ pub struct VmDevices {
     pub balloon: Balloon,
     pub gpu: GuestGpu,
     keyboard_select: [u8; 2],
-    /// The guest's last output came from the virtio console, so input goes there instead of the serial line.
+    /// Whether input goes to the virtio console instead of the serial line, because the last output came from there.
     pub uses_console: bool,
     /// Whether `process` has anything to do.
     pub has_work: bool,

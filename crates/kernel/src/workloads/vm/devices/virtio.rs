@@ -16,7 +16,7 @@ const NEEDS_RESET: u32 = 64;
 const BUFFERS_USED: u32 = 1;
 const CONFIGURATION_CHANGED: u32 = 2;
 
-/// Descriptors per queue. This is enough for a disk's in-flight requests at their maximum length.
+/// Maximum descriptors per queue. This fits all of a disk's in-flight requests at their maximum length.
 pub const QUEUE_SIZE: u16 = 512;
 /// Maximum number of descriptors per chain. The longest disk request has 34.
 const CHAIN_LENGTH_MAX: usize = 40;
@@ -73,7 +73,7 @@ impl GuestTransport {
             0x44 => queue.is_some_and(|queue| queue.is_ready).into(),
             0x60 => self.interrupt,
             0x70 => self.status,
-            // There are no regions of shared memory.
+            // The shared memory registers read as all ones, which means that the device has no such region.
             0xb0..=0xbc => u32::MAX,
             _ => 0,
         }

@@ -99,7 +99,7 @@ impl Guests {
         zone.or_else(|| Some(&self.get(name).ok()?.settings.parent))
     }
 
-    /// `name`, followed by its ancestors.
+    /// Returns `name`, followed by the names of its ancestors, nearest first.
     fn ancestry<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
         core::iter::successors(Some(name), |name| {
             self.parent_of(name).filter(|it| !it.is_empty())
