@@ -1,18 +1,18 @@
 //! A real kernel detects hardware faults, and its recovery strategies take effect.
 
 use anyhow::{Result, ensure};
-use rayos_tests::lab::containers::{Node, TIMEOUT};
+use rayos_tests::lab::containers::{ContainerNode, TIMEOUT};
 use rayos_tests::{form, poll};
 use xtask::drill::MachineDrill;
-use xtask::workspace::Scratch;
+use xtask::workspace::TempDir;
 
 #[test]
 fn devices_are_reset_and_failing_hardware_is_noticed() -> Result<()> {
     let mut drill = MachineDrill::boot()?;
-    drill.run_strategies()?;
-    drill.break_hardware()?;
+    drill.run_recovery_strategies()?;
+    drill.inject_hardware_faults()?;
     match form::is_long() {
-        true => drill.leak()?,
+        true => drill.inject_memory_leak()?,
         false => {
             form::record_skipped("a leak of two minutes; `cargo xtask test --long` injects it")
         }
@@ -22,25 +22,25 @@ fn devices_are_reset_and_failing_hardware_is_noticed() -> Result<()> {
 
 #[test]
 fn a_busy_container_is_throttled_shed_and_resumed() -> Result<()> {
-    let scratch = Scratch::new()?;
+    let scratch = TempDir::new()?;
     let path = scratch.path().join("spin.wasm");
     std::fs::write(
         &path,
         rayos_sim::programs::compile("spin").map_err(anyhow::Error::msg)?,
     )?;
-    let mut node = Node::boot_shaped("interpreter", &[path], |shape| shape.cores(2))?;
+    let mut node = ContainerNode::boot_shaped("interpreter", &[path], |shape| shape.cores(2))?;
     node.run("spin", "spin", "")?;
     poll::until("a busy container", TIMEOUT, || {
-        Ok(node.guest.attempt("recover run throttle")?.0.then_some(()))
+        Ok(node.guest.try_run("recover run throttle")?.0.then_some(()))
     })?;
-    node.guest.ask("recover run shed-load spin")?;
-    ensure!(node.cell("spin", "state")? == "paused");
-    node.guest.ask("recover undo")?;
-    ensure!(node.cell("spin", "state")? == "running");
-    node.guest.ask("recover run restart-container spin")?;
+    node.guest.run("recover run shed-load spin")?;
+    ensure!(node.container_field("spin", "state")? == "paused");
+    node.guest.run("recover undo")?;
+    ensure!(node.container_field("spin", "state")? == "running");
+    node.guest.run("recover run restart-container spin")?;
     // The benchmark leaves the heap oversized for a second.
-    node.guest.ask("mem bench 64")?;
-    let (has_gained, output) = node.guest.attempt("recover run defragment")?;
+    node.guest.run("mem bench 64")?;
+    let (has_gained, output) = node.guest.try_run("recover run defragment")?;
     ensure!(
         has_gained || output.contains("no memory was gained"),
         "{output}"

@@ -71,7 +71,7 @@ impl Document {
     }
 
     /// Every line outside of fenced blocks, with its number.
-    pub fn prose(&self) -> Vec<(usize, &str)> {
+    pub fn prose_lines(&self) -> Vec<(usize, &str)> {
         let mut is_inside = false;
         let mut prose = Vec::new();
         for (index, line) in self.text.lines().enumerate() {
@@ -95,7 +95,7 @@ impl Block {
 }
 
 /// The targets of `[text](target)` in a line.
-pub fn links(line: &str) -> Vec<&str> {
+pub fn link_targets(line: &str) -> Vec<&str> {
     let ends = line.split("](").skip(1);
     ends.filter_map(|rest| rest.split_once(')').map(|(target, _)| target))
         .collect()
@@ -128,13 +128,13 @@ mod tests {
         );
         assert_eq!(blocks[0].content(), "fn a() {}\n\n");
         assert_eq!(blocks[1].language, "");
-        assert_eq!(document.prose(), [(1, "a"), (6, "b")]);
+        assert_eq!(document.prose_lines(), [(1, "a"), (6, "b")]);
     }
 
     #[test]
     fn links_and_quotes_are_found_in_a_line() {
         let line = "see [a](a.md#b) and [b](https://b), or `c d` and `e`";
-        assert_eq!(links(line), ["a.md#b", "https://b"]);
+        assert_eq!(link_targets(line), ["a.md#b", "https://b"]);
         assert_eq!(code_spans(line).collect::<Vec<_>>(), ["c d", "e"]);
     }
 }

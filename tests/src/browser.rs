@@ -35,7 +35,7 @@ impl Browser {
         let node = process::find_program("node").context("no Node.js")?;
         let pictures = workspace::target().join("pictures");
         fs::create_dir_all(&pictures)?;
-        let mut child = process::dying_with_parent(&node)
+        let mut child = process::bound_command(&node)
             .arg(directory.join("look.mjs"))
             .arg(chromium)
             .arg(url)
@@ -72,7 +72,7 @@ impl Browser {
 
 impl Drop for Browser {
     fn drop(&mut self) {
-        process::stop_with_descendants(&mut self.child);
+        process::kill_tree(&mut self.child);
     }
 }
 
@@ -96,7 +96,11 @@ pub fn install() -> anyhow::Result<PathBuf> {
         let mut npm = Command::new("npm");
         npm.args(["ci", "--no-audit", "--no-fund"]).current_dir(&to);
         let status = process::run(&mut npm, Deadline::after(INSTALLED_WITHIN))?;
-        ensure!(status.success(), "npm ci: {}", process::describe(status));
+        ensure!(
+            status.success(),
+            "npm ci: {}",
+            process::describe_exit(status)
+        );
     }
     Ok(to)
 }
@@ -117,8 +121,8 @@ pub fn expect_result(lab: &Lab, arguments: &[&str], result: &str) -> anyhow::Res
         &rules,
     ];
     let mut browser = Server::start(lab, "chromium", "env", [&common, arguments].concat())?;
-    browser.expect("\"result: ", Duration::from_secs(180))?;
-    let count = browser.count(&format!("result: {result}"));
+    browser.wait_for_log("\"result: ", Duration::from_secs(180))?;
+    let count = browser.count_in_log(&format!("result: {result}"));
     ensure!(count == 1, "{}", browser.log());
     Ok(())
 }

@@ -45,7 +45,7 @@ const FAULTS: [Behaviour; 4] = [
     Behaviour::Delay,
 ];
 /// The number of export attempts that `FAULTS` makes fail. More may fail while the collector is down.
-pub const FAILURES_MIN: u64 = 3;
+pub const FAILED_EXPORTS_MIN: u64 = 3;
 /// The collector's delay in responding. It is well below the kernel's 15 s timeout for resending spans.
 const DELAY: Duration = Duration::from_millis(200);
 const DOWNTIME: Duration = Duration::from_secs(2);

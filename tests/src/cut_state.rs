@@ -8,19 +8,19 @@ use crate::report::Report;
 /// Reads files, objects and snapshot names, but not snapshot contents.
 pub fn read(guest: &mut Guest) -> anyhow::Result<State> {
     let mut state = State::default();
-    for file in guest.ask("ls")?.texts("files", "name")? {
-        let report = guest.ask(&format!("cat {file}"))?;
+    for file in guest.run("ls")?.texts("files", "name")? {
+        let report = guest.run(&format!("cat {file}"))?;
         state.files.insert(file, lines(&report)?);
     }
     for key in guest
-        .ask(&format!("storage list {VOLUME}"))?
+        .run(&format!("storage list {VOLUME}"))?
         .texts("keys", "key")?
     {
-        let report = guest.ask(&format!("storage get {VOLUME} {key}"))?;
+        let report = guest.run(&format!("storage get {VOLUME} {key}"))?;
         let text = report.lines("value")?.join("\n");
         state.objects.insert(key, text);
     }
-    for name in guest.ask("storage snapshots")?.texts("snapshots", "name")? {
+    for name in guest.run("storage snapshots")?.texts("snapshots", "name")? {
         state.snapshots.insert(name, Texts::new());
     }
     Ok(state)

@@ -16,14 +16,14 @@ const CHUNK_BYTES: usize = 1 << 16;
 const TOOL_WITHIN: Duration = Duration::from_secs(120);
 
 /// A disk image with an exchange partition in it.
-pub struct Exchange {
+pub struct ExchangePartition {
     pub image: PathBuf,
     pub bytes: u64,
 }
 
-impl Exchange {
+impl ExchangePartition {
     /// Reads the partition's size from its table.
-    pub fn of(image: &Path) -> anyhow::Result<Exchange> {
+    pub fn in_image(image: &Path) -> anyhow::Result<ExchangePartition> {
         let mut header = [0; SECTOR_BYTES as usize];
         let file = File::open(image)?;
         file.read_exact_at(&mut header, SECTOR_BYTES)?;
@@ -40,7 +40,7 @@ impl Exchange {
             first == FIRST_SECTOR,
             "the first partition begins at sector {first}"
         );
-        Ok(Exchange {
+        Ok(ExchangePartition {
             image: image.to_path_buf(),
             bytes: (last + 1 - first) * SECTOR_BYTES,
         })
@@ -83,7 +83,7 @@ impl Exchange {
     }
 
     /// Runs a read-only `fsck.fat`, which must find no errors.
-    pub fn check(&self) -> anyhow::Result<()> {
+    pub fn fsck(&self) -> anyhow::Result<()> {
         let part = self.image.with_extension("part");
         let (image, copy) = (File::open(&self.image)?, File::create(&part)?);
         copy.set_len(self.bytes)?;

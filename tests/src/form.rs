@@ -26,12 +26,16 @@ pub fn record_skipped(what_and_why: &str) {
 }
 
 /// Returns `long` in a long run. Otherwise records `skipped` and returns `short`.
-pub fn pick<T>(short: T, long: T, skipped: &str) -> T {
-    if skips(skipped) { short } else { long }
+pub fn short_or_long<T>(short: T, long: T, skipped: &str) -> T {
+    if skip_unless_long(skipped) {
+        short
+    } else {
+        long
+    }
 }
 
 /// Returns whether a long-only test must be skipped in this run, and if so logs `what_and_why`.
-pub fn skips(what_and_why: &str) -> bool {
+pub fn skip_unless_long(what_and_why: &str) -> bool {
     if !is_long() {
         record_skipped(what_and_why);
     }

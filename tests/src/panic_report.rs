@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use xtask::session::{Failure, Session};
+use xtask::session::{Session, SessionError};
 use xtask::workspace;
 
 /// Path prefix of kernel sources in the symbol table.
@@ -11,7 +11,7 @@ const KERNEL_SOURCES: &str = "crates/";
 
 /// A line of the backtrace.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Frame {
+pub struct StackFrame {
     pub address: u64,
     pub function: Option<String>,
     pub source: Option<(String, usize)>,
@@ -32,7 +32,7 @@ impl PanicReport {
     /// Waits for the panic that this kernel is about to have; its report must be complete.
     pub fn wait(session: &mut Session, within: Duration) -> anyhow::Result<PanicReport> {
         match session.wait_until_ready(within) {
-            Err(Failure::Panicked {
+            Err(SessionError::Panicked {
                 report,
                 is_complete: true,
             }) => Ok(PanicReport::of(&report)),
@@ -65,7 +65,7 @@ impl PanicReport {
             .collect())
     }
 
-    pub fn frames(&self) -> anyhow::Result<Vec<Frame>> {
+    pub fn frames(&self) -> anyhow::Result<Vec<StackFrame>> {
         let lines = self.section("backtrace:")?;
         let frames = lines
             .into_iter()
@@ -74,7 +74,7 @@ impl PanicReport {
     }
 
     /// The first frame of a function.
-    pub fn frame_of(&self, function: &str) -> anyhow::Result<Frame> {
+    pub fn frame_of(&self, function: &str) -> anyhow::Result<StackFrame> {
         let mut frames = self.frames()?.into_iter();
         let found = frames.find(|frame| frame.function.as_deref() == Some(function));
         found.with_context(|| format!("no {function} in the backtrace:\n{}", self.text))
@@ -106,7 +106,7 @@ impl PanicReport {
     }
 }
 
-impl Frame {
+impl StackFrame {
     /// The text of the source line that this frame names.
     pub fn source_line(&self) -> anyhow::Result<String> {
         let (file, number) = self.source.as_ref().context("the frame names no source")?;
@@ -125,7 +125,7 @@ impl Frame {
 }
 
 /// Parses `0xffffffff80201234 function::name+0x12 at path/file.rs:12`; everything after the address is optional.
-fn parse_frame(line: &str) -> anyhow::Result<Frame> {
+fn parse_frame(line: &str) -> anyhow::Result<StackFrame> {
     let (address, rest) = line.split_once(' ').unwrap_or((line, ""));
     let digits = address.strip_prefix("0x").unwrap_or_default();
     let address = u64::from_str_radix(digits, 16)
@@ -137,7 +137,7 @@ fn parse_frame(line: &str) -> anyhow::Result<Frame> {
     let function = name
         .rsplit_once("+0x")
         .map_or(name, |(function, _)| function);
-    Ok(Frame {
+    Ok(StackFrame {
         address,
         function: (!function.is_empty()).then(|| function.to_string()),
         source,

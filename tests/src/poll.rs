@@ -34,7 +34,7 @@ pub fn until<T>(
 
 /// Sleeps to prolong an injected fault, such as a stopped process. Tests must not rely on any progress during this
 /// time.
-pub fn hold(span: Duration) {
+pub fn prolong_fault(span: Duration) {
     std::thread::sleep(span);
 }
 

@@ -11,7 +11,7 @@ use anyhow::{Context, ensure};
 use serde_json::Value;
 use xtask::process;
 use xtask::serve_once::{read_message, request_once};
-use xtask::workspace::Scratch;
+use xtask::workspace::TempDir;
 
 use crate::poll;
 
@@ -22,13 +22,13 @@ const READY_WITHIN: Duration = Duration::from_secs(120);
 pub struct Prometheus {
     _child: process::KillOnDrop,
     port: u16,
-    scratch: Scratch,
+    scratch: TempDir,
 }
 
 impl Prometheus {
     /// Scrapes these ports of the host each second; `alert` is the condition of the alert `fault`.
     pub fn start(targets: &[u16], alert: &str) -> anyhow::Result<Prometheus> {
-        let scratch = Scratch::new()?;
+        let scratch = TempDir::new()?;
         let targets: Vec<String> = targets
             .iter()
             .map(|port| format!("'127.0.0.1:{port}'"))
@@ -50,7 +50,7 @@ impl Prometheus {
         // If another program takes the port in the meantime, Prometheus exits and the test fails.
         let port = TcpListener::bind(("127.0.0.1", 0))?.local_addr()?.port();
         let program = process::find_program("prometheus").context("no Prometheus")?;
-        let child = process::dying_with_parent(&program)
+        let child = process::bound_command(&program)
             .arg(format!("--config.file={}", config.display()))
             .arg(format!("--storage.tsdb.path={}", scratch.path().display()))
             .arg(format!("--web.listen-address=127.0.0.1:{port}"))
@@ -102,7 +102,7 @@ impl Prometheus {
     }
 
     /// Scrape errors, and the warnings and errors in Prometheus's log.
-    pub fn complaints(&self) -> anyhow::Result<Vec<String>> {
+    pub fn errors(&self) -> anyhow::Result<Vec<String>> {
         let targets = self.get("/api/v1/targets")?;
         let targets = targets["activeTargets"].as_array().context("no targets")?;
         let errors = targets.iter().filter_map(|it| it["lastError"].as_str());
@@ -144,7 +144,7 @@ impl WebhookReceiver {
     }
 
     /// Waits until an alert of that name is `firing` or `resolved`.
-    pub fn expect(&self, alert: &str, status: &str) -> anyhow::Result<Value> {
+    pub fn wait_for_alert(&self, alert: &str, status: &str) -> anyhow::Result<Value> {
         poll::until(&format!("{alert} {status}"), READY_WITHIN, || {
             let mut posted = self.posted.try_iter();
             Ok(

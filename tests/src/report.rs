@@ -4,20 +4,20 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use serde_json::{Map, Value, json};
-use xtask::qemu::Shape;
+use xtask::qemu::QemuConfig;
 use xtask::session::Session;
 
 use crate::poll;
 
 /// Boots a machine whose shell answers in JSON.
-pub fn boot(shape: &Shape) -> anyhow::Result<Session> {
+pub fn boot(shape: &QemuConfig) -> anyhow::Result<Session> {
     Ok(Session::boot(&shape.clone().setting("shell=framed-json"))?)
 }
 
 /// Waits for a DHCP lease. A connection to a forwarded port that is opened earlier stalls until QEMU retries it.
 pub fn wait_for_lease(session: &mut Session) -> anyhow::Result<()> {
     poll::until("an address", Duration::from_secs(120), || {
-        let leases = Report::ask(session, "dhcp leases | json")?;
+        let leases = Report::query(session, "dhcp leases | json")?;
         Ok((!leases.column("leases", "address")?.is_empty()).then_some(()))
     })
 }
@@ -31,7 +31,7 @@ pub struct Report {
 
 impl Report {
     /// Runs a command that must succeed.
-    pub fn ask(session: &mut Session, command: &str) -> anyhow::Result<Report> {
+    pub fn query(session: &mut Session, command: &str) -> anyhow::Result<Report> {
         let answer = session.run(command)?;
         let report = Report::parse(&answer.output)?;
         ensure!(answer.ok, "{command}: the verdict says that it failed");
@@ -56,7 +56,7 @@ impl Report {
     }
 
     /// Returns the kind, title, columns and field keys of each block.
-    pub fn outline(&self) -> Vec<Value> {
+    pub fn schema(&self) -> Vec<Value> {
         let outline = |block: &Value| {
             let keys = block["fields"].as_object().into_iter().flat_map(Map::keys);
             let keys: Vec<_> = keys.collect();
@@ -160,7 +160,7 @@ mod tests {
         let report = Report::parse(MEM).unwrap();
         assert_eq!(report.number("memory", "total_bytes").unwrap(), 5);
         assert_eq!(report.column("pools", "used").unwrap(), [9]);
-        assert_eq!(report.outline()[1][2], json!(["name", "used"]));
+        assert_eq!(report.schema()[1][2], json!(["name", "used"]));
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rayos_sim::framed::Answer;
 use rayos_sim::scenario::{Scenario, Target};
-use xtask::qemu::{Boot, Shape};
+use xtask::qemu::{Boot, QemuConfig};
 use xtask::session::Session;
 
 use crate::poll;
@@ -21,13 +21,13 @@ pub struct MachineTarget {
 impl MachineTarget {
     /// Boots a machine with the scenario's command line.
     pub fn for_scenario(scenario: &Scenario) -> anyhow::Result<Self> {
-        let shape = Shape::new(Boot::Pvh).setting("shell=framed");
+        let shape = QemuConfig::new(Boot::Pvh).setting("shell=framed");
         let session = Session::boot(&shape.setting(&scenario.command_line))?;
         Ok(MachineTarget { session })
     }
 
     fn uptime_ns(&mut self) -> anyhow::Result<u64> {
-        report::Report::ask(&mut self.session, "uptime | json")?.number("uptime", "uptime_ns")
+        report::Report::query(&mut self.session, "uptime | json")?.number("uptime", "uptime_ns")
     }
 
     /// Waits for the machine's clock to advance by `span`; it cannot be fast-forwarded.

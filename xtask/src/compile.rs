@@ -28,7 +28,7 @@ pub struct Options {
 
 /// A file of machine code, and the boot setting that makes a node trust it.
 #[derive(Clone, Debug)]
-pub struct Compiled {
+pub struct CompiledProgram {
     pub path: PathBuf,
     pub setting: String,
 }
@@ -43,7 +43,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     Ok(Outcome::Success.into())
 }
 
-pub fn program(module: &Path, output: &Path) -> anyhow::Result<Compiled> {
+pub fn program(module: &Path, output: &Path) -> anyhow::Result<CompiledProgram> {
     compile(host_compiler()?, module, output, "native")
 }
 
@@ -59,7 +59,7 @@ pub fn host_compiler() -> anyhow::Result<&'static Path> {
 }
 
 /// Builds the compiler that nodes run.
-pub fn compiler() -> anyhow::Result<Compiled> {
+pub fn compiler() -> anyhow::Result<CompiledProgram> {
     doctor::ensure_installed(&[Purpose::Programs])?;
     build(WasiToolchain::prepare()?.cargo_build())?;
     let target = build(host_build("release"))?;
@@ -98,7 +98,7 @@ fn compile(
     module: &Path,
     output: &Path,
     setting: &str,
-) -> anyhow::Result<Compiled> {
+) -> anyhow::Result<CompiledProgram> {
     let mut command = Command::new(compiler);
     command.args([module, output]);
     let status = process::run(&mut command, Deadline::after(COMPILE_TIMEOUT))?;
@@ -106,24 +106,24 @@ fn compile(
         status.success(),
         "{} was not compiled ({})",
         module.display(),
-        process::describe(status)
+        process::describe_exit(status)
     );
     let code = fs::read(output).with_context(|| format!("cannot read {}", output.display()))?;
-    Ok(Compiled {
+    Ok(CompiledProgram {
         path: output.to_path_buf(),
-        setting: self::setting(setting, &code),
+        setting: self::trust_setting(setting, &code),
     })
 }
 
 /// The boot setting that makes a node trust this code.
-pub fn setting(name: &str, code: &[u8]) -> String {
+pub fn trust_setting(name: &str, code: &[u8]) -> String {
     let digest = Sha256::digest(code);
     let digest: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
     format!("{name}={digest}")
 }
 
 /// A single boot setting that makes a node trust all of `programs`.
-pub fn trust_all(programs: &[Compiled]) -> String {
+pub fn trust_all(programs: &[CompiledProgram]) -> String {
     let digests = programs
         .iter()
         .map(|it| it.setting.trim_start_matches("native="));

@@ -10,11 +10,11 @@ use anyhow::{Context, ensure};
 use serde_json::{Value, json};
 
 use crate::deadline::Deadline;
-use crate::qemu::devices::{self, Backend, HARDWARE_ADDRESS, Model, Role};
-use crate::qemu::{Boot, Qmp, Shape};
+use crate::qemu::devices::{self, DeviceKind, HARDWARE_ADDRESS, HardwareModel, NetBackend};
+use crate::qemu::{Boot, QemuConfig, Qmp};
 use crate::session::Session;
 use crate::table::Table;
-use crate::workspace::Scratch;
+use crate::workspace::TempDir;
 use crate::{delegate, workspace};
 
 const WEIGHTS: &str = "crates/kernel/src/foresight/health/weights.rs";
@@ -55,9 +55,9 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     let part = options.only.as_deref().unwrap_or("all");
     if matches!(part, "all" | "machine") {
         let mut drill = MachineDrill::boot()?;
-        drill.run_strategies()?;
-        drill.break_hardware()?;
-        drill.leak()?;
+        drill.run_recovery_strategies()?;
+        drill.inject_hardware_faults()?;
+        drill.inject_memory_leak()?;
         println!("in QEMU:\n{}", drill.table);
     }
     let form = if options.long { "long" } else { "short" };
@@ -78,21 +78,21 @@ pub fn train() -> anyhow::Result<ExitCode> {
 pub struct MachineDrill {
     session: Session,
     table: Table,
-    _scratch: Scratch,
+    _scratch: TempDir,
 }
 
 impl MachineDrill {
     pub fn boot() -> anyhow::Result<Self> {
-        let scratch = Scratch::new()?;
+        let scratch = TempDir::new()?;
         let disk = scratch.path().join("disk.img");
         File::create(&disk)?.set_len(32 << 20)?;
-        let mut shape = Shape::new(Boot::Pvh)
+        let mut shape = QemuConfig::new(Boot::Pvh)
             .cores(2)
             .setting("shell=framed-json debug=1");
-        for device in devices::defaults(Some(Backend::User), HARDWARE_ADDRESS, &disk) {
-            let is_disk = matches!(device.role, Role::Disk(_));
-            shape = shape.virtio(if is_disk {
-                device.model(Model::NVME)
+        for device in devices::defaults(Some(NetBackend::User), HARDWARE_ADDRESS, &disk) {
+            let is_disk = matches!(device.role, DeviceKind::Disk(_));
+            shape = shape.with_device(if is_disk {
+                device.model(HardwareModel::NVME)
             } else {
                 device
             });
@@ -136,7 +136,7 @@ impl MachineDrill {
             .row([what.into(), result.into(), format!("{time:.1?}")]);
     }
 
-    pub fn run_strategies(&mut self) -> anyhow::Result<()> {
+    pub fn run_recovery_strategies(&mut self) -> anyhow::Result<()> {
         for strategy in ["reset-network", "reset-display", "restart-subsystem disk0"] {
             let took = self.ask(&format!("recover run {strategy}"))?["fields"]["took_ns"].as_u64();
             self.note(
@@ -148,7 +148,7 @@ impl MachineDrill {
         self.ask("disk read disk0 0").map(drop)
     }
 
-    pub fn break_hardware(&mut self) -> anyhow::Result<()> {
+    pub fn inject_hardware_faults(&mut self) -> anyhow::Result<()> {
         for signal in ["corrected-errors", "disk-wear", "link"] {
             self.await_signal(signal, json!(["ok"]))?;
         }
@@ -172,7 +172,7 @@ impl MachineDrill {
         Ok(())
     }
 
-    pub fn leak(&mut self) -> anyhow::Result<()> {
+    pub fn inject_memory_leak(&mut self) -> anyhow::Result<()> {
         self.ask(&format!("health inject memory {LEAK_SECONDS}"))?;
         self.await_signal("memory", json!(["high", "critical"]))?;
         let warned = Instant::now();

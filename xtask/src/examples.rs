@@ -79,7 +79,7 @@ pub fn python_package_with_dependencies(package: &str) -> anyhow::Result<PathBuf
 }
 
 fn install(program: &str, options: &[&str], package: &str) -> anyhow::Result<PathBuf> {
-    workspace::cached(package, |directory| {
+    workspace::cached_dir(package, |directory| {
         eprintln!("+ {program} install {package}");
         let mut command = Command::new(program);
         command.arg("install").args(options).arg(directory);

@@ -6,11 +6,11 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use crate::outcome::Outcome;
-use crate::qemu::Shape;
+use crate::qemu::QemuConfig;
 use crate::qemu::forward;
 use crate::run;
-use crate::session::{Failure, Session};
-use crate::shape_options::ShapeOptions;
+use crate::session::{Session, SessionError};
+use crate::shape_options::MachineOptions;
 
 /// Time limit for QEMU to start. `--timeout` applies only to the kernel.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -23,7 +23,7 @@ pub struct Options {
     commands: Vec<String>,
 
     #[command(flatten)]
-    shape: ShapeOptions,
+    shape: MachineOptions,
 
     /// Time limit in seconds for the boot and all commands; building does not count
     #[arg(long, value_name = "S", default_value_t = 120, value_parser = clap::value_parser!(u64).range(1..))]
@@ -40,7 +40,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     } else {
         "shell=framed"
     };
-    let shape = options.shape.equipped_shape()?.setting(shell);
+    let shape = options.shape.machine_with_devices()?.setting(shell);
     let within = Duration::from_secs(options.timeout);
     let outcome = match Session::start(&shape, START_TIMEOUT) {
         Ok(mut session) => {
@@ -54,13 +54,13 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
 }
 
 /// Opens the port forwards, and lists them only in verbose mode.
-fn open_ports(session: &mut Session, shape: &Shape, is_verbose: bool) -> anyhow::Result<()> {
+fn open_ports(session: &mut Session, shape: &QemuConfig, is_verbose: bool) -> anyhow::Result<()> {
     let Some(machine) = session.machine() else {
         return Ok(());
     };
     let forwards = forward::open(machine, shape)?;
     if is_verbose {
-        run::explain(machine, shape);
+        run::print_machine_details(machine, shape);
         forwards
             .iter()
             .for_each(|forward| eprintln!("port: {forward}"));
@@ -72,7 +72,7 @@ fn run_all(
     session: &mut Session,
     commands: &[String],
     within: Duration,
-) -> Result<Outcome, Failure> {
+) -> Result<Outcome, SessionError> {
     let started = Instant::now();
     let left = || within.saturating_sub(started.elapsed());
     session.wait_until_ready(left())?;
@@ -96,9 +96,11 @@ fn wait_until_done(
     session: &mut Session,
     commands: &[String],
     within: Duration,
-) -> Result<(), Failure> {
+) -> Result<(), SessionError> {
     match session.wait_until_ready(within) {
-        Err(Failure::Ended(_)) if commands.last().is_some_and(|last| ends_the_machine(last)) => {
+        Err(SessionError::Ended(_))
+            if commands.last().is_some_and(|last| ends_the_machine(last)) =>
+        {
             Ok(())
         }
         result => result,
@@ -112,7 +114,7 @@ fn ends_the_machine(line: &str) -> bool {
 }
 
 /// Prints the failure to stderr, with the serial log's path if the kernel caused it.
-fn explain(failure: &Failure, serial_log: Option<&Path>) -> Outcome {
+fn explain(failure: &SessionError, serial_log: Option<&Path>) -> Outcome {
     eprintln!("error: {failure}");
     let outcome = failure.outcome();
     if let (Outcome::Crashed | Outcome::TimedOut, Some(path)) = (outcome, serial_log) {

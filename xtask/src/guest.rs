@@ -12,10 +12,10 @@ use crate::kernel::Build;
 use crate::linux::{self, BUSYBOX, GRAPHICS_MODULES, GUEST_MODULES, Guest};
 use crate::outcome::Outcome;
 use crate::qemu::devices::Device;
-use crate::qemu::{Boot, Shape};
+use crate::qemu::{Boot, QemuConfig};
 use crate::serve_once::serve_once;
 use crate::session::Session;
-use crate::workspace::{self, Scratch};
+use crate::workspace::{self, TempDir};
 use crate::{cluster, progress, toolchain};
 
 pub const KERNEL: &str = "vmlinuz";
@@ -70,7 +70,7 @@ awk -v w=$width 'BEGIN {
 "#;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum System {
+pub enum GuestOs {
     /// Debian's cloud kernel, and a RAM disk with busybox
     Debian,
     /// The same with Debian's generic kernel, which has drivers for screen and keyboard
@@ -84,7 +84,7 @@ pub enum System {
 pub struct Options {
     /// What the machine runs
     #[arg(value_enum, default_value = "debian")]
-    system: System,
+    system: GuestOs,
 
     /// Where to put vmlinuz and initrd
     #[arg(short, long, value_name = "DIR", default_value = "target/guest")]
@@ -92,22 +92,22 @@ pub struct Options {
 }
 
 pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
-    make(options.system, &options.output)?;
+    write_files(options.system, &options.output)?;
     for name in [KERNEL, RAM_DISK] {
         println!("{}", options.output.join(name).display());
     }
     Ok(Outcome::Success.into())
 }
 
-pub fn make(system: System, directory: &Path) -> anyhow::Result<()> {
+pub fn write_files(system: GuestOs, directory: &Path) -> anyhow::Result<()> {
     // Tests share the archive in the cache.
     let _lock = workspace::lock("guest")?;
     let (kernel, ram_disk) = match system {
-        System::Debian => {
+        GuestOs::Debian => {
             let guest = Guest::with_initramfs(|version| make_ram_disk(version, GUEST_MODULES))?;
             (guest.kernel, fs::read(guest.initramfs)?)
         }
-        System::Graphical => {
+        GuestOs::Graphical => {
             let (kernel, version) = linux::generic_kernel()?;
             (
                 kernel,
@@ -117,7 +117,7 @@ pub fn make(system: System, directory: &Path) -> anyhow::Result<()> {
                 )?)?,
             )
         }
-        System::Small => (build_program()?, Vec::new()),
+        GuestOs::Small => (build_program()?, Vec::new()),
     };
     fs::create_dir_all(directory)
         .and_then(|()| fs::copy(kernel, directory.join(KERNEL)))
@@ -126,7 +126,7 @@ pub fn make(system: System, directory: &Path) -> anyhow::Result<()> {
 }
 
 fn make_ram_disk(version: &str, modules: &[&str]) -> anyhow::Result<PathBuf> {
-    let scratch = Scratch::new().context("cannot create a temporary directory")?;
+    let scratch = TempDir::new().context("cannot create a temporary directory")?;
     linux::copy_file(scratch.path(), Path::new(BUSYBOX))?;
     linux::copy_modules(scratch.path(), version, modules)?;
     let init = INIT.replace("MODULES", &modules.join(" "));
@@ -136,9 +136,9 @@ fn make_ram_disk(version: &str, modules: &[&str]) -> anyhow::Result<PathBuf> {
         ("lease", LEASE),
         ("bin/paint", PAINT),
     ] {
-        linux::write_program(&scratch.path().join(name), text)?;
+        linux::write_executable(&scratch.path().join(name), text)?;
     }
-    linux::pack(scratch.path(), "initramfs-guest")
+    linux::pack_initramfs(scratch.path(), "initramfs-guest")
 }
 
 /// Builds the small guest, if its sources have changed.
@@ -169,12 +169,12 @@ pub fn make_disk(
     commands: &[&str],
 ) -> anyhow::Result<()> {
     File::create(image)?.set_len(bytes)?;
-    let mut shape = Shape::new(Boot::Pvh)
+    let mut shape = QemuConfig::new(Boot::Pvh)
         .cores(1)
         // Boot as a cluster node, because a standalone machine would bootstrap its own store on the disk.
         .setting("node=1 cluster-key=only-for-formatting-0123456789abcdef0123 ip=10.0.2.15/24")
-        .virtio(Device::user_network())
-        .virtio(Device::disk(image));
+        .with_device(Device::user_network())
+        .with_device(Device::disk(image));
     shape.build = build;
     let mut session = Session::boot(&shape)?;
     cluster::format_disk(&mut session)?;
@@ -195,6 +195,6 @@ pub fn make_disk(
         .copied()
         .chain(["poweroff"])
         .try_for_each(run)?;
-    session.wait_for_end(TIMEOUT)?;
+    session.wait_for_exit(TIMEOUT)?;
     Ok(())
 }

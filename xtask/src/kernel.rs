@@ -246,11 +246,11 @@ fn fingerprint(file: &Path) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workspace::Scratch;
+    use crate::workspace::TempDir;
 
     #[test]
     fn a_fingerprint_tells_an_absent_a_present_and_a_changed_file_apart() {
-        let scratch = Scratch::new().unwrap();
+        let scratch = TempDir::new().unwrap();
         let elf = scratch.path().join("rayos");
         let absent = fingerprint(&elf);
         fs::write(&elf, "elf").unwrap();
@@ -285,7 +285,7 @@ mod tests {
 
     #[test]
     fn every_file_below_a_directory_is_listed() {
-        let scratch = Scratch::new().unwrap();
+        let scratch = TempDir::new().unwrap();
         fs::create_dir_all(scratch.path().join("a/b")).unwrap();
         fs::write(scratch.path().join("a/b/c"), "").unwrap();
         fs::write(scratch.path().join("d"), "").unwrap();

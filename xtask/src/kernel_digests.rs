@@ -8,7 +8,7 @@ use sha2::{Digest, Sha256};
 
 /// A digest and the number of bytes it covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Measured {
+pub struct SegmentDigest {
     pub digest: [u8; 32],
     pub bytes: u64,
 }
@@ -17,9 +17,9 @@ pub struct Measured {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KernelDigests {
     /// Read-only segments.
-    pub code: Measured,
+    pub code: SegmentDigest,
     /// Writable segments.
-    pub data: Measured,
+    pub data: SegmentDigest,
 }
 
 /// The digests of a kernel, with or without its symbols.
@@ -30,7 +30,7 @@ pub fn of(file: &[u8]) -> anyhow::Result<KernelDigests> {
     })
 }
 
-fn digest_of(bytes: &[u8], is_writable: bool) -> anyhow::Result<Measured> {
+fn digest_of(bytes: &[u8], is_writable: bool) -> anyhow::Result<SegmentDigest> {
     let file = ElfFile64::<Endianness>::parse(bytes)?;
     let endian = file.endian();
     let headers = file.elf_header().program_headers(endian, bytes)?;
@@ -51,7 +51,7 @@ fn digest_of(bytes: &[u8], is_writable: bool) -> anyhow::Result<Measured> {
         hasher.update(segment.context("a segment of the kernel is not in its file")?);
         count += header.p_filesz(endian);
     }
-    Ok(Measured {
+    Ok(SegmentDigest {
         digest: hasher.finalize().into(),
         bytes: count,
     })

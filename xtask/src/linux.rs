@@ -13,7 +13,7 @@ use object::Endianness;
 use object::read::elf::{ElfFile64, ProgramHeader};
 
 use crate::deadline::Deadline;
-use crate::qemu::devices::Model;
+use crate::qemu::devices::HardwareModel;
 use crate::{process, workspace};
 
 /// Metapackages for the newest virtual machine kernel: Debian's, then Ubuntu's.
@@ -91,17 +91,19 @@ pub const DISK_MODULES: &[&str] = &[
 /// Modules for swapping to compressed memory.
 pub const ZRAM_MODULES: &[&str] = &["lz4_compress", "lz4", "zsmalloc", "zram"];
 
-/// The drivers of the hardware in `Model`, which only the generic kernel has.
+/// The drivers of the hardware in `HardwareModel`, which only the generic kernel has.
 const HARDWARE_MODULES: &str = "crc64 crc64_rocksoft_generic crc64-rocksoft crct10dif_common crct10dif_generic \
     crc-t10dif t10-pi nvme-core nvme scsi_common scsi_mod sd_mod libata libahci ahci virtio_scsi \
     usb-common usbcore xhci-hcd xhci-pci usb-storage e1000 e1000e dca i2c-algo-bit igb mii 8139cp vmxnet3";
 
 fn has_hardware() -> bool {
-    Model::chosen_disk().or(Model::chosen_card()).is_some()
+    HardwareModel::disk_from_env()
+        .or(HardwareModel::nic_from_env())
+        .is_some()
 }
 
 /// Returns the `virtio` modules, plus the hardware drivers if `RAYOS_DISK` or `RAYOS_CARD` is set.
-pub fn with_hardware(virtio: &[&'static str]) -> Vec<&'static str> {
+pub fn with_hardware_drivers(virtio: &[&'static str]) -> Vec<&'static str> {
     let others = HARDWARE_MODULES.split(' ').filter(|_| has_hardware());
     virtio.iter().copied().chain(others).collect()
 }
@@ -123,7 +125,7 @@ pub const FLOWTABLE_MODULES: &[&str] = &[
 ];
 
 /// Printed on the serial line by the guest's init.
-pub const MARKER: &str = "first process runs";
+pub const INIT_MARKER: &str = "first process runs";
 
 /// Init script: prints the marker and sleeps.
 const INIT: &str =
@@ -172,7 +174,7 @@ pub fn make_initramfs(
     init: &str,
     fill: impl FnOnce(&Path) -> anyhow::Result<()>,
 ) -> anyhow::Result<PathBuf> {
-    let scratch = workspace::Scratch::new().context("cannot create a temporary directory")?;
+    let scratch = workspace::TempDir::new().context("cannot create a temporary directory")?;
     let root = scratch.path();
     copy_file(root, Path::new(BUSYBOX))?;
     for program in programs {
@@ -180,13 +182,13 @@ pub fn make_initramfs(
     }
     copy_modules(root, version, modules)?;
     fill(root)?;
-    let init = init.replace("MODULES", &load_modules(modules));
-    write_program(&root.join("init"), &init)?;
-    pack(root, name)
+    let init = init.replace("MODULES", &insmod_script(modules));
+    write_executable(&root.join("init"), &init)?;
+    pack_initramfs(root, name)
 }
 
 /// Writes a script that can be run.
-pub fn write_program(path: &Path, text: &str) -> anyhow::Result<()> {
+pub fn write_executable(path: &Path, text: &str) -> anyhow::Result<()> {
     fs::write(path, text)?;
     fs::set_permissions(path, fs::Permissions::from_mode(0o755))?;
     Ok(())
@@ -230,7 +232,7 @@ pub fn copy_modules(root: &Path, version: &str, names: &[&str]) -> anyhow::Resul
 }
 
 /// A shell line that loads the modules.
-pub fn load_modules(names: &[&str]) -> String {
+pub fn insmod_script(names: &[&str]) -> String {
     format!(
         "for module in {}; do {BUSYBOX} insmod /modules/$module.ko; done",
         names.join(" ")
@@ -238,7 +240,7 @@ pub fn load_modules(names: &[&str]) -> String {
 }
 
 /// Packs a directory and its contents into an archive called `name`.
-pub fn pack(root: &Path, name: &str) -> anyhow::Result<PathBuf> {
+pub fn pack_initramfs(root: &Path, name: &str) -> anyhow::Result<PathBuf> {
     let archive = directory().join(name);
     let mut pack = Command::new("sh");
     let script = format!("{BUSYBOX} find . | {BUSYBOX} cpio -o -H newc > \"$1\"");
@@ -344,7 +346,7 @@ fn other_kernel(
 
 fn fetch(packages: &[&str], destination: &Path, modules: &[&str]) -> anyhow::Result<()> {
     let package = newest_package(packages)?;
-    let scratch = workspace::Scratch::new().context("cannot create a temporary directory")?;
+    let scratch = workspace::TempDir::new().context("cannot create a temporary directory")?;
     eprintln!("+ apt-get download {package}");
     let mut download = Command::new("apt-get");
     download
@@ -460,7 +462,7 @@ mod tests {
 
     #[test]
     fn init_prints_the_marker() {
-        assert!(INIT.contains(MARKER));
+        assert!(INIT.contains(INIT_MARKER));
     }
 
     #[test]

@@ -12,7 +12,7 @@ use anyhow::{Context, bail};
 use crate::examples::run_checked;
 use crate::outcome::Outcome;
 use crate::process;
-use crate::workspace::Scratch;
+use crate::workspace::TempDir;
 
 /// Features that compilers enable by default; stripped programs do not declare them.
 const FEATURES: [&str; 7] = [
@@ -62,7 +62,7 @@ pub fn prepare(module: &Path, output: &Path) -> anyhow::Result<()> {
                 .arg(to),
         )
     };
-    let scratch = Scratch::new()?;
+    let scratch = TempDir::new()?;
     let text = scratch.path().join("program.wat");
     run(
         module,

@@ -49,7 +49,7 @@ impl Namespace {
         let path = process::find_program(program).with_context(|| {
             format!("{program} is not installed; `cargo xtask doctor --install` installs it")
         })?;
-        Ok(process::dying_in_namespace(&path, &self.file))
+        Ok(process::bound_command_in(&path, &self.file))
     }
 
     /// Runs `ip` in the namespace.
@@ -82,7 +82,7 @@ impl Namespace {
     }
 
     /// Runs `work` in the namespace. Sockets it creates stay there, wherever they are used later.
-    pub fn within<T: Send>(&self, work: impl FnOnce() -> T + Send) -> anyhow::Result<T> {
+    pub fn run_inside<T: Send>(&self, work: impl FnOnce() -> T + Send) -> anyhow::Result<T> {
         let file = File::open(&self.file).context("the network namespace is gone")?;
         std::thread::scope(|scope| {
             let thread = scope.spawn(move || {
@@ -100,7 +100,7 @@ impl Namespace {
 /// Lets the command make namespaces without being root, by running it in a user namespace.
 ///
 /// The command is returned unchanged if this process is root or the system allows no user namespaces.
-pub fn privileged(command: Command) -> Command {
+pub fn in_user_namespace(command: Command) -> Command {
     let unshare = || {
         let mut unshare = Command::new("unshare");
         unshare.arg("--map-root-user");
@@ -127,13 +127,13 @@ pub fn privileged(command: Command) -> Command {
 
 fn make() -> anyhow::Result<Namespace> {
     let unshare = process::find_program("unshare").context("unshare is not installed")?;
-    let mut command = process::dying_with_parent(&unshare);
+    let mut command = process::bound_command(&unshare);
     command
         .args(["--net", "--", "cat"])
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
         .stderr(Stdio::piped());
-    let holder = process::spawn_from_lasting_thread(command).context("cannot run unshare")?;
+    let holder = process::spawn_long_lived(command).context("cannot run unshare")?;
     let file = PathBuf::from(format!("/proc/{}/ns/net", holder.0.id()));
     let mut namespace = Namespace { holder, file };
     namespace.wait_until_made()?;
@@ -156,7 +156,7 @@ impl Namespace {
                 }
                 bail!(
                     "unshare ended with {}: {}",
-                    process::describe(status),
+                    process::describe_exit(status),
                     message.trim()
                 );
             }

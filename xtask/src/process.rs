@@ -114,12 +114,12 @@ pub struct KillOnDrop(pub Child);
 
 impl Drop for KillOnDrop {
     fn drop(&mut self) {
-        stop(&mut self.0);
+        kill_and_reap(&mut self.0);
     }
 }
 
 /// Kills and reaps a child.
-pub fn stop(child: &mut Child) {
+pub fn kill_and_reap(child: &mut Child) {
     // Both calls fail only if the child has already exited.
     let _ = child.kill();
     let _ = child.wait();
@@ -128,10 +128,10 @@ pub fn stop(child: &mut Child) {
 /// Kills a child and all that it started.
 ///
 /// A separate process group would be simpler to kill, but would not receive Ctrl-C from the terminal.
-pub fn stop_with_descendants(child: &mut Child) {
+pub fn kill_tree(child: &mut Child) {
     let mut processes = Vec::new();
     list_descendants(child.id(), &mut processes);
-    stop(child);
+    kill_and_reap(child);
     for id in processes {
         if let Some(id) = i32::try_from(id)
             .ok()
@@ -159,7 +159,7 @@ fn list_descendants(parent: u32, processes: &mut Vec<u32>) {
 }
 
 /// Describes an exit status for messages, such as "exit status 1" or "signal 9".
-pub fn describe(status: ExitStatus) -> String {
+pub fn describe_exit(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("exit status {code}"),
         (None, Some(signal)) => format!("signal {signal}"),
@@ -168,7 +168,7 @@ pub fn describe(status: ExitStatus) -> String {
 }
 
 /// Builds a command for `program`, whose process is killed when this process exits for any reason.
-pub fn dying_with_parent(program: &Path) -> Command {
+pub fn bound_command(program: &Path) -> Command {
     match find_program("setpriv") {
         Some(setpriv) => {
             let mut command = Command::new(setpriv);
@@ -179,10 +179,10 @@ pub fn dying_with_parent(program: &Path) -> Command {
     }
 }
 
-/// Like `dying_with_parent`, but in the network namespace at a path such as `/proc/123/ns/net`.
-pub fn dying_in_namespace(program: &Path, namespace: &Path) -> Command {
+/// Like `bound_command`, but in the network namespace at a path such as `/proc/123/ns/net`.
+pub fn bound_command_in(program: &Path, namespace: &Path) -> Command {
     let enter = find_program("nsenter").unwrap_or_else(|| PathBuf::from("nsenter"));
-    let mut command = dying_with_parent(&enter);
+    let mut command = bound_command(&enter);
     let mut option = std::ffi::OsString::from("--net=");
     option.push(namespace);
     command.arg(option).arg("--").arg(program);
@@ -191,9 +191,9 @@ pub fn dying_in_namespace(program: &Path, namespace: &Path) -> Command {
 
 /// Spawns from a thread that lives as long as this process.
 ///
-/// The signal requested by [`dying_with_parent`] is sent when the spawning *thread* exits, and a machine may outlive
+/// The signal requested by [`bound_command`] is sent when the spawning *thread* exits, and a machine may outlive
 /// the test thread that booted it.
-pub fn spawn_from_lasting_thread(command: Command) -> io::Result<KillOnDrop> {
+pub fn spawn_long_lived(command: Command) -> io::Result<KillOnDrop> {
     type SpawnRequest = (Command, Sender<io::Result<KillOnDrop>>);
     static SPAWNER: OnceLock<Sender<SpawnRequest>> = OnceLock::new();
     let gone = || io::Error::other("the thread that starts processes is gone");
@@ -320,7 +320,7 @@ mod tests {
         let mut output = std::io::BufReader::new(child.stdout.take().unwrap());
         let mut id = String::new();
         std::io::BufRead::read_line(&mut output, &mut id).unwrap();
-        stop_with_descendants(&mut child);
+        kill_tree(&mut child);
         // The pipe reaches EOF once every process holding it has exited.
         assert_eq!(output.read_to_end(&mut Vec::new()).unwrap(), 0);
     }
@@ -328,9 +328,9 @@ mod tests {
     #[test]
     fn a_child_outlives_the_thread_that_requested_it() {
         let mut child = std::thread::spawn(|| {
-            let mut command = dying_with_parent(Path::new("/bin/cat"));
+            let mut command = bound_command(Path::new("/bin/cat"));
             command.stdin(Stdio::piped()).stdout(Stdio::null());
-            spawn_from_lasting_thread(command).unwrap()
+            spawn_long_lived(command).unwrap()
         })
         .join()
         .unwrap();

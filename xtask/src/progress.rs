@@ -106,14 +106,14 @@ fn draw(status: &[(String, String)]) {
 
 /// Runs a compiler or an installer with one line of progress. If it fails, the error contains its output.
 pub fn run(label: &str, command: &mut Command, deadline: Deadline) -> anyhow::Result<()> {
-    match capture(label, command, deadline)? {
+    match run_with_output(label, command, deadline)? {
         (true, _) => Ok(()),
         (false, output) => bail!("{label} failed:\n{}", output.trim_end()),
     }
 }
 
 /// Like [`run`], but returns whether the command succeeded, and its output.
-pub fn capture(
+pub fn run_with_output(
     label: &str,
     command: &mut Command,
     deadline: Deadline,
@@ -142,7 +142,7 @@ pub fn capture(
         task.update(&detail);
     }
     let Some(status) = process::wait(&mut child, deadline)? else {
-        process::stop_with_descendants(&mut child);
+        process::kill_tree(&mut child);
         bail!("{label} timed out:\n{}", output.trim_end());
     };
     let elapsed = task.elapsed();

@@ -4,15 +4,15 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use crate::kernel::Build;
-use crate::qemu::devices::{self, Backend};
-use crate::qemu::{Boot, Platform, Shape, TpmInterface, persistent_disk, tpm};
+use crate::qemu::devices::{self, NetBackend};
+use crate::qemu::{Boot, Platform, QemuConfig, TpmInterface, persistent_disk, tpm};
 use crate::workspace;
 
 /// QEMU arguments that advance the guest clock by one nanosecond per instruction.
 pub const COUNT_INSTRUCTIONS: [&str; 2] = ["-icount", "shift=0,sleep=on"];
 
 #[derive(clap::Args, Clone, Debug)]
-pub struct ShapeOptions {
+pub struct MachineOptions {
     /// How to load the kernel
     #[arg(long, value_enum, default_value = "pvh")]
     pub boot: Boot,
@@ -76,27 +76,27 @@ pub struct ShapeOptions {
 
 /// The value of `--net`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Net(Option<Backend>);
+pub struct Net(Option<NetBackend>);
 
 impl FromStr for Net {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
         let backend = match text.split_once('=') {
-            None if text == "user" => Some(Backend::User),
+            None if text == "user" => Some(NetBackend::User),
             None if text == "none" => None,
-            Some(("tap", name)) if !name.is_empty() => Some(Backend::Tap(name.to_string())),
-            Some(("socket", path)) if !path.is_empty() => Some(Backend::Stream(path.into())),
+            Some(("tap", name)) if !name.is_empty() => Some(NetBackend::Tap(name.to_string())),
+            Some(("socket", path)) if !path.is_empty() => Some(NetBackend::Stream(path.into())),
             _ => return Err("must be user, none, tap=NAME or socket=FILE".to_string()),
         };
         Ok(Net(backend))
     }
 }
 
-impl ShapeOptions {
+impl MachineOptions {
     /// The machine without devices.
-    pub fn shape(&self) -> Shape {
-        let mut shape = Shape::new(self.boot)
+    pub fn bare_machine(&self) -> QemuConfig {
+        let mut shape = QemuConfig::new(self.boot)
             .cores(self.smp)
             .memory_mib(self.mem)
             .platform(self.machine);
@@ -106,14 +106,14 @@ impl ShapeOptions {
             false => Build::Quick,
         };
         if self.count_instructions {
-            shape = shape.device(&COUNT_INSTRUCTIONS);
+            shape = shape.qemu_args(&COUNT_INSTRUCTIONS);
         }
         shape.setting(&self.cmdline)
     }
 
     /// Returns the machine with its TPM and default devices, as far as the options and the board allow them.
-    pub fn equipped_shape(&self) -> anyhow::Result<Shape> {
-        let mut shape = self.shape();
+    pub fn machine_with_devices(&self) -> anyhow::Result<QemuConfig> {
+        let mut shape = self.bare_machine();
         if let Some(interface) = self.tpm {
             shape = with_tpm(shape, interface, self.tpm_state.as_deref())?;
         }
@@ -133,7 +133,7 @@ impl ShapeOptions {
             ),
             Some(path) => path.clone(),
             None => {
-                let disk = persistent_disk::take(&workspace::cache().join("disks"))?;
+                let disk = persistent_disk::lock_free_image(&workspace::cache().join("disks"))?;
                 shape.held.push(disk.lock);
                 disk.image
             }
@@ -147,15 +147,15 @@ impl ShapeOptions {
 
 /// Adds a TPM with the given state directory, or else the first free persistent one.
 pub fn with_tpm(
-    mut shape: Shape,
+    mut shape: QemuConfig,
     interface: TpmInterface,
     state: Option<&Path>,
-) -> anyhow::Result<Shape> {
+) -> anyhow::Result<QemuConfig> {
     let state = match state {
         // swtpm may have a different working directory.
         Some(state) => std::path::absolute(state)?,
         None => {
-            let (state, lock) = tpm::take_state(&workspace::cache().join("tpm"))?;
+            let (state, lock) = tpm::lock_free_state(&workspace::cache().join("tpm"))?;
             shape.held.push(lock);
             state
         }
@@ -172,11 +172,11 @@ mod tests {
         assert_eq!("none".parse(), Ok(Net(None)));
         assert_eq!(
             "tap=t0".parse(),
-            Ok(Net(Some(Backend::Tap("t0".to_string()))))
+            Ok(Net(Some(NetBackend::Tap("t0".to_string()))))
         );
         assert_eq!(
             "socket=/s".parse(),
-            Ok(Net(Some(Backend::Stream("/s".into()))))
+            Ok(Net(Some(NetBackend::Stream("/s".into()))))
         );
         for text in ["", "tap", "tap=", "users", "bridge=b"] {
             assert!(text.parse::<Net>().is_err(), "{text}");

@@ -84,7 +84,7 @@ pub fn search() -> SearchOutcome {
 }
 
 /// Whether rustup manages the active toolchain, and so could add the target to it.
-pub fn active_is_rustups() -> bool {
+pub fn is_managed_by_rustup() -> bool {
     process::find_program("rustup").is_some()
         && active_compiler().is_ok_and(|compiler| {
             compiler

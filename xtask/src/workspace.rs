@@ -81,7 +81,7 @@ pub fn lock(part: &str) -> anyhow::Result<File> {
 }
 
 /// A cache directory that `make` fills on first use. An interrupted attempt is discarded.
-pub fn cached(
+pub fn cached_dir(
     name: &str,
     make: impl FnOnce(&Path) -> anyhow::Result<()>,
 ) -> anyhow::Result<PathBuf> {
@@ -111,9 +111,9 @@ pub fn new_serial_log() -> io::Result<PathBuf> {
 /// The directory is in the system's temporary directory rather than under `target`, because the path of a Unix socket
 /// must fit in 108 bytes.
 #[derive(Debug)]
-pub struct Scratch(PathBuf);
+pub struct TempDir(PathBuf);
 
-impl Scratch {
+impl TempDir {
     pub fn new() -> io::Result<Self> {
         let mut base = std::env::temp_dir();
         if base.as_os_str().len() > 60 {
@@ -121,7 +121,7 @@ impl Scratch {
         }
         let path = base.join(format!("rayos-{}", unique_name()));
         fs::DirBuilder::new().mode(0o700).create(&path)?;
-        Ok(Scratch(path))
+        Ok(TempDir(path))
     }
 
     pub fn path(&self) -> &Path {
@@ -129,7 +129,7 @@ impl Scratch {
     }
 }
 
-impl Drop for Scratch {
+impl Drop for TempDir {
     fn drop(&mut self) {
         // The system cleans up any leftovers.
         let _ = fs::remove_dir_all(&self.0);
@@ -167,7 +167,7 @@ mod tests {
 
     #[test]
     fn the_root_is_the_nearest_checkout_above() {
-        let scratch = Scratch::new().unwrap();
+        let scratch = TempDir::new().unwrap();
         let copy = scratch.path().join("target/copy");
         for root in [scratch.path(), &copy] {
             for member in ["crates/kernel", "xtask"] {
@@ -185,7 +185,7 @@ mod tests {
 
     #[test]
     fn a_scratch_directory_is_gone_after_use() {
-        let scratch = Scratch::new().unwrap();
+        let scratch = TempDir::new().unwrap();
         let path = scratch.path().to_path_buf();
         fs::write(path.join("file"), "text").unwrap();
         drop(scratch);
@@ -195,7 +195,7 @@ mod tests {
     #[test]
     fn of_several_threads_one_fills_a_cached_directory_and_a_failure_leaves_nothing() {
         let (name, made) = (unique_name(), AtomicU32::new(0));
-        let failed = cached(&name, |part| {
+        let failed = cached_dir(&name, |part| {
             fs::write(part.join("half"), "")?;
             anyhow::bail!("interrupted")
         });
@@ -204,7 +204,11 @@ mod tests {
             made.fetch_add(1, Ordering::Relaxed);
             (0..200).try_for_each(|it| Ok(fs::write(part.join(it.to_string()), "")?))
         };
-        let files = || fs::read_dir(cached(&name, make).unwrap()).unwrap().count();
+        let files = || {
+            fs::read_dir(cached_dir(&name, make).unwrap())
+                .unwrap()
+                .count()
+        };
         std::thread::scope(|scope| {
             for thread in [(); 8].map(|()| scope.spawn(files)) {
                 assert_eq!(thread.join().unwrap(), 200);
@@ -217,7 +221,7 @@ mod tests {
 
     #[test]
     fn pruning_removes_the_oldest_and_keeps_the_rest() {
-        let scratch = Scratch::new().unwrap();
+        let scratch = TempDir::new().unwrap();
         for name in ["1", "2", "3"] {
             fs::write(scratch.path().join(name), "").unwrap();
         }

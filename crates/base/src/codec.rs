@@ -99,7 +99,7 @@ impl<'a> WireReader<'a> {
     }
 
     /// Reads a Raft term or log index.
-    pub fn number(&mut self) -> Result<u64, DecodeError> {
+    pub fn term_or_index(&mut self) -> Result<u64, DecodeError> {
         let number = self.u64()?;
         match number < NUMBER_MAX {
             true => Ok(number),

@@ -97,7 +97,7 @@ pub struct Csprng {
 }
 
 impl Csprng {
-    /// Creates a generator, for code without access to `SystemRng`. Take `seed` from `KernelContext::seed`.
+    /// Creates a generator, for code without access to `SystemRng`. Take `seed` from `KernelContext::random_bytes`.
     pub const fn new(seed: Seed) -> Self {
         Self { key: seed }
     }

@@ -14,12 +14,12 @@ pub struct Failure {
 impl Failure {
     /// Creates the error for a valid command that failed.
     pub fn new(text: fmt::Arguments<'_>) -> Self {
-        Self::of(Verdict::Failed, text)
+        Self::with_verdict(Verdict::Failed, text)
     }
 
     /// Creates the error for invalid arguments.
     pub fn malformed(text: fmt::Arguments<'_>) -> Self {
-        Self::of(Verdict::Malformed, text)
+        Self::with_verdict(Verdict::Malformed, text)
     }
 
     /// The error for an invalid limit value; `unit` names the expected unit.
@@ -30,7 +30,7 @@ impl Failure {
         ))
     }
 
-    pub fn of(verdict: Verdict, text: fmt::Arguments<'_>) -> Self {
+    pub fn with_verdict(verdict: Verdict, text: fmt::Arguments<'_>) -> Self {
         let text = alloc::fmt::format(text);
         Self { verdict, text }
     }

@@ -110,8 +110,8 @@ impl JobQueue {
         self.waiting.push(job)
     }
 
-    /// Takes the next job among those that `accepts` allows. The worker must call `on_ended` afterwards.
-    pub fn take(&mut self, accepts: impl Fn(&JobOptions) -> bool) -> Option<Job> {
+    /// Takes the next job among those that `accepts` allows. The worker must call `on_job_finished` afterwards.
+    pub fn take_next(&mut self, accepts: impl Fn(&JobOptions) -> bool) -> Option<Job> {
         let running = |job: &Job| self.running[job.options.tenant.index()];
         let is_oldest_next = self.taken >= OLDEST_EVERY;
         let jobs = self.waiting.iter().enumerate();
@@ -136,7 +136,7 @@ impl JobQueue {
         Some(job)
     }
 
-    pub fn on_ended(&mut self, tenant: Tenant) {
+    pub fn on_job_finished(&mut self, tenant: Tenant) {
         self.running[tenant.index()] -= 1;
     }
 }
@@ -182,11 +182,12 @@ mod tests {
         ] {
             assert!(queue.push(job).is_ok());
         }
-        let order: [_; 5] = core::array::from_fn(|_| queue.take(|_| true).map(|job| job.number));
+        let order: [_; 5] =
+            core::array::from_fn(|_| queue.take_next(|_| true).map(|job| job.number));
         assert_eq!(order, [4, 3, 0, 1, 2].map(Some));
-        assert!(queue.take(|_| true).is_none());
+        assert!(queue.take_next(|_| true).is_none());
         assert!(queue.push(job(5, |order| order.is_long = true)).is_ok());
-        assert!(queue.take(|order| !order.is_long).is_none());
+        assert!(queue.take_next(|order| !order.is_long).is_none());
     }
 
     #[test]
@@ -199,7 +200,7 @@ mod tests {
                     .push(job(number, |options| options.priority = 1))
                     .is_ok()
             );
-            queue.take(|_| true).map(|job| job.number)
+            queue.take_next(|_| true).map(|job| job.number)
         };
         let taken: [_; 9] = core::array::from_fn(|index| take_urgent(index as u64 + 1));
         assert_eq!(

@@ -133,7 +133,7 @@ mod tests {
     const TEXT_AT: usize = FIELDS_AT + FIELDS * 8;
 
     fn write_record(memory: &mut [u8]) {
-        let when = (Instant::from_nanos(7), Some(WallTime::EARLIEST));
+        let when = (Instant::from_nanos(7), Some(WallTime::EARLIEST_PLAUSIBLE));
         let mut writer =
             PanicRecordWriter::begin(memory, when, 3, format_args!("out of {}", "luck"));
         writer.write_str("a backtrace\nthat is long").unwrap();
@@ -147,7 +147,7 @@ mod tests {
         write_record(&mut memory);
         let last = LastPanic::read(&memory).unwrap();
         assert_eq!((last.at.as_nanos(), last.core), (7, 3));
-        assert_eq!(last.time, Some(WallTime::EARLIEST));
+        assert_eq!(last.time, Some(WallTime::EARLIEST_PLAUSIBLE));
         assert_eq!(last.reason.as_str(), "out of luck");
         assert_eq!(&*last.report, "a backtrace\nthat is long");
     }

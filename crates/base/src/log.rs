@@ -68,12 +68,12 @@ impl LogFilter {
 
     /// Parses a filter such as `info,raft=debug`.
     pub fn parse(text: &str) -> Result<Self, &'static str> {
-        Self::new().updated(text)
+        Self::new().with_directives(text)
     }
 
     /// Applies `text` to a copy of the filter. A text with a default level replaces all levels; otherwise only the
     /// named sources change.
-    pub fn updated(&self, text: &str) -> Result<Self, &'static str> {
+    pub fn with_directives(&self, text: &str) -> Result<Self, &'static str> {
         let has_default = text.split(',').any(|part| !part.contains('='));
         let mut levels = match has_default {
             true => Self::new(),
@@ -221,7 +221,7 @@ impl Log {
     /// Calls `visit` for each call site that is currently rate-limited.
     pub fn visit_rate_limited(&self, visit: impl FnMut(&LogSite)) {
         self.state
-            .with(|state| state.sites.flooding().for_each(visit));
+            .with(|state| state.sites.rate_limited_sites().for_each(visit));
     }
 
     /// Calls `visit` for each record from `number` on, oldest first.
@@ -366,7 +366,7 @@ impl LogRateLimiter {
     }
 
     /// The sites that are currently over the limit.
-    pub(crate) fn flooding(&self) -> impl Iterator<Item = &LogSite> {
+    pub(crate) fn rate_limited_sites(&self) -> impl Iterator<Item = &LogSite> {
         self.sites.iter().filter(|site| site.suppressed > 0)
     }
 
@@ -408,9 +408,9 @@ mod tests {
     #[test]
     fn the_level_of_one_source_changes_without_the_others() {
         let levels = LogFilter::parse("warn,raft=debug").unwrap();
-        let updated = levels.updated("net=trace,raft=info").unwrap();
+        let updated = levels.with_directives("net=trace,raft=info").unwrap();
         assert_eq!(std::format!("{updated}"), "warn,net=trace,raft=info");
-        let whole = levels.updated("error").unwrap();
+        let whole = levels.with_directives("error").unwrap();
         assert_eq!(std::format!("{whole}"), "error");
     }
 

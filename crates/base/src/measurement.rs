@@ -40,12 +40,12 @@ pub struct Measurement<'a> {
 }
 
 /// A callback that receives each measurement.
-pub type Visit<'v> = dyn FnMut(&Measurement<'_>) + 'v;
+pub type MeasurementVisitor<'v> = dyn FnMut(&Measurement<'_>) + 'v;
 
 /// Emits measurements that share `labels`, each given as name, help text and value.
 pub fn emit(
     labels: Labels<'_>,
-    visit: &mut Visit<'_>,
+    visit: &mut MeasurementVisitor<'_>,
     measurements: &[(&'static str, &'static str, Value<'_>)],
 ) {
     for (name, help, value) in measurements {
@@ -63,7 +63,7 @@ pub fn emit_counters<'a>(
     (name, help): (&'static str, &'static str),
     label: &'static str,
     counts: impl IntoIterator<Item = (&'a str, u64)>,
-    visit: &mut Visit<'_>,
+    visit: &mut MeasurementVisitor<'_>,
 ) {
     for (of, count) in counts {
         emit(
@@ -129,7 +129,7 @@ macro_rules! counters {
             pub fn visit(
                 &self,
                 labels: $crate::measurement::Labels<'_>,
-                visit: &mut $crate::measurement::Visit<'_>,
+                visit: &mut $crate::measurement::MeasurementVisitor<'_>,
             ) {
                 $crate::measurement::emit(labels, visit, &[$( (
                     concat!($group, "_", stringify!($field)),

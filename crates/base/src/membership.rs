@@ -51,18 +51,18 @@ pub const fn is_on_cluster_network(address: IpAddr) -> bool {
 /// Parses the cluster key, which must have at least 32 characters (128 bits in hexadecimal). A shorter key could be
 /// guessed offline from announcements and certificates. Key stretching does not help: an amount that is fast enough for
 /// boot adds only about 16 bits.
-pub fn parse_key(value: &str) -> Result<Secret, &'static str> {
+pub fn parse_cluster_key(value: &str) -> Result<Secret, &'static str> {
     let key = Secret::parse(value)
         .ok()
         .filter(|key| key.byte_count() >= 32);
     key.ok_or("must be 32 to 64 characters; try openssl rand -hex 16")
 }
 
-pub fn parse_link(value: &str) -> Result<u32, &'static str> {
+pub fn parse_link_speed(value: &str) -> Result<u32, &'static str> {
     value.parse().map_err(|_| "must be a number of Mbit/s")
 }
 
-pub fn parse_node(value: &str) -> Result<u8, &'static str> {
+pub fn parse_node_id(value: &str) -> Result<u8, &'static str> {
     let node = value.parse().ok();
     let node = node.filter(|node| (1..=254).contains(node));
     node.ok_or("must be a number from 1 to 254")

@@ -49,7 +49,7 @@ impl MemorySettings {
     };
 }
 
-pub fn parse_heap(value: &str) -> Result<u64, &'static str> {
+pub fn parse_heap_size(value: &str) -> Result<u64, &'static str> {
     let mebibytes = value
         .strip_suffix('M')
         .and_then(|it| it.parse::<u32>().ok());

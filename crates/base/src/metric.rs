@@ -96,7 +96,7 @@ impl Usage {
         }
     }
 
-    pub const fn ring(self) -> Self {
+    pub const fn evicting(self) -> Self {
         Self {
             is_ring: true,
             ..self
@@ -104,14 +104,14 @@ impl Usage {
     }
 
     /// Returns the high-water mark, or the current usage if that is higher.
-    pub fn highest(&self) -> u64 {
+    pub fn peak(&self) -> u64 {
         let high_water = self.high_water.unwrap_or_default();
         self.used.unwrap_or_default().max(high_water)
     }
 
     /// Whether anything was rejected, or usage has ever reached `percent` (ignored for rings).
     pub fn is_near_limit(&self, percent: u64) -> bool {
-        let is_filled = self.highest().saturating_mul(100) >= self.capacity.saturating_mul(percent);
+        let is_filled = self.peak().saturating_mul(100) >= self.capacity.saturating_mul(percent);
         self.refused.is_some_and(|refused| refused > 0) || (is_filled && !self.is_ring)
     }
 
@@ -139,7 +139,7 @@ mod tests {
         let usage = Usage::of("THREADS_MAX", 10);
         assert!(!usage.used(7).is_near_limit(80) && usage.used(8).is_near_limit(80));
         assert!(usage.used(1).high_water(9).is_near_limit(80));
-        assert!(!usage.used(10).ring().is_near_limit(80));
+        assert!(!usage.used(10).evicting().is_near_limit(80));
         assert!(usage.refused(1).is_near_limit(80));
         let merged = usage.used(1).refused(2).merge(&usage.used(3).refused(4));
         assert_eq!(

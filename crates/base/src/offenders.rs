@@ -38,7 +38,7 @@ pub struct LoginThrottle {
 
 impl LoginThrottle {
     /// Earliest time to check a password from `address`; `None` means now.
-    pub fn next_try(&self, address: IpAddr, now: Instant) -> Option<Instant> {
+    pub fn next_attempt_at(&self, address: IpAddr, now: Instant) -> Option<Instant> {
         let address = client_prefix(address);
         let mut known = self.known.iter();
         let offender = known.find(|offender| offender.address == address)?;
@@ -89,7 +89,7 @@ impl LoginThrottle {
     }
 
     pub fn usage(&self) -> Usage {
-        self.known.occupancy("OFFENDERS_MAX").ring()
+        self.known.occupancy("OFFENDERS_MAX").evicting()
     }
 }
 
@@ -119,18 +119,18 @@ mod tests {
             IpAddr::V4(Ipv4Addr::new(1, 2, 3, 4)),
         );
         for _ in 0..5 {
-            assert_eq!(offenders.next_try(bad, at(0)), None);
+            assert_eq!(offenders.next_attempt_at(bad, at(0)), None);
             assert!(!offenders.on_failure(bad, at(0)));
         }
         let next = at(0) + THROTTLE_INTERVAL;
-        assert_eq!(offenders.next_try(bad, at(0)), Some(next));
-        assert_eq!(offenders.next_try(bad, next), None);
+        assert_eq!(offenders.next_attempt_at(bad, at(0)), Some(next));
+        assert_eq!(offenders.next_attempt_at(bad, next), None);
         let other = IpAddr::V4(Ipv4Addr::new(1, 2, 3, 5));
-        assert_eq!(offenders.next_try(other, at(0)), None);
+        assert_eq!(offenders.next_attempt_at(other, at(0)), None);
         assert!(offenders.on_failure(bad, next));
-        assert!(offenders.next_try(bad, next).is_some());
+        assert!(offenders.next_attempt_at(bad, next).is_some());
         assert!(!offenders.on_failure(bad, at(61)));
-        assert_eq!(offenders.next_try(bad, at(61)), None);
+        assert_eq!(offenders.next_attempt_at(bad, at(61)), None);
     }
 
     #[test]
@@ -141,7 +141,7 @@ mod tests {
             offenders.on_failure(IpAddr::V6(address), at(0));
         }
         let next = IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 1, 9, 9, 9, 9));
-        assert!(offenders.next_try(next, at(0)).is_some());
+        assert!(offenders.next_attempt_at(next, at(0)).is_some());
     }
 
     #[test]

@@ -12,7 +12,7 @@ pub struct OptionSpec<T> {
 }
 
 /// Parses options and their values into `settings`.
-pub fn read<T>(
+pub fn parse_options<T>(
     arguments: &[&str],
     choices: &[&[OptionSpec<T>]],
     settings: &mut T,
@@ -20,7 +20,7 @@ pub fn read<T>(
     let mut arguments = arguments.iter();
     let choices = choices.iter().copied().flatten();
     while let Some(word) = arguments.next() {
-        let (name, attached) = split(word);
+        let (name, attached) = split_option(word);
         let Some(choice) = choices.clone().find(|choice| choice.name == name) else {
             let names: alloc::vec::Vec<_> = choices.map(|choice| choice.name).collect();
             return Err(Failure::malformed(format_args!(
@@ -71,14 +71,14 @@ pub fn complete_unused<T>(
     offer: &mut dyn FnMut(&'static str),
 ) {
     complete_options(arguments, choices, &mut |name| {
-        if !arguments.iter().any(|word| split(word).0 == name) {
+        if !arguments.iter().any(|word| split_option(word).0 == name) {
             offer(name);
         }
     });
 }
 
 /// Splits `mem=64M` into `mem=` and `64M`. A word without `=` is only a name.
-pub fn split(word: &str) -> (&str, &str) {
+pub fn split_option(word: &str) -> (&str, &str) {
     word.split_at(word.find('=').map_or(word.len(), |at| at + 1))
 }
 

@@ -53,7 +53,7 @@ impl PauseDetector {
     ///
     /// `now` must be the reading that the caller compares its timeouts with, because a pause
     /// can fall between any two readings.
-    pub fn take(&self, now: Instant, cursor: &mut PauseCursor) -> Option<Pause> {
+    pub fn pause_since(&self, now: Instant, cursor: &mut PauseCursor) -> Option<Pause> {
         let last = self.last.replace(now);
         if now.since(self.due.replace(now)) > GAP_MAX {
             // The pause may have begun at any point of a sleep, so the whole sleep is included.
@@ -71,13 +71,13 @@ impl PauseDetector {
 
 impl Pause {
     /// Extends a deadline that was set before the pause by the length of the pause.
-    pub fn postpone(self, deadline: &mut Instant) {
+    pub fn extend_deadline(self, deadline: &mut Instant) {
         *deadline = *deadline + self.length;
     }
 
     /// Advances the start time of a wait, so that the pause does not count as waiting. The result is capped at the
     /// current time, because the wait may have begun after the pause.
-    pub fn exclude(self, since: &mut Instant) {
+    pub fn exclude_from_wait(self, since: &mut Instant) {
         *since = (*since + self.length).min(self.noticed_at);
     }
 }
@@ -91,7 +91,7 @@ mod tests {
     }
 
     fn take(detector: &PauseDetector, millis: u64, cursor: &mut PauseCursor) -> Option<u64> {
-        let pause = detector.take(at(millis), cursor);
+        let pause = detector.pause_since(at(millis), cursor);
         pause.map(|it| it.length.as_millis())
     }
 
@@ -123,11 +123,14 @@ mod tests {
     fn a_timeout_expires_although_every_wake_up_is_late() {
         let (detector, cursor) = (PauseDetector::default(), &mut PauseCursor::default());
         let (mut now, mut deadline, mut wake_ups) = (at(0), at(100), 0);
-        detector.take(now, cursor);
+        detector.pause_since(now, cursor);
         while now < deadline {
             detector.on_sleep(Some(deadline));
             (now, wake_ups) = (deadline + Duration::from_secs(1), wake_ups + 1);
-            detector.take(now, cursor).unwrap().postpone(&mut deadline);
+            detector
+                .pause_since(now, cursor)
+                .unwrap()
+                .extend_deadline(&mut deadline);
         }
         assert_eq!(wake_ups, 5);
     }

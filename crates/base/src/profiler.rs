@@ -101,12 +101,12 @@ impl SampleRing {
 }
 
 /// Returns the full code address of a 32-bit entry of a sampled call stack.
-pub const fn address_of(frame: u32) -> u64 {
+pub const fn expand_address(frame: u32) -> u64 {
     UPPER_HALF | frame as u64
 }
 
 /// Returns the low 32 bits of a code address, or `None` if the address is outside the kernel's code.
-pub fn frame_of(address: u64) -> Option<u32> {
+pub fn compress_address(address: u64) -> Option<u32> {
     (address & UPPER_HALF == UPPER_HALF).then_some(address as u32)
 }
 
@@ -142,7 +142,7 @@ mod tests {
     #[test]
     fn only_kernel_addresses_are_frames() {
         let address = 0xffff_ffff_8020_0000;
-        assert_eq!(frame_of(address).map(address_of), Some(address));
-        assert_eq!(frame_of(0x20_0000), None);
+        assert_eq!(compress_address(address).map(expand_address), Some(address));
+        assert_eq!(compress_address(0x20_0000), None);
     }
 }

@@ -44,7 +44,7 @@ impl Secret {
     }
 
     /// Like `parse`, but with no minimum length. Use it for secrets that another system has chosen.
-    pub fn parse_foreign(text: &str) -> Result<Self, &'static str> {
+    pub fn parse_external(text: &str) -> Result<Self, &'static str> {
         if text.is_empty() || !is_valid(text) {
             return Err("must be 1 to 64 printable characters without spaces");
         }
@@ -174,11 +174,11 @@ mod tests {
 
     #[test]
     fn a_secret_of_another_system_may_be_short() {
-        let secret = Secret::parse_foreign("x").unwrap();
+        let secret = Secret::parse_external("x").unwrap();
         assert!(secret.matches(b"x") && secret == secret.clone());
-        assert_ne!(secret, Secret::parse_foreign("y").unwrap());
+        assert_ne!(secret, Secret::parse_external("y").unwrap());
         for bad in ["", "with blank", &"x".repeat(65)] {
-            assert!(Secret::parse_foreign(bad).is_err(), "{bad}");
+            assert!(Secret::parse_external(bad).is_err(), "{bad}");
         }
     }
 

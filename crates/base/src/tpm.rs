@@ -91,7 +91,7 @@ impl UnsupportedStartMethod {
 
 /// The area of the firmware's event log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct LogArea {
+pub struct TpmLogArea {
     pub address: u64,
     pub bytes: u32,
 }
@@ -102,5 +102,5 @@ pub struct TpmTable {
     /// The address of the control area; 0 for a FIFO.
     pub control_address: u64,
     /// The event log area; `None` if the table is too short to contain it.
-    pub log: Option<LogArea>,
+    pub log: Option<TpmLogArea>,
 }

@@ -84,13 +84,13 @@ impl TraceRing {
     }
 
     /// Events written since boot.
-    pub fn written(&self) -> u64 {
+    pub fn total_count(&self) -> u64 {
         self.next.load(Relaxed)
     }
 
     /// The last `count` events that have not been overwritten, oldest first.
     pub fn tail(&self, count: usize) -> impl Iterator<Item = TraceEvent> + '_ {
-        let written = self.written();
+        let written = self.total_count();
         let count = written.min(count.min(TRACE_EVENTS_MAX) as u64);
         (written - count..written).filter_map(|number| self.read(number))
     }

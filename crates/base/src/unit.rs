@@ -17,7 +17,7 @@ pub enum Unit {
     Address,
 }
 
-pub const SUFFIXES: &[(&str, Unit)] = &[
+pub const UNIT_SUFFIXES: &[(&str, Unit)] = &[
     ("_bytes", Unit::Bytes),
     ("_per_s", Unit::PerSecond),
     ("_ns", Unit::Duration(1)),
@@ -39,7 +39,9 @@ impl Unit {
         if key.ends_with("bytes_per_s") {
             return Self::BytesPerSecond;
         }
-        let suffix = SUFFIXES.iter().find(|(suffix, _)| key.ends_with(suffix));
+        let suffix = UNIT_SUFFIXES
+            .iter()
+            .find(|(suffix, _)| key.ends_with(suffix));
         suffix.map_or(Self::Plain, |(_, unit)| *unit)
     }
 }

@@ -39,7 +39,7 @@ impl Verdict {
     }
 
     /// Reduces the status to success or failure, for hosts that understand only those two.
-    pub const fn coarse(self) -> Self {
+    pub const fn success_or_failure(self) -> Self {
         match self {
             Self::Succeeded => Self::Succeeded,
             _ => Self::Failed,
@@ -65,7 +65,7 @@ mod tests {
             assert_eq!(Verdict::from_digit(verdict.digit()), Some(verdict));
         }
         assert_eq!(Verdict::Succeeded.digit(), b'0');
-        assert_eq!(Verdict::Unknown.coarse().digit(), b'1');
+        assert_eq!(Verdict::Unknown.success_or_failure().digit(), b'1');
         assert_eq!(Verdict::from_digit(b'9'), None);
     }
 

@@ -97,7 +97,7 @@ impl Doorbell {
 
     /// Enters the guest unless the doorbell has been rung. Interrupts must be disabled. The argument passed to `enter`
     /// says whether to flush the TLB.
-    pub fn maybe_enter(&self, core: usize, enter: impl FnOnce(bool)) -> bool {
+    pub fn try_enter_guest(&self, core: usize, enter: impl FnOnce(bool)) -> bool {
         self.core.store(core + 1, SeqCst);
         let may_enter = !self.is_rung();
         if may_enter {

@@ -95,7 +95,7 @@ impl WallClock {
 mod tests {
     use super::*;
 
-    const TIME: WallTime = WallTime::EARLIEST;
+    const TIME: WallTime = WallTime::EARLIEST_PLAUSIBLE;
 
     fn at(millis: u64) -> Instant {
         Instant::ZERO + Duration::from_millis(millis)

@@ -27,7 +27,7 @@ pub struct CalendarTime {
 
 impl WallTime {
     /// The earliest plausible time, 2025-01-01. A clock that shows an earlier time is assumed never to have been set.
-    pub const EARLIEST: Self = Self::from_secs(1_735_689_600);
+    pub const EARLIEST_PLAUSIBLE: Self = Self::from_secs(1_735_689_600);
 
     pub const fn from_secs(secs: u64) -> Self {
         Self::from_nanos(secs.saturating_mul(NANOS_PER_SECOND))
@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn rejects_invalid_dates() {
-        let good = WallTime::EARLIEST.calendar();
+        let good = WallTime::EARLIEST_PLAUSIBLE.calendar();
         let bad = [
             CalendarTime { month: 0, ..good },
             CalendarTime { month: 13, ..good },

@@ -3,7 +3,7 @@
 use unicode_width::UnicodeWidthChar;
 
 /// The width in cells: 0 for combining and control characters, 2 for wide ones.
-pub fn char_cells(character: char) -> usize {
+pub fn char_width(character: char) -> usize {
     match character {
         ' '..='~' | '\u{ae}'..='\u{2ff}' | char::REPLACEMENT_CHARACTER => 1,
         // A Khmer sign that abbreviates three characters: the crate counts three cells, but terminals draw one.
@@ -12,11 +12,11 @@ pub fn char_cells(character: char) -> usize {
     }
 }
 
-pub fn text_cells(text: &str) -> usize {
+pub fn display_width(text: &str) -> usize {
     if text.is_ascii() {
         return text.bytes().filter(|b| matches!(b, b' '..=b'~')).count();
     }
-    text.chars().map(char_cells).sum()
+    text.chars().map(char_width).sum()
 }
 
 #[cfg(test)]
@@ -36,11 +36,11 @@ mod tests {
             ('\x07', 0),
         ];
         for (character, cells) in cases {
-            assert_eq!(char_cells(character), cells, "{character:?}");
+            assert_eq!(char_width(character), cells, "{character:?}");
         }
-        assert_eq!(text_cells("e\u{301} 日"), 4);
+        assert_eq!(display_width("e\u{301} 日"), 4);
         let mut short_cut = ('\u{ae}'..='\u{2ff}').chain([char::REPLACEMENT_CHARACTER]);
         assert!(short_cut.all(|character| character.width() == Some(1)));
-        assert!(('\0'..=char::MAX).all(|character| char_cells(character) <= 2));
+        assert!(('\0'..=char::MAX).all(|character| char_width(character) <= 2));
     }
 }

@@ -1,6 +1,6 @@
 //! The block layer: disk queues and I/O schedulers.
 //!
-//! A caller submits an [`IoRequest`] with its buffer through [`SubmitIo`] and gets both back as an [`IoDone`]. It must
+//! A caller submits an [`IoRequest`] with its buffer through [`SubmitIo`] and gets both back as an [`IoCompletion`]. It must
 //! order its own overlapping requests: [`schedulers`] may reorder them. [`BlockQueues`] has a [`BlockQueue`] for each
 //! disk, which merges, sends and retries requests.
 //!
@@ -51,7 +51,7 @@ pub mod schedulers;
 pub use queue::BlockQueue;
 pub use queues::BlockQueues;
 pub use request::IoPriority;
-pub use request::{IoDone, IoError, IoOwner, IoRequest, IoTag};
+pub use request::{IoCompletion, IoError, IoOwner, IoRequest, IoTag};
 
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::DiskInfo;

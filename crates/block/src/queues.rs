@@ -3,13 +3,13 @@
 use crate::limits::IO_REQUESTS_MAX;
 use crate::queue::BlockQueue;
 use crate::schedulers::{IoKind, IoPolicy};
-use crate::{IoDone, IoError, IoPriority, IoRequest, SubmitIo};
+use crate::{IoCompletion, IoError, IoPriority, IoRequest, SubmitIo};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rayos_base::disk::{DiskInfo, Disks, SECTOR_BYTES};
 use rayos_base::fixed::Text;
 use rayos_base::limits::DISKS_MAX;
-use rayos_base::measurement::{Value, Visit, emit};
+use rayos_base::measurement::{MeasurementVisitor, Value, emit};
 use rayos_base::metric::Usage;
 use rayos_base::sparse::SparseTable;
 use rayos_base::tenant::Tenant;
@@ -44,7 +44,7 @@ impl Default for BlockQueues {
 
 impl BlockQueues {
     /// Collects completions and updates the set of present disks.
-    pub fn receive(&mut self, now: Instant, disks: &mut dyn Disks) {
+    pub fn poll_completions(&mut self, now: Instant, disks: &mut dyn Disks) {
         for index in 0..DISKS_MAX {
             let Some(disk) = disks.disk(index) else {
                 self.facts[index] = None;
@@ -64,7 +64,7 @@ impl BlockQueues {
     }
 
     /// Dispatches as many requests as each disk accepts.
-    pub fn send(&mut self, now: Instant, disks: &mut dyn Disks) {
+    pub fn dispatch(&mut self, now: Instant, disks: &mut dyn Disks) {
         for (index, queue) in self.queues.iter_mut().enumerate() {
             if let Some(queue) = queue {
                 let is_present = self.facts[index].is_some();
@@ -74,16 +74,16 @@ impl BlockQueues {
     }
 
     /// Returns the next completed request of any disk.
-    pub fn take_done(&mut self) -> Option<IoDone> {
+    pub fn take_completion(&mut self) -> Option<IoCompletion> {
         let mut queues = self.queues.iter_mut().flatten();
-        queues.find_map(|queue| queue.take_done())
+        queues.find_map(|queue| queue.take_completion())
     }
 
     pub fn are_empty(&self) -> bool {
         self.queues
             .iter()
             .flatten()
-            .all(|it| it.space() == IO_REQUESTS_MAX)
+            .all(|it| it.free_slots() == IO_REQUESTS_MAX)
     }
 
     pub fn queue(&self, disk: usize) -> Option<&BlockQueue> {
@@ -96,11 +96,11 @@ impl BlockQueues {
 
     #[inline(never)]
     fn new_queue(&self, now: Instant, policy: IoPolicy) -> Box<BlockQueue> {
-        let mut queue = Box::new(BlockQueue::new(policy.scheduler()));
+        let mut queue = Box::new(BlockQueue::new(policy.new_scheduler()));
         for tenant in Tenant::all() {
             let limit = self.limits[tenant.index()];
             if limit.is_some() {
-                queue.limits_mut().set(now, tenant, limit);
+                queue.limits_mut().set_limit(now, tenant, limit);
             }
         }
         queue
@@ -113,13 +113,14 @@ impl BlockQueues {
 
     /// Switches a disk's scheduler. Returns `None` if the disk has no queue.
     pub fn set_policy(&mut self, now: Instant, disk: usize, policy: IoPolicy) -> Option<()> {
-        self.queue_mut(disk)?.set_scheduler(now, policy.scheduler());
+        self.queue_mut(disk)?
+            .set_scheduler(now, policy.new_scheduler());
         self.policies[disk] = policy;
         Some(())
     }
 
     /// A tenant's limit per disk in bytes per second; `None` if unlimited.
-    pub fn limit(&self, tenant: Tenant) -> Option<u64> {
+    pub fn bandwidth_limit(&self, tenant: Tenant) -> Option<u64> {
         self.limits[tenant.index()]
     }
 
@@ -135,7 +136,7 @@ impl BlockQueues {
     pub fn set_limit(&mut self, now: Instant, tenant: Tenant, bytes_per_s: Option<u64>) {
         self.limits[tenant.index()] = bytes_per_s;
         for queue in self.queues.iter_mut().flatten() {
-            queue.limits_mut().set(now, tenant, bytes_per_s);
+            queue.limits_mut().set_limit(now, tenant, bytes_per_s);
         }
     }
 
@@ -144,7 +145,7 @@ impl BlockQueues {
         queues.filter_map(|queue| queue.next_deadline(now)).min()
     }
 
-    pub fn visit_measurements(&self, visit: &mut Visit<'_>) {
+    pub fn visit_measurements(&self, visit: &mut MeasurementVisitor<'_>) {
         let queues = self.queues.iter().enumerate();
         for (index, queue) in queues.filter_map(|(index, queue)| Some((index, queue.as_ref()?))) {
             let name = Text::<8>::format(format_args!("disk{index}"));
@@ -174,7 +175,7 @@ impl SubmitIo for BlockQueues {
 
     fn space(&self, disk: usize) -> usize {
         match self.facts(disk) {
-            Some(_) => self.queue(disk).map_or(0, BlockQueue::space),
+            Some(_) => self.queue(disk).map_or(0, BlockQueue::free_slots),
             None => 0,
         }
     }

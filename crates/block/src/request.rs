@@ -27,7 +27,7 @@ pub struct IoRequest {
 
 impl IoRequest {
     /// A request of the kernel with the default priority, tag number 0 and no buffer.
-    pub const fn kernel(
+    pub const fn for_kernel(
         owner: IoOwner,
         disk: usize,
         operation: DiskOperation,
@@ -101,7 +101,7 @@ impl IoOwner {
 }
 
 #[derive(Debug)]
-pub struct IoDone {
+pub struct IoCompletion {
     pub request: IoRequest,
     pub result: Result<(), IoError>,
 }

@@ -1,7 +1,7 @@
 //! In-memory disks for tests; requests complete on demand.
 
 use crate::limits::IO_REQUESTS_MAX;
-use crate::{IoDone, IoError, IoMemory, IoRequest, SubmitIo};
+use crate::{IoCompletion, IoError, IoMemory, IoRequest, SubmitIo};
 use alloc::collections::VecDeque;
 use alloc::vec;
 use alloc::vec::Vec;
@@ -10,7 +10,7 @@ use rayos_base::disk::{DiskError, DiskInfo, DiskOperation, SECTOR_BYTES};
 use rayos_base::time::Instant;
 
 #[derive(Default)]
-pub struct Rig {
+pub struct RamDisks {
     pub disks: Vec<Vec<u8>>,
     pub waiting: VecDeque<IoRequest>,
     /// Requests to these sectors fail.
@@ -21,7 +21,7 @@ pub struct Rig {
     pub done: Vec<(DiskOperation, u64, u64)>,
 }
 
-impl Rig {
+impl RamDisks {
     /// Creates disks of the given sizes in sectors.
     pub fn new(sectors: &[u64]) -> Self {
         let disk = |sectors: &u64| vec![0; *sectors as usize * SECTOR_BYTES];
@@ -32,12 +32,12 @@ impl Rig {
     }
 
     /// Executes the oldest request.
-    pub fn complete_next(&mut self) -> Option<IoDone> {
+    pub fn complete_next(&mut self) -> Option<IoCompletion> {
         let request = self.waiting.pop_front()?;
         Some(self.execute(request))
     }
 
-    pub fn execute(&mut self, mut request: IoRequest) -> IoDone {
+    pub fn execute(&mut self, mut request: IoRequest) -> IoCompletion {
         let (first, end) = (request.sector, request.sector + request.sectors);
         self.done.push((request.operation, first, request.sectors));
         if let Some(sector) = self
@@ -46,7 +46,7 @@ impl Rig {
             .find(|bad| (first..end).contains(bad))
         {
             let result = Err(IoError::Disk(DiskError::Device { sector: *sector }));
-            return IoDone { request, result };
+            return IoCompletion { request, result };
         }
         let range = first as usize * SECTOR_BYTES..end as usize * SECTOR_BYTES;
         let disk = &mut self.disks[request.disk];
@@ -61,14 +61,14 @@ impl Rig {
             (DiskOperation::WriteZeroes | DiskOperation::Discard, _) => disk[range].fill(0),
             _ => {}
         }
-        IoDone {
+        IoCompletion {
             request,
             result: Ok(()),
         }
     }
 }
 
-impl SubmitIo for Rig {
+impl SubmitIo for RamDisks {
     fn facts(&self, disk: usize) -> Option<DiskInfo> {
         let sectors = (self.disks.get(disk)?.len() / SECTOR_BYTES) as u64;
         Some(DiskInfo {
@@ -105,7 +105,7 @@ impl SubmitIo for Rig {
     }
 }
 
-impl IoMemory for Rig {
+impl IoMemory for RamDisks {
     fn take_buffer(&mut self, bytes: usize) -> Option<Buffer> {
         Some(Buffer::new(vec![0xa5; bytes].leak(), 0))
     }

@@ -116,7 +116,7 @@ impl DhcpClient {
 
     /// When `DhcpInput::Timer` is next due.
     pub fn next_deadline(&self) -> Option<Instant> {
-        let held = self.state.held();
+        let held = self.state.active_lease();
         let defence = held.and_then(|held| held.defence.next_deadline());
         let inform = self.inform.map(|inform| inform.exchange.next_at);
         let others = earlier(defence, inform);
@@ -132,7 +132,7 @@ impl DhcpClient {
                 State::Error { reason, .. } => Some(reason),
                 _ => None,
             },
-            lease: self.state.held().map(|held| &held.lease),
+            lease: self.state.active_lease().map(|held| &held.lease),
             link_local: self.link_local.address(),
             transaction: self.state.exchange().map(|exchange| exchange.transaction),
             next_at: self.next_deadline(),
@@ -165,7 +165,7 @@ impl DhcpClient {
     #[inline(never)]
     fn on_timer(&mut self, now: Instant, out: &mut DhcpOutputs) {
         self.transition(|client, state| client.on_state_timer(state, now, out));
-        if let Some(held) = self.state.held_mut()
+        if let Some(held) = self.state.active_lease_mut()
             && held.defence.on_timer(now)
         {
             let address = held.lease.address;
@@ -384,13 +384,13 @@ impl DhcpClient {
     fn maybe_expire(&mut self, now: Instant, out: &mut DhcpOutputs) {
         let lease = match &self.state {
             State::Probing { lease, .. } => Some(lease),
-            state => state.held().map(|held| &held.lease),
+            state => state.active_lease().map(|held| &held.lease),
         };
         let Some(lease) = lease.filter(|lease| lease.times.is_expired(now)) else {
             return;
         };
         let (address, server) = (lease.address, lease.server);
-        if self.state.held().is_some() {
+        if self.state.active_lease().is_some() {
             put(out, DhcpOutput::Deconfigure { address });
         }
         let kind = DhcpEventKind::Expired;
@@ -404,7 +404,7 @@ impl DhcpClient {
         command: DhcpCommand,
         static_address: Option<Ipv4Addr>,
     ) -> Result<(), &'static str> {
-        let is_held = self.state.held().is_some();
+        let is_held = self.state.active_lease().is_some();
         match command {
             _ if !self.is_link_up => Err("the interface has no link"),
             DhcpCommand::Renew if matches!(self.state, State::Declined { .. }) => {
@@ -432,7 +432,7 @@ impl DhcpClient {
             if matches!(state, State::Released) {
                 return state;
             }
-            if let Some(held) = state.held() {
+            if let Some(held) = state.active_lease() {
                 let address = held.lease.address;
                 put(out, DhcpOutput::Deconfigure { address });
                 client.previous_lease = Some(held.lease.clone());
@@ -471,7 +471,7 @@ impl DhcpClient {
         self.inform = None;
         self.previous_lease = None;
         self.transition(|client, state| {
-            let Some(held) = state.held() else {
+            let Some(held) = state.active_lease() else {
                 return State::Released;
             };
             let (address, server) = (held.lease.address, held.lease.server);
@@ -492,7 +492,7 @@ impl DhcpClient {
         static_address: Option<Ipv4Addr>,
         out: &mut DhcpOutputs,
     ) {
-        let leased = self.state.held().map(|held| held.lease.address);
+        let leased = self.state.active_lease().map(|held| held.lease.address);
         let Some(address) = leased.or(static_address).filter(|_| self.is_link_up) else {
             self.ignored += 1;
             return;
@@ -542,7 +542,7 @@ impl DhcpClient {
         now: Instant,
         out: &mut DhcpOutputs,
     ) -> State {
-        let Some(held) = state.held_mut() else {
+        let Some(held) = state.active_lease_mut() else {
             return state;
         };
         let address = held.lease.address;

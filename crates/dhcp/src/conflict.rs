@@ -37,7 +37,8 @@ impl Probe {
         now: Instant,
         prng: &mut Prng,
     ) -> Self {
-        let wait = timing::between(rayos_base::time::Duration::ZERO, schedule.wait_max, prng);
+        let wait =
+            timing::random_between(rayos_base::time::Duration::ZERO, schedule.wait_max, prng);
         Self {
             address,
             schedule,
@@ -66,9 +67,11 @@ impl Probe {
         self.next_at = now
             + match is_last {
                 true => self.schedule.announce_wait,
-                false => {
-                    timing::between(self.schedule.interval_min, self.schedule.interval_max, prng)
-                }
+                false => timing::random_between(
+                    self.schedule.interval_min,
+                    self.schedule.interval_max,
+                    prng,
+                ),
             };
         ProbeStep::Send
     }

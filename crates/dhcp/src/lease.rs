@@ -34,7 +34,7 @@ pub struct LeaseTimes {
 
 impl Lease {
     /// Validates the lease in the reply to a request sent at `requested_at`.
-    pub(crate) fn accept(
+    pub(crate) fn from_reply(
         message: &DhcpMessage,
         requested_at: Instant,
         errors: &mut DhcpErrorCounts,

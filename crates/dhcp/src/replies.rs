@@ -67,7 +67,7 @@ impl DhcpClient {
             return self.reject(DhcpError::Unexpected, state);
         };
         let now = reply.now;
-        let lease = match Lease::accept(reply.message, now, &mut self.errors) {
+        let lease = match Lease::from_reply(reply.message, now, &mut self.errors) {
             Ok(lease) => lease,
             Err(error) => return self.reject(error, State::Selecting { exchange, fallback }),
         };
@@ -114,7 +114,7 @@ impl DhcpClient {
         let Some(exchange) = state.exchange().copied() else {
             return self.reject(DhcpError::Unexpected, state);
         };
-        let lease = match Lease::accept(reply.message, exchange.sent_at, &mut self.errors) {
+        let lease = match Lease::from_reply(reply.message, exchange.sent_at, &mut self.errors) {
             Ok(lease) => lease,
             Err(error) => return self.reject(error, state),
         };
@@ -168,12 +168,12 @@ impl DhcpClient {
         let address = match &state {
             State::Requesting { offer, .. } => Some(offer.address),
             State::InitReboot { address, .. } => Some(*address),
-            state => state.held().map(|held| held.lease.address),
+            state => state.active_lease().map(|held| held.lease.address),
         };
         if let State::Requesting { offer, .. } = &state {
             self.failed_server = Some(offer.server);
         }
-        if let Some(held) = state.held() {
+        if let Some(held) = state.active_lease() {
             let address = held.lease.address;
             put(out, DhcpOutput::Deconfigure { address });
         }
@@ -205,7 +205,7 @@ impl DhcpClient {
         let server = reply.message.server;
         self.record_exchange(now, kind, &inform.exchange, address, server);
         let parameters = reply.message.parameters.clone();
-        let Some(held) = self.state.held_mut() else {
+        let Some(held) = self.state.active_lease_mut() else {
             return put(out, DhcpOutput::Informed(parameters));
         };
         if held.lease.parameters != parameters {

@@ -141,7 +141,7 @@ impl State {
     }
 
     /// The lease whose address is in use.
-    pub(crate) const fn held(&self) -> Option<&ActiveLease> {
+    pub(crate) const fn active_lease(&self) -> Option<&ActiveLease> {
         match self {
             Self::Bound { held } | Self::Renewing { held, .. } | Self::Rebinding { held, .. } => {
                 Some(held)
@@ -150,7 +150,7 @@ impl State {
         }
     }
 
-    pub(crate) const fn held_mut(&mut self) -> Option<&mut ActiveLease> {
+    pub(crate) const fn active_lease_mut(&mut self) -> Option<&mut ActiveLease> {
         match self {
             Self::Bound { held } | Self::Renewing { held, .. } | Self::Rebinding { held, .. } => {
                 Some(held)
@@ -171,7 +171,7 @@ impl State {
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        let times = self.held().map(|held| &held.lease.times);
+        let times = self.active_lease().map(|held| &held.lease.times);
         match self {
             Self::Init { wake_at } => *wake_at,
             Self::Selecting { exchange, .. }
@@ -248,7 +248,7 @@ impl DhcpHistory {
     }
 
     pub(crate) fn usage(&self) -> Usage {
-        usage!(DHCP_HISTORY_MAX, used: self.events.len()).ring()
+        usage!(DHCP_HISTORY_MAX, used: self.events.len()).evicting()
     }
 
     /// Records the event, or counts it as a repeat of the newest.

@@ -90,6 +90,6 @@ impl Cache {
     }
 
     pub(crate) fn usage(&self) -> Usage {
-        self.entries.occupancy("DNS_CACHE_MAX").ring()
+        self.entries.occupancy("DNS_CACHE_MAX").evicting()
     }
 }

@@ -9,7 +9,7 @@ use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::datagram::{DatagramSockets, SocketId};
 use rayos_socket::packet::Endpoint;
-use rayos_socket::stream::{Alpn, Protection, StreamId, StreamState, Streams};
+use rayos_socket::stream::{Alpn, StreamId, StreamState, Streams, TlsMode};
 
 const PORT: u16 = 53;
 const TLS_PORT: u16 = 853;
@@ -38,7 +38,7 @@ enum Transport {
 pub(crate) struct DnsContext<'a> {
     pub now: Instant,
     pub servers: &'a [IpAddr],
-    pub tls_mode: &'a Protection,
+    pub tls_mode: &'a TlsMode,
     pub datagrams: &'a mut dyn DatagramSockets,
     pub streams: &'a mut dyn Streams,
     pub counters: &'a mut DnsCounters,
@@ -140,7 +140,7 @@ impl Exchange {
         cx.counters.retries += u64::from(self.tries > 1);
         // Each attempt uses a random id and a random port, so an attacker must guess both to forge a reply.
         self.id = cx.prng.next_u64() as u16;
-        if *cx.tls_mode != Protection::None {
+        if *cx.tls_mode != TlsMode::None {
             cx.counters.queries_sent += 1;
             self.open_stream(cx);
             return Ok(());
@@ -181,7 +181,7 @@ impl Exchange {
 
     fn open_stream(&mut self, cx: &mut DnsContext<'_>) {
         self.close(cx.datagrams, cx.streams);
-        let port = if *cx.tls_mode == Protection::None {
+        let port = if *cx.tls_mode == TlsMode::None {
             PORT
         } else {
             TLS_PORT

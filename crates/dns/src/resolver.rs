@@ -14,7 +14,7 @@ use rayos_base::metric::Usage;
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::datagram::DatagramSockets;
-use rayos_socket::stream::{Protection, Streams};
+use rayos_socket::stream::{Streams, TlsMode};
 
 /// Maximum follow-up queries for aliases.
 const ALIAS_QUERIES_MAX: usize = 8;
@@ -45,7 +45,7 @@ struct Lookup {
 
 pub struct Resolver {
     /// Whether queries use TLS. If they do, there is no fallback to plain DNS.
-    pub tls_mode: Protection,
+    pub tls_mode: TlsMode,
     lookups: Vec<Lookup>,
     high_water: usize,
     refused: u64,
@@ -60,7 +60,7 @@ impl Resolver {
         let mut lookups = Vec::with_capacity(DNS_LOOKUPS_MAX);
         lookups.resize_with(DNS_LOOKUPS_MAX, Lookup::free);
         Self {
-            tls_mode: Protection::None,
+            tls_mode: TlsMode::None,
             lookups,
             high_water: 0,
             refused: 0,
@@ -160,7 +160,7 @@ impl Resolver {
         self.cache.len(now)
     }
 
-    pub fn flush(&mut self) {
+    pub fn flush_cache(&mut self) {
         self.cache.flush();
     }
 

@@ -14,13 +14,13 @@ pub const FIRST_SERVER: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 2, 3));
 pub(crate) const SECOND: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 2, 4));
 
 #[derive(Default)]
-pub struct Wire {
+pub struct MemoryDatagrams {
     sockets: Pool<VecDeque<(Endpoint, Vec<u8>)>, 16>,
     /// Sent datagrams: socket, destination and payload.
     pub sent: VecDeque<(SocketId, Endpoint, Vec<u8>)>,
 }
 
-impl Wire {
+impl MemoryDatagrams {
     pub fn reply(&mut self, socket: SocketId, from: IpAddr, bytes: &[u8]) {
         let from = Endpoint::new(from, 53);
         self.reply_from(socket, from, bytes);
@@ -37,7 +37,7 @@ impl Wire {
     }
 }
 
-impl DatagramSockets for Wire {
+impl DatagramSockets for MemoryDatagrams {
     fn open(&mut self) -> Option<SocketId> {
         self.sockets.insert(VecDeque::new()).ok()
     }
@@ -61,7 +61,7 @@ impl DatagramSockets for Wire {
 pub struct Rig {
     pub now: Instant,
     pub resolver: Resolver,
-    pub wire: Wire,
+    pub wire: MemoryDatagrams,
     pub streams: MemoryStreams,
     pub servers: Vec<IpAddr>,
 }
@@ -71,7 +71,7 @@ impl Default for Rig {
         Self {
             now: Instant::ZERO,
             resolver: Resolver::new(1),
-            wire: Wire::default(),
+            wire: MemoryDatagrams::default(),
             streams: MemoryStreams::default(),
             servers: [FIRST_SERVER, SECOND].into(),
         }

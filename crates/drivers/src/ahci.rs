@@ -8,8 +8,8 @@ use crate::controller::disk::{
 };
 use crate::controller::unit::Unit;
 use crate::controller::{
-    ControllerKind, Error, Host, PAGE_BYTES, Result, Task, invalid, printable, try_join_all, until,
-    with_events,
+    ControllerKind, Error, Host, PAGE_BYTES, Result, Task, invalid, sanitize_string, try_join_all,
+    until, with_events,
 };
 use alloc::boxed::Box;
 use core::cell::Cell;
@@ -184,7 +184,7 @@ impl Port<'_> {
         );
         let mut tables = None;
         while !host.is_powering_off.get() {
-            let unit = host.unit(&[self.number as u32]);
+            let unit = host.start_unit(&[self.number as u32]);
             if let Err(error) = self.drive(&unit, &mut tables).await {
                 self.stop().await?;
                 if host.on_unit_error(&unit, error) {
@@ -250,7 +250,7 @@ impl Port<'_> {
             } else {
                 "SATA device"
             };
-            unit.describe(description, "".into());
+            unit.set_description(description, "".into());
             unit.set_idle("no driver".into());
             self.host.remove_disk(unit);
             return Ok(());
@@ -277,9 +277,10 @@ impl Port<'_> {
     /// Parses the IDENTIFY DEVICE data (ACS-3, 7.12.7).
     fn identity(&self, unit: &Unit) -> Result<Geometry> {
         let word = |index: usize| self.page.read_u16(DATA_AT + 2 * index);
-        let text =
-            |words: core::ops::Range<usize>| printable(words.flat_map(|it| word(it).to_be_bytes()));
-        unit.describe("SATA disk", text(27..47));
+        let text = |words: core::ops::Range<usize>| {
+            sanitize_string(words.flat_map(|it| word(it).to_be_bytes()))
+        };
+        unit.set_description("SATA disk", text(27..47));
         if word(83) & 1 << 10 == 0 {
             return Err(Error::Lacks("48-bit block numbers"));
         }
@@ -349,8 +350,9 @@ impl Port<'_> {
             }
             let (now, before) = (self.host.now.get(), active);
             disk.check_timeouts(now)?;
-            while (active == 0 || is_queued && suspects == 0 && disk.peek().is_some_and(can_queue))
-                && let Some(command) = disk.take(now, &mut segments)
+            while (active == 0
+                || is_queued && suspects == 0 && disk.next_operation().is_some_and(can_queue))
+                && let Some(command) = disk.next_command(now, &mut segments)
             {
                 let bit = 1 << command.slot;
                 is_queued = can_queue(command.operation) && suspects & bit == 0;

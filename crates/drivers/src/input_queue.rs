@@ -29,7 +29,7 @@ impl InputQueue {
     }
 
     pub fn usage(&self) -> Usage {
-        usage!(INPUT_TENANT_EVENTS_MAX, used: self.events.len()).ring()
+        usage!(INPUT_TENANT_EVENTS_MAX, used: self.events.len()).evicting()
     }
 }
 

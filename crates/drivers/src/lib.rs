@@ -14,7 +14,7 @@
 //! use rayos_drivers::devices::Devices;
 //!
 //! fn first_disk_sectors(devices: &mut Devices, clock: fn() -> Instant) -> Option<u64> {
-//!     while !devices.are_started() {
+//!     while !devices.is_scan_complete() {
 //!         devices.poll(clock());
 //!     }
 //!     let info = devices.disk(0)?.info();

@@ -6,7 +6,9 @@
 use crate::controller::disk::{
     COMMAND_TIMEOUT_MILLIS, Command, DiskRequests, Geometry, ScatterList,
 };
-use crate::controller::{ControllerKind, Error, Host, PAGE_BYTES, Result, invalid, printable};
+use crate::controller::{
+    ControllerKind, Error, Host, PAGE_BYTES, Result, invalid, sanitize_string,
+};
 use alloc::boxed::Box;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
@@ -176,7 +178,7 @@ async fn run(host: &Host) -> Result {
 async fn find_namespaces(admin: &mut NvmeQueuePair<'_>, slots: usize) -> Result<Vec<Namespace>> {
     let host = admin.host;
     let page = host.allocate(PAGE_BYTES)?;
-    let text = |range: core::ops::Range<usize>| printable(range.map(|at| page.read_u8(at)));
+    let text = |range: core::ops::Range<usize>| sanitize_string(range.map(|at| page.read_u8(at)));
     admin.execute(IDENTIFY, 0, page.device_address(), 1).await?;
     let (model, count) = (text(24..64), page.read_u32(516));
     let common = Geometry {
@@ -206,8 +208,8 @@ async fn find_namespaces(admin: &mut NvmeQueuePair<'_>, slots: usize) -> Result<
         admin
             .execute(IDENTIFY, id, page.device_address(), 0)
             .await?;
-        let unit = host.unit(&[id]);
-        unit.describe("NVMe namespace", model.clone());
+        let unit = host.start_unit(&[id]);
+        unit.set_description("NVMe namespace", model.clone());
         let format = page.read_u32(128 + 4 * usize::from(page.read_u8(26) & 15));
         let (metadata_bytes, shift) = (format as u16, (format >> 16) as u8);
         if metadata_bytes != 0 || !(9..=12).contains(&shift) {
@@ -319,7 +321,7 @@ impl<'a> NvmeQueuePair<'a> {
         let now = self.host.now.get();
         for (index, namespace) in namespaces.iter().enumerate() {
             namespace.disk.check_timeouts(now)?;
-            while let Some(command) = namespace.disk.take(now, segments) {
+            while let Some(command) = namespace.disk.next_command(now, segments) {
                 self.submit(&Submission {
                     id: (index << 8 | command.slot) as u16,
                     namespace: namespace.id,

@@ -82,7 +82,7 @@ fn decode(fields: &[u8; 7], format: u8) -> Option<WallTime> {
         minute: number(minute)?,
         second: number(second)?,
     });
-    time.filter(|time| *time >= WallTime::EARLIEST)
+    time.filter(|time| *time >= WallTime::EARLIEST_PLAUSIBLE)
 }
 
 #[cfg(test)]

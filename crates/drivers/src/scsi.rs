@@ -2,7 +2,7 @@
 
 use crate::controller::disk::{Command, Geometry};
 use crate::controller::unit::Unit;
-use crate::controller::{Host, Result, invalid, printable};
+use crate::controller::{Host, Result, invalid, sanitize_string};
 use rayos_base::disk::DiskOperation;
 
 /// A command descriptor block, padded with zeroes.
@@ -49,7 +49,7 @@ pub(crate) const fn cdb6(code: u8, page: u8, bytes: u8) -> Cdb {
 }
 
 /// The length of a CDB without its padding.
-pub(crate) const fn length(cdb: &Cdb) -> u8 {
+pub(crate) const fn cdb_length(cdb: &Cdb) -> u8 {
     match cdb[0] >> 5 {
         0 => 6,
         1 | 2 => 10,
@@ -96,8 +96,8 @@ pub(crate) async fn identify(
         "inquiry status",
         execute(cdb6(0x12, 0, 36), &mut data[..36]).await?,
     )?;
-    let model = printable(data[8..16].iter().chain(b" ").chain(&data[16..32]).copied());
-    unit.describe(
+    let model = sanitize_string(data[8..16].iter().chain(b" ").chain(&data[16..32]).copied());
+    unit.set_description(
         if data[0] == 5 {
             "optical drive"
         } else {

@@ -292,7 +292,7 @@ pub fn wait_until_sent() {
 }
 
 /// Writes by polling, bypassing the queue and the lock. For kernel panics.
-pub fn write_in_emergency(bytes: &[u8]) {
+pub fn write_unlocked(bytes: &[u8]) {
     const THR_EMPTY: u8 = 1 << 5;
     for &byte in bytes {
         // Bounded, so that a dead line cannot block the panic.

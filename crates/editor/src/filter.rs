@@ -170,7 +170,7 @@ pub fn apply(filters: &[Filter<'_>], report: &mut Report) {
 
 /// Creates a report that filters rows while it is being filled, so that filters also work on output that exceeds its
 /// capacity.
-pub fn report() -> Box<Report> {
+pub fn prefiltered_report() -> Box<Report> {
     let mut report = Box::new(Report::new());
     report.set_filter(prefilter);
     report

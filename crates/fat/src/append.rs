@@ -29,8 +29,8 @@ pub(crate) fn append(
     // All or nothing: check that this transaction can find enough free clusters.
     let mut probe = *search;
     for _ in 0..rest.len().div_ceil(fat.geometry.cluster_bytes() as usize) {
-        if probe.find(fat)?.is_none() {
-            *search = search.past(probe);
+        if probe.next_free(fat)?.is_none() {
+            *search = search.skip_probed(probe);
             return Ok(None);
         }
     }

@@ -46,7 +46,7 @@ impl ClusterChain {
         }
     }
 
-    pub(crate) const fn walked(&self) -> u32 {
+    pub(crate) const fn clusters_walked(&self) -> u32 {
         self.walked
     }
 }
@@ -90,7 +90,7 @@ impl FatReader {
 
     /// Passes the next chunk, at most one sector, to `consume`, or follows the chain past the end of the file. Returns
     /// false when done.
-    pub fn next(
+    pub fn read_chunk(
         &mut self,
         fat: &mut FatVolume<'_>,
         consume: &mut dyn FnMut(&[u8]),
@@ -165,7 +165,7 @@ pub(crate) fn extend(
     let mut left = data;
     while !left.is_empty() {
         if new_chain.first == 0 || new_chain.last_used == fat.geometry.cluster_bytes() {
-            let Some(cluster) = search.find(fat)? else {
+            let Some(cluster) = search.next_free(fat)? else {
                 break;
             };
             set_link(fat, cluster, FatLink::End, CommitStage::Unreferenced)?;

@@ -4,7 +4,8 @@ use crate::chain::ClusterChain;
 use crate::entry::{DirectorySlot, FatTimestamp, SLOT_BYTES, SLOTS_PER_SECTOR, ShortEntry};
 use crate::geometry::{FatGeometry, RootDirectory};
 use crate::name::{
-    CANDIDATES, LongNameBuilder, PARTS_MAX, ShortName, candidates, display_name, exact,
+    LongNameBuilder, PARTS_MAX, SHORT_NAME_CANDIDATES, ShortName, display_name, exact_short_name,
+    short_name_candidates,
 };
 use crate::{CommitStage, FatAbort, FatError, FatVolume, LongName, Sectors};
 use alloc::boxed::Box;
@@ -78,7 +79,7 @@ impl SlotCursor {
                     None => ClusterChain::new(fat.geometry, first)?,
                     Some(chain) => chain,
                 };
-                let walked = u64::from(chain.walked());
+                let walked = u64::from(chain.clusters_walked());
                 if in_directory == walked * per_cluster && !chain.advance(fat)? {
                     return Ok(None);
                 }
@@ -123,11 +124,11 @@ pub struct DirectoryWalk {
 impl DirectoryWalk {
     /// Walks the directory that starts at cluster `first`.
     pub fn new(first: u32) -> Self {
-        Self::at(SlotCursor::new(first))
+        Self::resume(SlotCursor::new(first))
     }
 
     /// Resumes at a position between two entries.
-    pub(crate) fn at(slots: SlotCursor) -> Self {
+    pub(crate) fn resume(slots: SlotCursor) -> Self {
         Self {
             slots,
             assembly: LongNameBuilder::default(),
@@ -141,7 +142,7 @@ impl DirectoryWalk {
     }
 
     /// Returns the next entry, skipping `.` and `..`; `None` at the end.
-    pub fn next(&mut self, fat: &mut FatVolume<'_>) -> Result<Option<FatEntry>, FatAbort> {
+    pub fn next_entry(&mut self, fat: &mut FatVolume<'_>) -> Result<Option<FatEntry>, FatAbort> {
         while let Some((at, bytes)) = self.slots.next(fat)? {
             let slot = DirectorySlot::parse(&bytes, fat.geometry.kind);
             if slot == DirectorySlot::End {
@@ -238,7 +239,7 @@ pub struct FatLookup {
     /// Slots that an entry of this name needs.
     needed: usize,
     exact: Option<ShortName>,
-    candidates: [ShortName; CANDIDATES],
+    candidates: [ShortName; SHORT_NAME_CANDIDATES],
     /// A bitmap of the candidate short names that are already in use.
     taken: u32,
     /// The current run of consecutive free slots within one sector.
@@ -252,7 +253,7 @@ pub struct FatLookup {
 
 impl FatLookup {
     pub(crate) fn new(directory: u32, name: LongName) -> Self {
-        let exact = exact(&name);
+        let exact = exact_short_name(&name);
         let parts = match exact {
             Some(_) => 0,
             None => name.parts(),
@@ -261,7 +262,7 @@ impl FatLookup {
             walk: DirectoryWalk::new(directory),
             needed: parts + 1,
             exact,
-            candidates: candidates(&name),
+            candidates: short_name_candidates(&name),
             name,
             taken: 0,
             run: None,
@@ -332,13 +333,13 @@ impl FatLookup {
         }
     }
 
-    /// Builds the result for a name that was not found. `next` is the sector after the one with the vacant slots.
+    /// Builds the result for a name that was not found. `next_entry` is the sector after the one with the vacant slots.
     fn absent(
         &self,
         geometry: &FatGeometry,
         next: Option<u64>,
     ) -> Result<FatLookupResult, FatAbort> {
-        let free = (0..CANDIDATES).find(|index| self.taken >> index & 1 == 0);
+        let free = (0..SHORT_NAME_CANDIDATES).find(|index| self.taken >> index & 1 == 0);
         let short = match (self.exact, free) {
             (Some(short), _) => short,
             (None, Some(index)) => self.candidates[index],

@@ -39,7 +39,7 @@ impl FatTimestamp {
         time: 0,
     };
 
-    pub fn of(time: WallTime) -> Self {
+    pub fn from_wall_time(time: WallTime) -> Self {
         let at = time.calendar();
         let Some(year) = at.year.checked_sub(1980).filter(|year| *year < 128) else {
             return Self::EPOCH;

@@ -53,11 +53,17 @@ impl FatFormat {
         }
         let (_, kind, sectors_per_cluster) =
             *DEFAULTS.iter().find(|(limit, ..)| sectors < *limit)?;
-        Some(Self::of(kind, sectors_per_cluster, sectors, hidden, serial))
+        Some(Self::with_type(
+            kind,
+            sectors_per_cluster,
+            sectors,
+            hidden,
+            serial,
+        ))
     }
 
     /// Uses the given FAT type, which must suit the size.
-    pub(crate) fn of(
+    pub(crate) fn with_type(
         kind: FatType,
         sectors_per_cluster: u64,
         sectors: u64,

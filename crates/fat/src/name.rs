@@ -48,7 +48,7 @@ impl LongName {
     }
 
     /// Checks that the name is allowed for a new file or directory.
-    pub fn check_new(&self) -> Result<(), FileNameError> {
+    pub fn check_creatable(&self) -> Result<(), FileNameError> {
         let is_forbidden = |character: &char| {
             *character == char::REPLACEMENT_CHARACTER || "\"*/:<>?\\|".contains(*character)
         };
@@ -208,7 +208,7 @@ impl LongNameBuilder {
 }
 
 /// Returns part `number` of a name, counting from 1.
-pub(crate) fn part(name: &LongName, number: usize, checksum: u8) -> LongEntry {
+pub(crate) fn long_name_part(name: &LongName, number: usize, checksum: u8) -> LongEntry {
     let units = name.units();
     let parts = name.parts();
     let first = (number - 1) * PART_UNITS;
@@ -229,7 +229,7 @@ pub(crate) fn part(name: &LongName, number: usize, checksum: u8) -> LongEntry {
 pub(crate) type ShortName = [u8; 11];
 
 /// The number of short names tried for a long name. The first nine end in `~N`; the others also contain a hash.
-pub(crate) const CANDIDATES: usize = 18;
+pub(crate) const SHORT_NAME_CANDIDATES: usize = 18;
 const NUMBERS: usize = 9;
 
 fn is_allowed(byte: u8) -> bool {
@@ -237,7 +237,7 @@ fn is_allowed(byte: u8) -> bool {
 }
 
 /// Returns the name in 8.3 form if that is lossless, so that no long name is needed.
-pub(crate) fn exact(name: &LongName) -> Option<ShortName> {
+pub(crate) fn exact_short_name(name: &LongName) -> Option<ShortName> {
     let mut short = [b' '; 11];
     let (mut at, mut end) = (0, 8);
     for unit in name.units() {
@@ -254,7 +254,7 @@ pub(crate) fn exact(name: &LongName) -> Option<ShortName> {
 }
 
 /// The possible aliases of a long name.
-pub(crate) fn candidates(name: &LongName) -> [ShortName; CANDIDATES] {
+pub(crate) fn short_name_candidates(name: &LongName) -> [ShortName; SHORT_NAME_CANDIDATES] {
     let units = name.units();
     let dot = units.iter().rposition(|unit| *unit == u16::from(b'.'));
     let dot = dot.filter(|at| *at > 0);
@@ -262,7 +262,7 @@ pub(crate) fn candidates(name: &LongName) -> [ShortName; CANDIDATES] {
         Some(at) => (&units[..at], &units[at + 1..]),
         None => (units, &[][..]),
     };
-    let mut all = [[b' '; 11]; CANDIDATES];
+    let mut all = [[b' '; 11]; SHORT_NAME_CANDIDATES];
     for (index, short) in all.iter_mut().enumerate() {
         fill(&mut short[8..], extension);
         let number = b'1' + (index % NUMBERS) as u8;

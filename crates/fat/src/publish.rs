@@ -2,7 +2,7 @@
 
 use crate::directory::{FatEntry, FatLookupResult, SlotLocation, VacantSlots};
 use crate::entry::{ARCHIVE, ATTRIBUTES_AT, DELETED, SLOT_BYTES, SLOTS_PER_SECTOR, ShortEntry};
-use crate::name::{checksum, exact, part};
+use crate::name::{checksum, exact_short_name, long_name_part};
 use crate::table::{ClusterSearch, FatLink, adjust_free_hint, is_split, set_link};
 use crate::{CommitStage, FatAbort, FatError, FatVolume, LongName, Sector, Sectors, put};
 
@@ -41,7 +41,7 @@ pub(crate) fn publish(
     } else {
         let tail = vacancy.tail.filter(|tail| !is_split(fat.geometry, *tail));
         let tail = tail.ok_or(FatError::DirectoryFull)?;
-        let Some(cluster) = search.find(fat)? else {
+        let Some(cluster) = search.next_free(fat)? else {
             return Ok(None);
         };
         start_chain(fat, cluster)?;
@@ -111,14 +111,14 @@ fn insert(
 
 /// Writes all slots of an entry; returns the index of the last, which has the short name.
 fn emit(sector: &mut Sector, index: usize, name: &LongName, short: &ShortEntry) -> usize {
-    let parts = match exact(name) {
+    let parts = match exact_short_name(name) {
         Some(_) => 0,
         None => name.parts(),
     };
     let checksum = checksum(&short.name);
     for number in 1..=parts {
         let at = (index + parts - number) * SLOT_BYTES;
-        put(sector, at, &part(name, number, checksum).emit());
+        put(sector, at, &long_name_part(name, number, checksum).emit());
     }
     put(sector, (index + parts) * SLOT_BYTES, &short.emit());
     index + parts
@@ -141,7 +141,7 @@ pub(crate) fn make_directory(
     search: &mut ClusterSearch,
     parent: u32,
 ) -> Result<Option<u32>, FatAbort> {
-    let Some(cluster) = search.find(fat)? else {
+    let Some(cluster) = search.next_free(fat)? else {
         return Ok(None);
     };
     start_chain(fat, cluster)?;

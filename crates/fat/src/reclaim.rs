@@ -94,11 +94,11 @@ impl Tree {
     /// Returns the next entry, or `None` at the end of the tree.
     fn next(&mut self, fat: &mut FatVolume<'_>) -> Result<Option<FatEntry>, FatAbort> {
         loop {
-            if let Some(item) = self.walk.next(fat)? {
+            if let Some(item) = self.walk.next_entry(fat)? {
                 return Ok(Some(item));
             }
             match self.parents.pop() {
-                Some(slots) => self.walk = DirectoryWalk::at(slots),
+                Some(slots) => self.walk = DirectoryWalk::resume(slots),
                 None => return Ok(None),
             }
         }

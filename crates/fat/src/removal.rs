@@ -45,7 +45,7 @@ impl ChainToFree {
     }
 
     /// Creates a cursor that frees an unpublished chain, up to its last known cluster.
-    pub const fn of(new_chain: &NewChain) -> Self {
+    pub const fn unpublished(new_chain: &NewChain) -> Self {
         Self {
             next: new_chain.first,
             last: new_chain.last,

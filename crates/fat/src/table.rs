@@ -227,7 +227,7 @@ impl ClusterSearch {
     }
 
     /// Moves past the range in which `probe` found too few free clusters, and counts that range as scanned.
-    pub(crate) const fn past(self, probe: Self) -> Self {
+    pub(crate) const fn skip_probed(self, probe: Self) -> Self {
         Self {
             next: probe.next,
             scanned: self.scanned.saturating_add(SCAN_BUDGET),
@@ -236,7 +236,7 @@ impl ClusterSearch {
     }
 
     /// Returns a free cluster, or `None` when the transaction's scan budget is used up.
-    pub fn find(&mut self, fat: &mut FatVolume<'_>) -> Result<Option<u32>, FatAbort> {
+    pub fn next_free(&mut self, fat: &mut FatVolume<'_>) -> Result<Option<u32>, FatAbort> {
         while self.left > 0 {
             if self.scanned >= fat.geometry.clusters {
                 return Err(FatError::Full.into());

@@ -2,7 +2,7 @@
 
 use crate::FatVolume;
 use crate::geometry::{FatGeometry, RootDirectory};
-use crate::name::{LongName, candidates, checksum, display_name, exact};
+use crate::name::{LongName, checksum, display_name, exact_short_name, short_name_candidates};
 use crate::table::{FatLink, is_split, link, set_link};
 use crate::{
     CommitStage, FatAbort, FatError, FatFormat, FatTimestamp, FatType, FileNameError, Sector,
@@ -123,7 +123,7 @@ fn setting_a_link_preserves_its_neighbours_and_updates_all_tables() {
         (FatType::Fat16, 9000, 1),
         (FatType::Fat32, 9000, 1),
     ] {
-        let format = FatFormat::of(kind, per_cluster, sectors, 0, 1);
+        let format = FatFormat::with_type(kind, per_cluster, sectors, 0, 1);
         let geometry = geometry_of(&format).expect("it is one");
         assert_eq!(geometry.kind, kind);
         let (sectors, geometry) = (&mut Memory::default(), &geometry);
@@ -169,7 +169,9 @@ fn short_names_are_those_that_other_systems_make() {
         (".PROFILE", None),
     ] {
         assert_eq!(
-            exact(&name(long)).map(|short| text(&short)).as_deref(),
+            exact_short_name(&name(long))
+                .map(|short| text(&short))
+                .as_deref(),
             short,
             "{long}"
         );
@@ -181,7 +183,7 @@ fn short_names_are_those_that_other_systems_make() {
         ("x+y.tar.gz", "X_YTAR~1GZ "),
         ("日本語", "___~1      "),
     ] {
-        let all = candidates(&name(long));
+        let all = short_name_candidates(&name(long));
         assert_eq!(text(&all[0]), first, "{long}");
         let different: std::collections::BTreeSet<_> = all.iter().collect();
         assert_eq!(different.len(), all.len());
@@ -220,9 +222,9 @@ fn only_portable_names_can_be_created_but_others_parse() {
         ("nul.txt", FileNameError::Device),
         (&"x".repeat(196), FileNameError::TooLong),
     ] {
-        assert_eq!(name(text).check_new(), Err(error), "{text}");
+        assert_eq!(name(text).check_creatable(), Err(error), "{text}");
     }
-    assert_eq!(name(&"x".repeat(195)).check_new(), Ok(()));
+    assert_eq!(name(&"x".repeat(195)).check_creatable(), Ok(()));
     let too_long = LongName::parse(&"x".repeat(256));
     assert_eq!(too_long, Err(FileNameError::TooLong));
 }
@@ -236,9 +238,9 @@ fn names_hide_control_characters_and_compare_without_case() {
     // The displayed name can be used for a lookup.
     assert!(raw("bell\u{7}").eq_ignore_case(&name("BELL\u{fffd}")));
     // 2025-01-01T13:33:59Z, from `date`.
-    let stamp = FatTimestamp::of(WallTime::from_secs(1_735_738_439));
+    let stamp = FatTimestamp::from_wall_time(WallTime::from_secs(1_735_738_439));
     assert_eq!((stamp.date, stamp.time), (0x5a21, 0x6c3d));
     assert_eq!(format!("{stamp}"), "2025-01-01 13:33");
-    let before_fat = FatTimestamp::of(WallTime::from_secs(86_400));
+    let before_fat = FatTimestamp::from_wall_time(WallTime::from_secs(86_400));
     assert_eq!(before_fat, FatTimestamp::EPOCH);
 }

@@ -8,12 +8,12 @@ use crate::flow_table::FlowOwner;
 use crate::parser::RemoteFilter;
 use crate::policy::{OpenPort, icmp};
 use crate::rule::Verdict;
-use crate::tuple::Tuple;
+use crate::tuple::PacketTuple;
 use crate::{Firewall, by_default};
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::{
-    Direction, EPHEMERAL_PORT_FIRST, Endpoint, PacketFacts, QuotedPacket, protocol,
+    Direction, EPHEMERAL_PORT_FIRST, Endpoint, PacketInfo, QuotedPacket, protocol,
 };
 
 /// Bits of the flags in a TCP header.
@@ -27,7 +27,7 @@ impl Firewall {
     pub(crate) fn track(
         &mut self,
         now: Instant,
-        facts: &PacketFacts,
+        facts: &PacketInfo,
         key: &FlowKey,
     ) -> Option<FirewallDecision> {
         let slot = self.flows.find(now, key)?;
@@ -38,7 +38,7 @@ impl Firewall {
         }
         let grant = flow.grant;
         self.flows.update(slot, |flow| flow.on_packet(now, facts));
-        if let Grant::Rule(index) = grant {
+        if let FlowGrant::Rule(index) = grant {
             self.rules.record_hit(index, now, facts.bytes);
         }
         Some(by_default(VerdictReason::Flow))
@@ -47,9 +47,9 @@ impl Firewall {
     /// For an outbound segment of an untracked TCP connection, returns who opened it and why it is allowed.
     pub(crate) fn grant_reply(
         &self,
-        facts: &PacketFacts,
+        facts: &PacketInfo,
         key: &FlowKey,
-    ) -> Option<(Direction, Grant)> {
+    ) -> Option<(Direction, FlowGrant)> {
         let is_out = facts.protocol == protocol::TCP && facts.direction == Direction::Out;
         let is_reply = is_out && !is_initial_syn(facts) && facts.tcp_flags & RST == 0;
         (is_reply && !self.policy.is_loopback(facts.interface))
@@ -61,7 +61,7 @@ impl Firewall {
     pub(crate) fn resume_tracking(
         &mut self,
         now: Instant,
-        facts: &PacketFacts,
+        facts: &PacketInfo,
         key: &FlowKey,
         is_connected: impl Fn() -> bool,
     ) -> Option<FirewallDecision> {
@@ -75,7 +75,7 @@ impl Firewall {
     }
 
     /// Returns which side opened an existing TCP connection and why it is allowed, or `None` if it is denied.
-    fn grant_connection(&self, key: &FlowKey) -> Option<(Direction, Grant)> {
+    fn grant_connection(&self, key: &FlowKey) -> Option<(Direction, FlowGrant)> {
         // Services listen below the ephemeral port range.
         let is_outbound =
             key.local.port >= EPHEMERAL_PORT_FIRST && !self.policy.is_open(&local_port(key));
@@ -91,22 +91,22 @@ impl Firewall {
     ///
     /// Closing a listener does not affect its connections, so a flow that the default policy once allowed stays
     /// allowed.
-    fn grant(&self, key: &FlowKey, origin: Direction, was_default: bool) -> Option<Grant> {
+    fn grant(&self, key: &FlowKey, origin: Direction, was_default: bool) -> Option<FlowGrant> {
         match self.rules.find(&key.tuple(origin)) {
             Some(index) => {
                 let is_allowed = self.rules.entries()[index].rule.verdict == Verdict::Allow;
-                is_allowed.then_some(Grant::Rule(index))
+                is_allowed.then_some(FlowGrant::Rule(index))
             }
             None => {
                 let is_out = origin == Direction::Out;
                 let is_allowed = is_out || was_default || self.policy.is_open(&local_port(key));
-                is_allowed.then_some(Grant::Default)
+                is_allowed.then_some(FlowGrant::Default)
             }
         }
     }
 
     /// Whether the packet is an ICMP error about a tracked flow.
-    pub(crate) fn is_related(&self, now: Instant, facts: &PacketFacts) -> bool {
+    pub(crate) fn is_related(&self, now: Instant, facts: &PacketInfo) -> bool {
         let is_icmp = matches!(facts.protocol, protocol::ICMP | protocol::ICMPV6);
         facts.quoted.is_some_and(|quoted| {
             is_icmp
@@ -124,7 +124,7 @@ impl Firewall {
             let Some(flow) = self.flows.get(slot) else {
                 continue;
             };
-            match self.grant(&flow.key, flow.origin, flow.grant == Grant::Default) {
+            match self.grant(&flow.key, flow.origin, flow.grant == FlowGrant::Default) {
                 Some(grant) => self.flows.set_grant(slot, grant),
                 None => self.flows.end(slot),
             }
@@ -142,7 +142,7 @@ impl Firewall {
     }
 }
 
-impl Grant {
+impl FlowGrant {
     /// The decision for the packet that starts a flow.
     pub(crate) const fn decision(self, origin: Direction) -> FirewallDecision {
         match (self, origin) {
@@ -210,7 +210,7 @@ impl FlowState {
 
 /// The reason that a flow is allowed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Grant {
+pub enum FlowGrant {
     /// The rule at this index.
     Rule(usize),
     Default,
@@ -222,7 +222,7 @@ pub struct Flow {
     /// `Out` if this machine started the flow.
     pub origin: Direction,
     pub started_at: Instant,
-    pub grant: Grant,
+    pub grant: FlowGrant,
     pub last_at: Instant,
     pub packets: u64,
     pub bytes: u64,
@@ -244,7 +244,7 @@ struct Progress {
 const STREAM_AFTER: Duration = Duration::from_secs(2);
 
 impl FlowKey {
-    pub const fn of(tuple: &Tuple) -> Self {
+    pub const fn of(tuple: &PacketTuple) -> Self {
         let source = Endpoint::new(tuple.source, tuple.source_port);
         let destination = Endpoint::new(tuple.destination, tuple.destination_port);
         let (local, remote) = match tuple.direction {
@@ -261,12 +261,12 @@ impl FlowKey {
     }
 
     /// Returns the key of the packet that an ICMP error quotes. That packet travelled opposite to the error.
-    pub(crate) const fn of_quoted(facts: &PacketFacts, quoted: &QuotedPacket) -> Self {
+    pub(crate) const fn of_quoted(facts: &PacketInfo, quoted: &QuotedPacket) -> Self {
         let direction = match facts.direction {
             Direction::In => Direction::Out,
             Direction::Out => Direction::In,
         };
-        Self::of(&Tuple {
+        Self::of(&PacketTuple {
             direction,
             interface: facts.interface,
             tenant: facts.tenant,
@@ -279,12 +279,12 @@ impl FlowKey {
     }
 
     /// The tuple of the flow's packets in `direction`.
-    pub(crate) const fn tuple(&self, direction: Direction) -> Tuple {
+    pub(crate) const fn tuple(&self, direction: Direction) -> PacketTuple {
         let (source, destination) = match direction {
             Direction::In => (self.remote, self.local),
             Direction::Out => (self.local, self.remote),
         };
-        Tuple {
+        PacketTuple {
             direction,
             interface: self.interface,
             tenant: self.tenant,
@@ -300,9 +300,14 @@ impl FlowKey {
 impl Flow {
     /// Creates a flow from a packet. `origin` may differ from the packet's direction if the TCP connection predates the
     /// flow.
-    pub(crate) fn new(now: Instant, facts: &PacketFacts, origin: Direction, grant: Grant) -> Self {
+    pub(crate) fn new(
+        now: Instant,
+        facts: &PacketInfo,
+        origin: Direction,
+        grant: FlowGrant,
+    ) -> Self {
         let mut flow = Self {
-            key: FlowKey::of(&Tuple::of(facts)),
+            key: FlowKey::of(&PacketTuple::of(facts)),
             origin,
             started_at: now,
             grant,
@@ -316,7 +321,7 @@ impl Flow {
     }
 
     /// Updates the counters and state for a packet.
-    pub(crate) fn on_packet(&mut self, now: Instant, facts: &PacketFacts) {
+    pub(crate) fn on_packet(&mut self, now: Instant, facts: &PacketInfo) {
         self.packets += 1;
         self.bytes += facts.bytes as u64;
         self.last_at = self.last_at.max(now);
@@ -337,7 +342,7 @@ impl Flow {
     }
 
     /// Whether this packet opens a new connection between the same endpoints.
-    pub(crate) fn is_reopened_by(&self, facts: &PacketFacts) -> bool {
+    pub(crate) fn is_reopened_by(&self, facts: &PacketInfo) -> bool {
         is_initial_syn(facts) && self.state() == FlowState::Closing
     }
 
@@ -367,6 +372,6 @@ impl Flow {
 }
 
 /// Whether the packet is a TCP SYN without ACK.
-pub(crate) const fn is_initial_syn(facts: &PacketFacts) -> bool {
+pub(crate) const fn is_initial_syn(facts: &PacketInfo) -> bool {
     facts.protocol == protocol::TCP && facts.tcp_flags & (SYN | ACK) == SYN
 }

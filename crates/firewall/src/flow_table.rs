@@ -15,7 +15,7 @@
 //! Each flow has one owner: the remote address or tenant that started it. Every call takes constant time. Invariants: a
 //! remote address's rank equals its number of flows, and each owner's flows are ordered by their last packet.
 
-use crate::conntrack::{Flow, FlowKey, FlowState, Grant};
+use crate::conntrack::{Flow, FlowGrant, FlowKey, FlowState};
 use crate::limits::{FLOWS_MAX, FLOWS_TENANT_MAX};
 use crate::tuple::SeededHash;
 use alloc::vec::Vec;
@@ -44,7 +44,7 @@ pub struct FlowTable {
     order: Links,
     by_state: [List; FlowState::ALL.len()],
     free: List,
-    shares: Shares,
+    shares: FlowsByOwner,
     counts: FlowCounts,
     high_water: usize,
 }
@@ -78,7 +78,7 @@ impl FlowTable {
             order: Links::new(flows),
             by_state: [List::EMPTY; FlowState::ALL.len()],
             free: List::EMPTY,
-            shares: Shares::new(flows, seed),
+            shares: FlowsByOwner::new(flows, seed),
             counts: FlowCounts::default(),
             high_water: 0,
         };
@@ -116,7 +116,7 @@ impl FlowTable {
         self.shares.touch(slot);
     }
 
-    pub(crate) fn set_grant(&mut self, slot: u16, grant: Grant) {
+    pub(crate) fn set_grant(&mut self, slot: u16, grant: FlowGrant) {
         let flow = self.slots.get_mut(usize::from(slot));
         if let Some(flow) = flow.and_then(Option::as_mut) {
             flow.grant = grant;
@@ -159,7 +159,7 @@ impl FlowTable {
                 shares.max_by_key(|(_, count)| *count)?.0
             };
             // If all flows are outbound, evict a flow of the tenant that has the most.
-            if let Some(slot) = self.shares.heaviest().or_else(of_tenant) {
+            if let Some(slot) = self.shares.eviction_candidate().or_else(of_tenant) {
                 self.counts.pushed_out += 1;
                 self.remove(slot);
             }
@@ -216,7 +216,7 @@ impl FlowTable {
     }
 
     /// Remote addresses and the number of flows that each started, in descending order.
-    pub fn remotes(&self) -> impl Iterator<Item = (IpAddr, usize)> {
+    pub fn flows_per_remote(&self) -> impl Iterator<Item = (IpAddr, usize)> {
         self.shares.iter()
     }
 
@@ -242,7 +242,7 @@ impl FlowTable {
                 .used(self.used() as u64)
                 .high_water(self.high_water as u64)
                 .refused(self.counts.pushed_out)
-                .ring(),
+                .evicting(),
         );
         let tenants = Tenant::all().filter(|tenant| *tenant != Tenant::KERNEL);
         let shares = tenants.map(|tenant| self.shares.of_tenant(tenant).1);
@@ -251,7 +251,7 @@ impl FlowTable {
                 FLOWS_TENANT_MAX, used: shares.max().unwrap_or(0),
                 refused: self.counts.pushed_out_for_tenant
             )
-            .ring(),
+            .evicting(),
         );
     }
 
@@ -270,8 +270,8 @@ impl FlowTable {
             | u64::from(key.protocol) << 32
             | (key.tenant.index() as u64) << 40
             | (key.interface as u64) << 48;
-        let hash = self.seed.address(key.remote.address);
-        hash.address(key.local.address).mix(rest)
+        let hash = self.seed.mix_address(key.remote.address);
+        hash.mix_address(key.local.address).mix(rest)
     }
 }
 
@@ -325,7 +325,7 @@ pub(crate) enum FlowOwner {
     Remote(IpAddr),
 }
 
-pub(crate) struct Shares {
+pub(crate) struct FlowsByOwner {
     /// The slots of all owners. The tenants come first, followed by the remote addresses.
     owners: Vec<Slot>,
     buckets: Buckets,
@@ -348,7 +348,7 @@ struct Slot {
     flows: List,
 }
 
-impl Shares {
+impl FlowsByOwner {
     pub(crate) fn new(flows: usize, seed: SeededHash) -> Self {
         let slots = TENANTS_MAX + flows;
         let empty = Slot {
@@ -392,12 +392,12 @@ impl Shares {
         self.rank(slot, |links, flows| links.remove(flows, flow));
         let Slot { address, flows } = self.owners[usize::from(slot)];
         if flows.count() == 0 && is_remote(slot) {
-            self.buckets.remove(self.seed.address(address), slot);
+            self.buckets.remove(self.seed.mix_address(address), slot);
         }
     }
 
     /// The least recently used flow of the remote address with the most flows.
-    pub(crate) fn heaviest(&self) -> Option<u16> {
+    pub(crate) fn eviction_candidate(&self) -> Option<u16> {
         let heaviest = self.ranks[self.highest].first()?;
         self.owners[usize::from(heaviest)].flows.first()
     }
@@ -441,7 +441,7 @@ impl Shares {
 
     /// The slot of a remote address; a new address gets a free one.
     fn slot_for(&mut self, address: IpAddr) -> u16 {
-        let hash = self.seed.address(address);
+        let hash = self.seed.mix_address(address);
         let is_match = |slot: usize| self.owners[slot].address == address;
         if let Some(slot) = self.buckets.find(hash, is_match) {
             return slot;
@@ -496,7 +496,7 @@ mod tests {
 
     #[test]
     fn eviction_order_agrees_with_a_reference_model() {
-        let mut shares = Shares::new(usize::from(FLOWS), SeededHash::new(1));
+        let mut shares = FlowsByOwner::new(usize::from(FLOWS), SeededHash::new(1));
         // Flows and their owners in LRU order.
         let mut list: Vec<(u16, u64)> = Vec::new();
         let mut prng = Prng::new(2);
@@ -523,7 +523,7 @@ mod tests {
             }
             let count = |number| list.iter().filter(|(_, own)| *own == number).count();
             let max = (2..12).map(count).max().unwrap();
-            let heaviest = shares.heaviest();
+            let heaviest = shares.eviction_candidate();
             let number = list.iter().find(|(own, _)| Some(*own) == heaviest);
             let number = number.map(|(_, number)| *number);
             assert_eq!(number.map(count).unwrap_or_default(), max);
@@ -541,13 +541,13 @@ mod tests {
 
     #[test]
     fn an_ipv6_network_counts_as_one_address() {
-        let mut shares = Shares::new(4, SeededHash::new(1));
+        let mut shares = FlowsByOwner::new(4, SeededHash::new(1));
         let remote = |address: &str| FlowOwner::Remote(address.parse().unwrap());
         shares.add(0, remote("10.0.0.1"));
         shares.add(1, remote("fd00::1"));
         shares.add(2, remote("fd00::ffff:2"));
         shares.add(3, remote("fd00:0:0:1::2"));
-        assert_eq!(shares.heaviest(), Some(1));
+        assert_eq!(shares.eviction_candidate(), Some(1));
         let network = "fd00::".parse().unwrap();
         assert_eq!(shares.iter().next(), Some((network, 2)));
     }

@@ -12,7 +12,7 @@ use rayos_base::evidence::{EVIDENCE_MAX, EvidenceQueue, Suspect, SuspectAction};
 use rayos_base::time::Instant;
 use rayos_base::token_bucket::TokenBucket;
 use rayos_socket::address::network_of;
-use rayos_socket::packet::{Direction, EPHEMERAL_PORT_FIRST, PacketFacts, protocol};
+use rayos_socket::packet::{Direction, EPHEMERAL_PORT_FIRST, PacketInfo, protocol};
 
 /// Packets above this rate are counted but not reported individually.
 const REPORTS_PER_S: u64 = 500;
@@ -44,7 +44,7 @@ impl ThreatGuard {
     pub(crate) fn should_drop(
         &mut self,
         now: Instant,
-        facts: &PacketFacts,
+        facts: &PacketInfo,
         reason: VerdictReason,
     ) -> bool {
         match reason {
@@ -62,7 +62,7 @@ impl ThreatGuard {
     }
 
     /// Whether to refuse a new TCP connection. UDP is exempt: discovery needs it, and UDP services check keys.
-    fn is_barred(&mut self, now: Instant, facts: &PacketFacts) -> bool {
+    fn is_barred(&mut self, now: Instant, facts: &PacketInfo) -> bool {
         if facts.direction == Direction::Out || !is_initial_syn(facts) || facts.source.is_loopback()
         {
             return false;
@@ -88,7 +88,7 @@ impl ThreatGuard {
     }
 
     #[cold]
-    fn report(&mut self, now: Instant, facts: &PacketFacts) {
+    fn report(&mut self, now: Instant, facts: &PacketInfo) {
         let has_ports = matches!(facts.protocol, protocol::TCP | protocol::UDP);
         // Late replies and traceroute probes arrive at ephemeral ports.
         let is_request = is_initial_syn(facts) || facts.destination_port < EPHEMERAL_PORT_FIRST;

@@ -56,21 +56,21 @@ pub use parser::RuleParseError;
 pub use policy::OpenPort;
 pub use rayos_socket::address::network_of;
 pub use rule::{EndpointMatch, PortRange, Prefix, Rule, Verdict, protocol_name};
-pub use rules::{Hits, RuleEntry, RuleLookupCounts};
-pub use tuple::{SeededHash, Tuple};
+pub use rules::{HitCounters, RuleEntry, RuleLookupCounts};
+pub use tuple::{PacketTuple, SeededHash};
 
 use crate::limits::FIREWALL_RULES_MAX;
-use conntrack::{Grant, SYN, is_initial_syn};
+use conntrack::{FlowGrant, SYN, is_initial_syn};
 use core::net::IpAddr;
 use guard::ThreatGuard;
 use policy::{DefaultPolicy, icmp};
 use rayos_base::fixed::Full;
-use rayos_base::measurement::{Visit, emit_counters};
+use rayos_base::measurement::{MeasurementVisitor, emit_counters};
 use rayos_base::metric::Usage;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
 use rayos_base::token_bucket::TokenBucket;
-use rayos_socket::packet::{Direction, PacketFacts, protocol};
+use rayos_socket::packet::{Direction, PacketInfo, protocol};
 use rules::Rules;
 
 /// Rate limit for echo requests that start a flow; those of a tracked flow are not limited.
@@ -99,7 +99,7 @@ pub struct VerdictCounts {
     /// Rejected packets that got no reply because of the rate limit.
     pub rejects_suppressed: u64,
     /// The hits for each reason, in the order of `VerdictReason::NAMES`.
-    pub by_reason: [Hits; VerdictReason::KINDS],
+    pub by_reason: [HitCounters; VerdictReason::KINDS],
     pub rules_refused: u64,
 }
 
@@ -130,7 +130,7 @@ impl Firewall {
     pub fn check(
         &mut self,
         now: Instant,
-        facts: &PacketFacts,
+        facts: &PacketInfo,
         is_connected: impl Fn() -> bool,
     ) -> Verdict {
         let FirewallDecision {
@@ -154,7 +154,7 @@ impl Firewall {
     }
 
     /// Whether a flow between other hosts may be forwarded. Only a rule can forbid it.
-    pub fn may_forward(&mut self, now: Instant, tuple: &Tuple, bytes: usize) -> bool {
+    pub fn may_forward(&mut self, now: Instant, tuple: &PacketTuple, bytes: usize) -> bool {
         self.rules.find(tuple).is_none_or(|index| {
             self.rules.record_hit(index, now, bytes);
             self.rules()[index].rule.verdict == Verdict::Allow
@@ -162,13 +162,13 @@ impl Firewall {
     }
 
     /// Returns a version number that changes whenever the rules change.
-    pub const fn version(&self) -> u64 {
+    pub const fn rules_version(&self) -> u64 {
         self.rules.version
     }
 
     /// A dry run of `check`, without side effects.
-    pub fn explain(&self, now: Instant, facts: &PacketFacts) -> FirewallDecision {
-        let tuple = Tuple::of(facts);
+    pub fn dry_run(&self, now: Instant, facts: &PacketInfo) -> FirewallDecision {
+        let tuple = PacketTuple::of(facts);
         let key = FlowKey::of(&tuple);
         let flow = self.flows.find(now, &key);
         let flow = flow.and_then(|slot| self.flows.get(slot));
@@ -191,10 +191,10 @@ impl Firewall {
     fn decide(
         &mut self,
         now: Instant,
-        facts: &PacketFacts,
+        facts: &PacketInfo,
         is_connected: impl Fn() -> bool,
     ) -> FirewallDecision {
-        let tuple = Tuple::of(facts);
+        let tuple = PacketTuple::of(facts);
         let key = FlowKey::of(&tuple);
         if let Some(decision) = self.track(now, facts, &key) {
             return decision;
@@ -228,8 +228,8 @@ impl Firewall {
         // Loopback replies pass without a flow.
         if decision.reason != VerdictReason::Loopback && starts_flow(facts) {
             let grant = match decision.reason {
-                VerdictReason::Rule(index) => Grant::Rule(index),
-                _ => Grant::Default,
+                VerdictReason::Rule(index) => FlowGrant::Rule(index),
+                _ => FlowGrant::Default,
             };
             let flow = Flow::new(now, facts, facts.direction, grant);
             self.flows.insert(now, flow);
@@ -237,7 +237,7 @@ impl Firewall {
         decision
     }
 
-    fn decision_for(&self, facts: &PacketFacts, index: Option<usize>) -> FirewallDecision {
+    fn decision_for(&self, facts: &PacketInfo, index: Option<usize>) -> FirewallDecision {
         match index {
             Some(index) => FirewallDecision {
                 verdict: self.rules.entries()[index].rule.verdict,
@@ -248,7 +248,7 @@ impl Firewall {
     }
 
     /// Adds a rule before rule `number`, or at the end. Returns its number.
-    pub fn add(&mut self, rule: Rule, number: Option<usize>) -> Result<usize, Full> {
+    pub fn add_rule(&mut self, rule: Rule, number: Option<usize>) -> Result<usize, Full> {
         let index = number.map(|number| number.saturating_sub(1));
         let result = self.rules.add(rule, index);
         self.counts.rules_refused += u64::from(result.is_err());
@@ -257,7 +257,7 @@ impl Firewall {
     }
 
     /// Removes the rule with this number, counted from 1; `None` when there is none.
-    pub fn remove(&mut self, number: usize) -> Option<RuleEntry> {
+    pub fn remove_rule(&mut self, number: usize) -> Option<RuleEntry> {
         let entry = self.rules.remove(number.checked_sub(1)?)?;
         self.revalidate_flows();
         Some(entry)
@@ -315,13 +315,16 @@ impl Firewall {
 
     /// How many times each lookup path was used to find the rule for a packet without a flow.
     pub const fn lookup_counts(&self) -> RuleLookupCounts {
-        self.rules.paths()
+        self.rules.lookup_counts()
     }
 
     /// The number of checks that needed no search, and the total.
     pub fn fast_path_hits(&self) -> (u64, u64) {
         let checks = self.counts.checks();
-        (checks - self.rules.paths().search.min(checks), checks)
+        (
+            checks - self.rules.lookup_counts().search.min(checks),
+            checks,
+        )
     }
 
     /// Turns the fast paths on or off. With them off, every packet outside a flow needs a rule search.
@@ -338,7 +341,7 @@ impl Firewall {
         &self.flows
     }
 
-    pub fn visit_measurements(&self, visit: &mut Visit<'_>) {
+    pub fn visit_measurements(&self, visit: &mut MeasurementVisitor<'_>) {
         self.flows.counts().visit(&[], visit);
         let (counts, help) = (&self.counts, "Packets by what the firewall decided.");
         let decided = [
@@ -365,7 +368,7 @@ const fn by_default(reason: VerdictReason) -> FirewallDecision {
 }
 
 /// Whether this packet starts a flow, so that replies pass.
-fn starts_flow(facts: &PacketFacts) -> bool {
+fn starts_flow(facts: &PacketInfo) -> bool {
     let is_unicast =
         !is_multicast_or_broadcast(facts.destination) && !facts.source.is_unspecified();
     match facts.protocol {

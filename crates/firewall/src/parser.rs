@@ -12,7 +12,7 @@ use core::net::{IpAddr, SocketAddr};
 use rayos_base::fixed::Text;
 use rayos_base::limits::TENANTS_MAX;
 use rayos_base::tenant::Tenant;
-use rayos_socket::packet::{Direction, Endpoint, PacketFacts, protocol};
+use rayos_socket::packet::{Direction, Endpoint, PacketInfo, protocol};
 
 /// The kind of input to parse.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -58,7 +58,7 @@ impl RemoteFilter {
     }
 }
 
-pub struct Parser {
+pub struct RuleParser {
     syntax: RuleSyntax,
     state: State,
     rule: Rule,
@@ -115,22 +115,22 @@ const ANY: &str = "any";
 
 /// Parses the arguments of `firewall add`.
 pub fn parse_rule(args: &[&str]) -> Result<NewRule, RuleParseError> {
-    Parser::parse(RuleSyntax::Rule, args)?.finish()
+    RuleParser::parse(RuleSyntax::Rule, args)?.finish()
 }
 
 /// Parses the arguments of `firewall test` as the first packet of a flow.
-pub fn parse_packet(args: &[&str]) -> Result<PacketFacts, RuleParseError> {
-    Parser::parse(RuleSyntax::Packet, args)?.finish_packet()
+pub fn parse_packet(args: &[&str]) -> Result<PacketInfo, RuleParseError> {
+    RuleParser::parse(RuleSyntax::Packet, args)?.finish_packet()
 }
 
 /// Calls `offer` with every keyword that may follow `args`.
 pub fn complete(syntax: RuleSyntax, args: &[&str], offer: &mut dyn FnMut(&'static str)) {
-    if let Ok(parser) = Parser::parse(syntax, args) {
+    if let Ok(parser) = RuleParser::parse(syntax, args) {
         parser.complete(offer);
     }
 }
 
-impl Parser {
+impl RuleParser {
     fn new(syntax: RuleSyntax) -> Self {
         Self {
             syntax,
@@ -252,20 +252,20 @@ impl Parser {
     fn finish(self) -> Result<NewRule, RuleParseError> {
         let missing = match self.state {
             State::Clause => None,
-            State::Verdict => Some(Missing::Verdict),
-            State::Address(_) => Some(Missing::Address),
-            State::Port(_) => Some(Missing::Port),
-            State::Protocol => Some(Missing::Protocol),
-            State::Tenant => Some(Missing::Tenant),
-            State::Interface => Some(Missing::Interface),
-            State::Number => Some(Missing::Number),
+            State::Verdict => Some(MissingRulePart::Verdict),
+            State::Address(_) => Some(MissingRulePart::Address),
+            State::Port(_) => Some(MissingRulePart::Port),
+            State::Protocol => Some(MissingRulePart::Protocol),
+            State::Tenant => Some(MissingRulePart::Tenant),
+            State::Interface => Some(MissingRulePart::Interface),
+            State::Number => Some(MissingRulePart::Number),
         };
         if let Some(missing) = missing {
             return Err(RuleParseError::Missing(missing));
         }
         // Reject a bare `deny`, because a rule that matches everything must say `any` explicitly.
         if self.seen == 0 {
-            return Err(RuleParseError::Missing(Missing::Clause));
+            return Err(RuleParseError::Missing(MissingRulePart::Clause));
         }
         let rule = self.rule;
         let allows_ports = matches!(rule.protocol, None | Some(protocol::TCP | protocol::UDP));
@@ -293,7 +293,7 @@ impl Parser {
         })
     }
 
-    fn finish_packet(self) -> Result<PacketFacts, RuleParseError> {
+    fn finish_packet(self) -> Result<PacketInfo, RuleParseError> {
         let NewRule { rule, .. } = self.finish()?;
         let address = |side: &EndpointMatch, missing| match side.prefix {
             Some(prefix) => Ok(prefix.address),
@@ -301,13 +301,17 @@ impl Parser {
         };
         let port = |side: &EndpointMatch| side.ports.map_or(0, |ports| ports.first);
         let missing = |missing| move || RuleParseError::Missing(missing);
-        let protocol = rule.protocol.ok_or_else(missing(Missing::ProtocolName))?;
-        Ok(PacketFacts {
-            direction: rule.direction.ok_or_else(missing(Missing::Direction))?,
+        let protocol = rule
+            .protocol
+            .ok_or_else(missing(MissingRulePart::ProtocolName))?;
+        Ok(PacketInfo {
+            direction: rule
+                .direction
+                .ok_or_else(missing(MissingRulePart::Direction))?,
             interface: rule.interface.unwrap_or(0),
             tenant: rule.tenant.unwrap_or(Tenant::KERNEL),
-            source: address(&rule.source, Missing::From)?,
-            destination: address(&rule.destination, Missing::To)?,
+            source: address(&rule.source, MissingRulePart::From)?,
+            destination: address(&rule.destination, MissingRulePart::To)?,
             protocol,
             source_port: port(&rule.source),
             destination_port: port(&rule.destination),
@@ -377,7 +381,7 @@ pub(crate) fn excerpt(word: &str) -> Excerpt {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RuleParseError {
     #[error("{0}")]
-    Missing(Missing),
+    Missing(MissingRulePart),
     /// The first word is not an action.
     #[error("unknown action \"{0}\"; use allow, deny or reject")]
     InvalidVerdict(Excerpt),
@@ -415,7 +419,7 @@ pub enum RuleParseError {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Missing {
+pub enum MissingRulePart {
     #[error("missing rule; for example: deny in tcp port 23")]
     Verdict,
     #[error("missing condition; \"any\" matches every packet")]

@@ -6,7 +6,7 @@ use crate::rule::Rule;
 use rayos_base::fixed::{Full, Map};
 use rayos_base::metric::Usage;
 use rayos_base::tenant::Tenant;
-use rayos_socket::packet::{Direction, PacketFacts, protocol};
+use rayos_socket::packet::{Direction, PacketInfo, protocol};
 
 /// A port with a listener.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -64,7 +64,7 @@ impl DefaultPolicy {
         usage!(FIREWALL_OFFERS_MAX, used: self.open_ports.len(), refused: self.refused)
     }
 
-    pub(crate) fn classify(&self, facts: &PacketFacts) -> VerdictReason {
+    pub(crate) fn classify(&self, facts: &PacketInfo) -> VerdictReason {
         if self.is_loopback(facts.interface) {
             return VerdictReason::Loopback;
         }
@@ -93,7 +93,7 @@ impl DefaultPolicy {
     /// subject only to rules that target them explicitly. Returns `None` for other packets.
     ///
     /// This lets `deny in any` block outside traffic without breaking neighbour discovery or DHCP.
-    pub(crate) fn exemption(&self, facts: &PacketFacts) -> Option<fn(&Rule) -> bool> {
+    pub(crate) fn exemption(&self, facts: &PacketInfo) -> Option<fn(&Rule) -> bool> {
         match facts.protocol {
             _ if self.is_loopback(facts.interface) => Some(|rule| rule.interface.is_some()),
             protocol::ICMPV6 if icmp::is_link_control(facts.icmp_type) => {
@@ -105,7 +105,7 @@ impl DefaultPolicy {
     }
 
     /// Whether the packet is between one of our DHCP clients and a server.
-    fn is_dhcp(&self, facts: &PacketFacts) -> bool {
+    fn is_dhcp(&self, facts: &PacketInfo) -> bool {
         let ports = match facts.direction {
             Direction::In => (facts.source_port, facts.destination_port),
             Direction::Out => (facts.destination_port, facts.source_port),

@@ -1,6 +1,6 @@
 //! One rule: which packets it matches, and what happens to them.
 
-use crate::tuple::Tuple;
+use crate::tuple::PacketTuple;
 use core::fmt;
 use core::net::IpAddr;
 use rayos_base::tenant::Tenant;
@@ -67,7 +67,7 @@ impl Rule {
         }
     }
 
-    pub fn matches(&self, tuple: &Tuple) -> bool {
+    pub fn matches(&self, tuple: &PacketTuple) -> bool {
         self.direction.is_none_or(|it| it == tuple.direction)
             && self.protocol.is_none_or(|it| it == tuple.protocol)
             && self.tenant.is_none_or(|it| it == tuple.tenant)

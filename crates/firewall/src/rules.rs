@@ -14,7 +14,7 @@
 use crate::cache::Cache;
 use crate::limits::FIREWALL_RULES_MAX;
 use crate::rule::{PortRange, Prefix, Rule, Verdict};
-use crate::tuple::{SeededHash, Tuple, bits};
+use crate::tuple::{PacketTuple, SeededHash, bits};
 use alloc::vec::Vec;
 use core::net::IpAddr;
 use rayos_base::fixed::Full;
@@ -38,7 +38,7 @@ pub(crate) struct Rules {
     /// The deny list. Covers only the first block of rules, as the table is too small for more.
     denied_hosts: Cache<Host, u16>,
     /// The deciding rule, or `None` where none matches the tuple.
-    verdicts: Cache<Tuple, Option<u16>>,
+    verdicts: Cache<PacketTuple, Option<u16>>,
     seed: SeededHash,
     /// Whether the deny list and the verdict cache are used.
     pub has_fast_paths: bool,
@@ -49,17 +49,17 @@ pub(crate) struct Rules {
 #[derive(Clone, Copy, Debug)]
 pub struct RuleEntry {
     pub rule: Rule,
-    pub hits: Hits,
+    pub hits: HitCounters,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Hits {
+pub struct HitCounters {
     pub packets: u64,
     pub bytes: u64,
     pub last: Option<Instant>,
 }
 
-impl Hits {
+impl HitCounters {
     pub(crate) fn add(&mut self, now: Instant, bytes: usize) {
         self.packets += 1;
         self.bytes += bytes as u64;
@@ -96,7 +96,7 @@ impl Rules {
     }
 
     /// The index of the first matching rule.
-    pub(crate) fn decide(&mut self, tuple: &Tuple) -> Option<usize> {
+    pub(crate) fn decide(&mut self, tuple: &PacketTuple) -> Option<usize> {
         if self.entries.is_empty() {
             return None;
         }
@@ -114,7 +114,7 @@ impl Rules {
             self.paths.deny_list += 1;
             return Some(usize::from(index));
         }
-        let hash = self.seed.tuple(tuple);
+        let hash = self.seed.mix_tuple(tuple);
         if let Some(index) = self.verdicts.get(hash, tuple) {
             self.paths.table += 1;
             return index.map(usize::from);
@@ -127,21 +127,25 @@ impl Rules {
     }
 
     /// Like `decide`, but bypasses the caches and counters.
-    pub(crate) fn find(&self, tuple: &Tuple) -> Option<usize> {
+    pub(crate) fn find(&self, tuple: &PacketTuple) -> Option<usize> {
         self.find_among(tuple, |_| true)
     }
 
     /// Like `decide`, but considers only rules that satisfy `applies`.
     pub(crate) fn decide_among(
         &mut self,
-        tuple: &Tuple,
+        tuple: &PacketTuple,
         applies: fn(&Rule) -> bool,
     ) -> Option<usize> {
         self.paths.search += u64::from(!self.entries.is_empty());
         self.find_among(tuple, applies)
     }
 
-    pub(crate) fn find_among(&self, tuple: &Tuple, applies: fn(&Rule) -> bool) -> Option<usize> {
+    pub(crate) fn find_among(
+        &self,
+        tuple: &PacketTuple,
+        applies: fn(&Rule) -> bool,
+    ) -> Option<usize> {
         self.searches
             .iter()
             .enumerate()
@@ -161,7 +165,7 @@ impl Rules {
         }
         let end = self.entries.len();
         let index = index.unwrap_or(end).min(end);
-        let hits = Hits::default();
+        let hits = HitCounters::default();
         self.entries.insert(index, RuleEntry { rule, hits });
         self.rebuild(index);
         Ok(index)
@@ -181,7 +185,7 @@ impl Rules {
         self.entries[index].hits.add(now, bytes);
     }
 
-    pub(crate) const fn paths(&self) -> RuleLookupCounts {
+    pub(crate) const fn lookup_counts(&self) -> RuleLookupCounts {
         self.paths
     }
 
@@ -191,7 +195,9 @@ impl Rules {
     }
 
     fn hash_host(&self, host: &Host) -> SeededHash {
-        self.seed.address(host.source).mix(host.direction as u64)
+        self.seed
+            .mix_address(host.source)
+            .mix(host.direction as u64)
     }
 
     /// Rebuilds the lookup structures for the rules from index `changed` on.
@@ -320,7 +326,7 @@ impl RuleIndex {
     }
 
     /// Returns, in ascending order, the indexes of the rules that may match the packet. No other rule can match.
-    pub(crate) fn candidates(&self, tuple: &Tuple) -> impl Iterator<Item = usize> + use<> {
+    pub(crate) fn candidates(&self, tuple: &PacketTuple) -> impl Iterator<Item = usize> + use<> {
         let mut set = self.directions[tuple.direction as usize];
         set.intersect(&self.tenants[tuple.tenant.index() % TENANTS]);
         set.intersect(&self.interfaces[tuple.interface % INTERFACES]);

@@ -2,11 +2,11 @@
 
 use core::net::IpAddr;
 use rayos_base::tenant::Tenant;
-use rayos_socket::packet::{Direction, PacketFacts};
+use rayos_socket::packet::{Direction, PacketInfo};
 
 /// The packet fields that rules match on. Packets with equal tuples are decided by the same rule.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Tuple {
+pub struct PacketTuple {
     pub direction: Direction,
     pub interface: usize,
     pub tenant: Tenant,
@@ -17,8 +17,8 @@ pub struct Tuple {
     pub destination_port: u16,
 }
 
-impl Tuple {
-    pub const fn of(facts: &PacketFacts) -> Self {
+impl PacketTuple {
+    pub const fn of(facts: &PacketInfo) -> Self {
         Self {
             direction: facts.direction,
             interface: facts.interface,
@@ -56,20 +56,20 @@ impl SeededHash {
         Self((product >> 64) as u64 ^ product as u64)
     }
 
-    pub(crate) const fn address(self, address: IpAddr) -> Self {
+    pub(crate) const fn mix_address(self, address: IpAddr) -> Self {
         let bits = bits(address);
         self.mix(bits as u64)
             .mix((bits >> 64) as u64 ^ address.is_ipv6() as u64)
     }
 
-    pub(crate) const fn tuple(self, tuple: &Tuple) -> Self {
+    pub(crate) const fn mix_tuple(self, tuple: &PacketTuple) -> Self {
         let ports = (tuple.source_port as u64) << 16 | tuple.destination_port as u64;
         let rest = (tuple.protocol as u64) << 32
             | (tuple.direction as u64) << 40
             | (tuple.tenant.index() as u64) << 48
             | (tuple.interface as u64) << 56;
-        self.address(tuple.source)
-            .address(tuple.destination)
+        self.mix_address(tuple.source)
+            .mix_address(tuple.destination)
             .mix(ports | rest)
     }
 
@@ -87,7 +87,7 @@ mod tests {
     #[test]
     fn the_ports_of_one_address_spread_over_a_table() {
         const BUCKETS: usize = 1024;
-        let address = SeededHash::new(7).address([10, 77, 0, 66].into());
+        let address = SeededHash::new(7).mix_address([10, 77, 0, 66].into());
         let mut counts = [0; BUCKETS];
         for port in 0..BUCKETS as u64 * 8 {
             counts[address.mix(port << 16 | 80).bucket(BUCKETS)] += 1;

@@ -8,7 +8,7 @@ use crate::conntrack::{ACK, SYN};
 use crate::{Firewall, PortRange, Prefix, Rule, Verdict};
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::tenant::Tenant;
-use rayos_socket::packet::{Direction, PacketFacts, protocol};
+use rayos_socket::packet::{Direction, PacketInfo, protocol};
 
 /// The number of rules in the benchmark. Adding more would exceed a command's time budget.
 pub const RULE_COUNT: usize = 256;
@@ -32,14 +32,14 @@ pub fn firewall(seed: u64) -> Firewall {
         rule
     });
     for rule in [scanner].into_iter().chain(ports).take(RULE_COUNT) {
-        let added = firewall.add(rule, None);
+        let added = firewall.add_rule(rule, None);
         invariant!(added.is_ok(), "a new firewall has no room for its rules");
     }
     firewall
 }
 
 /// The packet with this number.
-pub fn packet(number: u32) -> PacketFacts {
+pub fn packet(number: u32) -> PacketInfo {
     let (round, step) = (number / 12, number % 12);
     match step {
         10 => incoming(SCANNER, 7, round as u16, SYN),
@@ -60,7 +60,7 @@ pub fn packet(number: u32) -> PacketFacts {
 }
 
 /// A packet from a new host that only the last rule matches.
-pub fn last_rule_packet(number: u32) -> PacketFacts {
+pub fn last_rule_packet(number: u32) -> PacketInfo {
     let port = DENIED_PORTS + RULE_COUNT as u16 - 2;
     incoming(unknown_host(number), 9, port, SYN)
 }
@@ -69,8 +69,8 @@ fn unknown_host(number: u32) -> IpAddr {
     Ipv4Addr::from_bits(UNKNOWN_HOSTS + number % (1 << 17)).into()
 }
 
-fn incoming(source: IpAddr, from: u16, to: u16, tcp_flags: u8) -> PacketFacts {
-    PacketFacts {
+fn incoming(source: IpAddr, from: u16, to: u16, tcp_flags: u8) -> PacketInfo {
+    PacketInfo {
         direction: Direction::In,
         interface: 1,
         tenant: Tenant::KERNEL,
@@ -87,8 +87,8 @@ fn incoming(source: IpAddr, from: u16, to: u16, tcp_flags: u8) -> PacketFacts {
 }
 
 /// The outbound counterpart of `packet`.
-fn reversed(packet: PacketFacts, tcp_flags: u8) -> PacketFacts {
-    PacketFacts {
+fn reversed(packet: PacketInfo, tcp_flags: u8) -> PacketInfo {
+    PacketInfo {
         direction: Direction::Out,
         source: packet.destination,
         destination: packet.source,

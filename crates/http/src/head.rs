@@ -53,7 +53,7 @@ const OTHER_VERSION: HttpError = http_error(
 /// Finds the end of the head at the start of `bytes`, resuming the search at `scanned`.
 ///
 /// A bare LF is accepted as a line ending (RFC 9112, 2.2).
-pub fn find_end(bytes: &[u8], scanned: usize) -> Result<Option<usize>, HttpError> {
+pub fn find_head_end(bytes: &[u8], scanned: usize) -> Result<Option<usize>, HttpError> {
     if bytes
         .first()
         .is_some_and(|first| !first.is_ascii_uppercase())
@@ -84,7 +84,7 @@ fn check_length(length: usize, bytes: &[u8]) -> Result<usize, HttpError> {
     }
 }
 
-/// Parses a complete head, as delimited by `find_end`.
+/// Parses a complete head, as delimited by `find_head_end`.
 pub(crate) fn parse(bytes: &[u8]) -> Result<RequestHead<'_>, HttpError> {
     let head = parse_head(bytes)?;
     // The service limits the size of uploads.
@@ -370,7 +370,7 @@ pub struct HttpRequest<'a> {
 }
 
 /// Percent-decodes `path`. A `%` that is not followed by two hex digits is left unchanged.
-pub fn unescape(path: &str) -> Vec<u8> {
+pub fn percent_decode(path: &str) -> Vec<u8> {
     let (mut rest, mut bytes) = (path.as_bytes(), Vec::new());
     while let [first, more @ ..] = rest {
         let digit = |index: usize| char::from(*more.get(index)?).to_digit(16);

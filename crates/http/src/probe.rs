@@ -130,7 +130,7 @@ pub struct ServerHealth {
 
 impl ServerHealth {
     /// Assumes `is_healthy` until the first result.
-    pub const fn assume(is_healthy: bool) -> Self {
+    pub const fn with_initial_state(is_healthy: bool) -> Self {
         Self {
             is_healthy,
             failures: 0,
@@ -158,7 +158,7 @@ mod tests {
     #[test]
     fn only_the_first_check_can_change_the_state_alone() {
         let thresholds = HealthThresholds { rise: 2, fall: 3 };
-        let mut health = ServerHealth::assume(true);
+        let mut health = ServerHealth::with_initial_state(true);
         let results = [
             false, true, false, true, true, false, false, true, false, false, false,
         ];

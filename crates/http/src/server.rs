@@ -21,8 +21,8 @@ use rayos_base::metric::Usage;
 use rayos_base::span::SpanRecorder;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::wall_clock::WallClock;
-use rayos_socket::fairness::{ClientKey, greediest};
-use rayos_socket::stream::{Protection, StreamId, Streams};
+use rayos_socket::fairness::{ClientKey, client_to_evict};
+use rayos_socket::stream::{StreamId, Streams, TlsMode};
 
 /// The maximum number of connections accepted per step, so that existing connections are not starved.
 const ACCEPTS_PER_STEP: usize = HTTP_CONNECTIONS_MAX;
@@ -119,7 +119,7 @@ impl HttpServer {
     }
 
     /// The last requests, oldest first.
-    pub fn records(&self) -> impl Iterator<Item = &RequestRecord> {
+    pub fn recent_requests(&self) -> impl Iterator<Item = &RequestRecord> {
         self.records.iter()
     }
 
@@ -206,7 +206,7 @@ impl Slots {
             };
             let send_capacity = cx.streams.write_space(stream);
             connection.begin(cx.now, stream, send_capacity, remote.address, port);
-            connection.is_encrypted = !cx.streams.has_tls_mode(stream, &Protection::None);
+            connection.is_encrypted = !cx.streams.has_tls_mode(stream, &TlsMode::None);
             self.connections.push(connection);
             cx.counters.accepted += 1;
             self.high_water = self.high_water.max(self.connections.len());
@@ -219,7 +219,7 @@ impl Slots {
     /// job are exempt because, unlike the new client, they have passed the service's access check.
     fn pick_victim(&self, now: Instant, incoming: ClientKey) -> Option<usize> {
         let clients = self.connections.iter().filter(|it| !it.has_job());
-        let greedy = greediest(clients.map(|it| it.client()), incoming);
+        let greedy = client_to_evict(clients.map(|it| it.client()), incoming);
         self.stalest(|connection| match greedy {
             _ if connection.has_job() => false,
             Some(greedy) => connection.client() == greedy,
@@ -251,7 +251,7 @@ impl Slots {
     fn interrupt_slow_reader(&mut self, waiting: usize, cx: &mut ConnectionContext<'_>) {
         let incoming = self.connections[waiting].client();
         let with_job = self.connections.iter().filter(|it| it.has_job());
-        let greedy = greediest(with_job.map(|it| it.client()), incoming);
+        let greedy = client_to_evict(with_job.map(|it| it.client()), incoming);
         let slow = || {
             self.stalest(|connection| {
                 let is_greedy = Some(connection.client()) == greedy;

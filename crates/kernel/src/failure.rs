@@ -66,7 +66,7 @@ pub fn on_panic(info: &PanicInfo<'_>) -> ! {
         let location = info.location().map_or("?", |location| location.file());
         let text = format_args!("a job has failed: {} ({location})", info.message());
         boot::LOG.write(clock::now(), Level::Error, "jobs", text);
-        sched::jobs::fail();
+        sched::jobs::abort_current_job();
     }
     let fault = FaultContext {
         at: None,
@@ -116,7 +116,7 @@ pub fn on_exception(frame: &TrapFrame) -> ! {
 
 /// Handles an NMI. If another core is writing a report, this core records its position and halts; otherwise the NMI
 /// signals a hardware failure.
-pub fn on_non_maskable(frame: &TrapFrame) {
+pub fn on_nmi(frame: &TrapFrame) {
     let reporter = REPORTER.load(Acquire);
     if reporter == NONE {
         let reason = format_args!("non-maskable interrupt: hardware failure");
@@ -137,7 +137,7 @@ pub fn on_hang(thread: ThreadId, ran: Duration) -> ! {
     become_reporter();
     let (at, frame) = match location.saved_stack {
         Some(stack) => backtrace::saved_frame(stack),
-        None => core_local::of(location.core).map_or((0, 0), |it| {
+        None => core_local::for_core(location.core).map_or((0, 0), |it| {
             (it.stopped_at.load(Acquire), it.stopped_frame.load(Relaxed))
         }),
     };
@@ -160,7 +160,7 @@ fn become_reporter() {
         // Another core is already reporting, and its interrupt to stop this core is on the way.
         Err(_) => cpu::halt_forever(),
     }
-    let others = || core_local::online().filter(move |(index, _)| *index != own);
+    let others = || core_local::online_cores().filter(move |(index, _)| *index != own);
     for (_, cells) in others() {
         apic::send_nmi(cells.apic_id.load(Relaxed));
     }
@@ -178,7 +178,7 @@ fn report_and_end(reason: fmt::Arguments<'_>, fault: &FaultContext<'_>) -> ! {
     become_reporter();
     let is_halting = HALTS.load(Relaxed);
     let end = if is_halting { "halted" } else { "rebooting" };
-    serial::write_in_emergency(CANCEL);
+    serial::write_unlocked(CANCEL);
     let mut line = EmergencySerial;
     // Writes cannot fail. The report goes to the serial line first, as that is the least likely to be broken.
     if IS_REPORTING.swap(true, AcqRel) {
@@ -207,7 +207,7 @@ fn report_and_end(reason: fmt::Arguments<'_>, fault: &FaultContext<'_>) -> ! {
             let _ = writeln!(screen, "{end}");
         });
     }
-    serial::write_in_emergency(END);
+    serial::write_unlocked(END);
     serial::wait_until_sent();
     match is_halting {
         true => cpu::halt_forever(),
@@ -355,10 +355,10 @@ impl Write for EmergencySerial {
         for part in text.split_inclusive('\n') {
             match part.strip_suffix('\n') {
                 Some(line) => {
-                    serial::write_in_emergency(line.as_bytes());
-                    serial::write_in_emergency(b"\r\n");
+                    serial::write_unlocked(line.as_bytes());
+                    serial::write_unlocked(b"\r\n");
                 }
-                None => serial::write_in_emergency(part.as_bytes()),
+                None => serial::write_unlocked(part.as_bytes()),
             }
         }
         Ok(())

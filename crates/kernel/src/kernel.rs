@@ -198,7 +198,7 @@ impl Kernel {
             self.cx.on_power_button();
         }
         self.cx.deliver_jobs();
-        self.cx.each_awake(|it, cx| it.receive(cx));
+        self.cx.for_each_awake(|it, cx| it.receive(cx));
         if !self.cx.accepts_commands() {
             return;
         }
@@ -217,8 +217,8 @@ impl Kernel {
 
     /// Steps the awake subsystems, and performs a power action if it is due.
     fn decide(&mut self) {
-        self.cx.each_awake(|it, cx| it.step(cx));
-        self.is_stopped = self.cx.maybe_power();
+        self.cx.for_each_awake(|it, cx| it.step(cx));
+        self.is_stopped = self.cx.maybe_run_power_action();
     }
 
     /// Runs background tasks and shell commands.
@@ -299,8 +299,8 @@ impl Kernel {
         if !self.cx.evidence.is_empty() {
             self.cx.wake_all();
         }
-        self.cx.each_awake_rev(|it, cx| it.send(cx));
-        self.is_stopped = self.is_stopped || self.cx.maybe_power();
+        self.cx.for_each_awake_rev(|it, cx| it.send(cx));
+        self.is_stopped = self.is_stopped || self.cx.maybe_run_power_action();
     }
 }
 

@@ -5,6 +5,7 @@
 //! [`kernel::Kernel`] runs them in ticks.
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
+#![warn(unreachable_pub)]
 
 extern crate alloc;
 #[macro_use]

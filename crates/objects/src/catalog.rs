@@ -65,7 +65,10 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> ObjectStoreResult<(T, &[u8])
 }
 
 /// Decodes a record, or only its leading fields.
-pub fn get<T: DeserializeOwned>(catalog: &Catalog, field: &str) -> ObjectStoreResult<Option<T>> {
+pub fn get_record<T: DeserializeOwned>(
+    catalog: &Catalog,
+    field: &str,
+) -> ObjectStoreResult<Option<T>> {
     catalog
         .get(field.as_bytes())
         .map(|it| Ok(decode(it)?.0))
@@ -73,7 +76,7 @@ pub fn get<T: DeserializeOwned>(catalog: &Catalog, field: &str) -> ObjectStoreRe
 }
 
 /// The records whose names start with `prefix`, with the prefix removed, in arbitrary order.
-pub fn with_prefix<'a>(
+pub fn records_with_prefix<'a>(
     catalog: &'a Catalog,
     prefix: &str,
 ) -> impl Iterator<Item = (&'a str, &'a [u8])> {
@@ -116,9 +119,10 @@ pub struct SpaceMap {
 }
 
 impl SpaceMap {
-    pub fn of(catalog: &Catalog) -> ObjectStoreResult<Self> {
-        let map: PlacementMap = get(catalog, MAP_FIELD)?.ok_or(ObjectStoreError::NoCatalog)?;
-        let rest = get(catalog, NEXT)?.unwrap_or(0)..map.arena.end;
+    pub fn from_catalog(catalog: &Catalog) -> ObjectStoreResult<Self> {
+        let map: PlacementMap =
+            get_record(catalog, MAP_FIELD)?.ok_or(ObjectStoreError::NoCatalog)?;
+        let rest = get_record(catalog, NEXT)?.unwrap_or(0)..map.arena.end;
         let mut unverified: Vec<_> = map.volumes.values().map(|it| it.extent.chunks()).collect();
         let mut used = Vec::new();
         for record in objects(catalog) {
@@ -173,9 +177,12 @@ impl CatalogEdit<'_> {
         self.depend_on(field).then_some(()).ok_or(missing)
     }
 
-    pub(crate) fn get<T: DeserializeOwned>(&mut self, field: &str) -> ObjectStoreResult<Option<T>> {
+    pub(crate) fn get_record<T: DeserializeOwned>(
+        &mut self,
+        field: &str,
+    ) -> ObjectStoreResult<Option<T>> {
         self.depend_on(field);
-        get(self.catalog, field)
+        get_record(self.catalog, field)
     }
 
     pub fn set(&mut self, field: &str, value: &impl Serialize) {
@@ -192,7 +199,7 @@ impl CatalogEdit<'_> {
         change: &mut dyn FnMut(&mut Self, &mut PlacementMap) -> ObjectStoreResult<()>,
     ) -> ObjectStoreResult<()> {
         let mut map: PlacementMap =
-            get(self.catalog, MAP_FIELD)?.ok_or(ObjectStoreError::NoCatalog)?;
+            get_record(self.catalog, MAP_FIELD)?.ok_or(ObjectStoreError::NoCatalog)?;
         if map.shards.len() != DISTSTORE_SHARDS || map.epoch == u64::MAX {
             return Err(ObjectStoreError::OtherVersion);
         }
@@ -212,13 +219,13 @@ impl CatalogEdit<'_> {
         map: &mut PlacementMap,
         bytes: u64,
     ) -> ObjectStoreResult<ChunkExtent> {
-        let mut first = self.get(NEXT)?.unwrap_or(0);
+        let mut first = self.get_record(NEXT)?.unwrap_or(0);
         let count = bytes.div_ceil(CHUNK_BYTES as u64);
         if count
             .checked_add(first)
             .is_none_or(|end| end > map.arena.end)
         {
-            let largest = SpaceMap::of(self.catalog)?
+            let largest = SpaceMap::from_catalog(self.catalog)?
                 .free
                 .into_iter()
                 .max_by_key(|it| it.end - it.start);

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) const CHUNK_BLOCKS: usize = 16;
 pub const CHUNK_BYTES: usize = CHUNK_BLOCKS * BLOCK_BYTES;
-pub const STORED_BLOCKS: u64 = CHUNK_BLOCKS as u64 + 1;
+pub const STORED_CHUNK_BLOCKS: u64 = CHUNK_BLOCKS as u64 + 1;
 /// The address space: 8 TiB.
 pub const CHUNK_COUNT: u64 = 1 << 27;
 /// Number of consecutive chunks in the same shard. They fill about one page of the volume's block map.
@@ -135,7 +135,7 @@ impl StampedBlocks {
     }
 
     /// Number of blocks up to and including the last written one.
-    pub(crate) fn used(&self) -> usize {
+    pub(crate) fn used_blocks(&self) -> usize {
         self.stamps
             .iter()
             .rposition(|it| it.epoch > 0)

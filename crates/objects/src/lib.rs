@@ -47,10 +47,10 @@ pub use chunk::StampedBlocks;
 pub use maintenance::PlacementPlanner;
 pub use map::PlacementMap;
 pub use objects::ObjectRecord;
-pub use volume::{EarlyWrites, VolumeClient};
+pub use volume::{UnreplicatedWrites, VolumeClient};
 
 /// The table of the system keyspace that holds the catalog.
-pub const CATALOG: &str = "diststore";
+pub const CATALOG_TABLE: &str = "diststore";
 
 limits! {
     /// Nodes that hold replicas; each sends heartbeats to all others.

@@ -1,7 +1,7 @@
 //! Background work: heartbeats, placement, and freeing deleted data.
 
 use crate::DISTSTORE_NODES_MAX;
-use crate::catalog::{CatalogEdit, SpaceMap, with_prefix};
+use crate::catalog::{CatalogEdit, SpaceMap, records_with_prefix};
 use crate::chunk::shard_of;
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::map::{ShardMember, ShardSet};
@@ -61,11 +61,11 @@ impl ObjectNode {
     }
 
     /// Sends `operation` to a node; returns whether it was acknowledged.
-    pub async fn notify(&self, node: u8, operation: ChunkOperation) -> bool {
+    pub async fn send_operation(&self, node: u8, operation: ChunkOperation) -> bool {
         let Some(disk) = self.heartbeat_of(node).and_then(|it| it.disk) else {
             return false;
         };
-        let receiver = self.call(
+        let receiver = self.call_replica(
             ShardMember {
                 node,
                 disk: disk.id,
@@ -82,7 +82,10 @@ impl ObjectNode {
             self.tasks.sleep(HEARTBEAT_INTERVAL).await;
             for node in self.map().nodes.keys().filter(|it| **it != self.number) {
                 let missed = take(&mut self.state().peer(*node).missed);
-                if missed.count() > 0 && !self.notify(*node, ChunkOperation::CatchUp(missed)).await
+                if missed.count() > 0
+                    && !self
+                        .send_operation(*node, ChunkOperation::CatchUp(missed))
+                        .await
                 {
                     self.state().peer(*node).missed.add(missed);
                 }
@@ -110,7 +113,7 @@ impl PlacementPlanner<'_> {
             // Any node could plan the moves. The leader does so because it can reach a majority.
             if is_leader
                 && (epoch != planned || !self.liveness_changes(OUT_AFTER).is_empty())
-                && self.plan(OUT_AFTER).await.is_ok()
+                && self.plan_moves(OUT_AFTER).await.is_ok()
             {
                 planned = epoch;
             }
@@ -154,26 +157,26 @@ impl PlacementPlanner<'_> {
     }
 
     /// Marks nodes as out once they have been down for `timeout`, and starts moves.
-    pub async fn plan(&self, timeout: Duration) -> ObjectStoreResult<()> {
+    pub async fn plan_moves(&self, timeout: Duration) -> ObjectStoreResult<()> {
         let liveness_changes = self.liveness_changes(timeout);
         let edit = self.node.catalog.edit_map(move |map| {
             for (node, is_out) in &liveness_changes {
                 map.nodes.entry(*node).and_modify(|it| it.is_out = *is_out);
             }
-            map.plan();
+            map.plan_moves();
             Ok(())
         });
         edit.await
     }
 
-    pub async fn drain(&self, node: u8, is_drained: bool) -> ObjectStoreResult<()> {
+    pub async fn set_drained(&self, node: u8, is_drained: bool) -> ObjectStoreResult<()> {
         self.node.catalog.refresh().await?;
         let edit = self.node.catalog.edit_map(move |map| {
             map.nodes
                 .get_mut(&node)
                 .ok_or(ObjectStoreError::NoNode)?
                 .is_drained = is_drained;
-            map.plan();
+            map.plan_moves();
             let others = map
                 .nodes
                 .values()
@@ -212,7 +215,7 @@ impl GarbageCollector {
                 .catalog
                 .edit(move |it| collector.remove_orphans(it));
             let mut is_done = edit.await.is_ok();
-            let space = self.node.catalog.look_up(SpaceMap::of).await;
+            let space = self.node.catalog.look_up(SpaceMap::from_catalog).await;
             self.node.tasks.sleep(COLLECT_INTERVAL).await;
             let Ok(SpaceMap { free, arena, .. }) = space else {
                 version = None;
@@ -267,7 +270,7 @@ impl GarbageCollector {
                 _ => false,
             }
         };
-        with_prefix(catalog, "")
+        records_with_prefix(catalog, "")
             .map(|(field, _)| field)
             .filter(is_orphan)
             .take(REMOVALS_MAX)

@@ -139,7 +139,7 @@ impl ShardPlacement {
             .chain(self.moving.map(|it| it.to))
     }
 
-    pub fn is_on(&self, node: u8) -> bool {
+    pub fn has_replica_on(&self, node: u8) -> bool {
         self.holders().any(|it| it.node == node)
     }
 
@@ -196,7 +196,7 @@ impl PlacementMap {
     }
 
     /// Starts each shard's next move. With rendezvous hashing, only a joining or leaving node's replicas move.
-    pub fn plan(&mut self) {
+    pub fn plan_moves(&mut self) {
         let usable = self
             .nodes
             .iter()
@@ -219,16 +219,16 @@ impl PlacementMap {
                 .or_else(|| self.next_move(members, wanted));
         }
         let is_needed = |node| {
-            self.shards.iter().any(|it| it.is_on(node))
+            self.shards.iter().any(|it| it.has_replica_on(node))
                 || self.volumes.values().any(|it| it.writer == node)
         };
         self.nodes.retain(|node, it| !it.is_out || is_needed(*node));
     }
 
     /// Whether every replica is on its intended node.
-    pub fn is_placed(&self) -> bool {
+    pub fn is_balanced(&self) -> bool {
         let mut planned = self.clone();
-        planned.plan();
+        planned.plan_moves();
         self.shards
             .iter()
             .zip(planned.shards)

@@ -13,7 +13,7 @@ use crate::peer::{ChunkError, ReplicaHeartbeat, ReplicaMessage, ReplicaPeer};
 use crate::quorum::{QuorumClient, Transfers};
 use crate::repair::Repairer;
 use crate::replica::{LocalReplica, LocalReplicaState};
-use crate::volume::{EarlyWrites, VolumeClient};
+use crate::volume::{UnreplicatedWrites, VolumeClient};
 use crate::{DISTSTORE_SHARDS, ObjectStoreCounters};
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -56,7 +56,7 @@ pub struct ObjectNodeState {
     pub own: ReplicaHeartbeat,
     pub replica: LocalReplicaState,
     pub(crate) transfers: Transfers,
-    pub early_writes: EarlyWrites,
+    pub early_writes: UnreplicatedWrites,
     pub(crate) writers: OpenWriters,
     pub counters: ObjectStoreCounters,
     serial: u64,
@@ -191,7 +191,7 @@ impl ObjectNode {
     }
 
     /// Handles a message fragment from another node.
-    pub fn receive(&self, now: Instant, from: u8, fragment: &[u8]) {
+    pub fn receive_fragment(&self, now: Instant, from: u8, fragment: &[u8]) {
         let mut state = self.state();
         let (has_memory, peer) = (state.has_memory, state.peer(from));
         let is_back = now >= peer.last_seen + LONG_ABSENCE;
@@ -253,7 +253,7 @@ impl ObjectNode {
     }
 
     /// The node and state of each replica of a shard.
-    pub fn replicas(&self, index: usize) -> Vec<(u8, ReplicaState)> {
+    pub fn replica_states(&self, index: usize) -> Vec<(u8, ReplicaState)> {
         let map = self.map();
         let (shard, heartbeat) = (&map.shards[index], |node| {
             self.heartbeat_of(node).unwrap_or_default()
@@ -276,7 +276,7 @@ impl ObjectNode {
         let archived = map
             .nodes
             .keys()
-            .filter(|it| !shard.is_on(**it) && heartbeat(**it).stored.contains(index));
+            .filter(|it| !shard.has_replica_on(**it) && heartbeat(**it).stored.contains(index));
         shard
             .holders()
             .map(|it| (it.node, state(it)))
@@ -287,7 +287,7 @@ impl ObjectNode {
     pub fn health(&self) -> &'static str {
         let map = self.map();
         let is_healthy = |shard| {
-            self.replicas(shard)
+            self.replica_states(shard)
                 .iter()
                 .all(|it| it.1 == ReplicaState::Healthy)
         };
@@ -306,7 +306,7 @@ impl ObjectNode {
                 < map.replicas
         }) {
             "degraded"
-        } else if (0..DISTSTORE_SHARDS).all(is_healthy) && map.is_placed() {
+        } else if (0..DISTSTORE_SHARDS).all(is_healthy) && map.is_balanced() {
             "healthy"
         } else {
             "syncing"
@@ -315,7 +315,7 @@ impl ObjectNode {
 }
 
 fn map_of(catalog: &Catalog) -> Option<Rc<PlacementMap>> {
-    catalog::get::<PlacementMap>(catalog, MAP_FIELD)
+    catalog::get_record::<PlacementMap>(catalog, MAP_FIELD)
         .ok()?
         .filter(|it| it.shards.len() == DISTSTORE_SHARDS)
         .map(Rc::new)
@@ -370,7 +370,7 @@ impl ObjectStoreEngine {
     /// Adopts a newer map. Returns `None` if the catalog is older than this node's map.
     fn update_map(&self, catalog: &Catalog) -> Option<()> {
         let ((id, epoch), known) = (
-            catalog::get::<(u32, u64)>(catalog, MAP_FIELD).ok()??,
+            catalog::get_record::<(u32, u64)>(catalog, MAP_FIELD).ok()??,
             self.node.map(),
         );
         if id == known.id && epoch > known.epoch {

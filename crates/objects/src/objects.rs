@@ -2,7 +2,7 @@
 //!
 //! Invariant: an object becomes visible as a whole, once each of its chunks is on a majority of replicas.
 
-use crate::catalog::{self, Catalog, CatalogEdit, with_prefix};
+use crate::catalog::{self, Catalog, CatalogEdit, records_with_prefix};
 use crate::chunk::{BLOCK_BYTES, CHUNK_BYTES, ChunkSpan, StampedBlocks};
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::map::ChunkExtent;
@@ -75,7 +75,7 @@ pub struct ObjectReader {
 }
 
 impl ObjectRecord {
-    pub fn bytes(&self) -> u64 {
+    pub fn size_bytes(&self) -> u64 {
         self.extents.iter().map(|it| it.bytes).sum()
     }
 }
@@ -99,7 +99,7 @@ impl ObjectName {
         }
     }
 
-    pub fn field(&self) -> String {
+    pub fn catalog_field(&self) -> String {
         format!("o/{}/{}", self.bucket, self.key)
     }
 
@@ -120,7 +120,7 @@ impl ObjectName {
 
     pub fn find(&self, catalog: &Catalog) -> ObjectStoreResult<ObjectRecord> {
         self.check_bucket(catalog)?;
-        catalog::get(catalog, &self.field())?.ok_or(ObjectStoreError::NoObject)
+        catalog::get_record(catalog, &self.catalog_field())?.ok_or(ObjectStoreError::NoObject)
     }
 
     pub(crate) fn put(
@@ -131,7 +131,7 @@ impl ObjectName {
     ) -> ObjectStoreResult<()> {
         edit.require(&self.bucket_field(), ObjectStoreError::NoBucket)?;
         edit.set(&self.change_field(), &node.state().unique_id());
-        edit.set(&self.field(), object);
+        edit.set(&self.catalog_field(), object);
         Ok(())
     }
 
@@ -153,7 +153,7 @@ impl ObjectName {
         edit.depend_on(&self.change_field());
         edit.remove(&self.change_field());
         edit.remove(&self.bucket_field());
-        with_prefix(edit.catalog, &self.field())
+        records_with_prefix(edit.catalog, &self.catalog_field())
             .next()
             .map_or(Ok(()), |_| Err(ObjectStoreError::NotEmpty))
     }
@@ -177,7 +177,7 @@ impl ListingPage<'_> {
         folder: &str,
     ) -> (BTreeMap<&'a str, Option<&'a [u8]>>, bool) {
         let (mut names, mut has_more) = (BTreeMap::new(), false);
-        for (key, record) in with_prefix(catalog, folder) {
+        for (key, record) in records_with_prefix(catalog, folder) {
             let Some(rest) = key.strip_prefix(self.prefix) else {
                 continue;
             };
@@ -222,7 +222,7 @@ impl ObjectWriter {
         node.catalog.edit(allocate).await?;
         let extents = node
             .catalog
-            .look_up(move |catalog| catalog::get::<Vec<ChunkExtent>>(catalog, &lookup_field))
+            .look_up(move |catalog| catalog::get_record::<Vec<ChunkExtent>>(catalog, &lookup_field))
             .await?;
         let extent = extents
             .and_then(|mut it| it.pop())
@@ -359,7 +359,11 @@ impl ObjectReader {
 
 impl ObjectNode {
     /// Stores an object that is in memory, and creates its bucket if need be.
-    pub async fn put(&self, name: ObjectName, data: &[u8]) -> ObjectStoreResult<ObjectRecord> {
+    pub async fn put_object(
+        &self,
+        name: ObjectName,
+        data: &[u8],
+    ) -> ObjectStoreResult<ObjectRecord> {
         let (bucket, wall_secs) = (name.clone(), self.state().wall_secs);
         self.catalog
             .edit(move |edit| bucket.create_bucket(edit, wall_secs))
@@ -376,14 +380,18 @@ impl ObjectNode {
             .await
     }
 
-    pub async fn find(&self, name: ObjectName) -> ObjectStoreResult<ObjectRecord> {
+    pub async fn find_object(&self, name: ObjectName) -> ObjectStoreResult<ObjectRecord> {
         self.catalog
             .look_up(move |catalog| name.find(catalog))
             .await
     }
 
     /// Reads up to `bytes_max` bytes from the start of an object.
-    pub async fn get(&self, object: &ObjectRecord, bytes_max: u64) -> ObjectStoreResult<Vec<u8>> {
+    pub async fn read_object(
+        &self,
+        object: &ObjectRecord,
+        bytes_max: u64,
+    ) -> ObjectStoreResult<Vec<u8>> {
         let (mut reader, mut data) = (ObjectReader::new(self, object, 0..bytes_max), Vec::new());
         while let Some(chunk) = reader.next().await? {
             data.extend_from_slice(&chunk);

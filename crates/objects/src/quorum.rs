@@ -76,8 +76,10 @@ impl QuorumRound {
     }
 
     pub(crate) fn send(&mut self, member: ShardMember, operation: ChunkOperation) {
-        self.waiting
-            .push((member, self.node.call(member, self.map.epoch, operation)));
+        self.waiting.push((
+            member,
+            self.node.call_replica(member, self.map.epoch, operation),
+        ));
     }
 
     pub(crate) fn send_to_all(&mut self, operation: &dyn Fn(ShardMember) -> ChunkOperation) {
@@ -224,7 +226,7 @@ impl QuorumRound {
 
 impl ObjectNode {
     /// Sends a request to a member. The call is cancelled if the member is down or goes down.
-    pub fn call(
+    pub fn call_replica(
         &self,
         member: ShardMember,
         epoch: u64,

@@ -57,7 +57,8 @@ impl Repairer {
     fn has_archived(&self) -> bool {
         let (map, stored) = (self.node.map(), self.node.state().own.stored);
         let mut shards = map.shards.iter().enumerate();
-        shards.any(|(index, shard)| stored.contains(index) && !shard.is_on(self.node.number))
+        shards
+            .any(|(index, shard)| stored.contains(index) && !shard.has_replica_on(self.node.number))
     }
 
     /// Repeats the comparisons that omitted a replica, if all are up now.
@@ -82,13 +83,18 @@ impl Repairer {
         self.node.state().own.syncing = before.stale;
         self.node.state().own.stale = Default::default();
         self.node.catalog.refresh().await.ok()?;
-        let space = self.node.catalog.look_up(SpaceMap::of).await.ok()?;
+        let space = self
+            .node
+            .catalog
+            .look_up(SpaceMap::from_catalog)
+            .await
+            .ok()?;
         let (mut moved, mut commit_at, mut is_done) =
             (Vec::new(), self.node.now() + COMMIT_INTERVAL, true);
         for (index, shard) in map.shards.iter().enumerate() {
             let moving = shard.moving.filter(|it| it.to == member);
             let scrubs = before.unscrubbed.contains(index);
-            let visited = match shard.is_on(self.node.number) {
+            let visited = match shard.has_replica_on(self.node.number) {
                 false => self.drop_shard(index, &space.used).await,
                 true if moving.is_some() || scrubs => {
                     self.sync_shard(member, index, &space.used, scrubs).await
@@ -133,14 +139,16 @@ impl Repairer {
                 if self
                     .node
                     .replica()
-                    .discard(stripe, &|map| !map.shards[shard].is_on(self.node.number))
+                    .discard(stripe, &|map| {
+                        !map.shards[shard].has_replica_on(self.node.number)
+                    })
                     .await
                     .is_none()
                 {
                     return false;
                 }
             }
-            let is_back = self.node.map().shards[shard].is_on(self.node.number);
+            let is_back = self.node.map().shards[shard].has_replica_on(self.node.number);
             self.node.state().own.stored.set(shard, is_back);
         }
         true
@@ -236,7 +244,7 @@ impl Repairer {
         let used = round
             .responses
             .iter()
-            .map(|(_, it)| it.blocks.used())
+            .map(|(_, it)| it.blocks.used_blocks())
             .max()?;
         if !round.intersects_quorums() && !self.has_final_version(&round, chunk).await? {
             return None;
@@ -270,7 +278,9 @@ impl Repairer {
             ChunkOperation::Write
         };
         let newest = round.take_newest(span)?;
-        let response = self.node.call(own, round.map.epoch, write(span, newest));
+        let response = self
+            .node
+            .call_replica(own, round.map.epoch, write(span, newest));
         self.node.tasks.wait(response).await?.ok()?;
         self.node.state().counters.copied += 1;
         Some(())

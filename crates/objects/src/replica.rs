@@ -4,7 +4,7 @@
 //! damaged chunk serves no request until it is replaced.
 
 use crate::chunk::{
-    BLOCK_BYTES, CHUNK_BLOCKS, ChunkSpan, STORED_BLOCKS, StampedBlocks, is_stripe, shard_of,
+    BLOCK_BYTES, CHUNK_BLOCKS, ChunkSpan, STORED_CHUNK_BLOCKS, StampedBlocks, is_stripe, shard_of,
 };
 use crate::map::{PlacementMap, ShardSet};
 use crate::node::{ObjectNode, ReplicaIo, ReplicaIoKind, ReplicaIoSender};
@@ -71,7 +71,7 @@ impl LocalReplica<'_> {
                 let lock = lock(span.chunk).await?;
                 let mut stored = self.load(&lock, span.chunk, CHUNK_BLOCKS).await?;
                 if stored.merge(span.first, &blocks) {
-                    let bytes = stored.emit(stored.used());
+                    let bytes = stored.emit(stored.used_blocks());
                     drop((stored, blocks));
                     self.store(&lock, span.chunk, bytes).await?;
                 }
@@ -124,7 +124,7 @@ impl LocalReplica<'_> {
         self.disk_io(
             &lock,
             chunks.start,
-            (chunks.end - chunks.start) * STORED_BLOCKS,
+            (chunks.end - chunks.start) * STORED_CHUNK_BLOCKS,
             ReplicaIoKind::Discard,
         )
         .await
@@ -223,7 +223,7 @@ impl LocalReplica<'_> {
         count: u64,
         operation: ReplicaIoKind,
     ) -> Result<Vec<u8>, ChunkError> {
-        let ((sender, receiver), first) = (channel(), chunk * STORED_BLOCKS);
+        let ((sender, receiver), first) = (channel(), chunk * STORED_CHUNK_BLOCKS);
         let request = ReplicaIo {
             disk: lock.disk,
             blocks: first..first + count,

@@ -19,7 +19,7 @@ const BYTES_MAX: u64 = 64 << 30;
 
 /// Writes that were acknowledged before they reached a majority.
 #[derive(Default)]
-pub struct EarlyWrites {
+pub struct UnreplicatedWrites {
     /// The volume ID and serial number of each write that is still in flight.
     pub unreplicated: Vec<(u64, u64)>,
     failed_volumes: BTreeSet<u64>,

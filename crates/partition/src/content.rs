@@ -3,8 +3,8 @@
 //! The table of signatures need not be complete, because unrecognised data also counts as foreign.
 
 use crate::gpt::{
-    BACKUP_SECTORS, GptError, GptHeader, PRIMARY_SECTORS, PartitionTable, copy_sectors,
-    is_protective,
+    BACKUP_SECTORS, GptError, GptHeader, PRIMARY_SECTORS, PartitionTable, is_protective,
+    table_extent,
 };
 use crate::plan::DiskLayout;
 use rayos_base::crc32c;
@@ -154,7 +154,7 @@ impl GptSectors<'_> {
             .ok()
             .filter(|_| !self.is_backup_stale(primary.as_ref().err()));
         if let Some(table) = primary.as_ref().ok().or(backup.as_ref()) {
-            return match DiskLayout::of(self.disk, table) {
+            return match DiskLayout::from_table(self.disk, table) {
                 Some(layout) => DiskContents::Ours { layout, damage },
                 None => DiskContents::Foreign {
                     what: "another system's partition table",
@@ -180,7 +180,7 @@ impl GptSectors<'_> {
 
     /// The confirmation code for these contents of this disk. Typing it proves that the user has seen what would be
     /// lost.
-    pub(crate) fn code(&self) -> u32 {
+    pub(crate) fn confirmation_code(&self) -> u32 {
         let disk = [self.disk as u64, self.sectors].map(u64::to_le_bytes);
         crc32c::extend(crc32c::crc32c(disk.as_flattened()), self.bytes)
     }
@@ -195,7 +195,7 @@ impl GptSectors<'_> {
     }
 
     fn table(&self, is_primary: bool) -> Result<PartitionTable, GptError> {
-        let (first, _) = copy_sectors(self.sectors, is_primary);
+        let (first, _) = table_extent(self.sectors, is_primary);
         let (copy, at) = match is_primary {
             true => (self.bytes.get(..PRIMARY_BYTES), 1),
             false => (self.bytes.get(PRIMARY_BYTES..), self.sectors - 1),
@@ -214,7 +214,7 @@ impl GptSectors<'_> {
 
 impl DiskState {
     /// Describes the data that overwriting the disk would destroy, if that is known.
-    pub const fn contents(self) -> Option<&'static str> {
+    pub const fn describe_contents(self) -> Option<&'static str> {
         match self {
             Self::Known(DiskContents::Foreign { what } | DiskContents::Unpartitioned { what }) => {
                 Some(what)
@@ -302,7 +302,7 @@ mod tests {
 
     fn formatted() -> (DiskLayout, Vec<u8>) {
         let layout = DiskLayout::plan(1, SECTORS).expect("it is large enough");
-        let table = layout.table(&mut || Guid::random([3; 16]));
+        let table = layout.table(&mut || Guid::from_random_bytes([3; 16]));
         let mut bytes = vec![0; GPT_BYTES];
         let primary = PRIMARY_BYTES;
         crate::gpt::emit(&table, SECTORS, true, &mut bytes[..primary]);
@@ -368,7 +368,7 @@ mod tests {
     #[test]
     fn the_code_depends_on_the_disk_and_its_contents() {
         let (_, bytes) = formatted();
-        let code = |disk, sectors, bytes| tables(disk, sectors, bytes).code();
+        let code = |disk, sectors, bytes| tables(disk, sectors, bytes).confirmation_code();
         let own = code(1, SECTORS, &bytes);
         assert_eq!(own, code(1, SECTORS, &bytes));
         assert_ne!(own, code(0, SECTORS, &bytes));

@@ -33,7 +33,7 @@ pub(crate) struct BootImage {
 }
 
 impl BootImage {
-    pub(crate) const WHAT: &str = "a RayOS boot image";
+    pub(crate) const DESCRIPTION: &str = "a RayOS boot image";
 
     /// Looks for a boot image in `front`, which holds the first sectors of a disk.
     pub(crate) fn find(disk: usize, facts: &DiskInfo, front: &[u8]) -> Option<Self> {
@@ -148,7 +148,10 @@ impl BootImage {
 }
 
 /// Finds the image to install. There must be exactly one image, as the loader does not report the boot disk.
-pub(crate) fn only_source(shared: &Shared, target: usize) -> Result<Box<BootImage>, &'static str> {
+pub(crate) fn find_source_image(
+    shared: &Shared,
+    target: usize,
+) -> Result<Box<BootImage>, &'static str> {
     let images = shared.images.borrow();
     let mut found = images.iter().flatten().filter(|it| {
         it.region.disk != target

@@ -12,8 +12,8 @@ use crate::content::{
     DiskContents, DiskState, GPT_BYTES, GptSectors, PARTITION_AT, PROBE_SECTORS,
     identify_partition, restore_primary, stash_primary,
 };
-use crate::gpt::{self, BACKUP_SECTORS, Guid, PRIMARY_SECTORS, copy_sectors};
-use crate::install::{BootImage, only_source};
+use crate::gpt::{self, BACKUP_SECTORS, Guid, PRIMARY_SECTORS, table_extent};
+use crate::install::{BootImage, find_source_image};
 use crate::limits::LAYOUT_BUFFER_BYTES;
 use crate::plan::{DiskLayout, DiskTooSmall, initial_images};
 use alloc::boxed::Box;
@@ -35,7 +35,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_block::limits::IO_REQUESTS_MAX;
 use rayos_block::region::DiskRegion;
 use rayos_block::retry::DiskBackoff;
-use rayos_block::{IoDone, IoError, IoMemory, IoOwner, IoRequest, SubmitIo};
+use rayos_block::{IoCompletion, IoError, IoMemory, IoOwner, IoRequest, SubmitIo};
 
 /// The state that `DiskLayouts` shares with its job.
 pub(crate) struct Shared {
@@ -121,7 +121,7 @@ impl DiskLayouts {
     }
 
     /// Starts a format or an installation.
-    pub fn start(
+    pub fn start_format(
         &mut self,
         reply: Sender<FormatOutcome>,
         request: FormatRequest,
@@ -130,7 +130,7 @@ impl DiskLayouts {
         let (disk, code, image) = match request {
             FormatRequest::Format { disk, code } => (disk, code, None),
             FormatRequest::Install { disk, code } => {
-                (disk, code, Some(only_source(&self.shared, disk)?))
+                (disk, code, Some(find_source_image(&self.shared, disk)?))
             }
         };
         let facts = io.facts(disk).ok_or(rayos_block::UNPLUGGED)?;
@@ -189,7 +189,7 @@ impl DiskLayouts {
     }
 
     /// Handles the completion of the current job's request.
-    pub fn on_done(&mut self, now: Instant, done: IoDone, io: &mut dyn SubmitIo) {
+    pub fn on_done(&mut self, now: Instant, done: IoCompletion, io: &mut dyn SubmitIo) {
         if done.request.data.is_some() {
             self.shared.buffer.replace(done.request.data);
         }
@@ -211,7 +211,7 @@ impl DiskLayouts {
             && let Err((error, request)) = io.submit(now, request)
         {
             let result = Err(error);
-            self.on_done(now, IoDone { request, result }, io);
+            self.on_done(now, IoCompletion { request, result }, io);
         }
     }
 }
@@ -357,7 +357,7 @@ impl LayoutJob {
             self.shared.images.borrow_mut()[disk] = image;
             // Move the primary aside, because the backup is also read into the start of the buffer.
             let other_data = stash_primary(&mut self.buffer(), sectors, in_partition);
-            let (first, count) = copy_sectors(sectors, false);
+            let (first, count) = table_extent(sectors, false);
             self.request(Read, first, count).await?;
             if self.shared.is_outdated.get() {
                 continue;
@@ -371,9 +371,9 @@ impl LayoutJob {
             };
             let mut content = tables.content();
             if has_image && let DiskContents::Foreign { what } = &mut content {
-                *what = BootImage::WHAT;
+                *what = BootImage::DESCRIPTION;
             }
-            return Ok((content, tables.code()));
+            return Ok((content, tables.confirmation_code()));
         }
     }
 
@@ -381,7 +381,7 @@ impl LayoutJob {
     async fn write_layout(&self, layout: &DiskLayout) -> Result {
         let sectors = self.facts.sectors;
         for is_primary in [true, false] {
-            let (first, count) = copy_sectors(sectors, is_primary);
+            let (first, count) = table_extent(sectors, is_primary);
             self.buffer()[..count as usize * SECTOR_BYTES].fill(0);
             self.request(Write, first, count).await?;
         }
@@ -409,7 +409,7 @@ impl LayoutJob {
             if is_primary && let Some(image) = &self.image {
                 image.add_loader(&mut self.buffer());
             }
-            let (first, count) = copy_sectors(sectors, is_primary);
+            let (first, count) = table_extent(sectors, is_primary);
             self.request(Write, first, count).await?;
             self.request(Flush, 0, 0).await?;
         }
@@ -423,7 +423,7 @@ impl LayoutJob {
             let count = (source.sectors - at).min(RUN_SECTORS as u64);
             let run = ..count as usize * SECTOR_BYTES;
             let read =
-                IoRequest::kernel(IoOwner::Layout, source.disk, Read, source.first + at, count);
+                IoRequest::for_kernel(IoOwner::Layout, source.disk, Read, source.first + at, count);
             if let Err(error) = self.shared.execute(read).await {
                 self.set_state(DiskState::Probing);
                 return Err(LayoutError::Source(error));
@@ -441,7 +441,7 @@ impl LayoutJob {
     }
 
     async fn request(&self, operation: DiskOperation, sector: u64, sectors: u64) -> Result {
-        let request = IoRequest::kernel(IoOwner::Layout, self.disk, operation, sector, sectors);
+        let request = IoRequest::for_kernel(IoOwner::Layout, self.disk, operation, sector, sectors);
         let result = self.shared.execute(request).await;
         result.map_err(|error| self.fail(error))
     }

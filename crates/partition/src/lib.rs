@@ -44,4 +44,4 @@ pub use content::{DiskContents, DiskState};
 pub use install::{BOOT_STATE_SECTOR, UPDATE_SLOT_SECTORS};
 pub use layouts::DiskLayouts;
 pub use layouts::{FormatRequest, LayoutError};
-pub use plan::{DiskLayout, DiskTooSmall, setup};
+pub use plan::{DiskLayout, DiskTooSmall, log_setup};

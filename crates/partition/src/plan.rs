@@ -75,7 +75,7 @@ impl DiskLayout {
     }
 
     /// Reads the layout from a table; `None` unless RayOS formatted the disk.
-    pub fn of(disk: usize, table: &PartitionTable) -> Option<Self> {
+    pub fn from_table(disk: usize, table: &PartitionTable) -> Option<Self> {
         let region = |partition: &GptPartition| DiskRegion {
             disk,
             first: partition.first,
@@ -147,7 +147,7 @@ impl DiskLayout {
 }
 
 /// Returns the parameters of the log in `area`.
-pub fn setup(layout: &DiskLayout, area: &LogArea) -> LogSetup {
+pub fn log_setup(layout: &DiskLayout, area: &LogArea) -> LogSetup {
     let region = layout.log_area(area);
     let id = match *area == LogArea::VOLUMES {
         true => LogId::of_volumes(region.disk),
@@ -165,9 +165,10 @@ pub(crate) fn initial_images(layout: &DiskLayout, prng: &mut Prng) -> FormatImag
     let mut images: FormatImages = vec![(layout.exchange.first, Box::new(volume))];
     let logs = [LogArea::VOLUMES, LogArea::AUDIT, LogArea::MESSAGES];
     // Format the unassigned areas too, so that subsystems do not find old logs there.
-    let free = (LogArea::FREE_FIRST..LogArea::PART_COUNT).map(|part| LogArea::small("", part, 1));
+    let free = (LogArea::FIRST_UNFORMATTED_PART..LogArea::PART_COUNT)
+        .map(|part| LogArea::small("", part, 1));
     for area in logs.into_iter().chain(free) {
-        let setup = setup(layout, &area);
+        let setup = log_setup(layout, &area);
         // A planned layout has space for every log.
         if let Ok(image) = LogImage::new(&setup, prng.next_u64()) {
             images.push((setup.region.first, Box::new(image)));
@@ -184,7 +185,7 @@ mod tests {
         let mut number = 0;
         move || {
             number += 1;
-            Guid::random([number; 16])
+            Guid::from_random_bytes([number; 16])
         }
     }
 
@@ -203,11 +204,14 @@ mod tests {
             assert_eq!(exchange.first + exchange.sectors, log.first);
             assert_eq!(log.first + log.sectors, pool.first);
             assert!(pool.first + pool.sectors <= sectors - BACKUP_SECTORS);
-            assert_eq!(DiskLayout::of(2, &layout.table(&mut id())), Some(layout));
+            assert_eq!(
+                DiskLayout::from_table(2, &layout.table(&mut id())),
+                Some(layout)
+            );
             let mut end = log.first;
             let logs = [LogArea::VOLUMES, LogArea::AUDIT, LogArea::MESSAGES];
-            let free =
-                (LogArea::FREE_FIRST..LogArea::PART_COUNT).map(|it| LogArea::small("", it, 1));
+            let free = (LogArea::FIRST_UNFORMATTED_PART..LogArea::PART_COUNT)
+                .map(|it| LogArea::small("", it, 1));
             for area in logs.into_iter().chain(free) {
                 let region = layout.log_area(&area);
                 assert_eq!(region.first, end, "{area:?}");
@@ -225,7 +229,7 @@ mod tests {
         for left_out in 0..3 {
             let mut table = layout.table(&mut id());
             table.partitions.remove(left_out);
-            assert_eq!(DiskLayout::of(0, &table), None);
+            assert_eq!(DiskLayout::from_table(0, &table), None);
         }
     }
 }

@@ -7,21 +7,21 @@ use rayos_base::disk::{DiskError, DiskOperation, SECTOR_BYTES};
 use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::report::Report;
 use rayos_base::time::Instant;
-use rayos_block::rig::Rig;
-use rayos_block::{IoDone, IoError, IoOwner, IoRequest, SubmitIo};
+use rayos_block::rig::RamDisks;
+use rayos_block::{IoCompletion, IoError, IoOwner, IoRequest, SubmitIo};
 use std::string::String;
 use std::vec;
 
 const SECTORS: u64 = 65_536;
 
 struct Fixture {
-    rig: Rig,
+    rig: RamDisks,
     layouts: DiskLayouts,
 }
 
 impl Fixture {
     fn new() -> Self {
-        let mut rig = Rig::new(&[SECTORS]);
+        let mut rig = RamDisks::new(&[SECTORS]);
         let layouts = DiskLayouts::new(7, &mut rig);
         Self { rig, layouts }
     }
@@ -43,7 +43,7 @@ impl Fixture {
     fn open(&mut self, code: Option<u32>) -> Result<Receiver<FormatOutcome>, &'static str> {
         let (reply, response) = channel();
         let request = FormatRequest::Format { disk: 0, code };
-        self.layouts.start(reply, request, &self.rig)?;
+        self.layouts.start_format(reply, request, &self.rig)?;
         Ok(response)
     }
 
@@ -65,7 +65,7 @@ impl Fixture {
             bytes: &[front, &disk[back..]].concat(),
             other_data: content::OtherData::default(),
         };
-        edges.code()
+        edges.confirmation_code()
     }
 
     fn has_written(&self) -> bool {
@@ -201,7 +201,7 @@ fn start_blocked_format(fixture: &mut Fixture) -> Receiver<FormatOutcome> {
         fixture.layouts.step(Instant::ZERO, &mut fixture.rig);
         let done = fixture.rig.complete_next().unwrap();
         if edge == "back" {
-            let flush = IoRequest::kernel(IoOwner::Raw(None), 0, DiskOperation::Flush, 0, 0);
+            let flush = IoRequest::for_kernel(IoOwner::Raw(None), 0, DiskOperation::Flush, 0, 0);
             fixture.rig.submit(Instant::ZERO, flush).unwrap();
         }
         fixture
@@ -263,7 +263,7 @@ fn a_disk_with_large_blocks_is_unsupported_and_not_probed_again() {
     fixture.layouts.step(Instant::ZERO, &mut fixture.rig);
     let done = fixture.rig.complete_next().unwrap();
     let result = Err(IoError::Disk(error));
-    let refused = IoDone { result, ..done };
+    let refused = IoCompletion { result, ..done };
     fixture
         .layouts
         .on_done(Instant::ZERO, refused, &mut fixture.rig);
@@ -312,10 +312,10 @@ impl Fixture {
     }
 
     /// Runs an installation, calling `between` after each disk request.
-    fn install(&mut self, code: Option<u32>, between: fn(&mut Rig)) -> Result<usize, String> {
+    fn install(&mut self, code: Option<u32>, between: fn(&mut RamDisks)) -> Result<usize, String> {
         let (reply, response) = channel();
         self.layouts
-            .start(reply, FormatRequest::Install { disk: 0, code }, &self.rig)?;
+            .start_format(reply, FormatRequest::Install { disk: 0, code }, &self.rig)?;
         self.layouts.step(Instant::ZERO, &mut self.rig);
         while let Some(done) = self.rig.complete_next() {
             between(&mut self.rig);
@@ -332,7 +332,7 @@ fn the_table_is_written_only_after_the_whole_boot_image() {
     assert_eq!(fixture.install(None, |_| {}), Ok(3));
     assert!(fixture.install(Some(fixture.code() ^ 1), |_| {}).is_err());
     assert!(!fixture.has_written());
-    let check = |rig: &mut Rig| {
+    let check = |rig: &mut RamDisks| {
         let is_copied = rig.disks[0][1 << 20..].starts_with(&rig.disks[1][SECTOR_BYTES..]);
         assert!(is_copied || !gpt::is_protective(&rig.disks[0]));
     };

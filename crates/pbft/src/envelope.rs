@@ -37,7 +37,7 @@ impl<'a> BftEnvelope<'a> {
         let mut reader = WireReader::new(bytes, VERSION)?;
         let envelope = match (reader.u8()?, reader.u8()?) {
             (1, epoch) => Self::Authenticated(epoch, reader.array()?, reader.rest()),
-            (2, epoch) => Self::Position(epoch, reader.number()?),
+            (2, epoch) => Self::Position(epoch, reader.term_or_index()?),
             (3, epoch) => Self::History(epoch, reader.rest()),
             _ => return Err(DecodeError::Malformed),
         };

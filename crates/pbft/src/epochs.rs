@@ -28,7 +28,7 @@ const HISTORY_BATCHES: u64 = 64;
 
 impl Bft {
     /// Consents to a membership change, or withdraws consent with `None`. Returns the entry's request number.
-    pub fn consent(
+    pub fn consent_to(
         &mut self,
         now: Instant,
         change: Option<LedgerMemberChange>,
@@ -193,7 +193,7 @@ impl EpochChain {
     }
 
     /// The chain up to and including `epoch`.
-    pub fn until(&self, epoch: EpochNumber) -> Self {
+    pub fn through_epoch(&self, epoch: EpochNumber) -> Self {
         let mut earlier = self.clone();
         earlier.handovers.truncate(usize::from(epoch));
         earlier.epochs.truncate(usize::from(epoch) + 1);

@@ -209,13 +209,15 @@ impl LedgerState {
 
     pub fn parse(reader: &mut WireReader<'_>) -> Result<Self, DecodeError> {
         let mut state = Self {
-            sequence: reader.number()?,
-            entries: reader.number()?,
+            sequence: reader.term_or_index()?,
+            entries: reader.term_or_index()?,
             head: reader.array()?,
             ..Self::default()
         };
         let count = reader.u8()?;
-        state.numbers = parse_list(count & !HAS_EPOCH, BFT_MEMBERS_MAX, || reader.number())?;
+        state.numbers = parse_list(count & !HAS_EPOCH, BFT_MEMBERS_MAX, || {
+            reader.term_or_index()
+        })?;
         if count & HAS_EPOCH != 0 {
             state.epoch = reader.u8()?;
             state.consents = parse_list(reader.u8()?, BFT_MEMBERS_MAX, || {
@@ -275,7 +277,7 @@ pub struct EntryCertificate {
 
 /// Why a certificate is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum ProofError {
+pub enum CertificateError {
     #[error("too few members have signed it")]
     Signatures,
     /// The entry does not hash to the signed head.
@@ -287,7 +289,7 @@ pub enum ProofError {
 }
 
 impl EntryCertificate {
-    pub fn of(decided: &DecidedBatch, author: Signer, number: u64) -> Option<Self> {
+    pub fn for_entry(decided: &DecidedBatch, author: Signer, number: u64) -> Option<Self> {
         let mut state = decided.before.clone();
         let mut certificate: Option<Self> = None;
         for request in decided.batch.requests() {
@@ -322,16 +324,16 @@ impl EntryCertificate {
         &self,
         keys: &dyn StatementVerifier,
         sizes: &QuorumSizes,
-    ) -> Result<(), ProofError> {
+    ) -> Result<(), CertificateError> {
         if !self.checkpoint.is_valid(keys, sizes) {
-            return Err(ProofError::Signatures);
+            return Err(CertificateError::Signatures);
         }
         let entry = entry_digest(self.author, self.number, &self.text);
         let all = [&entry].into_iter().chain(&self.following);
         let head = all.fold(self.before, |head, entry| chain(&head, entry));
         match head == self.checkpoint.state.head {
             true => Ok(()),
-            false => Err(ProofError::Entry),
+            false => Err(CertificateError::Entry),
         }
     }
 
@@ -344,7 +346,7 @@ impl EntryCertificate {
     }
 
     pub fn parse(reader: &mut WireReader<'_>) -> Result<Self, DecodeError> {
-        let (author, number) = (Signer(reader.u8()?), reader.number()?);
+        let (author, number) = (Signer(reader.u8()?), reader.term_or_index()?);
         let (text, before) = (reader.length_prefixed()?, reader.array()?);
         if text.len() > BFT_TEXT_BYTES_MAX {
             return Err(DecodeError::Malformed);

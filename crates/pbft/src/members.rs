@@ -6,7 +6,7 @@ use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 use rayos_base::digest::{Digest, Hasher, Hex};
 
 /// Length of a ledger's name. It is long enough that finding another membership with that name is infeasible.
-pub const NAME_BYTES: usize = 16;
+pub const LEDGER_NAME_BYTES: usize = 16;
 
 pub type PublicKey = [u8; 32];
 
@@ -44,8 +44,8 @@ impl LedgerMembers {
     }
 
     /// Returns the name of the ledger founded by these members: a prefix of their digest.
-    pub fn name(&self) -> Hex<'_> {
-        Hex(&self.digest[..NAME_BYTES])
+    pub fn ledger_name(&self) -> Hex<'_> {
+        Hex(&self.digest[..LEDGER_NAME_BYTES])
     }
 
     pub fn list(&self) -> &[LedgerMember] {

@@ -97,22 +97,22 @@ impl BftMessage {
             4 => Self::ViewChange(Arc::new(ViewChange::parse(reader)?)),
             5 => Self::NewView(Arc::new(NewView::parse(reader)?)),
             6 => Self::StatusMessage(StatusMessage {
-                view: reader.number()?,
+                view: reader.term_or_index()?,
                 is_changing: reader.flag()?,
-                certified: reader.number()?,
+                certified: reader.term_or_index()?,
                 missing_batches: reader.u8()?,
                 has_changes: reader.u32()?,
-                changes_view: reader.number()?,
+                changes_view: reader.term_or_index()?,
                 replier: Signer(reader.u8()?),
             }),
-            7 => Self::Batch(reader.number()?, RequestBatch::parse(reader)?),
+            7 => Self::Batch(reader.term_or_index()?, RequestBatch::parse(reader)?),
             8 => {
                 let batch = RequestBatch::parse(reader)?;
                 Self::Decided(batch, Arc::new(LedgerCheckpoint::parse(reader)?))
             }
             9 => Self::Checkpoint(Arc::new(LedgerCheckpoint::parse(reader)?)),
             10 => Self::Read(reader.u64()?),
-            11 => Self::ReadIndex(reader.u64()?, reader.number()?),
+            11 => Self::ReadIndex(reader.u64()?, reader.term_or_index()?),
             _ => return Err(DecodeError::Malformed),
         };
         reader.expect_end()?;

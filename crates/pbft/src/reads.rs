@@ -17,7 +17,7 @@ pub(crate) type QuorumReads = BTreeMap<u64, BTreeMap<Signer, Sequence>>;
 
 impl Bft {
     /// Starts a read. `id` must be random, so that no earlier response counts for it.
-    pub fn read(&mut self, now: Instant, id: u64) -> Result<(), BftError> {
+    pub fn begin_read(&mut self, now: Instant, id: u64) -> Result<(), BftError> {
         self.check_membership()?;
         if self.reads.len() == BFT_READS_MAX {
             return Err(BftError::TooManyReads);

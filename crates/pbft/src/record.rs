@@ -70,13 +70,13 @@ impl BftRecord {
         let record = match reader.u8()? {
             1 => Self::Request(LedgerRequest::parse(reader)?),
             2 => {
-                let (view, is_entered) = (reader.number()?, reader.flag()?);
+                let (view, is_entered) = (reader.term_or_index()?, reader.flag()?);
                 let view_start = is_entered.then(|| ViewStart::parse(reader));
                 Self::View(view, view_start.transpose()?)
             }
             3 => Self::Accepted(
-                reader.number()?,
-                reader.number()?,
+                reader.term_or_index()?,
+                reader.term_or_index()?,
                 RequestBatch::parse(reader)?,
             ),
             4 => Self::Prepared(PreparedCertificate::parse(reader)?),

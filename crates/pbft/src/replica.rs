@@ -153,7 +153,7 @@ pub struct LedgerEntry {
 
 impl LedgerEntry {
     pub fn certificate(&self) -> Option<EntryCertificate> {
-        EntryCertificate::of(&self.decided, self.request.author, self.request.number)
+        EntryCertificate::for_entry(&self.decided, self.request.author, self.request.number)
     }
 }
 
@@ -326,7 +326,7 @@ impl Bft {
     }
 
     /// The first WAL record still needed.
-    pub fn needed_from(&mut self, durable: Durable) -> Option<Lsn> {
+    pub fn oldest_needed_lsn(&mut self, durable: Durable) -> Option<Lsn> {
         let oldest = self.ledger.oldest_record()?;
         let view = self.view_record.filter(|view| durable.covers(*view))?;
         if view < oldest {
@@ -429,7 +429,7 @@ impl Bft {
     }
 
     /// The retained decided batches, newest last.
-    pub fn decided(&self) -> impl DoubleEndedIterator<Item = &Arc<DecidedBatch>> {
+    pub fn decided_batches(&self) -> impl DoubleEndedIterator<Item = &Arc<DecidedBatch>> {
         self.ledger.batches()
     }
 

@@ -209,7 +209,7 @@ impl LedgerRequest {
     pub fn parse(reader: &mut WireReader<'_>) -> Result<Self, DecodeError> {
         let request = Self {
             author: Signer(reader.u8()?),
-            number: reader.number()?,
+            number: reader.term_or_index()?,
             text: reader.length_prefixed()?,
             signature: reader.array()?,
         };

@@ -62,7 +62,7 @@ impl Bft {
     pub fn on_pause(&mut self, pause: Pause) {
         if let Some(since) = self.timer_start() {
             self.timer_start_min = since;
-            pause.exclude(&mut self.timer_start_min);
+            pause.exclude_from_wait(&mut self.timer_start_min);
         }
     }
 
@@ -297,8 +297,8 @@ impl PreparedCertificate {
 
     pub fn parse(reader: &mut WireReader<'_>) -> Result<Self, DecodeError> {
         Ok(Self {
-            view: reader.number()?,
-            sequence: reader.number()?,
+            view: reader.term_or_index()?,
+            sequence: reader.term_or_index()?,
             digest: reader.array()?,
             proof: QuorumCertificate::parse(reader)?,
         })
@@ -386,7 +386,7 @@ impl ViewChange {
     pub fn parse(reader: &mut WireReader<'_>) -> Result<Self, DecodeError> {
         let mut change = Self {
             signer: Signer(reader.u8()?),
-            view: reader.number()?,
+            view: reader.term_or_index()?,
             checkpoint: Arc::new(LedgerCheckpoint::parse(reader)?),
             prepared: parse_list(reader.u8()?, BFT_WINDOW, || {
                 PreparedCertificate::parse(reader)
@@ -454,7 +454,7 @@ impl NewView {
     pub fn parse(reader: &mut WireReader<'_>) -> Result<Self, DecodeError> {
         Ok(Self {
             signer: Signer(reader.u8()?),
-            view: reader.number()?,
+            view: reader.term_or_index()?,
             changes: parse_list(reader.u8()?, BFT_MEMBERS_MAX, || {
                 Ok((Signer(reader.u8()?), reader.array()?))
             })?,
@@ -499,8 +499,8 @@ impl ViewStart {
     }
 
     pub fn parse(reader: &mut WireReader<'_>) -> Result<Self, DecodeError> {
-        let (through, count) = (reader.number()?, reader.u8()?);
-        let one = |_| Ok((reader.number()?, reader.array()?));
+        let (through, count) = (reader.term_or_index()?, reader.u8()?);
+        let one = |_| Ok((reader.term_or_index()?, reader.array()?));
         Ok(Self {
             through,
             chosen: (0..count).map(one).collect::<Result<_, _>>()?,

@@ -48,12 +48,12 @@ impl ClusterTransport {
     }
 
     /// Like `backlog`, but counts only messages longer than one datagram.
-    pub fn long_backlog(&self, node: u8) -> usize {
+    pub fn fragmented_backlog(&self, node: u8) -> usize {
         self.peer(node).map_or(0, |it| it.send_queue.long_backlog())
     }
 
     /// The oldest message of a channel, with its sender's ID; valid until the next call.
-    pub fn take(&mut self, channel: ClusterChannel) -> Option<(u8, &[u8])> {
+    pub fn next_message(&mut self, channel: ClusterChannel) -> Option<(u8, &[u8])> {
         self.reassembler.take(channel)
     }
 

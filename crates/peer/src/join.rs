@@ -187,7 +187,7 @@ impl fmt::Display for JoinToken {
     }
 }
 
-pub struct Joiner {
+pub struct JoinHandshake {
     node: u8,
     token: JoinToken,
     /// A wrong-token rejection. It cannot be authenticated, so it is reported only if the join times out.
@@ -206,7 +206,7 @@ pub enum JoinOutcome {
     TimedOut,
 }
 
-impl Joiner {
+impl JoinHandshake {
     /// Starts a join attempt that requests the node ID `node`. `secret` must be random.
     pub fn new(now: Instant, node: u8, token: &JoinToken, secret: Key) -> Self {
         let prologue = prologue(node, ANY_NODE);

@@ -2,7 +2,7 @@
 //!
 //! [`ClusterTransport`] is one node. `receive` feeds it datagrams, `step` advances its timers, and `transmit` yields
 //! outgoing datagrams. Other subsystems `send` and `take` messages on a [`ClusterChannel`]. A new node joins with a
-//! [`Joiner`] and a [`JoinToken`].
+//! [`JoinHandshake`] and a [`JoinToken`].
 //!
 //! Limits: see below; excess messages are rejected and counted per node.
 //! Invariants: a message is delivered at most once, and only from a holder of the cluster key; an unresponsive node
@@ -49,7 +49,7 @@ pub use cipher::Key;
 pub use datagram::PeerRejection;
 pub use exchange::DatagramSink;
 pub use join::JoinId;
-pub use join::{JoinOutcome, Joiner};
+pub use join::{JoinHandshake, JoinOutcome};
 pub use join::{JoinToken, TokenId};
 pub use peer::PeerNotice;
 pub use peer::{ClusterPeerStatus, PeerState};
@@ -330,7 +330,7 @@ impl ClusterTransport {
     /// Excludes a pause of this node from the peers' timeouts.
     pub fn on_pause(&mut self, pause: Pause) {
         for peer in self.peers.iter_mut() {
-            pause.exclude(&mut peer.last_seen);
+            pause.exclude_from_wait(&mut peer.last_seen);
         }
     }
 
@@ -398,7 +398,7 @@ impl ClusterTransport {
         visit(&self.outgoing.long.usage("CLUSTER_LONG_MESSAGES_MAX"));
         self.reassembler.visit_usages(visit);
         for peer in self.peers.iter() {
-            visit(&peer.send_queue.level());
+            visit(&peer.send_queue.usage());
         }
     }
 }

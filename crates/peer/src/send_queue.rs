@@ -281,7 +281,7 @@ impl PeerSendQueue {
         expires_at.into_iter().chain(self.resend_at()).min()
     }
 
-    pub(crate) fn level(&self) -> Usage {
+    pub(crate) fn usage(&self) -> Usage {
         self.queue.occupancy("CLUSTER_PEER_MESSAGES_MAX")
     }
 }

@@ -40,7 +40,7 @@ impl CapabilityBits {
     }
 
     /// Returns the capabilities that have names, without the reserved bits.
-    pub const fn named(self) -> CapabilitySet {
+    pub const fn to_set(self) -> CapabilitySet {
         CapabilitySet::from_bits(self.0 as u16)
     }
 
@@ -170,7 +170,7 @@ impl Policy {
     }
 
     /// Whether the first rule that matches the access is a deny rule.
-    pub fn has_denial(&self, subject: Subject, verb: Verb, object: &Object<'_>) -> bool {
+    pub fn is_explicitly_denied(&self, subject: Subject, verb: Verb, object: &Object<'_>) -> bool {
         let first = self.first_rule(self.context_of(subject), verb, object);
         first.is_some_and(|index| !self.rules[index].rule.effect.allows())
     }
@@ -183,7 +183,11 @@ impl Policy {
     }
 
     /// Applies the transition for executing the object, if there is one; it lasts until `reset_context`.
-    pub fn execute(&mut self, subject: Subject, object: &Object<'_>) -> Option<ContextId> {
+    pub fn transition_on_exec(
+        &mut self,
+        subject: Subject,
+        object: &Object<'_>,
+    ) -> Option<ContextId> {
         let to = self.transition(self.context_of(subject), object)?;
         self.entered[subject.index()] = Some(to);
         self.epoch += 1;
@@ -215,7 +219,7 @@ impl Policy {
 
     fn mask(&self, subject: Subject, wanted: fn(Effect) -> bool) -> CapabilitySet {
         let id = self.context_of(subject);
-        let Some(context) = &self.resolve(id) else {
+        let Some(context) = &self.resolve_context(id) else {
             return CapabilitySet::NONE;
         };
         let is_allowed = |capability| {

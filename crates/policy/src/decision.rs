@@ -120,7 +120,7 @@ pub(crate) fn check_levels(
             Err(DecisionReason::Isolated)
         };
     }
-    if verb.observes() {
+    if verb.is_read_access() {
         return match context.level >= label.level {
             true => Ok(()),
             false => Err(DecisionReason::ReadUp),
@@ -144,7 +144,7 @@ pub(crate) fn check_discretionary(
         return Err(DecisionReason::Mode(party));
     }
     match required_capability(verb, object) {
-        Some(capability) if !context.capabilities.named().contains(capability) => {
+        Some(capability) if !context.capabilities.to_set().contains(capability) => {
             Err(DecisionReason::Capability(capability))
         }
         _ => Ok(()),
@@ -157,7 +157,7 @@ pub(crate) const fn party(context: &SecurityContext, label: &Label) -> Party {
 
 /// The capability that the access requires, if any.
 pub(crate) fn required_capability(verb: Verb, object: &Object<'_>) -> Option<Capability> {
-    let changes = !verb.observes();
+    let changes = !verb.is_read_access();
     match object.class {
         _ if verb == Verb::Administer => Some(Capability::Administer),
         ObjectClass::Command if changes => Some(Capability::Administer),
@@ -174,7 +174,7 @@ pub(crate) fn required_capability(verb: Verb, object: &Object<'_>) -> Option<Cap
         },
         ObjectClass::Volume if changes => Some(Capability::DiskWrite),
         ObjectClass::Volume => Some(Capability::DiskRead),
-        ObjectClass::Log if verb.observes() => Some(Capability::Audit),
+        ObjectClass::Log if verb.is_read_access() => Some(Capability::Audit),
         ObjectClass::Command | ObjectClass::File | ObjectClass::Key | ObjectClass::Log => None,
     }
 }

@@ -147,13 +147,15 @@ impl Policy {
     }
 
     /// For benchmarks: a full table of rules for the same subject and verb, of which only the
-    /// last matches the object `FILLED_LAST`.
+    /// last matches the object `FULL_TABLE_LAST_HOST`.
     pub fn with_full_table() -> Self {
         let mut policy = Self::builtin();
         policy.rules.clear();
         for number in 1..=POLICY_RULES_MAX {
             let object = match number {
-                POLICY_RULES_MAX => Text::format(format_args!("network:{}", Self::FILLED_LAST)),
+                POLICY_RULES_MAX => {
+                    Text::format(format_args!("network:{}", Self::FULL_TABLE_LAST_HOST))
+                }
                 // Patterns with a star are the expensive ones.
                 _ => Text::<POLICY_NAME_MAX>::format(format_args!("network:{number:03}-host*")),
             };
@@ -167,7 +169,7 @@ impl Policy {
         policy
     }
 
-    pub const FILLED_LAST: &str = "the-last-host";
+    pub const FULL_TABLE_LAST_HOST: &str = "the-last-host";
 
     fn load_builtin(&mut self) {
         let mut is_complete = true;
@@ -201,7 +203,7 @@ impl Policy {
 
     /// Like `check`, for a context.
     pub(crate) fn check_in(&self, id: ContextId, verb: Verb, object: &Object<'_>) -> Decision {
-        let Some(context) = &self.resolve(id) else {
+        let Some(context) = &self.resolve_context(id) else {
             return Decision::deny(DecisionReason::Default, None);
         };
         let label = self.labels.of(object);
@@ -253,11 +255,11 @@ impl Policy {
     /// The result of every stage and the decision of `check_in`; `None` for a context that no
     /// longer exists.
     pub fn explain(&self, id: ContextId, verb: Verb, object: &Object<'_>) -> Option<Explanation> {
-        let context = &self.resolve(id)?;
+        let context = &self.resolve_context(id)?;
         let label = self.labels.of(object);
         let party = decision::party(context, &label);
         let needs = decision::required_capability(verb, object);
-        let has = |capability| context.capabilities.named().contains(capability);
+        let has = |capability| context.capabilities.to_set().contains(capability);
         Some(Explanation {
             context: id,
             label,
@@ -312,7 +314,7 @@ impl Policy {
     }
 
     /// Like `context`, but also for the tenants that are not in the table.
-    pub fn resolve(&self, id: ContextId) -> Option<Cow<'_, SecurityContext>> {
+    pub fn resolve_context(&self, id: ContextId) -> Option<Cow<'_, SecurityContext>> {
         let listed = self.contexts.get(id).map(Cow::Borrowed);
         listed.or_else(|| builtin::implicit_context(id).map(Cow::Owned))
     }

@@ -140,7 +140,7 @@ impl Verb {
     }
 
     /// Whether information flows from the object to the subject, rather than to the object.
-    pub(crate) const fn observes(self) -> bool {
+    pub(crate) const fn is_read_access(self) -> bool {
         matches!(
             self,
             Self::Look | Self::Read | Self::Execute | Self::Connect

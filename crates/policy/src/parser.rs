@@ -36,16 +36,16 @@ const SUBJECTS: [&str; 7] = [
 pub fn parse_rule(arguments: &[&str]) -> Result<NewRule, PolicySyntaxError> {
     let mut words = arguments.iter().copied();
     let mut next = |part| words.next().ok_or(PolicySyntaxError::Missing(part));
-    let (mut word, mut number) = (next(Missing::Effect)?, None);
+    let (mut word, mut number) = (next(MissingRulePart::Effect)?, None);
     if word == AT {
-        number = Some(parse_number(next(Missing::Number)?)?);
-        word = next(Missing::Effect)?;
+        number = Some(parse_number(next(MissingRulePart::Number)?)?);
+        word = next(MissingRulePart::Effect)?;
     }
     let effect =
         Effect::parse(word).ok_or_else(|| PolicySyntaxError::InvalidEffect(excerpt(word)))?;
-    let subject = parse_subject(next(Missing::Subject)?)?;
-    let verbs = parse_verbs(next(Missing::Verbs)?)?;
-    let word = next(Missing::Object)?;
+    let subject = parse_subject(next(MissingRulePart::Subject)?)?;
+    let verbs = parse_verbs(next(MissingRulePart::Verbs)?)?;
+    let word = next(MissingRulePart::Object)?;
     let object =
         parse_object(word).ok_or_else(|| PolicySyntaxError::InvalidObjectPattern(excerpt(word)))?;
     let rule = Rule {
@@ -61,17 +61,17 @@ pub fn parse_rule(arguments: &[&str]) -> Result<NewRule, PolicySyntaxError> {
 }
 
 /// Offers completions for the next argument, if they can be enumerated.
-pub fn offer_next(arguments: &[&str], offer: &mut dyn FnMut(&'static str)) {
+pub fn complete_rule(arguments: &[&str], offer: &mut dyn FnMut(&'static str)) {
     let Err(PolicySyntaxError::Missing(part)) = parse_rule(arguments) else {
         return;
     };
     let words: [&[&str]; 2] = match part {
-        Missing::Number => return,
-        Missing::Effect if arguments.is_empty() => [&Effect::NAMES, &[AT]],
-        Missing::Effect => [&Effect::NAMES, &[]],
-        Missing::Subject => [&SUBJECTS, &builtin::CONTEXT_NAMES],
-        Missing::Verbs => [&[STAR], &Verb::NAMES],
-        Missing::Object => [&[STAR], &ObjectClass::WILDCARDS],
+        MissingRulePart::Number => return,
+        MissingRulePart::Effect if arguments.is_empty() => [&Effect::NAMES, &[AT]],
+        MissingRulePart::Effect => [&Effect::NAMES, &[]],
+        MissingRulePart::Subject => [&SUBJECTS, &builtin::CONTEXT_NAMES],
+        MissingRulePart::Verbs => [&[STAR], &Verb::NAMES],
+        MissingRulePart::Object => [&[STAR], &ObjectClass::WILDCARDS],
     };
     words.into_iter().flatten().copied().for_each(offer);
 }
@@ -152,7 +152,7 @@ pub fn excerpt(word: &str) -> Excerpt {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum PolicySyntaxError {
     #[error(transparent)]
-    Missing(Missing),
+    Missing(MissingRulePart),
     #[error("invalid effect \"{0}\"; a rule starts with allow, deny or audit")]
     InvalidEffect(Excerpt),
     /// The subject of a rule is invalid.
@@ -196,7 +196,7 @@ pub enum PolicySyntaxError {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Missing {
+pub enum MissingRulePart {
     #[error("missing rule number after \"at\"; see security policies")]
     Number,
     #[error("missing rule; write, for example, allow tenant-* read,write device:disk")]

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a back end gets new connections only while it passes its health checks and is in service.
 
-use crate::breaker::{self, Breaker};
+use crate::breaker::{self, CircuitBreaker};
 use crate::group::digest;
 use crate::probe::HealthProbe;
 use crate::rate::EventRate;
@@ -72,7 +72,7 @@ pub struct Backend {
     pub is_remote: bool,
     pub admin_state: AdminState,
     pub health: ServerHealth,
-    pub breaker: Breaker,
+    pub breaker: CircuitBreaker,
     /// Why the back end is unhealthy.
     pub problem: Text<48>,
     /// Whether the state has changed since it was last logged.
@@ -103,8 +103,8 @@ impl Backend {
             region: None,
             is_remote: false,
             admin_state: AdminState::Active,
-            health: ServerHealth::assume(true),
-            breaker: Breaker::default(),
+            health: ServerHealth::with_initial_state(true),
+            breaker: CircuitBreaker::default(),
             problem: Text::new(),
             has_changed: false,
             recovered_at: None,
@@ -141,7 +141,7 @@ impl Backend {
     }
 
     /// Effective weight: 0 while ineligible, and reduced during slow start.
-    pub(crate) fn share(&self, now: Instant, slow_start: Duration) -> u64 {
+    pub(crate) fn effective_weight(&self, now: Instant, slow_start: Duration) -> u64 {
         let is_open = self.breaker.state(now) == breaker::BreakerState::Open;
         if self.admin_state != AdminState::Active || !self.health.is_healthy || is_open {
             return 0;
@@ -210,11 +210,11 @@ mod tests {
         let mut backend = Backend::new(Endpoint { address, port: 80 }, 2);
         let at = |seconds| Instant::ZERO + Duration::from_secs(seconds);
         let slow_start = Duration::from_secs(10);
-        assert_eq!(backend.share(at(0), slow_start), 2000);
+        assert_eq!(backend.effective_weight(at(0), slow_start), 2000);
         backend.on_health_change(at(5), Some("connection refused"));
         backend.on_health_change(at(20), None);
-        let shares = [20, 21, 25, 30, 99].map(|now| backend.share(at(now), slow_start));
+        let shares = [20, 21, 25, 30, 99].map(|now| backend.effective_weight(at(now), slow_start));
         assert_eq!(shares, [1, 200, 1000, 2000, 2000]);
-        assert_eq!(backend.share(at(20), Duration::ZERO), 2000);
+        assert_eq!(backend.effective_weight(at(20), Duration::ZERO), 2000);
     }
 }

@@ -20,7 +20,7 @@ named_enum! {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Breaker {
+pub struct CircuitBreaker {
     /// Consecutive failures.
     pub failures: u8,
     /// End of the back-off; `None` while closed.
@@ -29,7 +29,7 @@ pub struct Breaker {
     is_trying: bool,
 }
 
-impl Breaker {
+impl CircuitBreaker {
     pub fn state(&self, now: Instant) -> BreakerState {
         match self.until {
             None => BreakerState::Closed,
@@ -78,7 +78,7 @@ mod tests {
 
     #[test]
     fn it_opens_after_three_failures_in_a_row_and_closes_after_a_try() {
-        let mut breaker = Breaker::default();
+        let mut breaker = CircuitBreaker::default();
         assert!(!breaker.on_failure(at(0)) && !breaker.on_failure(at(0)));
         assert!(!breaker.on_success());
         assert!(!breaker.on_failure(at(0)) && !breaker.on_failure(at(0)));
@@ -97,7 +97,7 @@ mod tests {
 
     #[test]
     fn each_failed_attempt_doubles_the_backoff() {
-        let mut breaker = Breaker::default();
+        let mut breaker = CircuitBreaker::default();
         for _ in 0..9 {
             breaker.on_failure(at(0));
         }

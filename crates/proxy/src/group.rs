@@ -16,7 +16,7 @@ use rayos_base::report::Report;
 use rayos_base::time::{Duration, Instant};
 use rayos_http::probe::{HealthThresholds, ServerHealth};
 use rayos_socket::packet::Endpoint;
-use rayos_socket::stream::{Protection, Streams};
+use rayos_socket::stream::{Streams, TlsMode};
 
 /// Balancing and health check settings of a group.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -30,7 +30,7 @@ pub struct BalancePolicy {
     pub slow_start: Duration,
     /// How long an idle client stays bound to its back end; 0 disables affinity.
     pub stick: Duration,
-    pub tls_mode: Protection,
+    pub tls_mode: TlsMode,
 }
 
 impl Default for BalancePolicy {
@@ -43,7 +43,7 @@ impl Default for BalancePolicy {
             thresholds: HealthThresholds { rise: 2, fall: 3 },
             slow_start: Duration::ZERO,
             stick: Duration::ZERO,
-            tls_mode: Protection::None,
+            tls_mode: TlsMode::None,
         }
     }
 }
@@ -96,10 +96,10 @@ impl BackendGroup {
     }
 
     pub fn remove(&mut self, address: Endpoint) -> Result<(), &'static str> {
-        if self.at(address)?.open > 0 {
+        if self.by_address(address)?.open > 0 {
             return Err(BUSY);
         }
-        self.at(address)?.is_leaving = true;
+        self.by_address(address)?.is_leaving = true;
         self.remove_drained();
         Ok(())
     }
@@ -117,7 +117,7 @@ impl BackendGroup {
     }
 
     /// Sets the back ends and their weights. All others are drained and then removed.
-    pub(crate) fn sync(&mut self, wanted: &[(Endpoint, u8)]) {
+    pub(crate) fn set_backends(&mut self, wanted: &[(Endpoint, u8)]) {
         for backend in &mut self.backends {
             let weight = wanted
                 .iter()
@@ -138,7 +138,7 @@ impl BackendGroup {
         }
     }
 
-    pub(crate) fn at(&mut self, address: Endpoint) -> Result<&mut Backend, &'static str> {
+    pub(crate) fn by_address(&mut self, address: Endpoint) -> Result<&mut Backend, &'static str> {
         let mut backends = self.backends.iter_mut();
         backends.find(|it| it.address == address).ok_or(UNKNOWN)
     }
@@ -149,7 +149,7 @@ impl BackendGroup {
         address: Endpoint,
         admin_state: AdminState,
     ) -> Result<&Backend, &'static str> {
-        let backend = self.at(address)?;
+        let backend = self.by_address(address)?;
         backend.admin_state = match admin_state {
             AdminState::Draining if backend.open == 0 => AdminState::Offline,
             admin_state => admin_state,
@@ -185,7 +185,7 @@ impl BackendGroup {
         let (best, slow_start) = (self.best_rank(now, tried), self.policy.slow_start);
         move |backend| match best {
             _ if tried.contains(&backend.id) => 0,
-            Some(best) if backend.rank() == best => backend.share(now, slow_start),
+            Some(best) if backend.rank() == best => backend.effective_weight(now, slow_start),
             // Trying a back end is better than failing outright, so circuit breakers are ignored if there is no
             // alternative.
             None if backend.is_last_resort() => u64::from(backend.weight),
@@ -226,7 +226,7 @@ impl BackendGroup {
 
     fn best_rank(&self, now: Instant, tried: &[BackendId]) -> Option<(bool, bool)> {
         let others = self.backends.iter().filter(|it| !tried.contains(&it.id));
-        let eligible = others.filter(|it| it.share(now, self.policy.slow_start) > 0);
+        let eligible = others.filter(|it| it.effective_weight(now, self.policy.slow_start) > 0);
         eligible.map(Backend::rank).min()
     }
 
@@ -333,7 +333,10 @@ impl BackendGroup {
             .drain(..)
             .for_each(|probe| probe.abort(streams));
         for backend in &mut self.backends {
-            if core::mem::replace(&mut backend.health, ServerHealth::assume(true)).failures > 0 {
+            if core::mem::replace(&mut backend.health, ServerHealth::with_initial_state(true))
+                .failures
+                > 0
+            {
                 backend.problem.set_truncated("");
             }
             if let Some(probe) = backend.probe.take() {
@@ -466,7 +469,7 @@ pub(crate) fn digest(bytes: &[u8]) -> u64 {
     mix(hash)
 }
 
-pub fn digest_of_address(address: IpAddr) -> u64 {
+pub fn hash_address(address: IpAddr) -> u64 {
     match address {
         IpAddr::V4(address) => digest(&address.octets()),
         IpAddr::V6(address) => digest(&address.octets()),

@@ -11,7 +11,7 @@ use rayos_base::options::OptionSpec;
 use rayos_base::quantity::parse_duration;
 use rayos_base::time::Duration;
 use rayos_socket::packet::Endpoint;
-use rayos_socket::stream::{Alpn, ConnectError, Protection, StreamId, Streams};
+use rayos_socket::stream::{Alpn, ConnectError, StreamId, Streams, TlsMode};
 
 pub(crate) const NAME_BYTES_MAX: usize = 32;
 
@@ -61,10 +61,10 @@ impl Default for ProxySettings {
 impl ProxySettings {
     /// Refuses options of a balancer that do not work together.
     pub fn check_tls(&self) -> Result<(), &'static str> {
-        if self.is_udp && (self.terminates_tls || self.policy.tls_mode != Protection::None) {
+        if self.is_udp && (self.terminates_tls || self.policy.tls_mode != TlsMode::None) {
             return Err("TLS cannot be used with UDP");
         }
-        let originates = matches!(self.policy.tls_mode, Protection::Tls(_));
+        let originates = matches!(self.policy.tls_mode, TlsMode::Tls(_));
         if originates && self.sends_proxy_header {
             return Err("--send-proxy cannot be used with --tls NAME");
         }
@@ -81,7 +81,7 @@ impl ProxySettings {
 
     /// The defaults for UDP. There is no health check, because the server may not listen on TCP. The timeout is short,
     /// because a flow ends only by being idle.
-    pub fn of_udp() -> Self {
+    pub fn udp_defaults() -> Self {
         Self {
             policy: BalancePolicy {
                 check: HealthCheck::None,
@@ -93,7 +93,7 @@ impl ProxySettings {
         }
     }
 
-    pub fn of_service() -> Self {
+    pub fn service_defaults() -> Self {
         Self {
             timeout: Duration::from_secs(15),
             ..Self::default()
@@ -141,8 +141,8 @@ pub const SHARED_OPTIONS: &[OptionSpec<ProxySettings>] = choices! { settings, wo
     "--stick" SPAN => settings.policy.stick = span(word)?;
     "--tls" "the name in the servers' certificate, or cluster" => {
         settings.policy.tls_mode = match word {
-            "cluster" => Protection::Cluster,
-            _ => Protection::Tls(word.into()),
+            "cluster" => TlsMode::Cluster,
+            _ => TlsMode::Tls(word.into()),
         };
         rayos_tls::is_server_name(word).then_some(())?;
     };
@@ -227,12 +227,12 @@ impl BalancePolicy {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rayos_base::options::read;
+    use rayos_base::options::parse_options;
 
     fn settings(line: &str) -> Option<ProxySettings> {
         let arguments: std::vec::Vec<_> = line.split(' ').collect();
         let mut settings = ProxySettings::default();
-        read(
+        parse_options(
             &arguments,
             &[SHARED_OPTIONS, BALANCER_OPTIONS],
             &mut settings,

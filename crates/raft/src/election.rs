@@ -293,6 +293,6 @@ impl HardState {
 
     /// Proof that the vote is durable, required to send it.
     pub(crate) fn persisted(&self, durable: Durable) -> Option<Persisted<()>> {
-        Persisted::prove((), self.lsn?, durable)
+        Persisted::if_durable((), self.lsn?, durable)
     }
 }

@@ -45,9 +45,9 @@ impl Leader {
     /// Excludes a pause from the timeouts. `acked` is the time of the last heartbeat that a majority acknowledged.
     pub(crate) fn on_pause(&mut self, pause: Pause, acked: Instant) {
         self.quorum_seen_at = self.quorum_seen_at.max(acked);
-        pause.exclude(&mut self.quorum_seen_at);
+        pause.exclude_from_wait(&mut self.quorum_seen_at);
         if let Some(transfer) = &mut self.transfer {
-            pause.postpone(&mut transfer.deadline);
+            pause.extend_deadline(&mut transfer.deadline);
         }
     }
 
@@ -173,7 +173,7 @@ impl Raft {
         let Role::Leader(leader) = &self.role else {
             return 0;
         };
-        membership::agreed(self.log.members().1, |member| match member == self.me {
+        membership::quorum_value(self.log.members().1, |member| match member == self.me {
             // The leader acknowledges its own heartbeats implicitly.
             true => u64::MAX,
             false => leader.peer(member).map_or(0, |peer| peer.acked_stamp),
@@ -229,10 +229,11 @@ impl Raft {
             return;
         }
         let own = self.log.stored(self.durable);
-        let agreed = membership::agreed(self.log.members().1, |member| match member == self.me {
-            true => own.map_or(0, |own| own.get()),
-            false => leader.peer(member).map_or(0, |peer| peer.matched),
-        });
+        let agreed =
+            membership::quorum_value(self.log.members().1, |member| match member == self.me {
+                true => own.map_or(0, |own| own.get()),
+                false => leader.peer(member).map_or(0, |peer| peer.matched),
+            });
         if agreed > self.commit && agreed >= leader.term_start {
             self.commit = agreed;
             self.advance_membership_change(now);

@@ -186,8 +186,8 @@ impl fmt::Display for RaftError {
 impl Codec for LogPosition {
     fn decode(reader: &mut WireReader<'_>) -> Result<Self, DecodeError> {
         Ok(Self {
-            term: reader.number()?,
-            index: reader.number()?,
+            term: reader.term_or_index()?,
+            index: reader.term_or_index()?,
         })
     }
 

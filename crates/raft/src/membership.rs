@@ -109,7 +109,7 @@ impl Membership {
 
     /// Whether the members that agree are enough to elect a leader.
     pub fn has_majority(&self, agrees: impl Fn(Member) -> bool) -> bool {
-        agreed(self, |member| agrees(member).into()) == 1
+        quorum_value(self, |member| agrees(member).into()) == 1
     }
 
     pub fn contains(&self, member: Member) -> bool {
@@ -117,7 +117,7 @@ impl Membership {
     }
 
     /// The joint configuration that applies `changes`.
-    pub fn change(&self, changes: &[MembershipChange]) -> Result<Self, MembershipError> {
+    pub fn with_changes(&self, changes: &[MembershipChange]) -> Result<Self, MembershipError> {
         let mut next = self.clone();
         for change in changes {
             match *change {
@@ -204,7 +204,7 @@ impl Membership {
 }
 
 /// The highest value reached by majorities of both the old and the new voters; 0 without voters.
-pub(crate) fn agreed(members: &Membership, reached: impl Fn(Member) -> u64) -> u64 {
+pub(crate) fn quorum_value(members: &Membership, reached: impl Fn(Member) -> u64) -> u64 {
     let majority = |role: fn(&MemberConfig) -> MemberRole| {
         let mut values: Vec<u64, RAFT_MEMBERS_MAX> = Vec::new();
         for config in members.configs() {
@@ -230,7 +230,7 @@ impl Raft {
     /// Bootstraps a cluster on an empty disk. All initial nodes must be given the same voters; others join through a
     /// membership change.
     pub fn bootstrap(&mut self, voters: &[Member]) -> Result<(), RaftError> {
-        if !self.is_empty() || self.term() > 0 {
+        if !self.is_log_empty() || self.term() > 0 {
             return Err(RaftError::NotEmpty);
         }
         let members = Membership::of_voters(voters).ok_or(RaftError::BadVoters)?;
@@ -251,7 +251,7 @@ impl Raft {
         if members.is_joint() || index > self.commit || self.commit < leader.term_start {
             return Err(RaftError::ChangePending);
         }
-        let members = members.change(changes).map_err(RaftError::Change)?;
+        let members = members.with_changes(changes).map_err(RaftError::Change)?;
         // A lagging voter would enlarge the quorum without contributing to it.
         let is_new = |config: &&MemberConfig| {
             config.role == MemberRole::Voter && config.old_role != MemberRole::Voter

@@ -235,7 +235,7 @@ impl RaftLog {
             0 => self.base_lsn?,
             _ => self.lsn_of(index)?,
         };
-        Persisted::prove(index, lsn, durable)
+        Persisted::if_durable(index, lsn, durable)
     }
 }
 
@@ -284,7 +284,7 @@ impl RaftEntry {
     pub(crate) fn parse_all(reader: &mut WireReader<'_>) -> Result<Vec<Self>, DecodeError> {
         let mut entries = Vec::new();
         while !reader.is_empty() {
-            let term = reader.number()?;
+            let term = reader.term_or_index()?;
             let payload = match reader.u8()? {
                 0 => EntryPayload::Noop,
                 1 => EntryPayload::Data(reader.length_prefixed()?),

@@ -148,7 +148,7 @@ impl RaftMessage {
         let message = Self {
             from: reader.u64()?,
             to: reader.u64()?,
-            term: reader.number()?,
+            term: reader.term_or_index()?,
             body: RaftMessageBody::parse(code, &mut reader)?,
         };
         reader.expect_end()?;
@@ -189,7 +189,7 @@ impl RaftMessageBody {
             4 => Self::Rejected,
             5 => Self::AppendEntries(AppendEntries {
                 previous: reader.get()?,
-                commit: reader.number()?,
+                commit: reader.term_or_index()?,
                 stamp: reader.u64()?,
                 entries: RaftEntry::parse_all(reader)?,
             }),
@@ -202,12 +202,12 @@ impl RaftMessageBody {
                 bytes: reader.length_prefixed()?,
             }),
             8 => Self::ChunkAck {
-                index: reader.number()?,
+                index: reader.term_or_index()?,
                 next: reader.u32()?,
             },
             9 => Self::TimeoutNow,
             10 => Self::WrongIdentity,
-            11 => Self::Removed(reader.number()?),
+            11 => Self::Removed(reader.term_or_index()?),
             _ => return Err(DecodeError::Malformed),
         })
     }
@@ -227,13 +227,13 @@ impl AppendResponse {
 
     fn parse(reader: &mut WireReader<'_>) -> Result<Self, DecodeError> {
         Ok(Self {
-            verified: reader.number()?,
-            stored: Persisted::reported(reader.number()?),
+            verified: reader.term_or_index()?,
+            stored: Persisted::reported(reader.term_or_index()?),
             stamp: reader.u64()?,
             reject: match reader.u8()? {
                 0 => None,
                 1 => Some(AppendReject::Mismatch {
-                    previous: reader.number()?,
+                    previous: reader.term_or_index()?,
                     hint: reader.get()?,
                 }),
                 2 => Some(AppendReject::Full),

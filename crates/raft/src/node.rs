@@ -180,7 +180,7 @@ impl Raft {
     }
 
     /// Whether the disk belongs to no cluster yet. It may hold a vote for a bootstrapping node.
-    pub fn is_empty(&self) -> bool {
+    pub fn is_log_empty(&self) -> bool {
         self.log.last() == LogPosition::default()
     }
 
@@ -248,8 +248,8 @@ impl Raft {
     /// Excludes a pause of this node from the election timeout and the quorum check. The read lease is not extended: it
     /// runs from the heartbeat stamps.
     pub fn on_pause(&mut self, pause: Pause) {
-        pause.postpone(&mut self.election_deadline);
-        pause.postpone(&mut self.lease_until);
+        pause.extend_deadline(&mut self.election_deadline);
+        pause.extend_deadline(&mut self.lease_until);
         let acked = Instant::from_nanos(self.quorum_acked_stamp());
         if let Role::Leader(leader) = &mut self.role {
             leader.on_pause(pause, acked);
@@ -388,7 +388,7 @@ impl Raft {
             true => u64::MAX,
             false => round_trip(member.node).map_or(0, |span| u64::MAX - span.as_nanos()),
         };
-        let needed = match membership::agreed(members, inverted) {
+        let needed = match membership::quorum_value(members, inverted) {
             // No majority is reachable, so no election can succeed; keep the timeout.
             0 => self.timing.timeout.as_nanos(),
             inverted => (u64::MAX - inverted).saturating_mul(ROUND_TRIPS),
@@ -425,7 +425,7 @@ impl Default for RaftConfig {
 impl RaftConfig {
     /// Limits that fit the given WAL capacity and memory. While a snapshot is written, the disk holds two snapshots and
     /// twice the entries.
-    pub fn sized(log_capacity: u64, memory: usize) -> Self {
+    pub fn for_capacity(log_capacity: u64, memory: usize) -> Self {
         let part = |eighths: u64| (log_capacity / 8 * eighths) as usize;
         Self {
             log_bytes_max: part(1).min(memory / 4),

@@ -10,7 +10,7 @@ pub struct Persisted<T>(T);
 
 impl<T: Copy> Persisted<T> {
     /// Marks `value` as durable. Returns `None` while a power cut could still lose `record`.
-    pub fn prove(value: T, record: Lsn, durable: Durable) -> Option<Self> {
+    pub fn if_durable(value: T, record: Lsn, durable: Durable) -> Option<Self> {
         durable.covers(record).then_some(Self(value))
     }
 

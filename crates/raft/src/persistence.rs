@@ -141,7 +141,7 @@ impl Raft {
     }
 
     /// The first WAL record still needed; `checkpoint` may discard earlier ones.
-    pub const fn needed_from(&self) -> Option<Lsn> {
+    pub const fn oldest_needed_lsn(&self) -> Option<Lsn> {
         self.snapshots.needed_from
     }
 
@@ -161,7 +161,7 @@ impl Raft {
     }
 
     /// Whether a local or received snapshot is being written to disk.
-    pub const fn is_saving(&self) -> bool {
+    pub const fn is_saving_snapshot(&self) -> bool {
         self.snapshots.saving.is_some()
     }
 
@@ -176,7 +176,7 @@ impl Raft {
     }
 
     /// The newest snapshot of the applied state, whether durable or still being saved.
-    pub fn snapshot(&self) -> Option<&Arc<RaftSnapshot>> {
+    pub fn latest_snapshot(&self) -> Option<&Arc<RaftSnapshot>> {
         let saving = self.snapshots.saving.as_ref();
         let saving = saving.filter(|saving| !saving.replaces_log);
         let newest = saving.map(|saving| &saving.snapshot);
@@ -185,7 +185,9 @@ impl Raft {
 
     /// Whether a snapshot of `bytes` fits in memory alongside the newest one and `other`.
     pub fn snapshot_fits_beside(&self, other: &Arc<RaftSnapshot>, bytes: u64) -> bool {
-        let newest = self.snapshot().filter(|newest| !Arc::ptr_eq(newest, other));
+        let newest = self
+            .latest_snapshot()
+            .filter(|newest| !Arc::ptr_eq(newest, other));
         let others = other.bytes() + newest.map_or(0, |newest| newest.bytes());
         others as u64 + bytes <= 2 * self.settings.snapshot_bytes_max as u64
     }
@@ -290,12 +292,12 @@ impl RaftRecord {
             1 => Self::Vote {
                 identity: reader.u64()?,
                 vote: Vote {
-                    term: reader.number()?,
+                    term: reader.term_or_index()?,
                     candidate: reader.flag()?.then(|| reader.get()).transpose()?,
                 },
             },
             2 => Self::Entries {
-                first: reader.number()?,
+                first: reader.term_or_index()?,
                 entries: RaftEntry::parse_all(&mut reader)?,
             },
             3 => Self::Chunk {
@@ -384,7 +386,7 @@ impl RaftRecovery {
     }
 
     /// The LSN of the oldest record that is still needed.
-    pub fn needed_from(&self) -> Lsn {
+    pub fn oldest_needed_lsn(&self) -> Lsn {
         self.needed_from.unwrap_or(Lsn(0))
     }
 

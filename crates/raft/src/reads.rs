@@ -45,7 +45,7 @@ struct Round {
 }
 
 impl Raft {
-    pub fn read(&mut self, now: Instant) -> Result<ReadTicket, RaftError> {
+    pub fn begin_read(&mut self, now: Instant) -> Result<ReadTicket, RaftError> {
         let Role::Leader(leader) = &mut self.role else {
             return Err(RaftError::NotLeader(self.leader_node()));
         };

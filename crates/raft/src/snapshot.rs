@@ -69,7 +69,7 @@ impl SnapshotReader {
     }
 
     /// Reads exactly `bytes` bytes.
-    pub fn take(&mut self, bytes: usize) -> Option<Vec<u8>> {
+    pub fn read_exact(&mut self, bytes: usize) -> Option<Vec<u8>> {
         let mut taken = Vec::new();
         while taken.len() < bytes {
             let available = self.peek();

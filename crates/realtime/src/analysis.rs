@@ -7,7 +7,8 @@
 //! Limits: a test that has not ended after `STEPS_MAX` steps fails.
 
 use crate::spec::{
-    Band, NEVER, Nanos, PERIOD_MAX, RealTimeSpec, RealTimeWork, SchedulingAlgorithm, Strictness,
+    NEVER, Nanos, PERIOD_MAX, PriorityBand, RealTimeSpec, RealTimeWork, SchedulingAlgorithm,
+    Strictness,
 };
 use alloc::vec::Vec;
 
@@ -100,7 +101,7 @@ impl Level {
 
     fn by_deadline(&self) -> impl Iterator<Item = &RealTimeSpec> {
         self.specs()
-            .filter(|it| it.algorithm.band() == Band::Deadline)
+            .filter(|it| it.algorithm.band() == PriorityBand::Deadline)
     }
 
     fn check(&self, checks: &mut Vec<SchedulabilityCheck>) {
@@ -110,7 +111,7 @@ impl Level {
         let fixed = self
             .tasks
             .iter()
-            .filter(|(_, it)| it.algorithm.band() == Band::Fixed);
+            .filter(|(_, it)| it.algorithm.band() == PriorityBand::Fixed);
         checks.extend(
             fixed.map(|(index, spec)| self.response(SchedulabilityTest::Response(*index), spec)),
         );
@@ -221,8 +222,9 @@ impl Level {
         while check.is_passed()
             && let Some(window) = self.deadline_before(below)
         {
-            let blocking =
-                self.blocking(|it| it.algorithm.band() == Band::Deadline && it.deadline <= window);
+            let blocking = self.blocking(|it| {
+                it.algorithm.band() == PriorityBand::Deadline && it.deadline <= window
+            });
             let work: Nanos = self.by_deadline().map(|it| demand(it, window)).sum();
             // Skip windows that are long enough to supply this demand: they cannot fail.
             below = self.time_for(work + blocking);

@@ -7,7 +7,9 @@
 //! Invariant: a resource has at most one holder, and goes only to the most urgent task of the core.
 
 use crate::CORE_TASKS_MAX;
-use crate::spec::{Band, NEVER, Nanos, Rank, RealTimeSpec, RealTimeWork, Resource, WEIGHT_DEFAULT};
+use crate::spec::{
+    NEVER, Nanos, PriorityBand, Rank, RealTimeSpec, RealTimeWork, Resource, WEIGHT_DEFAULT,
+};
 use crate::task::{Claim, DeadlineMiss, Misses, NO_TASK, Task};
 use alloc::boxed::Box;
 use rayos_base::time::Duration;
@@ -111,7 +113,11 @@ impl Schedule {
 
     /// Returns the task whose thread runs, or `None` for ordinary threads, and the time of the next decision. `ordinary`
     /// is the band of the most urgent ordinary thread that can run.
-    pub fn decide(&mut self, now: Nanos, ordinary: Option<Band>) -> (Option<usize>, Nanos) {
+    pub fn pick_next(
+        &mut self,
+        now: Nanos,
+        ordinary: Option<PriorityBand>,
+    ) -> (Option<usize>, Nanos) {
         if now < self.idle_until {
             return (None, self.idle_until);
         }
@@ -120,7 +126,11 @@ impl Schedule {
         if rank == Rank::NONE {
             self.idle_until = event;
         }
-        if self.free_at > now && self.all().all(|it| it.rank >= Rank::new(Band::Kernel, 0)) {
+        if self.free_at > now
+            && self
+                .all()
+                .all(|it| it.rank >= Rank::new(PriorityBand::Kernel, 0))
+        {
             // No task has reserved time left to use, so new tasks may start at once.
             self.free_at = now;
         }
@@ -131,10 +141,10 @@ impl Schedule {
         if rank < others
             && let Some((runner, span)) = self.dispatch(index, now)
         {
-            self.is_urgent = rank < Rank::new(Band::Kernel, 0);
+            self.is_urgent = rank < Rank::new(PriorityBand::Kernel, 0);
             return (Some(runner), event.min(now + span));
         }
-        if others.is_in(Band::Share) && rank.is_in(Band::Share) {
+        if others.is_in(PriorityBand::Share) && rank.is_in(PriorityBand::Share) {
             (self.running, self.share_clock) = (Running::Workers, self.workers_pass);
             return (None, event.min(now + TIME_SLICE));
         }
@@ -180,7 +190,7 @@ impl Schedule {
                 }
                 event = event.min(task.update(now, self.share_clock, &mut self.misses));
                 match task.spec.group {
-                    Some(group) if task.rank < Rank::new(Band::Background, 0) => {
+                    Some(group) if task.rank < Rank::new(PriorityBand::Background, 0) => {
                         busy_groups |= 1 << group
                     }
                     _ if task.rank < best.0 => best = (task.rank, task.index),
@@ -213,9 +223,9 @@ impl Schedule {
             0 => TIME_SLICE,
             _ => payer.budget.step(&payer.spec),
         });
-        let payer = (!chosen.rank.is_in(Band::Background)).then_some(payer.index);
+        let payer = (!chosen.rank.is_in(PriorityBand::Background)).then_some(payer.index);
         let owner = owner.index;
-        if chosen.rank.is_in(Band::Share) {
+        if chosen.rank.is_in(PriorityBand::Share) {
             self.share_clock = chosen.pass;
         }
         self.running = Running::Task { owner, payer };
@@ -255,7 +265,7 @@ impl Schedule {
 /// Methods called by the running task. Finishing, requesting or releasing needs a new scheduling decision afterwards.
 impl Schedule {
     /// Starts the task's released job, if there is one.
-    pub fn begin(&mut self, index: usize, now: Nanos) -> Option<RealTimeSpec> {
+    pub fn begin_job(&mut self, index: usize, now: Nanos) -> Option<RealTimeSpec> {
         let task = self.task_mut(index)?;
         task.maybe_begin(now).then_some(task.spec)
     }
@@ -267,7 +277,7 @@ impl Schedule {
     }
 
     /// Ends the current job. The task runs again when it has its next job.
-    pub fn finish(&mut self, index: usize, now: Nanos) {
+    pub fn finish_job(&mut self, index: usize, now: Nanos) {
         self.charge(now);
         self.running = Running::Unmetered;
         if let Some(task) = &mut self.tasks[index] {

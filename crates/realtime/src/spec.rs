@@ -36,18 +36,20 @@ impl SchedulingAlgorithm {
         )
     }
 
-    pub(crate) const fn band(self) -> Band {
+    pub(crate) const fn band(self) -> PriorityBand {
         match self {
-            Self::EarliestDeadline | Self::LeastLaxity | Self::ConstantBandwidth => Band::Deadline,
-            Self::ProportionalShare => Band::Share,
-            _ => Band::Fixed,
+            Self::EarliestDeadline | Self::LeastLaxity | Self::ConstantBandwidth => {
+                PriorityBand::Deadline
+            }
+            Self::ProportionalShare => PriorityBand::Share,
+            _ => PriorityBand::Fixed,
         }
     }
 }
 
 /// Priority bands, highest first. A band runs only while all higher bands are idle.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Band {
+pub enum PriorityBand {
     Deadline,
     Fixed,
     /// The control loop, and ordinary threads above it.
@@ -68,12 +70,12 @@ impl Rank {
 
     /// Creates a rank. `key` must fit in 61 bits, which is enough for 73 years in nanoseconds.
     #[inline]
-    pub(crate) const fn new(band: Band, key: u64) -> Self {
+    pub(crate) const fn new(band: PriorityBand, key: u64) -> Self {
         Self((band as u64) << 61 | key)
     }
 
     #[inline]
-    pub(crate) const fn is_in(self, band: Band) -> bool {
+    pub(crate) const fn is_in(self, band: PriorityBand) -> bool {
         self.0 >> 61 == band as u64
     }
 }

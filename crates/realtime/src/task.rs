@@ -4,7 +4,7 @@
 
 use crate::CORE_TASKS_MAX;
 use crate::spec::{
-    Band, NEVER, Nanos, Rank, RealTimeSpec, RealTimeWork, SchedulingAlgorithm, Strictness,
+    NEVER, Nanos, PriorityBand, Rank, RealTimeSpec, RealTimeWork, SchedulingAlgorithm, Strictness,
 };
 use rayos_base::fixed::{Queue, Vec};
 use rayos_base::histogram::Histogram;
@@ -150,11 +150,11 @@ impl Task {
         self.rank = if !self.spec.has_budget() {
             // Advance to the shared virtual time, so that a task gains no advantage from sleeping.
             self.pass = self.pass.max(share_clock);
-            Rank::new(Band::Share, self.pass)
+            Rank::new(PriorityBand::Share, self.pass)
         } else if self.budget.left > 0 {
             self.budget.rank(&self.spec)
         } else if self.spec.strictness == Strictness::Soft && self.claim != Claim::Wanted {
-            Rank::new(Band::Background, self.statistics.ran)
+            Rank::new(PriorityBand::Background, self.statistics.ran)
         } else {
             Rank::NONE
         };
@@ -166,7 +166,7 @@ impl Task {
         if let Some(deadline) = self.budget.missed(&self.spec, now) {
             self.blame(deadline, 0, misses);
         }
-        if self.rank >= Rank::new(Band::Background, 0) {
+        if self.rank >= Rank::new(PriorityBand::Background, 0) {
             self.delayers = 0;
         }
     }
@@ -418,8 +418,8 @@ impl Budget {
     #[inline]
     pub(crate) fn rank(&self, spec: &RealTimeSpec) -> Rank {
         match spec.algorithm.band() {
-            Band::Deadline => Rank::new(
-                Band::Deadline,
+            PriorityBand::Deadline => Rank::new(
+                PriorityBand::Deadline,
                 self.deadline - (self.left - self.step(spec)),
             ),
             _ => spec.fixed_rank(),

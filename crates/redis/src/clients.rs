@@ -3,7 +3,7 @@
 //! This state is not replicated. Publishes and pushes are log entries, which every node applies, so each node notifies
 //! its own clients.
 
-use crate::entry::{BYTE_WORK, Budget, VISIT_WORK};
+use crate::entry::{BYTE_WORK, VISIT_WORK, WorkBudget};
 use crate::{STORE_CLIENTS_BYTES, STORE_OUTPUT_BYTES_MAX, STORE_WORK_BASE, STORE_WORK_SLICE, glob};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -120,18 +120,18 @@ impl RedisClients {
     }
 
     /// Returns the value of `work` at which a work slice that starts now is used up, and the caller must yield.
-    pub const fn slice_end(&self) -> usize {
+    pub const fn work_slice_end(&self) -> usize {
         self.work + STORE_WORK_SLICE
     }
 
     /// Delivers the events since the last call. Call it after every entry, before the next one.
-    pub fn deliver(&mut self, notify: &mut dyn FnMut(ClientId, RedisClientEvent<'_>)) {
+    pub fn deliver_events(&mut self, notify: &mut dyn FnMut(ClientId, RedisClientEvent<'_>)) {
         for client in core::mem::take(&mut self.ready) {
             notify(client, RedisClientEvent::Ready);
         }
         let mut delivered = BTreeMap::<ClientId, usize>::new();
         // `publish` has already charged for matching the remaining patterns.
-        let unlimited = Budget::new(usize::MAX);
+        let unlimited = WorkBudget::new(usize::MAX);
         for [channel, payload] in &core::mem::take(&mut self.messages) {
             let direct = self.channels.0.get_mut(channel).map(|topic| (None, topic));
             let patterns = self.patterns.0.iter_mut();
@@ -181,7 +181,7 @@ impl RedisClients {
         let work_max = *self.pattern_work_max.get_or_insert(share);
         let mut receivers = self.channels.count(channel);
         self.patterns.0.retain(|pattern, topic| {
-            let budget = Budget::new(work_max - topic.work);
+            let budget = WorkBudget::new(work_max - topic.work);
             budget.record(VISIT_WORK);
             let result = glob::is_match(pattern, channel, &budget);
             topic.work += budget.spent();
@@ -207,7 +207,7 @@ impl RedisClients {
         self.blocked.values().map(VecDeque::len).sum()
     }
 
-    pub fn block(&mut self, client: ClientId, database: u8, key: &[u8]) {
+    pub fn block_on_key(&mut self, client: ClientId, database: u8, key: &[u8]) {
         let blocked = self.blocked.entry(wait_key(database, key)).or_default();
         blocked.push_back(client);
     }

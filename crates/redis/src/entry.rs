@@ -20,7 +20,7 @@
 use crate::arguments::{Arguments, PREFIX_BYTES, push_arg};
 use crate::error::RedisError;
 use crate::resp::{RespRequest, RespVersion};
-use crate::sharding::{is_global, keys_of};
+use crate::sharding::{keys_of, uses_all_keys};
 use crate::state::system::SystemRequest;
 use crate::{
     STORE_ENTRY_BYTES_MAX, STORE_PARTS_BYTES_MAX, STORE_WORK_BASE, STORE_WORK_MAX, STORE_WORK_SLICE,
@@ -160,7 +160,7 @@ pub fn stamp(entry: &mut [u8], stamp: EntryStamp) -> Result<(), EntryError> {
 }
 
 /// An entry without commands, which only deletes expired keys (`StoreState::next_expiry`).
-pub fn expire() -> Vec<u8> {
+pub fn expiry_entry() -> Vec<u8> {
     EntryBuilder::new(RespVersion::Resp2, 0).bytes
 }
 
@@ -174,7 +174,7 @@ pub struct StoreEntry<'a> {
     pub stamp: EntryStamp,
     /// Pairs of a key and its encoded version; see `watched_version`.
     pub watched: Arguments<'a>,
-    pub commands: Commands<'a>,
+    pub commands: EncodedCommands<'a>,
 }
 
 impl<'a> StoreEntry<'a> {
@@ -192,7 +192,7 @@ impl<'a> StoreEntry<'a> {
 
     /// Whether any command operates on all keys.
     pub(crate) fn is_global(&self) -> bool {
-        self.commands.into_iter().any(is_global)
+        self.commands.into_iter().any(uses_all_keys)
     }
 
     pub fn parse(bytes: &'a [u8]) -> Result<Self, EntryError> {
@@ -200,7 +200,7 @@ impl<'a> StoreEntry<'a> {
         let ([version, flags, database, _], stamp) = read_header(&mut reader)?;
         let mut rest = reader.rest();
         let watched = Arguments::take(&mut rest).ok_or(EntryError::Malformed)?;
-        let mut unparsed = Commands(rest);
+        let mut unparsed = EncodedCommands(rest);
         while unparsed.next().is_some() {}
         if usize::from(database) >= crate::STORE_DATABASES || !unparsed.0.is_empty() {
             return Err(EntryError::Malformed);
@@ -217,16 +217,16 @@ impl<'a> StoreEntry<'a> {
             database,
             stamp,
             watched,
-            commands: Commands(rest),
+            commands: EncodedCommands(rest),
         })
     }
 }
 
 /// An iterator over encoded commands.
 #[derive(Clone, Copy)]
-pub struct Commands<'a>(&'a [u8]);
+pub struct EncodedCommands<'a>(&'a [u8]);
 
-impl<'a> Iterator for Commands<'a> {
+impl<'a> Iterator for EncodedCommands<'a> {
     type Item = Arguments<'a>;
 
     fn next(&mut self) -> Option<Arguments<'a>> {
@@ -347,7 +347,7 @@ impl EntryBuilder {
     }
 
     /// Moves to the next part. Returns whether there is one.
-    pub fn advance(&mut self) -> bool {
+    pub fn advance_part(&mut self) -> bool {
         if self.bytes.len() <= STORE_ENTRY_BYTES_MAX {
             return false;
         }
@@ -372,8 +372,8 @@ impl EntryBuilder {
         self.commands == 0
     }
 
-    pub(crate) fn commands(&self) -> Commands<'_> {
-        Commands(self.bytes.get(self.start..).unwrap_or_default())
+    pub(crate) fn commands(&self) -> EncodedCommands<'_> {
+        EncodedCommands(self.bytes.get(self.start..).unwrap_or_default())
     }
 
     /// Removes the first `count` commands, which were executed.
@@ -388,7 +388,7 @@ impl EntryBuilder {
 pub struct WatchedKey {
     pub key: alloc::boxed::Box<[u8]>,
     pub database: u8,
-    /// The result of `StoreState::version` at the time of `WATCH`; 0 if the key did not exist.
+    /// The result of `StoreState::key_version` at the time of `WATCH`; 0 if the key did not exist.
     pub version: u64,
 }
 
@@ -481,18 +481,18 @@ fn bytes_max(quota: u64) -> usize {
     STORE_PARTS_BYTES_MAX.min((quota / 4) as usize)
 }
 
-pub struct Budget {
+pub struct WorkBudget {
     limit: usize,
     spent: Cell<usize>,
 }
 
-impl Default for Budget {
+impl Default for WorkBudget {
     fn default() -> Self {
         Self::new(STORE_WORK_BASE)
     }
 }
 
-impl Budget {
+impl WorkBudget {
     pub(crate) const fn new(limit: usize) -> Self {
         Self {
             limit,

@@ -2,14 +2,14 @@
 //!
 //! `*`, `?`, `[a-z]`, `[^a]`, and `\x` for x itself.
 
-use crate::entry::{Budget, VISIT_WORK};
+use crate::entry::{VISIT_WORK, WorkBudget};
 use crate::error::RedisError;
 use alloc::vec::Vec;
 
 /// Maximum length of a pattern or a channel name; longer ones would let a client keep a node busy.
 pub(crate) const PATTERN_BYTES_MAX: usize = 256;
 
-pub const fn check(pattern: &[u8]) -> Result<(), RedisError> {
+pub const fn check_length(pattern: &[u8]) -> Result<(), RedisError> {
     if pattern.len() > PATTERN_BYTES_MAX {
         return Err(RedisError::Other(
             "ERR patterns and names of channels have at most 256 bytes",
@@ -23,7 +23,11 @@ const STEP_WORK: usize = 4;
 
 /// Whether `text` matches `pattern`. Each step is charged to `budget`, and the number of steps is at most the product
 /// of the two lengths.
-pub fn is_match(mut pattern: &[u8], mut text: &[u8], budget: &Budget) -> Result<bool, RedisError> {
+pub fn is_match(
+    mut pattern: &[u8],
+    mut text: &[u8],
+    budget: &WorkBudget,
+) -> Result<bool, RedisError> {
     // Backtracking point: the pattern after the last star, and the text last tried against it.
     let mut retry = None;
     loop {
@@ -52,7 +56,7 @@ pub fn is_match(mut pattern: &[u8], mut text: &[u8], budget: &Budget) -> Result<
 }
 
 /// Matches `byte` against the pattern's first element, and returns the rest of the pattern.
-fn match_one<'a>(pattern: &'a [u8], byte: u8, budget: &Budget) -> Option<&'a [u8]> {
+fn match_one<'a>(pattern: &'a [u8], byte: u8, budget: &WorkBudget) -> Option<&'a [u8]> {
     let (is_match, tail) = match pattern {
         [b'?', tail @ ..] => (true, tail),
         [b'[', class @ ..] => {
@@ -70,9 +74,9 @@ fn match_one<'a>(pattern: &'a [u8], byte: u8, budget: &Budget) -> Option<&'a [u8
 pub(crate) fn filter<'a>(
     pattern: &[u8],
     names: impl Iterator<Item = &'a [u8]>,
-    budget: &Budget,
+    budget: &WorkBudget,
 ) -> Result<Vec<&'a [u8]>, RedisError> {
-    check(pattern)?;
+    check_length(pattern)?;
     let mut matching = Vec::new();
     for name in names {
         budget.charge(VISIT_WORK)?;

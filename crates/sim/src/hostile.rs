@@ -61,7 +61,7 @@ pub fn module(body: &str) -> Vec<u8> {
 }
 
 /// An endless, deterministic sequence of mutated programs.
-pub fn mutants() -> impl Iterator<Item = Vec<u8>> {
+pub fn mutated_programs() -> impl Iterator<Item = Vec<u8>> {
     let usual = ["cgi", "count", "hello", "sleep"]
         .into_iter()
         .flat_map(programs::compile);

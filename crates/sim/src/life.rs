@@ -53,7 +53,7 @@ impl StorageOperation {
 
 impl State {
     /// Picks a random operation that is valid in this state.
-    pub fn choose(&self, prng: &mut Prng) -> StorageOperation {
+    pub fn random_operation(&self, prng: &mut Prng) -> StorageOperation {
         let file = format!("file-{}.txt", prng.below(FILES));
         let key = format!("key-{}", prng.below(KEYS));
         let name = format!("snap-{}", prng.below(SNAPSHOTS));

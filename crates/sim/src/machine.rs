@@ -91,7 +91,7 @@ impl Default for Settings {
             cores: 2,
             memory_bytes: 128 << 20,
             command_line: "shell=framed".to_string(),
-            rtc: Some(WallTime::EARLIEST),
+            rtc: Some(WallTime::EARLIEST_PLAUSIBLE),
             failpoint: None,
             screen_columns: None,
             segments: Vec::new(),
@@ -545,7 +545,7 @@ impl Workers {
 
     fn advance(&mut self, now: Instant) {
         while self.busy.len() < self.count
-            && let Some(job) = self.queue.take(|_| true)
+            && let Some(job) = self.queue.take_next(|_| true)
         {
             let (number, order) = (job.number, job.options);
             // As on real hardware, a panic terminates only the job.
@@ -562,7 +562,7 @@ impl Workers {
     pub fn take_ended(&mut self, now: Instant) -> Option<FinishedJob> {
         let index = self.busy.iter().position(|(at, ..)| *at <= now)?;
         let (at, tenant, ended) = self.busy.remove(index);
-        self.queue.on_ended(tenant);
+        self.queue.on_job_finished(tenant);
         self.advance(at);
         Some(ended)
     }

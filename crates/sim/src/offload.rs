@@ -8,7 +8,7 @@ const ETHERNET_HEADER_BYTES: usize = 14;
 const TCP: u8 = 6;
 
 /// Applies `offload` to `frame` as a NIC would, and passes each resulting frame to `send`.
-pub fn perform(frame: &mut [u8], offload: Offload, send: &mut dyn FnMut(&[u8])) {
+pub fn apply(frame: &mut [u8], offload: Offload, send: &mut dyn FnMut(&[u8])) {
     match offload {
         Offload::None => send(frame),
         Offload::Checksum { start, offset } => {

@@ -88,9 +88,9 @@ fn pack(workloads: &[(&str, Vec<Run>)]) -> Report {
             let (mut nodes, mut bound, mut times) = (0, 0, Vec::new());
             for run in runs {
                 let requests = requests(run);
-                let sum = requests
-                    .iter()
-                    .fold(Resources::default(), |sum, it| sum.plus(it.resources));
+                let sum = requests.iter().fold(Resources::default(), |sum, it| {
+                    sum.saturating_add(it.resources)
+                });
                 let min_nodes = sum
                     .cpu_percent
                     .div_ceil(NODE.cpu_percent)
@@ -139,7 +139,7 @@ fn fits(
     }
     for (id, needs) in (0..).zip(requests) {
         let (service, began) = (&needs.group, Instant::now());
-        let Some(node) = PlacementRequest { service, needs }.choose(&state, &|_| true) else {
+        let Some(node) = PlacementRequest { service, needs }.choose_node(&state, &|_| true) else {
             return false;
         };
         times.push(Duration::from_nanos(began.elapsed().as_nanos() as u64));

@@ -76,7 +76,7 @@ fn member(alone: &Settings, node: u8, lan: &Segment) -> Settings {
 
 impl Target for SimTarget {
     fn run(&mut self, line: &str) -> Result<Answer, String> {
-        let answer = self.world.try_ask(self.at, line, ANSWER_LIMIT);
+        let answer = self.world.try_exec(self.at, line, ANSWER_LIMIT);
         answer.ok_or_else(|| "no answer came in 60 s of simulated time".to_string())
     }
 

@@ -2,7 +2,7 @@
 //!
 //! It handles the escape sequences that the shell uses, and prints others literally.
 
-use rayos_base::width::char_cells;
+use rayos_base::width::char_width;
 
 const ESCAPE: char = '\x1b';
 
@@ -74,7 +74,7 @@ impl TextScreen {
     }
 
     fn print(&mut self, character: char) {
-        let cells = char_cells(character).max(1);
+        let cells = char_width(character).max(1);
         if self.column + cells > self.columns {
             self.column = 0;
             self.go_to_row(self.row + 1);

@@ -238,7 +238,7 @@ impl SegmentPort {
     }
 
     /// Number of frames that the kernel has taken or received and not released.
-    pub const fn outstanding(&self) -> usize {
+    pub const fn outstanding_frames(&self) -> usize {
         self.outstanding
     }
 
@@ -263,7 +263,7 @@ impl SegmentPort {
     }
 
     /// The next received frame, for hosts other than kernels.
-    pub fn fetch(&mut self) -> Option<Vec<u8>> {
+    pub fn receive_bytes(&mut self) -> Option<Vec<u8>> {
         let frame = self.receive()?;
         let bytes = frame.bytes().to_vec();
         self.recycle(frame);
@@ -275,7 +275,7 @@ impl SegmentPort {
         self.counters.sent_bytes += frame.len() as u64;
         let (mut wire, pending) = (self.segment.lock(), frame.pending);
         uncharged(|| {
-            offload::perform(frame.bytes_mut(), pending, &mut |bytes| {
+            offload::apply(frame.bytes_mut(), pending, &mut |bytes| {
                 wire.broadcast(self.index, bytes);
             });
         });

@@ -96,11 +96,11 @@ impl Wire {
     }
 
     /// Takes the kernel's output that has reached the remote end since the last call.
-    pub fn take_arrived(&mut self) -> Vec<u8> {
+    pub fn take_output(&mut self) -> Vec<u8> {
         core::mem::take(&mut self.arrived)
     }
 
-    pub fn arrived(&self) -> &[u8] {
+    pub fn output(&self) -> &[u8] {
         &self.arrived
     }
 }

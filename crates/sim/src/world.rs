@@ -213,8 +213,8 @@ impl World {
     }
 
     /// Sends a command line, even if the kernel is busy. Returns `None` if no answer arrives `within` that time.
-    pub fn try_ask(&mut self, node: usize, line: &str, within: Duration) -> Option<Answer> {
-        self.serial(node).take_arrived();
+    pub fn try_exec(&mut self, node: usize, line: &str, within: Duration) -> Option<Answer> {
+        self.serial(node).take_output();
         self.feed(node, format!("{line}\n").as_bytes());
         self.read_answer(node, within)
     }
@@ -223,21 +223,21 @@ impl World {
     pub fn read_answer(&mut self, node: usize, within: Duration) -> Option<Answer> {
         let (mut decoder, mut answer) = (Decoder::default(), None);
         self.run_until(within, |world| {
-            let bytes = world.serial(node).take_arrived();
+            let bytes = world.serial(node).take_output();
             answer = decoder.answers(&bytes).pop().or(answer.take());
             answer.is_some()
         });
         answer
     }
 
-    pub fn ask(&mut self, node: usize, line: &str) -> Answer {
-        let answer = self.try_ask(node, line, ANSWER_TIMEOUT);
+    pub fn exec(&mut self, node: usize, line: &str) -> Answer {
+        let answer = self.try_exec(node, line, ANSWER_TIMEOUT);
         answer.unwrap_or_else(|| panic!("no answer to {line}"))
     }
 
     /// Runs a command that must succeed, and returns its output.
-    pub fn answer_of(&mut self, node: usize, line: &str) -> String {
-        let answer = self.ask(node, line);
+    pub fn exec_ok(&mut self, node: usize, line: &str) -> String {
+        let answer = self.exec(node, line);
         assert!(answer.has_succeeded, "{line}: {}", answer.text);
         answer.text
     }
@@ -265,10 +265,10 @@ impl World {
     /// Formats a disk, entering the confirmation code as a user would.
     pub fn format_disk(&mut self, node: usize, disk: &str) {
         let command = format!("storage format {disk} ");
-        let shown = self.answer_of(node, &command);
+        let shown = self.exec_ok(node, &command);
         let code = shown.split(&command).nth(1).and_then(|rest| rest.get(..8));
         let code = code.unwrap_or_else(|| panic!("no code in {shown}"));
-        self.answer_of(node, &format!("{command}{code}"));
+        self.exec_ok(node, &format!("{command}{code}"));
     }
 
     /// Runs the kernels and `host` for at most `span`; returns whether `is_reached` became true.

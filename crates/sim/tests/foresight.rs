@@ -5,7 +5,7 @@ use rayos_base::time::Duration;
 use rayos_kernel::foresight::health::signals::Signal;
 use rayos_kernel::workloads::containers::Containers;
 use rayos_kernel::workloads::schedule::agent::ResourceGauge;
-use rayos_sim::drill::detection::{GRADUAL, Tally, plan};
+use rayos_sim::drill::detection::{DetectionStats, GRADUAL_FAULTS, plan};
 use rayos_sim::drill::recovery::{CASES, compare, long_run};
 use rayos_sim::drill::rig::{self, CurveShape, Plan};
 use rayos_sim::drill::{programs, series};
@@ -18,8 +18,8 @@ fn seconds(count: u64) -> Duration {
 
 #[test]
 fn a_linear_failure_of_each_kind_is_announced_and_a_steady_run_is_not() {
-    for fault in GRADUAL {
-        let mut tally = Tally::default();
+    for fault in GRADUAL_FAULTS {
+        let mut tally = DetectionStats::default();
         for (run, form) in [
             (0, CurveShape::Linear),
             (6, CurveShape::Linear),
@@ -35,7 +35,7 @@ fn a_linear_failure_of_each_kind_is_announced_and_a_steady_run_is_not() {
             );
         }
         assert_eq!((tally.failures, tally.false_alarms), (2, 0), "{fault:?}");
-        assert!(tally.in_time() > 0, "{fault:?}: {:?}", tally.leads);
+        assert!(tally.timely_warnings() > 0, "{fault:?}: {:?}", tally.leads);
     }
 }
 
@@ -64,7 +64,7 @@ fn heat_powers_a_node_off_only_if_that_is_enabled() {
         ("", &[][..]),
         ("recover=shutdown", &[PowerAction::PowerOff]),
     ] {
-        let mut world = rig::node(1, settings, None, false);
+        let mut world = rig::boot_node(1, settings, None, false);
         world.machine(0).hardware.sensors.thermal_margin = Some(0);
         world.run_for(seconds(120));
         assert_eq!(world.machine(0).power_actions, expected);
@@ -77,9 +77,9 @@ fn heat_powers_a_node_off_only_if_that_is_enabled() {
 
 #[test]
 fn the_container_that_uses_up_the_nodes_memory_is_paused_and_no_other() {
-    let mut world = rig::node(1, "recover=shed-load", None, true);
+    let mut world = rig::boot_node(1, "recover=shed-load", None, true);
     for (name, step) in [("calm", 0), ("leak", 1)] {
-        let program = programs::growing((0..100).map(|it| it * step), 5000).unwrap();
+        let program = programs::leaking_program((0..100).map(|it| it * step), 5000).unwrap();
         rig::start_container(&mut world, name, &program).unwrap();
     }
     world.run_for(seconds(10));
@@ -105,16 +105,20 @@ fn the_container_that_uses_up_the_nodes_memory_is_paused_and_no_other() {
         paused,
         ["leak"],
         "{}",
-        world.answer_of(0, "health history; recover history")
+        world.exec_ok(0, "health history; recover history")
     );
     assert!(world.kernel(0).cx().spare_bytes() > 0);
 }
 
 #[test]
 fn a_reserve_keeps_new_containers_out_of_memory_that_will_be_needed() {
-    let mut world = rig::node(1, "", None, true);
+    let mut world = rig::boot_node(1, "", None, true);
     world
-        .put_file(0, "a.wasm", &programs::growing(0..1, 60_000).unwrap())
+        .put_file(
+            0,
+            "a.wasm",
+            &programs::leaking_program(0..1, 60_000).unwrap(),
+        )
         .unwrap();
     // Leak 60 MiB per minute until 64 MiB are left.
     for second in 0..190 {
@@ -127,17 +131,17 @@ fn a_reserve_keeps_new_containers_out_of_memory_that_will_be_needed() {
             .memory_bytes
     };
     let before = offered(&mut world);
-    world.answer_of(0, "predict reserve balanced");
+    world.exec_ok(0, "predict reserve balanced");
     assert!(
         offered(&mut world) < before,
         "the scheduler is offered the reserve"
     );
-    let refused = world.ask(0, "containers run a.wasm --memory 1M").text;
+    let refused = world.exec(0, "containers run a.wasm --memory 1M").text;
     assert!(
         refused.contains("reserved for forecast growth"),
         "{refused}"
     );
-    world.answer_of(0, "predict reserve none; containers run a.wasm --memory 1M");
+    world.exec_ok(0, "predict reserve none; containers run a.wasm --memory 1M");
 }
 
 #[test]

@@ -11,7 +11,7 @@ use rayos_redis::resp::encode_request;
 use rayos_sim::peer::Peer;
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, Heap, Host, Settings, World, programs};
-use rayos_tls::{Alpn, Authority, Buffers, Config, Provider, Role, Roots};
+use rayos_tls::{Alpn, Authority, Config, Provider, Role, TlsBuffers, TrustedRoots};
 use smoltcp::iface::SocketHandle;
 use smoltcp::socket::tcp::{Socket, SocketBuffer};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -104,11 +104,14 @@ fn client_hello() -> Vec<u8> {
         &names,
         Vec::new(),
         None,
-        Roots::public(),
+        TrustedRoots::mozilla(),
     );
     let role = Role::Client("web.mesh".into(), Alpn::Http1);
-    let mut connection = config.unwrap().begin(&role, (NODE, 443).into()).unwrap();
-    let mut buffers = Buffers::default();
+    let mut connection = config
+        .unwrap()
+        .new_connection(&role, (NODE, 443).into())
+        .unwrap();
+    let mut buffers = TlsBuffers::default();
     connection.receive(&mut buffers).unwrap();
     buffers.outgoing
 }
@@ -189,7 +192,7 @@ impl Testbed {
         let program = programs::compile("cgi").unwrap();
         for node in 0..2 {
             world.put_file(node, "cgi.wasm", &program).unwrap();
-            world.answer_of(node, "containers run cgi.wasm --port 8081 --handler cgi");
+            world.exec_ok(node, "containers run cgi.wasm --port 8081 --handler cgi");
         }
         for line in [
             "mesh register web 10.77.0.2:8081",
@@ -197,9 +200,9 @@ impl Testbed {
             "lb add front 10.77.0.2:8081",
             "diststore start 2",
         ] {
-            world.answer_of(0, line);
+            world.exec_ok(0, line);
         }
-        let granted = world.answer_of(0, "diststore grant client");
+        let granted = world.exec_ok(0, "diststore grant client");
         let exchanges = exchanges(granted.split_whitespace().last().unwrap());
         world.run_for(Duration::from_secs(5));
         let heap = world.machine(0).heap;
@@ -259,7 +262,7 @@ impl Testbed {
     #[track_caller]
     fn expect_all_served(&mut self, exchanges: &[Exchange]) {
         for line in PEER_COMMANDS {
-            self.world.answer_of(1, line);
+            self.world.exec_ok(1, line);
         }
         for (index, exchange) in exchanges.iter().enumerate() {
             let mut client = [self.connect(exchange.port, &exchange.request)];
@@ -302,7 +305,7 @@ impl Testbed {
                 self.disconnect(clients.swap_remove(below(clients.len())));
             }
         }
-        self.world.answer_of(0, "status");
+        self.world.exec_ok(0, "status");
         clients.into_iter().for_each(|it| self.disconnect(it));
     }
 }

@@ -32,7 +32,7 @@ fn transcripts() -> Vec<Vec<u8>> {
     }
     world.run_for(Duration::from_secs(5));
     (0..3)
-        .map(|node| world.serial(node).take_arrived())
+        .map(|node| world.serial(node).take_output())
         .collect()
 }
 
@@ -53,7 +53,7 @@ fn machines_in_one_world_are_independent() {
     world.feed(1, b"poweroff\n");
     world.run_for(Duration::from_secs(1));
     for (node, cores) in [(0, 1), (1, 2), (2, 4)] {
-        let output = String::from_utf8(world.serial(node).take_arrived()).unwrap();
+        let output = String::from_utf8(world.serial(node).take_output()).unwrap();
         assert!(
             output.contains(&format!("cores online  {cores}\n")),
             "{output:?}"
@@ -63,7 +63,7 @@ fn machines_in_one_world_are_independent() {
     }
     world.feed(2, b"echo still on\n");
     world.run_for(Duration::from_secs(1));
-    let output = world.serial(2).take_arrived();
+    let output = world.serial(2).take_output();
     assert_eq!(output, b"\x02still on\n\x030\x05");
 }
 
@@ -78,10 +78,10 @@ fn a_line_that_loses_bytes_loses_commands_and_nothing_else() {
     world.serial(0).set_loss(0);
     world.feed(0, b"\n");
     world.run_for(Duration::from_millis(1));
-    let _ = world.serial(0).take_arrived();
+    let _ = world.serial(0).take_output();
     world.feed(0, b"echo heard\n");
     world.run_for(Duration::from_millis(1));
-    assert_eq!(world.serial(0).take_arrived(), b"\x02heard\n\x030\x05");
+    assert_eq!(world.serial(0).take_output(), b"\x02heard\n\x030\x05");
 }
 
 #[test]
@@ -93,7 +93,7 @@ fn megabytes_without_an_end_are_one_refused_line() {
     }
     world.feed(0, b"\necho heard\n");
     world.run_for(Duration::from_millis(1));
-    let output = String::from_utf8(world.serial(0).take_arrived()).unwrap();
+    let output = String::from_utf8(world.serial(0).take_output()).unwrap();
     let expected = "error: the line has 2097152 bytes; at most 1024 are taken\n\x031\x05";
     assert!(output.contains(expected), "{output:?}");
     assert!(output.ends_with("\x02heard\n\x030\x05"), "{output:?}");

@@ -26,7 +26,7 @@ pub const fn is_greedy(held: usize, requester_holds: usize) -> bool {
 }
 
 /// Returns the client with the most slots, if it is greedy relative to the requester (see `is_greedy`).
-pub fn greediest<I: Iterator<Item = ClientKey> + Clone>(
+pub fn client_to_evict<I: Iterator<Item = ClientKey> + Clone>(
     holders: I,
     requester: ClientKey,
 ) -> Option<ClientKey> {
@@ -61,7 +61,7 @@ mod tests {
         ];
         for (holders, requester, expected) in cases {
             let holders: std::vec::Vec<ClientKey> = of(holders);
-            let found = greediest(holders.iter().copied(), ClientKey(requester.into()));
+            let found = client_to_evict(holders.iter().copied(), ClientKey(requester.into()));
             assert_eq!(found, expected.map(|client| ClientKey(client.into())));
         }
     }

@@ -38,7 +38,7 @@ impl core::fmt::Display for Endpoint {
 
 /// The header fields of a complete, validated IP packet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct PacketFacts {
+pub struct PacketInfo {
     pub direction: Direction,
     /// The interface index.
     pub interface: usize,
@@ -66,7 +66,7 @@ pub struct QuotedPacket {
     pub source: IpAddr,
     pub destination: IpAddr,
     pub protocol: u8,
-    /// The ports, with the same meaning as in `PacketFacts`.
+    /// The ports, with the same meaning as in `PacketInfo`.
     pub source_port: u16,
     pub destination_port: u16,
 }

@@ -68,7 +68,7 @@ pub struct Direction {
 impl Direction {
     /// Installs new keys. Strict key exchange resets the sequence number, so that a packet injected before the switch
     /// cannot hide one dropped after it (CVE-2023-48795).
-    pub fn switch(&mut self, cipher: Cipher, is_strict: bool) {
+    pub fn install_keys(&mut self, cipher: Cipher, is_strict: bool) {
         (self.cipher, self.used_bytes) = (cipher, 0);
         if is_strict {
             self.sequence = 0;

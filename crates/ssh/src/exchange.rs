@@ -159,13 +159,13 @@ impl KexInput {
         Some(KexOutput {
             reply: reply.string(host.sign(&digest)),
             session_id,
-            ciphers: derive(self.negotiated.ciphers, &secret.0, &digest, &session_id),
+            ciphers: derive_ciphers(self.negotiated.ciphers, &secret.0, &digest, &session_id),
         })
     }
 }
 
 /// Derives the client-to-server and server-to-client ciphers (RFC 4253, section 7.2).
-pub fn derive(
+pub fn derive_ciphers(
     algorithms: [Algorithm; 2],
     secret: &[u8],
     digest: &Hash,

@@ -73,7 +73,7 @@ impl HostKey {
     }
 
     /// The key as it appears after the host name in `known_hosts`.
-    pub fn public_line(&self) -> String {
+    pub fn to_openssh(&self) -> String {
         format!("{ED25519} {}", Base64::encode_string(&self.blob()))
     }
 

@@ -1,7 +1,7 @@
 //! The server's side of SSH (RFC 4251 to 4254) and of SFTP, without I/O.
 //!
 //! This is a separate crate so that the generic cryptography is not recompiled with every kernel change. A `Connection`
-//! does no public-key operations itself: it hands out `Work`, which another core can run.
+//! does no public-key operations itself: it hands out `CryptoJob`, which another core can run.
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
 
@@ -25,4 +25,4 @@ mod work;
 pub use connection::{CHANNELS_MAX, Connection, Event, Program, Size, Stream, WINDOW_BYTES};
 pub use error::SshError;
 pub use keys::{Fingerprint, HostKey};
-pub use work::{Outcome, Work};
+pub use work::{CryptoJob, CryptoResult};

@@ -4,10 +4,10 @@ use crate::exchange::KexOutput;
 use crate::keys::Fingerprint;
 use alloc::boxed::Box;
 
-pub struct Work(pub(crate) Box<dyn FnOnce() -> OperationResult + Send>);
+pub struct CryptoJob(pub(crate) Box<dyn FnOnce() -> OperationResult + Send>);
 
-/// The result of `Work`, to pass to `Connection::on_outcome`.
-pub struct Outcome(pub(crate) OperationResult);
+/// The result of `CryptoJob`, to pass to `Connection::on_outcome`.
+pub struct CryptoResult(pub(crate) OperationResult);
 
 pub(crate) enum OperationResult {
     Exchanged(Option<Box<KexOutput>>),
@@ -15,8 +15,8 @@ pub(crate) enum OperationResult {
     Verified(Fingerprint, bool),
 }
 
-impl Work {
-    pub fn run(self) -> Outcome {
-        Outcome((self.0)())
+impl CryptoJob {
+    pub fn run(self) -> CryptoResult {
+        CryptoResult((self.0)())
     }
 }

@@ -102,7 +102,7 @@ pub enum SymbolsError {
 }
 
 /// The placeholder header compiled into the kernel. xtask finds it by its magic and fills the section after linking.
-pub const fn unfilled() -> [u8; HEADER_BYTES] {
+pub const fn placeholder_header() -> [u8; HEADER_BYTES] {
     let mut section = [0; HEADER_BYTES];
     let mut index = 0;
     while index < MAGIC.len() {

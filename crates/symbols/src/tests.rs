@@ -97,7 +97,7 @@ fn invalid_blobs_are_rejected_with_a_reason() {
     let mut section = vec![0u8; 64];
     assert_eq!(Symbols::parse(&[]).unwrap_err(), SymbolsError::NoMagic);
     assert_eq!(Symbols::parse(&section).unwrap_err(), SymbolsError::NoMagic);
-    section[..HEADER_BYTES].copy_from_slice(&unfilled());
+    section[..HEADER_BYTES].copy_from_slice(&placeholder_header());
     assert_eq!(
         Symbols::parse(&section).unwrap_err(),
         SymbolsError::NotEmbedded

@@ -24,9 +24,9 @@ use rayos_base::metric::Usage;
 /// Bytes of buffer memory for which one small buffer is created. This gives one per connection.
 const POOL_BYTES_PER_BUFFER: usize = crate::BUFFER_BYTES_PER_CONNECTION;
 /// The index of the first small buffer. Lower indexes refer to full chunks.
-const FIRST: usize = TCP_CHUNKS_MAX;
+const FIRST_SMALL_BUFFER: usize = TCP_CHUNKS_MAX;
 
-const _: () = assert!(FIRST + TCP_CONNECTIONS_MAX < Chunk::MAX as usize);
+const _: () = assert!(FIRST_SMALL_BUFFER + TCP_CONNECTIONS_MAX < Chunk::MAX as usize);
 
 /// Index of a chunk or of a small buffer.
 pub(crate) type Chunk = u16;
@@ -238,7 +238,7 @@ impl SmallBuffers {
     }
 
     pub(crate) const fn is_small(chunk: Chunk) -> bool {
-        chunk as usize >= FIRST
+        chunk as usize >= FIRST_SMALL_BUFFER
     }
 
     const fn is_exhausted(&self) -> bool {
@@ -259,7 +259,7 @@ impl SmallBuffers {
         Some(self.free.pop().unwrap_or_else(|| {
             let number = self.bytes.len() / TCP_SLIP_BYTES;
             self.bytes.resize(self.bytes.len() + TCP_SLIP_BYTES, 0);
-            (FIRST + number) as Chunk
+            (FIRST_SMALL_BUFFER + number) as Chunk
         }))
     }
 
@@ -274,7 +274,7 @@ impl SmallBuffers {
     }
 
     const fn start(chunk: Chunk) -> usize {
-        (chunk as usize - FIRST) * TCP_SLIP_BYTES
+        (chunk as usize - FIRST_SMALL_BUFFER) * TCP_SLIP_BYTES
     }
 
     /// Returns the contents of a small buffer, or `None` if `chunk` refers to a full chunk.

@@ -19,7 +19,7 @@ use rayos_socket::fairness::is_greedy;
 use rayos_socket::lists::{Links, List};
 
 /// A connection that transfers less than `BUSY_BYTES` in this time can be evicted to make room for any peer.
-const QUIET: Duration = Duration::from_secs(1);
+const EVICTABLE_AFTER: Duration = Duration::from_secs(1);
 /// The number of bytes that a connection must transfer to count as active. If a single byte were enough, slow uploads
 /// could lock out all other clients behind the same NAT or proxy.
 const BUSY_BYTES: usize = 8 * 1024;
@@ -61,7 +61,7 @@ impl Tcp {
             return Some(orphan);
         }
         let (index, held) = self.inbound.eviction_candidate()?;
-        let is_quiet = now.since(self.table.get(index)?.busy_at) >= QUIET;
+        let is_quiet = now.since(self.table.get(index)?.busy_at) >= EVICTABLE_AFTER;
         (is_quiet || is_greedy(held, self.inbound.count_of(group))).then_some(index)
     }
 
@@ -116,7 +116,7 @@ impl Tcp {
         let Some(connection) = self.table.get_mut(index) else {
             return;
         };
-        if connection.progress_at.since(connection.ranked_at) < QUIET {
+        if connection.progress_at.since(connection.ranked_at) < EVICTABLE_AFTER {
             return;
         }
         connection.ranked_at = connection.progress_at;
@@ -256,7 +256,7 @@ impl Tcp {
     }
 
     /// Aborts all inbound connections to a kernel port.
-    pub fn kill_clients_of(&mut self, port: u16) {
+    pub fn kill_inbound_on_port(&mut self, port: u16) {
         self.kill_where(|it| {
             it.kind == ConnectionKind::Inbound
                 && (it.flow.tenant, it.flow.local.port) == (Tenant::KERNEL, port)
@@ -264,7 +264,7 @@ impl Tcp {
     }
 
     /// Aborts the connections that match `filter`.
-    pub fn kill(&mut self, filter: ConnectionFilter) {
+    pub fn kill_matching(&mut self, filter: ConnectionFilter) {
         self.kill_where(|it| filter.matches(&it.view()));
     }
 

@@ -151,7 +151,7 @@ impl HalfOpenTable {
     }
 
     pub(crate) fn usage(&self) -> Usage {
-        usage!(TCP_HALF_OPEN_MAX, used: self.count(), high_water: self.high_water).ring()
+        usage!(TCP_HALF_OPEN_MAX, used: self.count(), high_water: self.high_water).evicting()
     }
 }
 

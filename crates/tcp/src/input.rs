@@ -99,7 +99,7 @@ impl Tcp {
             self.send_cookie(now, flow, header);
             return;
         }
-        let group = self.secret.group(flow.remote.address);
+        let group = self.secret.peer_group(flow.remote.address);
         if self.table.is_full() && self.eviction_candidate(now, group).is_none() {
             self.counters.connections_refused += 1;
             return;
@@ -186,7 +186,7 @@ impl Tcp {
             return;
         }
         let flow = half_open.flow;
-        let group = self.secret.group(flow.remote.address);
+        let group = self.secret.peer_group(flow.remote.address);
         if !self.ensure_slot(now, group) {
             return;
         }

@@ -163,12 +163,12 @@ impl Tcp {
         }
     }
 
-    /// Keeps the send buffer at `address` from being reused until `unpin`, while a NIC reads it.
-    pub fn pin(&mut self, address: usize) {
+    /// Keeps the send buffer at `address` from being reused until `unpin_chunk`, while a NIC reads it.
+    pub fn pin_chunk(&mut self, address: usize) {
         self.pool.pin(address);
     }
 
-    pub fn unpin(&mut self, address: usize) {
+    pub fn unpin_chunk(&mut self, address: usize) {
         self.pool.unpin(address);
     }
 
@@ -187,7 +187,7 @@ impl Tcp {
                 .used(self.orphans.count() as u64)
                 .high_water(self.orphans.high_water() as u64)
                 .refused(counters.orphans_displaced)
-                .ring(),
+                .evicting(),
             time_wait: self.time_waits.usage().refused(counters.time_wait_dropped),
             listeners: self.listeners.usage(),
             chunks: self.pool.usage(),

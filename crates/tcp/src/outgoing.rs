@@ -70,7 +70,8 @@ impl Connection {
                 self.receiver.ack_due = AckDue::No;
                 self.sender.is_probe_due = false;
                 self.sender.is_window_probe_due = false;
-                self.sender.arm(context.now, self.mss(), self.has_sack);
+                self.sender
+                    .arm_timers(context.now, self.mss(), self.has_sack);
             }
         }
     }
@@ -303,7 +304,7 @@ impl Connection {
         let offset = range.start.since(self.sender.unacked);
         let pool = &*context.pool;
         let (slices, count) = self.sender.ring.slices(pool, offset, range.bytes);
-        let result = send_from(self.flow, sink, header, &slices[..count], mss);
+        let result = send_to_sink(self.flow, sink, header, &slices[..count], mss);
         match result {
             Err(SendError::Busy) => {
                 self.sender.is_probe_due |= range.reason == SendReason::TailProbe;
@@ -365,7 +366,7 @@ impl Connection {
         let receive_mss = self.receive_mss();
         self.receiver.on_ack_sent(context.pool, receive_mss);
         let (mss, has_sack) = (self.mss(), self.has_sack);
-        self.sender.arm(now, mss, has_sack);
+        self.sender.arm_timers(now, mss, has_sack);
     }
 
     /// Sends a pure ACK or a window probe, if one is due.
@@ -398,7 +399,7 @@ impl Connection {
         }
         let (mss, has_sack) = (self.mss(), self.has_sack);
         if self.sender.scoreboard.is_empty() {
-            self.sender.arm(context.now, mss, has_sack);
+            self.sender.arm_timers(context.now, mss, has_sack);
         }
         TransmitStatus::Done
     }
@@ -412,7 +413,7 @@ pub(crate) fn send_control(
     payload: &[&[u8]],
     counters: &mut crate::TcpCounters,
 ) -> Result<(), SendError> {
-    let result = send_from(flow, sink, header, payload, 1);
+    let result = send_to_sink(flow, sink, header, payload, 1);
     match result {
         Ok(()) => {
             counters.departures += 1;
@@ -426,7 +427,7 @@ pub(crate) fn send_control(
 }
 
 /// Passes a segment, or a batch of segments, to the sink.
-fn send_from(
+fn send_to_sink(
     flow: crate::table::Flow,
     sink: &mut dyn SegmentSink,
     header: &Header,

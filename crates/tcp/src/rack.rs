@@ -84,7 +84,7 @@ impl Rack {
     }
 
     /// Marks overdue ranges as lost. Returns their size in bytes and when to check again.
-    pub(crate) fn detect(
+    pub(crate) fn detect_losses(
         &self,
         now: Instant,
         scoreboard: &mut Scoreboard,

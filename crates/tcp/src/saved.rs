@@ -146,7 +146,10 @@ impl Tcp {
             return None;
         }
         let flow = flow(saved.endpoints);
-        let (hash, group) = (self.vacate(&flow)?, self.secret.group(flow.remote.address));
+        let (hash, group) = (
+            self.vacate(&flow)?,
+            self.secret.peer_group(flow.remote.address),
+        );
         let connection = saved.to_empty_connection(now, hash, group)?;
         let index = self
             .ensure_slot(now, group)

@@ -33,7 +33,7 @@ impl Secret {
         }
     }
 
-    pub(crate) fn number(&self, purpose: Purpose, flow: &Flow) -> u64 {
+    pub(crate) fn flow_hash(&self, purpose: Purpose, flow: &Flow) -> u64 {
         let mut message = [0; 40];
         message[0] = purpose as u8;
         message[1] = flow.tenant.index() as u8;
@@ -46,7 +46,7 @@ impl Secret {
 
     /// The cookie hash for a SYN with this sequence number in this period.
     pub(crate) fn cookie(&self, flow: &Flow, sequence: Sequence, period: u32) -> u32 {
-        let number = self.number(Purpose::Cookie, flow);
+        let number = self.flow_hash(Purpose::Cookie, flow);
         let mut message = [0; 16];
         message[..8].copy_from_slice(&number.to_le_bytes());
         message[8..12].copy_from_slice(&sequence.number().to_le_bytes());
@@ -55,7 +55,7 @@ impl Secret {
     }
 
     /// The group in which the connections of an address are counted.
-    pub(crate) fn group(&self, address: IpAddr) -> u16 {
+    pub(crate) fn peer_group(&self, address: IpAddr) -> u16 {
         let client = ClientKey::of(address).number();
         (self.hash(&client.to_le_bytes()) % GROUPS as u64) as u16
     }

@@ -228,7 +228,7 @@ impl Sender {
     }
 
     /// Sets the timers after data was sent or acknowledged.
-    pub(crate) fn arm(&mut self, now: Instant, mss: usize, has_sack: bool) {
+    pub(crate) fn arm_timers(&mut self, now: Instant, mss: usize, has_sack: bool) {
         self.probe_at = None;
         if self.scoreboard.is_empty() {
             self.reorder_at = None;
@@ -324,7 +324,7 @@ impl Sender {
         if self.scoreboard.is_empty() {
             self.scoreboard.release(&mut context.pool.sent_ranges);
         }
-        self.arm(now, negotiated.mss, negotiated.has_sack);
+        self.arm_timers(now, negotiated.mss, negotiated.has_sack);
     }
 
     /// Runs RACK loss detection, on an ACK or the reordering timer. Returns whether it found a loss.
@@ -338,7 +338,7 @@ impl Sender {
         }
         let smoothed = self.rtt.smoothed().unwrap_or_default();
         let minimum = self.rtt.minimum().unwrap_or_default();
-        let (lost, recheck_at) = self.rack.detect(
+        let (lost, recheck_at) = self.rack.detect_losses(
             context.now,
             &mut self.scoreboard,
             smoothed,

@@ -81,7 +81,7 @@ impl Tcp {
 
     /// Delivers the connection's events to `owner` from now on.
     pub fn set_owner(&mut self, id: ConnectionId, owner: SocketOwner) {
-        if let Some((index, connection)) = self.table.of_mut(id) {
+        if let Some((index, connection)) = self.table.by_id_mut(id) {
             connection.owner = owner;
             if connection.events != 0 {
                 self.notify_owner(index);
@@ -105,7 +105,7 @@ impl Tcp {
             return Err(TcpError::BadEndpoint);
         }
         self.now = now;
-        let group = self.secret.group(remote.address);
+        let group = self.secret.peer_group(remote.address);
         if !self.ensure_slot(now, group) {
             return Err(TcpError::ConnectionsFull);
         }
@@ -137,7 +137,7 @@ impl Tcp {
         remote: Endpoint,
     ) -> Result<(Flow, u32), TcpError> {
         let mut flow = Flow::new(tenant, Endpoint::new(source, 0), remote);
-        let offset = self.secret.number(Purpose::PortOffset, &flow) >> 1;
+        let offset = self.secret.flow_hash(Purpose::PortOffset, &flow) >> 1;
         for _ in 0..EPHEMERAL_PORTS {
             self.port_step += 1;
             flow.local.port =
@@ -153,27 +153,27 @@ impl Tcp {
     /// Chooses the initial sequence number: a 4 us clock plus a keyed hash of the flow (RFC 6528).
     pub(crate) fn initial_sequence(&self, now: Instant, flow: &Flow) -> Sequence {
         let clock = (now.as_nanos() / 4_000) as u32;
-        let hash = self.secret.number(Purpose::InitialSequence, flow) as u32;
+        let hash = self.secret.flow_hash(Purpose::InitialSequence, flow) as u32;
         Sequence::new(clock.wrapping_add(hash))
     }
 
     pub(crate) fn clock_offset(&self, flow: &Flow) -> u32 {
-        self.secret.number(Purpose::Clock, flow) as u32
+        self.secret.flow_hash(Purpose::Clock, flow) as u32
     }
 
     /// Charges the connection's future buffers to a memory share that belongs to `client`.
     pub(crate) fn charge_to(&mut self, id: ConnectionId, client: IpAddr) {
         // Use a different group from the client's own connections. If those used up a shared quota, this connection
         // would have no memory left to forward their data.
-        let group = self.secret.group(client) ^ 1;
-        if let Some((_, connection)) = self.table.of_mut(id) {
+        let group = self.secret.peer_group(client) ^ 1;
+        if let Some((_, connection)) = self.table.by_id_mut(id) {
             connection.sender.ring.set_group(group);
             connection.receiver.ring.set_group(group);
         }
     }
 
     pub fn set_options(&mut self, id: ConnectionId, options: TcpOptions) {
-        if let Some((index, connection)) = self.table.of_mut(id) {
+        if let Some((index, connection)) = self.table.by_id_mut(id) {
             connection.options = options;
             self.reschedule(index);
         }
@@ -181,7 +181,7 @@ impl Tcp {
 
     /// The first contiguous slice of received data; more may follow.
     pub fn readable(&self, id: ConnectionId) -> &[u8] {
-        match self.table.of(id) {
+        match self.table.by_id(id) {
             Some(connection) => {
                 let receiver = &connection.receiver;
                 receiver.ring.slice(&self.pool, 0, receiver.readable)
@@ -191,7 +191,7 @@ impl Tcp {
     }
 
     pub fn consume(&mut self, id: ConnectionId, count: usize) {
-        if let Some((index, connection)) = self.table.of_mut(id) {
+        if let Some((index, connection)) = self.table.by_id_mut(id) {
             connection.receiver.consume(&mut self.pool, count);
             self.reschedule(index);
         }
@@ -199,13 +199,13 @@ impl Tcp {
 
     /// Bytes written but not yet acknowledged.
     pub(crate) fn unacked_bytes(&self, id: ConnectionId) -> usize {
-        let connection = self.table.of(id);
+        let connection = self.table.by_id(id);
         connection.map_or(0, |connection| connection.sender.queued)
     }
 
     /// Bytes that `write` would take now.
-    pub fn writable(&self, id: ConnectionId) -> usize {
-        match self.table.of(id) {
+    pub fn write_space(&self, id: ConnectionId) -> usize {
+        match self.table.by_id(id) {
             Some(connection) if !connection.state.is_closed() => {
                 connection.sender.space(&self.pool)
             }
@@ -216,7 +216,7 @@ impl Tcp {
     /// Queues as many bytes as fit and returns the count. Returns 0 if no memory is free, in which case the main loop
     /// runs again as soon as memory is freed.
     pub fn write(&mut self, id: ConnectionId, bytes: &[u8]) -> usize {
-        let Some((index, connection)) = self.table.of_mut(id) else {
+        let Some((index, connection)) = self.table.by_id_mut(id) else {
             return 0;
         };
         if connection.state.is_closed() {
@@ -299,11 +299,11 @@ impl Tcp {
 
     /// Returns a connection's status, or `None` if the id is invalid or stale.
     pub fn status(&self, id: ConnectionId) -> Option<TcpStatus> {
-        self.table.of(id).map(Connection::status)
+        self.table.by_id(id).map(Connection::status)
     }
 
     pub fn endpoints(&self, id: ConnectionId) -> Option<(Endpoint, Endpoint)> {
-        let connection = self.table.of(id)?;
+        let connection = self.table.by_id(id)?;
         Some((connection.flow.local, connection.flow.remote))
     }
 
@@ -384,7 +384,7 @@ pub enum TcpCloseReason {
 
 impl TcpCloseReason {
     /// The message for users; `None` if this is not an error.
-    pub const fn error(self) -> Option<&'static str> {
+    pub const fn error_message(self) -> Option<&'static str> {
         match self {
             Self::Finished | Self::Aborted => None,
             Self::Reset => Some("connection reset by peer"),
@@ -487,7 +487,7 @@ impl ServicePorts {
         }
     }
 
-    pub fn at(address: IpAddr) -> Self {
+    pub fn bound_to(address: IpAddr) -> Self {
         Self {
             address: Some(address),
             ..Self::default()
@@ -589,7 +589,7 @@ impl Streams for TcpStreams<'_> {
     }
 
     fn failure(&self, id: StreamId) -> Option<&'static str> {
-        self.tcp.status(id)?.end?.error()
+        self.tcp.status(id)?.end?.error_message()
     }
 
     fn local(&self, id: StreamId) -> Option<Endpoint> {
@@ -609,7 +609,7 @@ impl Streams for TcpStreams<'_> {
     }
 
     fn write_space(&self, id: StreamId) -> usize {
-        self.tcp.writable(id)
+        self.tcp.write_space(id)
     }
 
     fn unacknowledged(&self, id: StreamId) -> usize {

@@ -99,12 +99,12 @@ impl ConnectionTable {
         self.slots.get_mut(usize::from(index))?.connection.as_mut()
     }
 
-    pub(crate) fn of(&self, id: ConnectionId) -> Option<&Connection> {
+    pub(crate) fn by_id(&self, id: ConnectionId) -> Option<&Connection> {
         self.get(self.index_of(id)?)
     }
 
     /// The connection with this id, and its index.
-    pub(crate) fn of_mut(&mut self, id: ConnectionId) -> Option<(u16, &mut Connection)> {
+    pub(crate) fn by_id_mut(&mut self, id: ConnectionId) -> Option<(u16, &mut Connection)> {
         let index = self.index_of(id)?;
         Some((index, self.get_mut(index)?))
     }

@@ -129,6 +129,6 @@ impl TimeWaitTable {
     }
 
     pub(crate) fn usage(&self) -> Usage {
-        usage!(TCP_TIME_WAIT_MAX, used: self.count(), high_water: self.high_water).ring()
+        usage!(TCP_TIME_WAIT_MAX, used: self.count(), high_water: self.high_water).evicting()
     }
 }

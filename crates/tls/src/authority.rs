@@ -104,7 +104,7 @@ impl Authority {
     }
 
     /// The root certificate, for clients to trust.
-    pub fn pem(&self) -> String {
+    pub fn root_pem(&self) -> String {
         der::pem::encode_string("CERTIFICATE", der::pem::LineEnding::LF, &self.root)
             .unwrap_or_default()
     }

@@ -55,11 +55,11 @@ impl Certificate {
 
 /// The authorities that servers are checked against.
 #[derive(Clone, Debug)]
-pub struct Roots(pub(crate) RootCertStore);
+pub struct TrustedRoots(pub(crate) RootCertStore);
 
-impl Roots {
+impl TrustedRoots {
     /// Mozilla's root store.
-    pub fn public() -> Self {
+    pub fn mozilla() -> Self {
         Self(webpki_roots::TLS_SERVER_ROOTS.iter().cloned().collect())
     }
 

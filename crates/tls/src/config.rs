@@ -6,7 +6,7 @@ pub use rayos_socket::stream::Alpn;
 
 use crate::cache::Cache;
 use crate::resumption::{PeerTickets, TicketKey, Tickets};
-use crate::{Authority, Certificate, Connection, Provider, Roots, TlsError};
+use crate::{Authority, Certificate, Connection, Provider, TlsError, TrustedRoots};
 use alloc::boxed::Box;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
@@ -59,7 +59,7 @@ impl Config {
         names: &[String],
         mut certificates: Vec<Certificate>,
         fallback: Option<&Certificate>,
-        Roots(mut roots): Roots,
+        TrustedRoots(mut roots): TrustedRoots,
     ) -> Result<Self, TlsError> {
         let identity = authority.issue(names, provider)?;
         certificates.push(identity.clone());
@@ -108,7 +108,7 @@ impl Config {
     }
 
     /// Creates a connection in the given role. For a client this is slow, because it generates a key share.
-    pub fn begin(&self, role: &Role, peer: SocketAddr) -> Result<Connection, TlsError> {
+    pub fn new_connection(&self, role: &Role, peer: SocketAddr) -> Result<Connection, TlsError> {
         let accept = |config: &ServerConfig, alpn: Alpn| {
             let mut config = config.clone();
             config.alpn_protocols = alpn.names().iter().map(|&it| it.into()).collect();
@@ -159,7 +159,11 @@ pub struct Resolver {
 
 impl Resolver {
     /// Chooses the certificate for `name`, which must be in lower case.
-    pub fn choose(&self, name: Option<&str>, schemes: &[SignatureScheme]) -> Arc<CertifiedKey> {
+    pub fn choose_certificate(
+        &self,
+        name: Option<&str>,
+        schemes: &[SignatureScheme],
+    ) -> Arc<CertifiedKey> {
         let named = name.and_then(|name| self.find(name, schemes).or_else(|| self.issue(name)));
         named.unwrap_or_else(|| self.fallback.clone())
     }
@@ -201,6 +205,6 @@ impl Resolver {
 
 impl ResolvesServerCert for Resolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.choose(hello.server_name(), hello.signature_schemes()))
+        Some(self.choose_certificate(hello.server_name(), hello.signature_schemes()))
     }
 }

@@ -13,7 +13,7 @@ use rustls::{CommonState, HandshakeKind};
 const OVERHEAD_BYTES: usize = 64;
 
 #[derive(Default)]
-pub struct Buffers {
+pub struct TlsBuffers {
     /// Bytes from the peer. The caller only appends, since a partial record or message may remain here.
     pub incoming: Vec<u8>,
     /// Decrypted application data.
@@ -61,16 +61,16 @@ impl Connection {
     }
 
     /// Processes all whole records. After an error, `outgoing` ends with the alert, and the connection must be dropped.
-    pub fn receive(&mut self, buffers: &mut Buffers) -> Result<(), TlsError> {
+    pub fn receive(&mut self, buffers: &mut TlsBuffers) -> Result<(), TlsError> {
         self.run(buffers, Output::Nothing)
     }
 
-    pub fn send(&mut self, bytes: &[u8], buffers: &mut Buffers) -> Result<(), TlsError> {
+    pub fn send(&mut self, bytes: &[u8], buffers: &mut TlsBuffers) -> Result<(), TlsError> {
         self.run(buffers, Output::Bytes(bytes))
     }
 
     /// Sends `close_notify`.
-    pub fn finish(&mut self, buffers: &mut Buffers) -> Result<(), TlsError> {
+    pub fn send_close_notify(&mut self, buffers: &mut TlsBuffers) -> Result<(), TlsError> {
         self.run(buffers, Output::CloseNotify)
     }
 
@@ -81,7 +81,7 @@ impl Connection {
         }
     }
 
-    fn run(&mut self, buffers: &mut Buffers, output: Output<'_>) -> Result<(), TlsError> {
+    fn run(&mut self, buffers: &mut TlsBuffers, output: Output<'_>) -> Result<(), TlsError> {
         loop {
             match self.step(buffers, output) {
                 Ok(true) => {}
@@ -97,7 +97,7 @@ impl Connection {
     }
 
     /// Advances the connection by one step, and returns whether there is more to do.
-    fn step(&mut self, buffers: &mut Buffers, output: Output<'_>) -> Result<bool, TlsError> {
+    fn step(&mut self, buffers: &mut TlsBuffers, output: Output<'_>) -> Result<bool, TlsError> {
         let mut incoming = core::mem::take(&mut buffers.incoming);
         let (used, result) = match &mut self.0 {
             Side::Client(client) => {
@@ -119,7 +119,7 @@ impl Connection {
 /// Handles one rustls state. Returns the number of incoming bytes consumed, and whether there is more to do.
 fn handle_status<Data>(
     status: UnbufferedStatus<'_, '_, Data>,
-    buffers: &mut Buffers,
+    buffers: &mut TlsBuffers,
     output: Output<'_>,
 ) -> (usize, Result<bool, TlsError>) {
     let mut used = status.discard;

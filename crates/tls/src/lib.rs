@@ -21,9 +21,9 @@ mod resumption;
 mod tests;
 
 pub use authority::Authority;
-pub use certificate::{Certificate, Roots};
+pub use certificate::{Certificate, TrustedRoots};
 pub use cmac::cmac;
 pub use config::{Alpn, Config, Role, is_server_name};
-pub use connection::{Buffers, Connection};
+pub use connection::{Connection, TlsBuffers};
 pub use error::TlsError;
 pub use provider::Provider;

@@ -14,7 +14,7 @@ pub fn node(authority: &Authority, seed: u8, now: u64) -> Config {
     let provider = Provider::new([seed; 32]);
     provider.set_time(now);
     let names = ["node1".into(), "10.0.0.1".into()];
-    let roots = Roots::public().with_pem((OURS.pem() + &THEIRS.pem()).as_bytes());
+    let roots = TrustedRoots::mozilla().with_pem((OURS.root_pem() + &THEIRS.root_pem()).as_bytes());
     Config::new(
         &provider,
         authority,
@@ -38,8 +38,8 @@ fn exchange(
     let peer = "10.0.0.1:443".parse().unwrap();
     let mut sides = sides.map(|(config, role)| {
         (
-            config.begin(&role, peer).unwrap(),
-            Buffers::default(),
+            config.new_connection(&role, peer).unwrap(),
+            TlsBuffers::default(),
             false,
         )
     });
@@ -50,7 +50,7 @@ fn exchange(
         connection.receive(buffers)?;
         if !connection.is_handshaking() && !std::mem::replace(has_sent, true) {
             connection.send(b"word", buffers)?;
-            connection.finish(buffers)?;
+            connection.send_close_notify(buffers)?;
         }
         flight.append(&mut buffers.outgoing);
         wire(&mut flight);
@@ -73,7 +73,7 @@ fn connect(from: &Config, name: &str, server: &Config) -> Result<bool, TlsError>
 
 #[test]
 fn the_same_secret_gives_the_same_root() {
-    assert_eq!(Authority::new(b"ours").unwrap().pem(), OURS.pem());
+    assert_eq!(Authority::new(b"ours").unwrap().root_pem(), OURS.root_pem());
     assert_ne!(OURS.name(), THEIRS.name());
 }
 

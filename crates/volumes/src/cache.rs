@@ -139,7 +139,7 @@ impl MapCache {
         }
     }
 
-    pub(crate) fn is_unknown(&self, pointer: &BlockPointer) -> bool {
+    pub(crate) fn is_uncached(&self, pointer: &BlockPointer) -> bool {
         let is_match =
             |frame: &Frame| frame.state != FrameState::Empty && frame.pointer == *pointer;
         !self.frames.iter().any(is_match)
@@ -186,7 +186,7 @@ impl MapCache {
     }
 
     /// The pointer and position of the page expected in a frame.
-    pub(crate) fn expected(&self, index: usize) -> (BlockPointer, PagePosition) {
+    pub(crate) fn expected_page(&self, index: usize) -> (BlockPointer, PagePosition) {
         (self.frames[index].pointer, self.frames[index].position)
     }
 
@@ -329,11 +329,11 @@ impl MapCache {
             .iter()
             .filter(|frame| frame.state != FrameState::Empty);
         [
-            usage!(VOLUME_MAP_PAGES, used: used.count()).ring(),
+            usage!(VOLUME_MAP_PAGES, used: used.count()).evicting(),
             usage!(
                 VOLUME_DIRTY_PAGES_MAX, used: self.dirty, high_water: self.dirty_high_water
             )
-            .ring(),
+            .evicting(),
         ]
     }
 }
@@ -379,7 +379,7 @@ impl BlockPool {
                     let _ = ahead.push((pointer, position));
                 });
                 for (pointer, position) in &ahead {
-                    if self.cache.is_unknown(pointer) {
+                    if self.cache.is_uncached(pointer) {
                         self.fetch(*pointer, *position, priority);
                     }
                 }
@@ -430,7 +430,7 @@ impl Volumes {
 
 impl BlockPool {
     fn on_page_read(&mut self, frame: usize, completed: CompletedTransfer) {
-        let (pointer, position) = self.cache.expected(frame);
+        let (pointer, position) = self.cache.expected_page(frame);
         let bytes = completed
             .buffer
             .as_ref()
@@ -439,7 +439,7 @@ impl BlockPool {
             Err(error) => Err(DamageKind::Unreadable(error)),
             Ok(()) => {
                 let bytes = bytes.get(..BLOCK_BYTES).unwrap_or_default();
-                page::check(bytes, position, &pointer, self.counts.blocks())
+                page::verify_page(bytes, position, &pointer, self.counts.blocks())
                     .map_err(DamageKind::Map)
             }
         };

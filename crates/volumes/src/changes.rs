@@ -10,7 +10,8 @@ use crate::live::{LiveVolume, VolumeEvent, VolumeState};
 use crate::objects::Objects;
 use crate::page::{BLOCK_BYTES, PagePosition};
 use crate::row::{
-    JournalRow, MapTree, SnapshotRow, VolumeKind, VolumeLimits, VolumeName, VolumeRow, is_name,
+    JournalRow, MapTree, SnapshotRow, VolumeKind, VolumeLimits, VolumeName, VolumeRow,
+    is_valid_name,
 };
 use crate::table::TreeRoot;
 use crate::tree::DroppedTree;
@@ -162,7 +163,7 @@ impl Volumes {
         self.changes.sweep();
     }
 
-    pub fn check_new(&self, name: &VolumeName) -> Result<(), VolumeError> {
+    pub fn check_new_name(&self, name: &VolumeName) -> Result<(), VolumeError> {
         self.pool.check_name(name, &self.distributed)
     }
 }
@@ -287,7 +288,7 @@ impl BlockPool {
         name: &VolumeName,
         distributed: &DistributedVolumes,
     ) -> Result<(), VolumeError> {
-        if !is_name(name) {
+        if !is_valid_name(name) {
             return Err(VolumeError::BadName);
         }
         match self.table.is_taken(name) || distributed.named(name).is_some() {

@@ -8,7 +8,7 @@ use crate::error::VolumeError;
 use crate::limits::VOLUME_ERRANDS_MAX;
 use crate::objects::{KeyListing, KeyOperation, KeyOutcome, VolumeKey};
 use crate::page::BLOCK_BYTES;
-use crate::request::{VolumeCaller, VolumeDone, VolumeOperation, VolumeRequest};
+use crate::request::{VolumeCaller, VolumeCompletion, VolumeOperation, VolumeRequest};
 use crate::row::VolumeName;
 use crate::scrub::{ScrubMode, ScrubProgress};
 use alloc::boxed::Box;
@@ -216,7 +216,7 @@ impl Volumes {
         self.commands.used() < VOLUME_ERRANDS_MAX
     }
 
-    pub fn start(
+    pub fn start_command(
         &mut self,
         reply: Sender<CompletedVolumeCommand>,
         command: Box<VolumeCommand>,
@@ -413,7 +413,7 @@ impl Volumes {
         }
     }
 
-    pub(crate) fn on_command_io(&mut self, done: VolumeDone) {
+    pub(crate) fn on_command_io(&mut self, done: VolumeCompletion) {
         let index = done.request.tag as usize;
         let slot = &mut self.commands.slots[index];
         slot.buffer = done.request.data;
@@ -446,7 +446,7 @@ impl Volumes {
         }
     }
 
-    pub fn report(&self, completed: &CompletedVolumeCommand, report: &mut Report) {
+    pub fn report_command(&self, completed: &CompletedVolumeCommand, report: &mut Report) {
         let (listing, bytes) = (&completed.listing, &completed.bytes);
         let value = match &completed.result {
             Ok(value) => value,

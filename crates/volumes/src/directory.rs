@@ -68,7 +68,11 @@ pub fn bucket_of(key: &str) -> u64 {
 }
 
 /// Parses an entry of a bucket; `None` if the slot is empty.
-pub fn entry(block: &[u8], bucket: u64, index: usize) -> Result<Option<KeyEntry>, VolumeError> {
+pub fn parse_entry(
+    block: &[u8],
+    bucket: u64,
+    index: usize,
+) -> Result<Option<KeyEntry>, VolumeError> {
     let damaged = VolumeError::DirectoryDamaged { block: bucket };
     let at = (index + 1) * ENTRY_BYTES;
     let bytes = block.get(at..at + ENTRY_BYTES).ok_or(damaged.clone())?;
@@ -124,12 +128,12 @@ pub struct KeyLookup {
 }
 
 /// Looks for a key in its buckets.
-pub fn find(blocks: &[u8], first: u64, key: &str) -> Result<KeyLookup, VolumeError> {
+pub fn find_key(blocks: &[u8], first: u64, key: &str) -> Result<KeyLookup, VolumeError> {
     let mut lookup = KeyLookup::default();
     for (block, bucket) in blocks.chunks(BLOCK_BYTES).zip(first..) {
         for index in 0..ENTRIES_PER_BUCKET {
             let slot = BucketSlot { bucket, index };
-            match entry(block, bucket, index)? {
+            match parse_entry(block, bucket, index)? {
                 Some(found) if found.key.as_str() == key => {
                     lookup.entry = Some((slot, found));
                     return Ok(lookup);
@@ -150,7 +154,7 @@ mod tests {
     #[test]
     fn an_entry_round_trips_and_invalid_ones_are_rejected() {
         let mut block = vec![0; BLOCK_BYTES];
-        assert_eq!(entry(&block, 7, 3), Ok(None));
+        assert_eq!(parse_entry(&block, 7, 3), Ok(None));
         let own = KeyEntry {
             state: KeyState::Complete,
             is_second: true,
@@ -158,7 +162,7 @@ mod tests {
             key: VolumeKey::truncated("a/b"),
         };
         set_entry(&mut block, 30, Some(&own));
-        assert_eq!(entry(&block, 7, 30), Ok(Some(own.clone())));
+        assert_eq!(parse_entry(&block, 7, 30), Ok(Some(own.clone())));
         let at = 31 * ENTRY_BYTES;
         for (offset, value) in [
             (0, 3),
@@ -172,10 +176,10 @@ mod tests {
             let mut bad = block.clone();
             bad[at + offset] = value;
             let error = VolumeError::DirectoryDamaged { block: 7 };
-            assert_eq!(entry(&bad, 7, 30), Err(error), "{offset}");
+            assert_eq!(parse_entry(&bad, 7, 30), Err(error), "{offset}");
         }
         set_entry(&mut block, 30, None);
-        assert_eq!(entry(&block, 7, 30), Ok(None));
+        assert_eq!(parse_entry(&block, 7, 30), Ok(None));
     }
 
     #[test]

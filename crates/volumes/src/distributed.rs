@@ -5,8 +5,8 @@
 
 use crate::limits::{VOLUME_REQUEST_BLOCKS_MAX, VOLUME_REQUESTS_MAX, VOLUMES_MAX};
 use crate::{
-    BLOCK_BYTES, VolumeCaller, VolumeDone, VolumeError, VolumeId, VolumeName, VolumeOperation,
-    VolumeRequest, Volumes,
+    BLOCK_BYTES, VolumeCaller, VolumeCompletion, VolumeError, VolumeId, VolumeName,
+    VolumeOperation, VolumeRequest, Volumes,
 };
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -39,8 +39,8 @@ pub struct DistributedVolumes {
     pub requests: Vec<VolumeRequest>,
     pub changes: Vec<DistributedChange>,
     /// Completed requests of `VolumeCaller::Replica`.
-    pub replica_done: Vec<VolumeDone>,
-    pub(crate) done: VecDeque<VolumeDone>,
+    pub replica_done: Vec<VolumeCompletion>,
+    pub(crate) done: VecDeque<VolumeCompletion>,
 }
 
 impl DistributedVolumes {
@@ -83,14 +83,14 @@ impl DistributedVolumes {
 
 impl Volumes {
     /// Looks up a distributed volume. Returns `None` if a local volume or snapshot has the same name.
-    pub fn distributed_named(&self, name: &str) -> Option<&DistributedVolume> {
+    pub fn find_distributed(&self, name: &str) -> Option<&DistributedVolume> {
         self.distributed
             .named(name)
             .filter(|it| !self.pool.table.is_taken(&it.name))
     }
 
     /// Handles a request completed by the cluster.
-    pub fn on_distributed_done(&mut self, done: VolumeDone) {
+    pub fn on_distributed_done(&mut self, done: VolumeCompletion) {
         match done.request.caller {
             VolumeCaller::Command => self.on_command_io(done),
             _ => self.distributed.done.push_back(done),

@@ -78,8 +78,8 @@ pub use members::{MemberState, PoolMember};
 pub use mount::{MemberLocation, MemberLocations};
 pub use objects::{KeyListing, KeyOperation, VolumeKey};
 pub use page::{BLOCK_BYTES, BLOCK_SECTORS};
-pub use request::{VolumeCaller, VolumeDone, VolumeId, VolumeOperation, VolumeRequest};
-pub use row::{PoolRow, RowError, VolumeKind, VolumeLimits, VolumeName, is_name};
+pub use request::{VolumeCaller, VolumeCompletion, VolumeId, VolumeOperation, VolumeRequest};
+pub use row::{PoolRow, RowError, VolumeKind, VolumeLimits, VolumeName, is_valid_name};
 pub use scrub::{LostBlock, ScrubMode, ScrubProgress};
 pub use table::VolumeTable;
 pub use view::{PoolView, SnapshotView, VolumeView};
@@ -98,7 +98,7 @@ use objects::Objects;
 use rayos_base::buffer::Buffer;
 use rayos_base::fixed::Ring;
 use rayos_base::time::{Duration, Instant};
-use rayos_block::{IoDone, SubmitIo};
+use rayos_block::{IoCompletion, SubmitIo};
 use ref_counts::RefCounts;
 use request::VolumeRequests;
 use scrub::{DAMAGES_SHOWN, Scrub};
@@ -199,7 +199,7 @@ impl Volumes {
     }
 
     /// Handles a completed disk request.
-    pub fn on_done(&mut self, done: IoDone) {
+    pub fn on_done(&mut self, done: IoCompletion) {
         self.pool.transfers.on_done(done, &mut self.pool.members);
     }
 
@@ -221,7 +221,10 @@ impl Volumes {
                 }
             };
             has_progressed |= self.advance_commands();
-            has_progressed |= self.pool.transfers.pump(now, &mut self.pool.members, io);
+            has_progressed |= self
+                .pool
+                .transfers
+                .submit_ready(now, &mut self.pool.members, io);
             if !has_progressed {
                 return;
             }
@@ -362,7 +365,7 @@ impl Volumes {
     }
 
     /// The size of a volume in blocks.
-    pub fn blocks_of(&self, volume: VolumeId) -> Option<u64> {
+    pub fn size_in_blocks(&self, volume: VolumeId) -> Option<u64> {
         let local = self.pool.live_of(volume).map(|live| live.blocks);
         local.or_else(|| Some(self.distributed.get(volume)?.blocks))
     }
@@ -371,7 +374,7 @@ impl Volumes {
         self.pool.check_ready()?;
         let (slot, id) = match (
             self.pool.table.volume_named(name),
-            self.distributed_named(name),
+            self.find_distributed(name),
         ) {
             (Ok((slot, row)), _) => (slot, row.id),
             (_, Some(volume)) => (distributed::SLOT, volume.id),

@@ -161,7 +161,7 @@ impl Volumes {
     }
 
     /// The pool's row in the table.
-    pub const fn pool(&self) -> Option<&PoolRow> {
+    pub const fn pool_row(&self) -> Option<&PoolRow> {
         self.pool.table.pool()
     }
 

@@ -14,7 +14,7 @@ use crate::error::VolumeError;
 use crate::limits::VOLUME_REQUEST_BLOCKS_MAX;
 use crate::page::BLOCK_BYTES;
 use crate::request::VolumeOperation::{self, Discard, Flush, Read};
-use crate::request::{VolumeCaller, VolumeDone, VolumeId, VolumeRequest};
+use crate::request::{VolumeCaller, VolumeCompletion, VolumeId, VolumeRequest};
 use crate::row::{VolumeKind, VolumeName};
 use crate::{BlockPool, Volumes};
 use alloc::boxed::Box;
@@ -88,14 +88,14 @@ struct RunningKeyOperation {
     volume: VolumeId,
     future: LocalBoxFuture<'static, CompletedKeyOperation>,
     requests: Receiver<VolumeRequest>,
-    completions: Sender<VolumeDone>,
+    completions: Sender<VolumeCompletion>,
 }
 
 /// A task's access to its volume, one request at a time.
 struct VolumeIo {
     volume: VolumeId,
     requests: Sender<VolumeRequest>,
-    completions: Receiver<VolumeDone>,
+    completions: Receiver<VolumeCompletion>,
 }
 
 pub(crate) struct KeyTask {
@@ -165,7 +165,7 @@ impl Volumes {
         Ok(())
     }
 
-    pub(crate) fn on_object_io(&mut self, done: VolumeDone) {
+    pub(crate) fn on_object_io(&mut self, done: VolumeCompletion) {
         let running = invariant!(some self.objects.running.take(), "it awaits its request");
         running.completions.send_replace(done);
         self.poll_object(running);
@@ -184,7 +184,7 @@ impl Volumes {
             self.submit(invariant!(some request, "it awaits only requests"))
         {
             let result = Err(error);
-            self.on_object_io(VolumeDone { request, result });
+            self.on_object_io(VolumeCompletion { request, result });
         }
     }
 
@@ -288,7 +288,7 @@ impl KeyTask {
     async fn find(&mut self) -> Result<KeyLookup, VolumeError> {
         let first = directory::bucket_of(&self.key);
         let blocks = self.io.read_buckets(first, &mut self.buckets).await?;
-        directory::find(blocks, first, &self.key)
+        directory::find_key(blocks, first, &self.key)
     }
 
     async fn list(&mut self) -> Result<(), VolumeError> {
@@ -297,7 +297,7 @@ impl KeyTask {
             let blocks = self.io.read_buckets(first, &mut self.buckets).await?;
             for (block, bucket) in blocks.chunks(BLOCK_BYTES).zip(first..) {
                 for index in 0..directory::ENTRIES_PER_BUCKET {
-                    if let Some(entry) = directory::entry(block, bucket, index)?
+                    if let Some(entry) = directory::parse_entry(block, bucket, index)?
                         && entry.state == KeyState::Complete
                         && entry.key.starts_with(self.key.as_str())
                     {

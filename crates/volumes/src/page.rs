@@ -1,6 +1,6 @@
 //! The format of map pages and block pointers.
 //!
-//! Invariant: the entries of a page that passed `check` are inside the pool and no newer than the page. A walk over
+//! Invariant: the entries of a page that passed `verify_page` are inside the pool and no newer than the page. A walk over
 //! checked pages terminates, because levels strictly decrease.
 
 pub use rayos_base::disk::BLOCK_BYTES;
@@ -74,7 +74,7 @@ pub(crate) fn levels_for(blocks: u64) -> Option<u8> {
 }
 
 /// Verifies that `bytes` is the page that `pointer` refers to.
-pub fn check(
+pub fn verify_page(
     bytes: &[u8],
     position: PagePosition,
     pointer: &BlockPointer,
@@ -210,7 +210,7 @@ mod tests {
     #[test]
     fn a_page_is_valid_only_for_its_position_and_generation() {
         let (mut bytes, pointer) = page(to(99, 9));
-        assert_eq!(check(&bytes, POSITION, &pointer, 100), Ok(()));
+        assert_eq!(verify_page(&bytes, POSITION, &pointer, 100), Ok(()));
         assert_eq!(
             (entry(&bytes, 251), entry(&bytes, 250)),
             (to(99, 9), BlockPointer::NONE)
@@ -220,7 +220,7 @@ mod tests {
             ..POSITION
         };
         assert_eq!(
-            check(&bytes, other, &pointer, 100),
+            verify_page(&bytes, other, &pointer, 100),
             Err(PageError::HeaderMismatch)
         );
         let older = BlockPointer {
@@ -228,12 +228,12 @@ mod tests {
             ..pointer
         };
         assert_eq!(
-            check(&bytes, POSITION, &older, 100),
+            verify_page(&bytes, POSITION, &older, 100),
             Err(PageError::HeaderMismatch)
         );
         bytes[4000] ^= 1;
         assert_eq!(
-            check(&bytes, POSITION, &pointer, 100),
+            verify_page(&bytes, POSITION, &pointer, 100),
             Err(PageError::Checksum)
         );
     }
@@ -244,7 +244,7 @@ mod tests {
             let (bytes, pointer) = page(bad);
             let index = 251;
             assert_eq!(
-                check(&bytes, POSITION, &pointer, 100),
+                verify_page(&bytes, POSITION, &pointer, 100),
                 Err(PageError::Entry { index })
             );
         }

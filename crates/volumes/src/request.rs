@@ -65,7 +65,7 @@ pub struct VolumeRequest {
 }
 
 #[derive(Debug)]
-pub struct VolumeDone {
+pub struct VolumeCompletion {
     pub request: VolumeRequest,
     pub result: Result<(), VolumeError>,
 }
@@ -118,9 +118,9 @@ pub(crate) struct VolumeRequests {
     pub slots: Box<[Option<RunningRequest>]>,
     /// Slots in arrival order.
     pub order: Vec<usize, VOLUME_REQUESTS_MAX>,
-    pub done: Box<Queue<VolumeDone, VOLUME_REQUESTS_MAX>>,
+    pub done: Box<Queue<VolumeCompletion, VOLUME_REQUESTS_MAX>>,
     /// Completed requests of commands, objects and replicas.
-    pub internal_done: Box<Queue<VolumeDone, VOLUME_REQUESTS_MAX>>,
+    pub internal_done: Box<Queue<VolumeCompletion, VOLUME_REQUESTS_MAX>>,
     /// When the first throttled request may run.
     pub ready_at: Option<Instant>,
     high_water: usize,

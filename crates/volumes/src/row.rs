@@ -133,7 +133,7 @@ pub(crate) fn levels_of(kind: VolumeKind, blocks: u64) -> Option<u8> {
 }
 
 /// Whether `text` begins with a letter and contains only letters, digits, `-`, `_` and `.`.
-pub fn is_name(text: &str) -> bool {
+pub fn is_valid_name(text: &str) -> bool {
     let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     text.len() <= VOLUME_NAME_MAX
         && text.starts_with(|first: char| first.is_ascii_alphabetic())
@@ -295,7 +295,7 @@ fn read_kind(reader: &mut Reader<'_>) -> Result<VolumeKind, RowError> {
 fn read_name(reader: &mut Reader<'_>) -> Result<VolumeName, RowError> {
     let length = usize::from(reader.u8()?);
     let text = core::str::from_utf8(reader.bytes(length)?).map_err(|_| RowError::Value)?;
-    require(VolumeName::truncated(text), is_name(text))
+    require(VolumeName::truncated(text), is_valid_name(text))
 }
 
 fn read_blocks(reader: &mut Reader<'_>) -> Result<u64, RowError> {

@@ -9,7 +9,7 @@ use crate::live::{LiveVolume, VolumeEvent, VolumeState};
 use crate::objects::{KEYED_BLOCKS, VALUES_AT};
 use crate::page::{BLOCK_BYTES, BlockPointer};
 use crate::request::{
-    RequestStage, RunningRequest, SuspectBlock, VolumeCaller, VolumeDone, VolumeId,
+    RequestStage, RunningRequest, SuspectBlock, VolumeCaller, VolumeCompletion, VolumeId,
     VolumeOperation, VolumeRequest, VolumeRequests,
 };
 use crate::row::VolumeKind;
@@ -39,7 +39,7 @@ pub(crate) enum RequestStep {
 
 impl Volumes {
     #[expect(clippy::result_large_err, reason = "what is refused comes back whole")]
-    /// Queues a request, whose result comes from `next_done`. A rejected request is returned.
+    /// Queues a request, whose result comes from `next_completion`. A rejected request is returned.
     pub fn submit(&mut self, request: VolumeRequest) -> Result<(), (VolumeError, VolumeRequest)> {
         let checked = match request.volume.slot {
             crate::distributed::SLOT => self.distributed.check(&request),
@@ -61,12 +61,12 @@ impl Volumes {
     }
 
     /// Number of further requests that can be accepted.
-    pub fn space(&self) -> usize {
+    pub fn free_request_slots(&self) -> usize {
         self.requests.space()
     }
 
     /// Takes the next completed request.
-    pub fn next_done(&mut self) -> Option<VolumeDone> {
+    pub fn next_completion(&mut self) -> Option<VolumeCompletion> {
         let local = self.requests.done.pop();
         local.or_else(|| self.distributed.done.pop_front())
     }
@@ -242,7 +242,7 @@ impl VolumeRequests {
             request.caller,
             VolumeCaller::Objects | VolumeCaller::Command | VolumeCaller::Replica
         );
-        let done = VolumeDone { request, result };
+        let done = VolumeCompletion { request, result };
         let is_queued = match is_internal {
             true => self.internal_done.push(done).is_ok(),
             false => self.done.push(done).is_ok(),

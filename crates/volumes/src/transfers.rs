@@ -17,7 +17,7 @@ use rayos_base::fixed::Queue;
 use rayos_base::metric::Usage;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
-use rayos_block::{IoDone, IoError, IoOwner, IoPriority, IoRequest, IoTag, SubmitIo};
+use rayos_block::{IoCompletion, IoError, IoOwner, IoPriority, IoRequest, IoTag, SubmitIo};
 
 /// Delay before retrying a disk whose queue is full.
 const RETRY_DELAY: Duration = Duration::from_millis(5);
@@ -128,7 +128,7 @@ impl PoolTransfers {
         self.used == 0 && self.completed.is_empty()
     }
 
-    /// Queues a transfer for the next `pump`. The caller must check `space` first.
+    /// Queues a transfer for the next `submit_ready`. The caller must check `space` first.
     pub(crate) fn start(
         &mut self,
         spec: TransferSpec,
@@ -214,7 +214,7 @@ impl PoolTransfers {
     }
 
     /// Submits all ready transfers. Returns whether any completed immediately.
-    pub(crate) fn pump(
+    pub(crate) fn submit_ready(
         &mut self,
         now: Instant,
         members: &mut PoolMembers,
@@ -283,7 +283,7 @@ impl PoolTransfers {
     }
 
     /// Handles a completed disk request.
-    pub(crate) fn on_done(&mut self, done: IoDone, members: &mut PoolMembers) {
+    pub(crate) fn on_done(&mut self, done: IoCompletion, members: &mut PoolMembers) {
         let number = done.request.tag.number;
         let (slot, serial) = (number as u32 as usize, (number >> 32) as u32);
         let transfer = self.slots.get_mut(slot).and_then(Option::as_mut);

@@ -163,7 +163,7 @@ impl TreeWriter<'_> {
     pub(crate) fn set(&mut self, first: u64, pointers: &[BlockPointer]) -> Result<(), TreeMiss> {
         for (block, pointer) in (first..).zip(pointers) {
             let leaf = self.make_path_writable(block)?;
-            let position = self.cache.expected(leaf).1;
+            let position = self.cache.expected_page(leaf).1;
             let index = position.index_of(block);
             let old = self.cache.entry(leaf, index);
             let fresh = BlockPointer {
@@ -184,7 +184,7 @@ impl TreeWriter<'_> {
             None => (first / ENTRIES as u64 + 1) * ENTRIES as u64,
         };
         let leaf = self.make_path_writable(first)?;
-        let position = self.cache.expected(leaf).1;
+        let position = self.cache.expected_page(leaf).1;
         for block in first..end.min(next) {
             let index = position.index_of(block);
             let old = self.cache.entry(leaf, index);
@@ -327,7 +327,7 @@ impl TreeWriter<'_> {
 
 /// Seals a dirty page and stores its checksum in its parent. Call from the leaves upwards.
 pub(crate) fn seal(cache: &mut MapCache, frame: usize, crc: u32, tree: &mut MapTree, levels: u8) {
-    let (_, position) = cache.expected(frame);
+    let (_, position) = cache.expected_page(frame);
     let sealed = cache.seal(frame, crc);
     let (mut pointer, mut above) = (tree.root, PagePosition::root(levels));
     if above.level == position.level {

@@ -181,7 +181,7 @@ impl Volumes {
     }
 
     pub fn members(&self) -> impl Iterator<Item = &PoolMember> {
-        let count = self.pool().map_or(0, |pool| usize::from(pool.members));
+        let count = self.pool_row().map_or(0, |pool| usize::from(pool.members));
         (0..count).map(|member| self.pool.members.get(member))
     }
 

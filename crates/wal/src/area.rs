@@ -1,6 +1,6 @@
 //! Log layout: maps monotonic positions onto two circular copies.
 
-use crate::bytes::Emitter;
+use crate::bytes::SliceWriter;
 use crate::limits::{LOG_BATCH_BYTES, LOG_SMALL_BATCH_BYTES};
 use crate::{LogError, LogId};
 use rayos_base::codec::WireReader;
@@ -170,7 +170,7 @@ impl LogCursor {
         (numbers.into_iter().all(is_sane) && cursor.number > 0 && cursor.lsn > 0).then_some(cursor)
     }
 
-    pub fn emit(&self, emitter: &mut Emitter<'_>) {
+    pub fn emit(&self, emitter: &mut SliceWriter<'_>) {
         emitter.u64(self.number).u64(self.position);
         emitter.u64(self.lsn).u32(self.link);
     }
@@ -195,7 +195,7 @@ impl LogArea {
     /// The kernel's own messages.
     pub const MESSAGES: Self = Self::small("messages", 12, 4);
     /// The first part that formatting leaves empty. Logs from here on are created when their subsystem opens them.
-    pub const FREE_FIRST: u64 = 16;
+    pub const FIRST_UNFORMATTED_PART: u64 = 16;
     pub const PART_COUNT: u64 = 32;
 
     pub const fn small(name: &'static str, first: u64, parts: u64) -> Self {

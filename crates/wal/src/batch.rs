@@ -1,7 +1,7 @@
 //! Batches: their on-disk format, the one being filled, and those in flight.
 
 use crate::area::{LogCursor, LogGeometry, NUMBER_MAX};
-use crate::bytes::Emitter;
+use crate::bytes::SliceWriter;
 use crate::limits::LOG_BATCHES_MAX;
 use crate::requests::LogIo;
 use rayos_base::buffer::Buffer;
@@ -50,7 +50,7 @@ impl LogBatch {
 
     /// Appends a record to the batch. The caller must have checked that it fits.
     pub(crate) fn push(&mut self, parts: &[&[u8]], record_bytes: usize) {
-        let mut emitter = Emitter::new(&mut self.buffer.bytes_mut()[self.bytes..]);
+        let mut emitter = SliceWriter::new(&mut self.buffer.bytes_mut()[self.bytes..]);
         emitter.u32(record_bytes as u32).u32(0);
         for part in parts {
             emitter.put(part);
@@ -175,7 +175,7 @@ impl BatchHeader {
 
     /// Writes the header at the start of `bytes`, and returns its checksum.
     pub fn emit(&self, bytes: &mut [u8]) -> u32 {
-        let mut emitter = Emitter::new(bytes);
+        let mut emitter = SliceWriter::new(bytes);
         emitter.put(MAGIC).u64(self.identity).u64(self.epoch);
         emitter.u64(self.number).u64(self.position);
         emitter.u64(self.lsn).u64(self.synced).u32(self.link);
@@ -209,7 +209,7 @@ impl BatchHeader {
     }
 
     /// Visits each record with its LSN, and fails at the first corrupt one.
-    pub fn records<'a>(
+    pub fn visit_records<'a>(
         &self,
         batch: &'a [u8],
         mut visit: impl FnMut(u64, &'a [u8]),
@@ -249,7 +249,7 @@ pub struct BadRecord {
 /// invalid anywhere else.
 pub(crate) fn record_checksum(header: &BatchHeader, lsn: u64, bytes: &[u8]) -> u32 {
     let mut prefix = [0; 32];
-    let mut emitter = Emitter::new(&mut prefix);
+    let mut emitter = SliceWriter::new(&mut prefix);
     emitter.u64(header.identity).u64(header.epoch).u64(lsn);
     emitter.u64(bytes.len() as u64);
     extend(crc32c(&prefix), bytes)

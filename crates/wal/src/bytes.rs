@@ -1,12 +1,12 @@
 //! Little-endian numbers in sectors.
 
 /// Writes consecutive fields into a slice. Panics if they do not fit.
-pub struct Emitter<'a> {
+pub struct SliceWriter<'a> {
     bytes: &'a mut [u8],
     at: usize,
 }
 
-impl<'a> Emitter<'a> {
+impl<'a> SliceWriter<'a> {
     pub(crate) const fn new(bytes: &'a mut [u8]) -> Self {
         Self { bytes, at: 0 }
     }

@@ -67,7 +67,7 @@ pub use machine::LogError;
 pub use machine::{Log, LogState};
 #[cfg(not(target_os = "none"))]
 pub use model::LogModel;
-pub use reader::ReadEnd;
+pub use reader::LogReadOutcome;
 pub use recovery::{DamagedPart, LogDamage};
 pub use superblock::LogImage;
 pub use view::{LogView, WalEvent};

@@ -15,7 +15,7 @@ use rayos_base::buffer::Buffer;
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::fixed::Vec;
 use rayos_base::time::{Duration, Instant};
-use rayos_block::{IoDone, IoError, IoMemory, SubmitIo};
+use rayos_block::{IoCompletion, IoError, IoMemory, SubmitIo};
 
 /// Idle time after which the superblocks record the last batch as durable. In a busy log, the header of a later batch
 /// records this instead.
@@ -266,7 +266,7 @@ impl Log {
     }
 
     /// Requests a superblock update with the durable position, for example before power-off.
-    pub const fn seal(&mut self) {
+    pub const fn request_seal(&mut self) {
         self.needs_seal = true;
     }
 
@@ -493,7 +493,7 @@ impl Log {
     }
 
     /// Handles a completed disk request.
-    pub fn on_done(&mut self, now: Instant, done: IoDone) {
+    pub fn on_done(&mut self, now: Instant, done: IoCompletion) {
         let Some(purpose) = self.requests.take(&done) else {
             return;
         };

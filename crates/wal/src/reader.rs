@@ -18,12 +18,12 @@ pub(crate) struct LogReader {
     pub walk: ChainWalk,
     from: u64,
     through: u64,
-    end: Option<ReadEnd>,
+    end: Option<LogReadOutcome>,
 }
 
 /// How a read ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ReadEnd {
+pub enum LogReadOutcome {
     /// All durable records in the range were delivered. Holds the next LSN.
     Through(Lsn),
     /// The log was truncated during the read; delivered records may be invalid.
@@ -41,12 +41,12 @@ impl LogReader {
     }
 
     pub(crate) fn on_truncate(&mut self) {
-        self.end = self.end.or(Some(ReadEnd::Truncated));
+        self.end = self.end.or(Some(LogReadOutcome::Truncated));
     }
 }
 
 impl Log {
-    /// Starts reading the durable records in a range, which `take_read` delivers. Only one read runs at a time.
+    /// Starts reading the durable records in a range, which `poll_read` delivers. Only one read runs at a time.
     pub fn read(&mut self, from: Lsn, through: Lsn) -> Result<(), LogError> {
         self.check_open()?;
         if from < self.first_lsn() || from > self.next_lsn() {
@@ -75,19 +75,21 @@ impl Log {
     }
 
     /// Delivers the records read so far. Returns the outcome once the read has ended.
-    pub fn take_read(&mut self, visit: &mut dyn FnMut(Lsn, &[u8])) -> Option<ReadEnd> {
+    pub fn poll_read(&mut self, visit: &mut dyn FnMut(Lsn, &[u8])) -> Option<LogReadOutcome> {
         let rules = self.rules();
         let head = self.persisted.head.position;
         let reader = self.reader.as_mut()?;
         if let Some(error) = reader.walk.error() {
-            reader.end = reader.end.or(Some(ReadEnd::Failed(LogError::Disk(error))));
+            reader.end = reader
+                .end
+                .or(Some(LogReadOutcome::Failed(LogError::Disk(error))));
         }
         if let LogState::Failed(error) = self.state {
-            reader.end = reader.end.or(Some(ReadEnd::Failed(error)));
+            reader.end = reader.end.or(Some(LogReadOutcome::Failed(error)));
         }
         if reader.end.is_none() && !reader.walk.is_waiting() {
             if reader.walk.reads_from() < head {
-                reader.end = Some(ReadEnd::Compacted);
+                reader.end = Some(LogReadOutcome::Compacted);
             } else {
                 reader.advance(&rules, visit);
             }
@@ -96,7 +98,7 @@ impl Log {
         if !reader.walk.is_idle() {
             return None;
         }
-        if let ReadEnd::Damaged(_) = end {
+        if let LogReadOutcome::Damaged(_) = end {
             self.counters.damaged_reads += 1;
         }
         if let Some(reader) = self.reader.take() {
@@ -117,7 +119,7 @@ impl Log {
         }
     }
 
-    /// Whether `take_read` has records or an outcome to deliver.
+    /// Whether `poll_read` has records or an outcome to deliver.
     pub fn is_read_ready(&self) -> bool {
         // No more I/O is issued once the read has ended or the log has failed.
         let has_failed = self.has_failed();
@@ -150,8 +152,10 @@ impl LogReader {
         self.from = next;
         self.end = match step {
             WalkStep::Read => None,
-            WalkStep::Stopped(_) => Some(ReadEnd::Through(Lsn(next))),
-            WalkStep::Broken(broken) => Some(ReadEnd::Damaged(broken.damage(&rules.area, 0))),
+            WalkStep::Stopped(_) => Some(LogReadOutcome::Through(Lsn(next))),
+            WalkStep::Broken(broken) => {
+                Some(LogReadOutcome::Damaged(broken.damage(&rules.area, 0)))
+            }
         };
     }
 }

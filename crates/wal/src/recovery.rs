@@ -130,7 +130,7 @@ impl LogRecovery {
     /// was never opened (epoch 1).
     fn is_free(&self, area: &LogGeometry) -> bool {
         match self.newest() {
-            Some((_, superblock)) => superblock.epoch == 1 && !superblock.fits(area),
+            Some((_, superblock)) => superblock.epoch == 1 && !superblock.matches_geometry(area),
             None => !self.has_trace,
         }
     }
@@ -239,7 +239,7 @@ impl Log {
             .map_or(LogError::NotFormatted, LogError::Disk);
         let (slot, superblock) = recovery.newest().ok_or(error)?;
         self.area = self.area.with_copies(superblock.copies);
-        if !superblock.fits(&self.area) {
+        if !superblock.matches_geometry(&self.area) {
             return Err(LogError::GeometryMismatch);
         }
         if !superblock.is_consistent(&self.area) {

@@ -7,7 +7,7 @@ use rayos_base::disk::DiskOperation;
 use rayos_base::fixed::Vec;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
-use rayos_block::{IoDone, IoError, IoOwner, IoPriority, IoRequest, IoTag, SubmitIo};
+use rayos_block::{IoCompletion, IoError, IoOwner, IoPriority, IoRequest, IoTag, SubmitIo};
 
 /// What a disk request is for, which determines who receives its result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -127,7 +127,7 @@ impl LogRequests {
     }
 
     /// Removes the completed request and returns its purpose.
-    pub(crate) fn take(&mut self, done: &IoDone) -> Option<LogIoPurpose> {
+    pub(crate) fn take(&mut self, done: &IoCompletion) -> Option<LogIoPurpose> {
         let number = done.request.tag.number;
         let index = self.pending.iter().position(|(tag, _)| *tag == number);
         let (_, purpose) = self.pending.remove(index?)?;

@@ -1,7 +1,7 @@
 //! The superblock: its layout, and how it is created and updated.
 
 use crate::area::{LogCursor, LogGeometry, NUMBER_MAX, SUPERBLOCK_SECTORS};
-use crate::bytes::Emitter;
+use crate::bytes::SliceWriter;
 use crate::requests::{LogIo, LogIoPurpose, LogRequests};
 use crate::{Log, LogError, LogSetup};
 use rayos_base::buffer::Buffer;
@@ -99,7 +99,7 @@ impl Superblock {
 
     pub fn emit(&self, bytes: &mut [u8; SECTOR_BYTES]) {
         bytes.fill(0);
-        let mut emitter = Emitter::new(bytes);
+        let mut emitter = SliceWriter::new(bytes);
         emitter.put(MAGIC).u32(self.copies as u32);
         emitter.u32(self.batch_sectors as u32).u64(self.identity);
         emitter.u64(self.generation).u64(self.epoch);
@@ -118,7 +118,7 @@ impl Superblock {
     }
 
     /// Whether the sizes match `area`.
-    pub const fn fits(&self, area: &LogGeometry) -> bool {
+    pub const fn matches_geometry(&self, area: &LogGeometry) -> bool {
         self.sectors == area.sectors && self.batch_sectors == area.batch_sectors
     }
 

@@ -153,7 +153,7 @@ impl ChainWalk {
                 false => Inspection::Unread,
             };
         }
-        match header.records(batch, |_, _| {}) {
+        match header.visit_records(batch, |_, _| {}) {
             Ok(()) => Inspection::Valid(header),
             Err(bad) => Inspection::Broken(ChainBreak::of_records(self.at, &header, bad)),
         }
@@ -225,7 +225,7 @@ impl ChainWalk {
         let bytes = self.fetches[held.fetch].bytes_at(held.header.position);
         let delivered = held
             .header
-            .records(bytes.unwrap_or_default(), |lsn, record| {
+            .visit_records(bytes.unwrap_or_default(), |lsn, record| {
                 if lsn < below {
                     visit(Lsn(lsn), record);
                 }

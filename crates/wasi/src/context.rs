@@ -14,7 +14,7 @@ use crate::descriptor::{DescriptorTable, DescriptorTarget, FileDescriptor, Flags
 use crate::errno::Errno;
 use crate::guest::copy_prefix;
 use crate::mounts::{Mount, MountTable};
-use crate::transit::Transit;
+use crate::transit::EngineMigration;
 use crate::tree::{FileTree, InodeId};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -56,7 +56,7 @@ pub struct WasiContext {
     /// Bytes that the `random_get` in progress has filled.
     random_filled: usize,
     /// Set while the program migrates.
-    pub transit: Option<Box<Transit>>,
+    pub transit: Option<Box<EngineMigration>>,
     /// Added to the node's time, so that the program's clock is continuous across a migration.
     pub(crate) clock_offset_ns: u64,
     /// When the blocked call began, by the program's clock.
@@ -178,7 +178,7 @@ impl WasiContext {
     }
 
     /// Nanoseconds since 1970, or since boot if the wall clock is not set.
-    pub fn time(&self) -> u64 {
+    pub fn wall_time_ns(&self) -> u64 {
         let now = self.now();
         let time = self.wall.at(now);
         time.map_or(now.as_nanos(), |time| time.as_nanos())
@@ -198,7 +198,7 @@ impl WasiContext {
     }
 
     /// Closes the descriptors that an instance left open, and installs `descriptors` for the next instance.
-    pub fn reopen(&mut self, descriptors: DescriptorTable) {
+    pub fn reset_descriptors(&mut self, descriptors: DescriptorTable) {
         let left = core::mem::replace(&mut self.descriptors, descriptors);
         left.iter().for_each(|it| self.on_closed(it));
         (self.waits_since, self.failures_before, self.random_filled) = (None, None, 0);

@@ -123,7 +123,7 @@ pub(crate) fn fd_allocate(wasi: &mut WasiContext, call: &mut HostCall) -> WasiRe
         return Err(Errno::Invalid.into());
     }
     if end > wasi.files.node(node)?.size() {
-        let now = wasi.time();
+        let now = wasi.wall_time_ns();
         wasi.files.set_size(node, end, now)?;
     }
     Ok(())
@@ -131,7 +131,7 @@ pub(crate) fn fd_allocate(wasi: &mut WasiContext, call: &mut HostCall) -> WasiRe
 
 pub(crate) fn fd_filestat_set_size(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     let node = writable_file(wasi, call.int(0))?;
-    let now = wasi.time();
+    let now = wasi.wall_time_ns();
     Ok(wasi.files.set_size(node, call.long(1), now)?)
 }
 
@@ -202,7 +202,7 @@ pub(crate) fn set_times(
     if both(SET_ACCESSED, SET_ACCESSED_NOW) || both(SET_MODIFIED, SET_MODIFIED_NOW) {
         return Err(Errno::Invalid.into());
     }
-    let now = wasi.time();
+    let now = wasi.wall_time_ns();
     let old = wasi.files.node(node)?.times;
     let choose = |set, set_now, new, old| match which {
         _ if which & set != 0 => new,
@@ -230,7 +230,7 @@ pub(crate) fn fd_pread(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResul
 pub(crate) fn fd_pwrite(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     let node = writable_file(wasi, call.int(0))?;
     let mut offset = call.long(3);
-    let now = wasi.time();
+    let now = wasi.wall_time_ns();
     let count = call.for_each_iovec(|it| wasi.files.write(node, &mut offset, it, now))?;
     Ok(call.set_u32(call.int(4), count)?)
 }

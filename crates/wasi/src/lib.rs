@@ -85,7 +85,7 @@ pub struct WasiImport {
     pub function: HostFunction,
 }
 
-pub const EXIT: &str = "proc_exit";
+pub const PROC_EXIT: &str = "proc_exit";
 
 macro_rules! imports {
     ($($name:literal $arguments:literal $function:path;)*) => {

@@ -31,7 +31,10 @@ fn lookup(
 
 pub(crate) fn path_create_directory(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     let lookup = lookup(wasi, call, 0, 1, false)?;
-    let (now, content) = (wasi.time(), InodeContent::Directory(BTreeMap::new()));
+    let (now, content) = (
+        wasi.wall_time_ns(),
+        InodeContent::Directory(BTreeMap::new()),
+    );
     let files = &mut wasi.files;
     files.create(lookup.directory, lookup.new_name()?, content, now)?;
     Ok(())
@@ -71,7 +74,7 @@ pub(crate) fn path_link(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResu
     if new.is_directory_wanted {
         return Err(Errno::NoEntry.into());
     }
-    let now = wasi.time();
+    let now = wasi.wall_time_ns();
     let tree = wasi.files.tree_mut(node)?;
     Ok(tree.link(new.directory, name, node, now)?)
 }
@@ -93,7 +96,7 @@ pub(crate) fn path_open(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResu
         None if !has(CREATE) => return Err(Errno::NoEntry.into()),
         None if lookup.is_directory_wanted => return Err(Errno::IsDirectory.into()),
         None => {
-            let now = wasi.time();
+            let now = wasi.wall_time_ns();
             let content = InodeContent::File(Vec::new());
             let files = &mut wasi.files;
             files.create(lookup.directory, &lookup.name, content, now)?
@@ -113,7 +116,7 @@ pub(crate) fn path_open(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResu
         InodeContent::File(_) => DescriptorTarget::File { node, offset: 0 },
     };
     if has(TRUNCATE) {
-        let now = wasi.time();
+        let now = wasi.wall_time_ns();
         wasi.files.set_size(node, 0, now)?;
     }
     let number = wasi.descriptors.add(FileDescriptor {
@@ -145,7 +148,7 @@ pub(crate) fn path_remove_directory(wasi: &mut WasiContext, call: &mut HostCall)
     if &*lookup.name == "." {
         return Err(Errno::Invalid.into());
     }
-    let now = wasi.time();
+    let now = wasi.wall_time_ns();
     Ok(wasi.files.unlink(lookup.directory, &lookup.name, now)?)
 }
 
@@ -157,7 +160,7 @@ pub(crate) fn path_unlink_file(wasi: &mut WasiContext, call: &mut HostCall) -> W
     if lookup.is_directory_wanted {
         return Err(Errno::NotDirectory.into());
     }
-    let now = wasi.time();
+    let now = wasi.wall_time_ns();
     Ok(wasi.files.unlink(lookup.directory, &lookup.name, now)?)
 }
 
@@ -171,7 +174,7 @@ pub(crate) fn path_symlink(wasi: &mut WasiContext, call: &mut HostCall) -> WasiR
     if lookup.is_directory_wanted {
         return Err(Errno::NoEntry.into());
     }
-    let now = wasi.time();
+    let now = wasi.wall_time_ns();
     wasi.files.create(lookup.directory, name, content, now)?;
     Ok(())
 }
@@ -193,7 +196,7 @@ pub(crate) fn path_rename(wasi: &mut WasiContext, call: &mut HostCall) -> WasiRe
     if is_directory && contains(wasi, node, new.directory)? {
         return Err(Errno::Invalid.into());
     }
-    let now = wasi.time();
+    let now = wasi.wall_time_ns();
     if let Some(replaced) = new.node {
         if replaced == node {
             return Ok(());

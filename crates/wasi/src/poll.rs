@@ -84,7 +84,7 @@ fn clock(
     let is_absolute = call.u32(subscription.saturating_add(40))? & IS_ABSOLUTE != 0;
     let until = match (is_absolute, call.u32(subscription.saturating_add(16))?) {
         (false, _) => since + Duration::from_nanos(time),
-        (true, REALTIME) => now + Duration::from_nanos(time.saturating_sub(wasi.time())),
+        (true, REALTIME) => now + Duration::from_nanos(time.saturating_sub(wasi.wall_time_ns())),
         (true, _) => Instant::from_nanos(time),
     };
     Ok(match until <= now {

@@ -54,7 +54,7 @@ pub(crate) fn clock_res_get(_: &mut WasiContext, call: &mut HostCall) -> WasiRes
 pub(crate) fn clock_time_get(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     wasi.clock_reads += 1;
     let time = match call.int(0) {
-        REALTIME => wasi.time(),
+        REALTIME => wasi.wall_time_ns(),
         MONOTONIC => wasi.monotonic().as_nanos(),
         _ => return Err(Errno::Invalid.into()),
     };

@@ -71,7 +71,7 @@ fn write(wasi: &mut WasiContext, call: &mut HostCall) -> Result<u32, WasiStop> {
             if descriptor.flags.contains(Flags::APPEND) {
                 offset = wasi.files.node(node)?.size();
             }
-            let now = wasi.time();
+            let now = wasi.wall_time_ns();
             let count = call.for_each_iovec(|it| wasi.files.write(node, &mut offset, it, now))?;
             wasi.descriptors.get_mut(call.int(0))?.target = DescriptorTarget::File { node, offset };
             Ok(count)

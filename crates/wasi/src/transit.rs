@@ -14,7 +14,7 @@ use rayos_base::prng::Prng;
 use serde::{Deserialize, Serialize};
 
 /// Asyncify's globals: the mode, and the address of the saved locals.
-pub const STATE: &str = "rayos.state";
+pub const ASYNCIFY_STATE: &str = "rayos.state";
 const STACK: &str = "rayos.stack";
 const NORMAL: u64 = 0;
 const UNWINDING: u64 = 1;
@@ -44,7 +44,7 @@ pub trait InstanceState {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum TransitGoal {
+pub enum MigrationGoal {
     Copy,
     Stop,
     Receive,
@@ -52,8 +52,8 @@ pub enum TransitGoal {
 }
 
 /// Migration state that the control loop and the engine exchange between slices.
-pub struct Transit {
-    pub goal: TransitGoal,
+pub struct EngineMigration {
+    pub goal: MigrationGoal,
     pub wants_batch: bool,
     /// Pages being passed from or to the engine.
     pub batch: Option<PageBatch>,
@@ -80,10 +80,10 @@ pub struct SavedCall {
     arguments: WasiArguments,
 }
 
-impl Transit {
+impl EngineMigration {
     pub const fn for_source(scanner: DirtyPageScanner) -> Self {
         Self {
-            goal: TransitGoal::Copy,
+            goal: MigrationGoal::Copy,
             wants_batch: false,
             batch: None,
             call: None,
@@ -94,7 +94,7 @@ impl Transit {
 
     pub fn for_destination() -> Self {
         Self {
-            goal: TransitGoal::Receive,
+            goal: MigrationGoal::Receive,
             stage: Stage::Blank,
             ..Self::for_source(DirtyPageScanner::default())
         }
@@ -102,7 +102,7 @@ impl Transit {
 
     /// Whether `on_call` has work to do.
     pub fn wants_call(&self) -> bool {
-        self.goal != TransitGoal::Copy || self.wants_batch
+        self.goal != MigrationGoal::Copy || self.wants_batch
     }
 
     /// Whether the entry point is returning because of the migration.
@@ -112,7 +112,10 @@ impl Transit {
 
     /// Whether the program is running normally again.
     pub const fn is_over(&self) -> bool {
-        matches!((self.goal, &self.stage), (TransitGoal::Run, Stage::Running))
+        matches!(
+            (self.goal, &self.stage),
+            (MigrationGoal::Run, Stage::Running)
+        )
     }
 
     /// Called before each attempt at a system call. Returns whether the call must return without effect.
@@ -122,7 +125,7 @@ impl Transit {
         arguments: &mut WasiArguments,
     ) -> Option<bool> {
         match (&self.stage, self.goal) {
-            (Stage::Running, TransitGoal::Stop) => {
+            (Stage::Running, MigrationGoal::Stop) => {
                 let bytes = instance.memory()?.len().min(STACK_BYTES_MAX);
                 self.stage = Stage::Unwinding(
                     *arguments,
@@ -157,11 +160,11 @@ impl Transit {
         }
         self.stage = Stage::Stopped;
         match self.goal {
-            TransitGoal::Copy | TransitGoal::Stop => self.scan(instance)?,
-            TransitGoal::Receive => self.take_batch(instance)?,
-            TransitGoal::Run => self.rewind(instance)?,
+            MigrationGoal::Copy | MigrationGoal::Stop => self.scan(instance)?,
+            MigrationGoal::Receive => self.take_batch(instance)?,
+            MigrationGoal::Run => self.rewind(instance)?,
         }
-        Some(self.goal != TransitGoal::Run)
+        Some(self.goal != MigrationGoal::Run)
     }
 
     fn scan(&mut self, instance: &mut dyn InstanceState) -> Option<()> {
@@ -224,7 +227,7 @@ impl UnwindBuffer {
         head.copy_from_slice(ends.map(|it| (it as u32).to_le_bytes()).as_flattened());
         rest.get_mut(..stack.len())?.copy_from_slice(stack);
         instance.global(STACK, Some(start as u64))?;
-        instance.global(STATE, Some(state))?;
+        instance.global(ASYNCIFY_STATE, Some(state))?;
         Some(Self {
             start,
             original,
@@ -234,7 +237,7 @@ impl UnwindBuffer {
 
     /// Restores the borrowed memory, and returns the locals saved in it.
     fn release(&self, instance: &mut dyn InstanceState) -> Option<Vec<u8>> {
-        instance.global(STATE, Some(NORMAL))?;
+        instance.global(ASYNCIFY_STATE, Some(NORMAL))?;
         let area = instance
             .memory()?
             .get_mut(self.start..self.start + self.original.len())?;

@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use rayos_tests::collector::{Collector, FAILURES_MIN, SyslogServer};
+use rayos_tests::collector::{Collector, FAILED_EXPORTS_MIN, SyslogServer};
 use rayos_tests::form;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::panic_report::PanicReport;
@@ -14,7 +14,7 @@ use rayos_tests::{poll, report};
 use serde_json::Value;
 use xtask::deadline::Deadline;
 use xtask::qemu::devices::Device;
-use xtask::qemu::{Boot, Shape, forward};
+use xtask::qemu::{Boot, QemuConfig, forward};
 use xtask::serve_once::request_once;
 
 const TOKEN: &str = "correct-horse-battery";
@@ -30,10 +30,10 @@ struct HttpServer {
 impl HttpServer {
     fn boot(setting: &str) -> anyhow::Result<HttpServer> {
         let device = Device::user_network();
-        let shape = Shape::new(Boot::Pvh)
+        let shape = QemuConfig::new(Boot::Pvh)
             .setting("api=open")
             .setting(setting)
-            .virtio(device);
+            .with_device(device);
         let mut guest = Guest::boot_plain(&shape)?;
         let machine = guest.session.machine().context("no machine")?;
         let forward = forward::open_free(machine, &shape, 80)?;
@@ -154,7 +154,7 @@ fn the_page_is_served_and_a_report_is_the_same_as_in_the_shell() {
         ("echo a;b", "/echo/a%3Bb"),
     ] {
         let typed = command.replace("a;b", "'a;b'");
-        let (_, shell) = server.guest.attempt(&typed).unwrap();
+        let (_, shell) = server.guest.try_run(&typed).unwrap();
         let response = server.get(&format!("/api/v1{path}")).unwrap();
         let both = [shell.as_str(), &response.body].map(|text| report::parse_line(text).unwrap());
         let [shell, web] = both.map(without_numbers);
@@ -215,7 +215,7 @@ fn requests_are_authorised_and_the_token_never_leaks() {
         );
         assert!(!response.head.contains(TOKEN) && !response.body.contains(TOKEN));
     }
-    let (_, listed) = server.guest.attempt("firewall list").unwrap();
+    let (_, listed) = server.guest.try_run("firewall list").unwrap();
     assert!(listed.contains("port 23"), "{listed}");
     for command in [
         "status",
@@ -226,11 +226,11 @@ fn requests_are_authorised_and_the_token_never_leaks() {
         "device audit",
         "version",
     ] {
-        let (_, output) = server.guest.attempt(command).unwrap();
+        let (_, output) = server.guest.try_run(command).unwrap();
         assert!(!output.contains(TOKEN), "{command}: {output}");
     }
     // The command responds before the kernel panics.
-    server.guest.ask("debug panic").unwrap();
+    server.guest.run("debug panic").unwrap();
     let report = PanicReport::wait(&mut server.guest.session, WITHIN).unwrap();
     assert!(!report.text().contains(TOKEN), "{}", report.text());
     let log = std::fs::read_to_string(server.guest.session.serial_log()).unwrap();
@@ -295,7 +295,7 @@ fn a_collector_misses_nothing(
     server: &mut HttpServer,
     collector: &Collector,
 ) -> anyhow::Result<()> {
-    server.guest.ask("trace sampling 100")?;
+    server.guest.run("trace sampling 100")?;
     poll::until("a collector that has recovered", WITHIN, || {
         // The kernel sends a full batch at once, and a smaller one only after 5 s.
         for _ in 0..4 {
@@ -303,9 +303,9 @@ fn a_collector_misses_nothing(
         }
         Ok(collector.has_recovered().then_some(()))
     })?;
-    server.guest.ask("trace sampling 0")?;
+    server.guest.run("trace sampling 0")?;
     poll::until("all spans at the collector", WITHIN, || {
-        let report = server.guest.ask("trace export")?;
+        let report = server.guest.run("trace export")?;
         let counted = report.fields("export")?;
         let count = |name: &str| counted[name].as_u64().context("not counted");
         ensure!(
@@ -318,10 +318,10 @@ fn a_collector_misses_nothing(
             .map(|span| &span.span_id)
             .collect::<BTreeSet<_>>();
         ensure!(ids.len() == spans.len(), "a span came twice");
-        let status = server.guest.ask("trace status")?;
+        let status = server.guest.run("trace status")?;
         let ended = status.fields("tracing")?["spans_ended"].as_u64();
         let is_all = count("delivered")? == spans.len() as u64 && ended == Some(spans.len() as u64);
-        Ok((is_all && count("retried")? >= FAILURES_MIN).then_some(()))
+        Ok((is_all && count("retried")? >= FAILED_EXPORTS_MIN).then_some(()))
     })
 }
 
@@ -339,9 +339,9 @@ fn a_syslog_server_gets_the_log(syslog: &SyslogServer) -> anyhow::Result<()> {
 
 /// Checks that pprof gets binary data. Its profiles are gzip files, whereas the shell writes only text.
 fn pprof_gets_bytes(server: &mut HttpServer) -> anyhow::Result<()> {
-    server.guest.ask("profile start --rate 1000")?;
-    server.guest.ask("selftest jobs 1")?;
-    server.guest.ask("profile stop")?;
+    server.guest.run("profile start --rate 1000")?;
+    server.guest.run("selftest jobs 1")?;
+    server.guest.run("profile stop")?;
     let request =
         "GET /debug/pprof/profile HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
     let response = request_once(server.port, request, WITHIN)?;
@@ -356,7 +356,7 @@ fn pprof_gets_bytes(server: &mut HttpServer) -> anyhow::Result<()> {
 #[test]
 fn slow_clients_are_cut_off_while_others_are_served_and_nothing_leaks() {
     let mut server = HttpServer::boot("").unwrap();
-    let before = server.guest.usage().unwrap();
+    let before = server.guest.limit_usage().unwrap();
     let began = Instant::now();
     let mut slow: Vec<TcpStream> = Vec::new();
     for _ in 0..SLOW_CLIENTS {
@@ -368,7 +368,7 @@ fn slow_clients_are_cut_off_while_others_are_served_and_nothing_leaks() {
         slow.push(stream);
     }
     let skipped = "200 of 1,000 connections; `cargo xtask test --long` opens all";
-    let count = form::pick(200, 1000, skipped);
+    let count = form::short_or_long(200, 1000, skipped);
     for _ in 0..count {
         assert_eq!(server.get("/").unwrap().status, 200);
     }
@@ -397,7 +397,7 @@ fn slow_clients_are_cut_off_while_others_are_served_and_nothing_leaks() {
     );
     // Records of closed connections are retained for a minute by design; everything else must be released.
     poll::until("the pools as they were", WITHIN, || {
-        let now = server.guest.usage()?;
+        let now = server.guest.limit_usage()?;
         let held = now.iter().find(|(name, used)| {
             let was = before.iter().find(|(known, _)| known == name);
             is_released(name) && was.is_some_and(|(_, was)| used > was)
@@ -456,7 +456,7 @@ mod interop {
     use std::process::Command;
 
     use xtask::process;
-    use xtask::workspace::Scratch;
+    use xtask::workspace::TempDir;
 
     use super::*;
 
@@ -465,7 +465,7 @@ mod interop {
         // Enable the exporters so that their metrics are checked too.
         let server = HttpServer::boot("otlp=http://10.0.2.2:9 syslog=10.0.2.2:9")?;
         let plain = server.request("GET /metrics", "Accept: text/plain\r\n", "")?;
-        let scratch = Scratch::new()?;
+        let scratch = TempDir::new()?;
         std::fs::write(scratch.path().join("metrics"), &plain.body)?;
         let mut promtool = Command::new("sh");
         promtool.args(["-c", "promtool check metrics <metrics"]);

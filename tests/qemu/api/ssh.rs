@@ -14,7 +14,7 @@ const SSH_MSG_KEXINIT: u8 = 20;
 #[test]
 fn a_node_with_an_authorised_key_starts_the_key_exchange() -> anyhow::Result<()> {
     let lab = Lab::new()?;
-    let mut guest = Guest::boot_in(&lab, &lab.shape().setting(&format!("ssh-key={KEY}")))?;
+    let mut guest = Guest::boot_in(&lab, &lab.machine().setting(&format!("ssh-key={KEY}")))?;
     let mut stream = host::connect(&lab, IpAddr::V4(GUEST), 22)?;
     stream.write_all(b"SSH-2.0-test\r\n")?;
     // The version is followed by the lengths of a packet and of its padding, and by the message type.

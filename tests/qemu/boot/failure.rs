@@ -6,24 +6,24 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use rayos_tests::cores;
 use rayos_tests::form::check_each;
-use rayos_tests::panic_report::{Frame, PanicReport};
+use rayos_tests::panic_report::{PanicReport, StackFrame};
 use xtask::deadline::Deadline;
-use xtask::qemu::{Boot, Machine, Shape};
-use xtask::session::{Failure, Session};
+use xtask::qemu::{Boot, Machine, QemuConfig};
+use xtask::session::{Session, SessionError};
 
 const REPORT_WITHIN: Duration = Duration::from_secs(60);
 const END_WITHIN: Duration = Duration::from_secs(60);
 /// QEMU arguments that advance the guest's clock by 64 ns per instruction, so that the watchdog fires sooner.
 const FAST_CLOCK: [&str; 2] = ["-icount", "shift=6,sleep=on"];
 
-fn shape(cores: u32) -> Shape {
-    Shape::new(Boot::Pvh).cores(cores).setting("debug=1")
+fn shape(cores: u32) -> QemuConfig {
+    QemuConfig::new(Boot::Pvh).cores(cores).setting("debug=1")
 }
 
 /// Crashes a kernel with `command`; returns the panic report and the session.
-fn crash_with(shape: &Shape, command: &str) -> anyhow::Result<(PanicReport, Session)> {
+fn crash_with(shape: &QemuConfig, command: &str) -> anyhow::Result<(PanicReport, Session)> {
     let mut session = match command {
-        "debug hang" => Session::boot(&shape.clone().device(&FAST_CLOCK))?,
+        "debug hang" => Session::boot(&shape.clone().qemu_args(&FAST_CLOCK))?,
         _ => Session::boot(shape)?,
     };
     let answer = session.run(command)?;
@@ -67,7 +67,7 @@ fn expect_frame(report: &PanicReport, function: &str, text: &str) -> anyhow::Res
         .iter()
         .filter(|frame| frame.function.as_deref() == Some(function));
     let lines = own
-        .map(Frame::source_line)
+        .map(StackFrame::source_line)
         .collect::<anyhow::Result<Vec<_>>>()?;
     ensure!(
         lines.iter().any(|line| line.contains(text)),
@@ -201,7 +201,7 @@ fn a_panic_report_is_complete_while_the_other_cores_are_busy() {
 
 #[test]
 fn crash_commands_require_the_debug_setting() {
-    let mut session = Session::boot(&Shape::new(Boot::Pvh)).unwrap();
+    let mut session = Session::boot(&QemuConfig::new(Boot::Pvh)).unwrap();
     for command in CRASH_COMMANDS {
         let answer = session.run(command).unwrap();
         assert!(!answer.ok, "{command}: {}", answer.output);
@@ -224,5 +224,5 @@ fn the_interactive_shell_shows_the_panic_report() {
     let report = PanicReport::of(&terminal.expect("\x04", REPORT_WITHIN).unwrap());
     check_report(&report).unwrap();
     let failure = terminal.expect(PROMPT, END_WITHIN).unwrap_err();
-    assert!(matches!(failure, Failure::Ended(_)), "{failure}");
+    assert!(matches!(failure, SessionError::Ended(_)), "{failure}");
 }

@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::Context;
-use xtask::workspace::Scratch;
+use xtask::workspace::TempDir;
 use xtask::{flash, process};
 
 const TOOL_WITHIN: Duration = Duration::from_secs(60);
@@ -16,13 +16,13 @@ const DEVICE_BYTES: u64 = 16 << 20;
 /// A loop device, detached on drop.
 struct LoopDevice {
     device: PathBuf,
-    scratch: Scratch,
+    scratch: TempDir,
 }
 
 impl LoopDevice {
     /// Fails with the reason if this host cannot create a loop device.
     fn new() -> anyhow::Result<LoopDevice> {
-        let scratch = Scratch::new()?;
+        let scratch = TempDir::new()?;
         let file = scratch.path().join("stick");
         fs::File::create(&file)?.set_len(DEVICE_BYTES)?;
         let device = tool("losetup", &["--find", "--show", &file.to_string_lossy()])?;

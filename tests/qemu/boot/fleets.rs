@@ -18,7 +18,7 @@ fn the_agent_survives_garbage_and_a_missing_disk_is_reported() {
         socket.display()
     );
     let port = "virtserialport,chardev=agent,nr=2,name=org.qemu.guest_agent.0";
-    let shape = lab.shape().setting("cloud=nocloud agent=on name=lonely");
+    let shape = lab.machine().setting("cloud=nocloud agent=on name=lonely");
     let devices = [
         "-device",
         "virtio-serial-pci",
@@ -27,8 +27,8 @@ fn the_agent_survives_garbage_and_a_missing_disk_is_reported() {
         "-device",
         port,
     ];
-    let mut guest = Guest::boot(&shape.device(&devices)).unwrap();
-    let (_, status) = guest.attempt("status").unwrap();
+    let mut guest = Guest::boot(&shape.qemu_args(&devices)).unwrap();
+    let (_, status) = guest.try_run("status").unwrap();
     assert!(status.contains("no disk has the label cidata"), "{status}");
 
     let mut stream = UnixStream::connect(socket).unwrap();
@@ -58,7 +58,7 @@ mod interop {
     use std::path::PathBuf;
 
     use xtask::kernel::{self, Build};
-    use xtask::qemu::devices::{Device, Role};
+    use xtask::qemu::devices::{Device, DeviceKind};
     use xtask::{image, process, workspace};
 
     use super::*;
@@ -97,17 +97,19 @@ mod interop {
     fn a_nocloud_disk_sets_address_token_and_cluster_key_only_if_enabled() {
         for (file_system, setting) in [("iso", "nocloud"), ("vfat", "nocloud"), ("iso", "off")] {
             let lab = Lab::new().unwrap();
-            let disk = Device::new("seed", Role::Disk(seed(&lab, file_system)));
-            let shape = lab.shape().virtio(disk).memory_mib(64);
+            let disk = Device::new("seed", DeviceKind::Disk(seed(&lab, file_system)));
+            let shape = lab.machine().with_device(disk).memory_mib(64);
             let mut guest = Guest::boot_plain(&shape.setting(&format!("cloud={setting}"))).unwrap();
             let is_member = !guest
-                .attempt("cluster status")
+                .try_run("cluster status")
                 .unwrap()
                 .1
                 .contains("boot with");
             assert_eq!(is_member, setting != "off");
             if is_member {
-                guest.expect_reachable(&lab, IpAddr::V4(ADDRESS)).unwrap();
+                guest
+                    .wait_until_reachable(&lab, IpAddr::V4(ADDRESS))
+                    .unwrap();
                 let url = format!("http://{ADDRESS}/api/v1/version");
                 let version = lab
                     .run(

@@ -9,7 +9,7 @@ use std::sync::OnceLock;
 use anyhow::{Context, ensure};
 use rayos_tests::form;
 use rayos_tests::report::{self, Report};
-use xtask::qemu::{Boot, Platform, Shape, UEFI_MIN_MIB};
+use xtask::qemu::{Boot, Platform, QemuConfig, UEFI_MIN_MIB};
 
 const COMMANDS: [&str; 5] = ["version", "cpu", "mem", "threads", "limits"];
 const CORES: [u32; 3] = [1, 2, 4];
@@ -22,14 +22,14 @@ const UEFI_RESERVED_BYTES: u64 = 12 << 20;
 
 /// A machine's answers to all the commands.
 struct Machine {
-    shape: Shape,
+    shape: QemuConfig,
     reports: Vec<Report>,
 }
 
 impl Machine {
-    fn ask(shape: &Shape) -> anyhow::Result<Machine> {
+    fn ask(shape: &QemuConfig) -> anyhow::Result<Machine> {
         let mut session = report::boot(shape)?;
-        let reports = COMMANDS.map(|command| Report::ask(&mut session, command));
+        let reports = COMMANDS.map(|command| Report::query(&mut session, command));
         Ok(Machine {
             shape: shape.clone(),
             reports: reports.into_iter().collect::<anyhow::Result<_>>()?,
@@ -46,13 +46,13 @@ impl Machine {
 /// The machine that all others are compared with.
 fn reference_machine() -> &'static Machine {
     static REFERENCE: OnceLock<Machine> = OnceLock::new();
-    REFERENCE.get_or_init(|| Machine::ask(&Shape::new(Boot::Pvh)).unwrap())
+    REFERENCE.get_or_init(|| Machine::ask(&QemuConfig::new(Boot::Pvh)).unwrap())
 }
 
 /// Checks that titles, keys, columns, units and machine-independent rows match those of `reference`.
 fn check_same_structure(machine: &Machine, reference: &Machine) -> anyhow::Result<()> {
     for (report, expected) in machine.reports.iter().zip(&reference.reports) {
-        let (outline, expected) = (report.outline(), expected.outline());
+        let (outline, expected) = (report.schema(), expected.schema());
         ensure!(
             outline == expected,
             "{}: {outline:#?}\ninstead of {expected:#?}",
@@ -138,7 +138,7 @@ fn check_memory(machine: &Machine) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn check(shape: &Shape) -> anyhow::Result<()> {
+fn check(shape: &QemuConfig) -> anyhow::Result<()> {
     let machine = Machine::ask(shape)?;
     check_same_structure(&machine, reference_machine())?;
     check_cores(&machine)?;
@@ -146,19 +146,19 @@ fn check(shape: &Shape) -> anyhow::Result<()> {
     check_memory(&machine)
 }
 
-fn check_all(shapes: &[Shape]) {
+fn check_all(shapes: &[QemuConfig]) {
     form::check_each(shapes, check);
 }
 
-fn shape(boot: Boot, cores: u32, memory_mib: u32) -> Shape {
+fn shape(boot: Boot, cores: u32, memory_mib: u32) -> QemuConfig {
     let memory_mib = match boot {
         Boot::Uefi => memory_mib.max(UEFI_MIN_MIB),
         _ => memory_mib,
     };
-    Shape::new(boot).cores(cores).memory_mib(memory_mib)
+    QemuConfig::new(boot).cores(cores).memory_mib(memory_mib)
 }
 
-fn every_size(boot: Boot) -> Vec<Shape> {
+fn every_size(boot: Boot) -> Vec<QemuConfig> {
     let sizes = CORES
         .iter()
         .flat_map(|cores| MEMORY_MIB.map(|memory_mib| (*cores, memory_mib)));

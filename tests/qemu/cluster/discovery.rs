@@ -6,7 +6,7 @@ use anyhow::ensure;
 use rayos_tests::poll;
 use rayos_tests::prometheus::WebhookReceiver;
 use rayos_tests::report::Report;
-use xtask::cluster::{Cluster, NetworkFaults, Plan};
+use xtask::cluster::{Cluster, ClusterConfig, NetworkFaults};
 
 use super::client::{self, leader};
 
@@ -41,7 +41,7 @@ fn expect_all(cluster: &mut Cluster, nodes: &[u8], wanted: &str) -> anyhow::Resu
 
 #[test]
 fn nodes_find_each_other_and_a_wrong_key_is_named_on_both_sides() -> anyhow::Result<()> {
-    let mut plan = Plan::new(4).setting(3, "cluster-key=another-key-0123456789abcdef0123");
+    let mut plan = ClusterConfig::new(4).setting(3, "cluster-key=another-key-0123456789abcdef0123");
     plan.machine = plan.machine.memory_mib(64).setting("founders=2");
     plan.keyless_node = Some(4);
     let mut cluster = Cluster::boot(&plan)?;
@@ -93,14 +93,14 @@ fn expect_crash_and_recovery_alerts(cluster: &mut Cluster) -> anyhow::Result<()>
         "monitor add gone cluster_nodes_gone > 0 quiet 1s",
     )?;
     cluster.crash(leader)?;
-    hook.expect("gone", "firing")?;
+    hook.wait_for_alert("gone", "firing")?;
     cluster.start(&[leader])?;
-    hook.expect("gone", "resolved").map(drop)
+    hook.wait_for_alert("gone", "resolved").map(drop)
 }
 
 #[test]
 fn a_cut_link_and_a_dead_node_are_noticed_and_heal() -> anyhow::Result<()> {
-    let mut plan = Plan::of_founders(3, "");
+    let mut plan = ClusterConfig::bootstrapped(3, "");
     plan.faults = NetworkFaults {
         lost_percent: 5.0,
         doubled_percent: 5.0,
@@ -110,7 +110,7 @@ fn a_cut_link_and_a_dead_node_are_noticed_and_heal() -> anyhow::Result<()> {
     let mut cluster = Cluster::boot(&plan)?;
     expect_all(&mut cluster, &[1, 2, 3], "joined")?;
     // A one-way link counts as down.
-    cluster.cut(1, 2)?;
+    cluster.cut_link(1, 2)?;
     expect_all(&mut cluster, &[1, 2], "gone")?;
     expect_all(&mut cluster, &[2, 3], "joined")?;
     cluster.switch().heal();
@@ -148,7 +148,7 @@ mod interop {
 
     #[test]
     fn the_dashboard_and_prometheus_show_a_dead_node_and_its_return() -> anyhow::Result<()> {
-        let cluster = &mut Cluster::boot(&Plan::of_founders(3, "api=open"))?;
+        let cluster = &mut Cluster::boot(&ClusterConfig::bootstrapped(3, "api=open"))?;
         expect_all(cluster, &[1, 2, 3], "joined")?;
         let leader = leader(cluster)?;
         let witness = leader % 3 + 1;
@@ -164,7 +164,7 @@ mod interop {
         }
         let prometheus = Prometheus::start(&ports, "max(rayos_cluster_nodes_gone)>0")?;
         run(cluster, witness, "profile start --for 1s")?;
-        let mut browser = Browser::open(cluster.port(witness, 80).context("no port")?)?;
+        let mut browser = Browser::open(cluster.host_port(witness, 80).context("no port")?)?;
         browser.run("moves")?;
         let is_long = form::is_long();
         let more = MORE_PAGES.into_iter().filter(|_| is_long);
@@ -180,7 +180,7 @@ mod interop {
             let has_scraped = prometheus.has_scraped(ports.len(), scrapes)?;
             Ok(has_scraped.then_some(()))
         })?;
-        let complaints = prometheus.complaints()?;
+        let complaints = prometheus.errors()?;
         ensure!(complaints.is_empty(), "{complaints:#?}");
 
         let killed = SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis();

@@ -7,28 +7,28 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use rayos_tests::poll;
 use rayos_tests::report::Report;
-use xtask::cluster::{Cluster, Plan};
-use xtask::workspace::Scratch;
+use xtask::cluster::{Cluster, ClusterConfig};
+use xtask::workspace::TempDir;
 
 struct Site {
     cluster: Cluster,
-    disks: Scratch,
+    disks: TempDir,
     secret: String,
     mebibytes: u64,
 }
 
-fn image(disks: &Scratch, node: u8) -> Result<PathBuf> {
+fn image(disks: &TempDir, node: u8) -> Result<PathBuf> {
     let folder = disks.path().join(format!("node{node}"));
     fs::create_dir_all(&folder)?;
     Ok(folder.join("disk0.img"))
 }
 
-fn blank(disks: &Scratch, node: u8, mebibytes: u64) -> Result<()> {
+fn blank(disks: &TempDir, node: u8, mebibytes: u64) -> Result<()> {
     Ok(File::create(image(disks, node)?)?.set_len((2048 + mebibytes * 5 / 4) << 20)?)
 }
 
 impl Site {
-    fn boot(mut plan: Plan, disks: Scratch, mebibytes: u64) -> Result<Self> {
+    fn boot(mut plan: ClusterConfig, disks: TempDir, mebibytes: u64) -> Result<Self> {
         plan.machine = plan
             .machine
             .setting(&format!("founders={} shell=framed-json", plan.nodes));
@@ -49,9 +49,9 @@ impl Site {
     }
 
     fn with_blank_disks(nodes: u8, mebibytes: u64) -> Result<Self> {
-        let disks = Scratch::new()?;
+        let disks = TempDir::new()?;
         (1..=nodes).try_for_each(|node| blank(&disks, node, mebibytes))?;
-        Self::boot(Plan::new(nodes), disks, mebibytes)
+        Self::boot(ClusterConfig::new(nodes), disks, mebibytes)
     }
 
     fn timeout(&self) -> Duration {
@@ -59,7 +59,7 @@ impl Site {
     }
 
     fn ask(&mut self, node: u8, command: &str) -> Result<Report> {
-        Report::ask(self.cluster.session(node)?, command)
+        Report::query(self.cluster.session(node)?, command)
     }
 
     /// Repeats a command until its output contains `text`, and returns the output that follows `text`.
@@ -120,7 +120,7 @@ mod interop {
     use rayos_partition::DiskLayout;
     use rayos_tests::form;
     use xtask::deadline::Deadline;
-    use xtask::guest::{self, System};
+    use xtask::guest::{self, GuestOs};
     use xtask::{linux, process, workspace};
 
     use super::*;
@@ -207,7 +207,7 @@ mod interop {
 
     #[test]
     fn objects_outlive_the_loss_of_each_disk_in_turn() -> Result<()> {
-        if form::skips("it takes minutes; `cargo xtask test --interop --long` runs it") {
+        if form::skip_unless_long("it takes minutes; `cargo xtask test --interop --long` runs it") {
             return Ok(());
         }
         let mut site = Site::with_objects(4, 12)?;
@@ -243,18 +243,18 @@ done
 echo load is over
 "#;
 
-    fn disks_with_fio(plan: &Plan) -> Result<Scratch> {
-        let (disks, root) = (Scratch::new()?, Scratch::new()?);
-        guest::make(System::Debian, disks.path())?;
+    fn disks_with_fio(plan: &ClusterConfig) -> Result<TempDir> {
+        let (disks, root) = (TempDir::new()?, TempDir::new()?);
+        guest::write_files(GuestOs::Debian, disks.path())?;
         linux::copy_with_libraries(root.path(), Path::new("/usr/bin/fio"))?;
-        linux::write_program(&root.path().join("load"), LOAD)?;
+        linux::write_executable(&root.path().join("load"), LOAD)?;
         // Linux unpacks concatenated initramfs archives in order.
         let ram_disk = disks.path().join(guest::RAM_DISK);
         fs::write(
             &ram_disk,
             [
                 fs::read(&ram_disk)?,
-                fs::read(linux::pack(root.path(), "initramfs-fio")?)?,
+                fs::read(linux::pack_initramfs(root.path(), "initramfs-fio")?)?,
             ]
             .concat(),
         )?;
@@ -270,10 +270,10 @@ echo load is over
 
     #[test]
     fn linux_verifies_its_disk_while_a_node_is_killed() -> Result<()> {
-        if form::skips("it takes minutes; `cargo xtask test --interop --long` runs it") {
+        if form::skip_unless_long("it takes minutes; `cargo xtask test --interop --long` runs it") {
             return Ok(());
         }
-        let mut plan = Plan::new(3);
+        let mut plan = ClusterConfig::new(3);
         plan.machine = plan.machine.memory_mib(768);
         let disks = disks_with_fio(&plan)?;
         let mut site = Site::boot(plan, disks, 60)?;

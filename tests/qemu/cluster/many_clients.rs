@@ -30,9 +30,9 @@ const DONE: &str = "+OK\r\n";
 fn all_clients_that_send_at_once_are_answered() -> anyhow::Result<()> {
     // Both the short and the long form of the test have more clients than there are TCP buffer chunks.
     let skipped = "400 of 10,000 clients; `cargo xtask test --long` lets all speak";
-    let (clients, mebibytes) = form::pick((400, 64), (10_000, 1024), skipped);
+    let (clients, mebibytes) = form::short_or_long((400, 64), (10_000, 1024), skipped);
     let lab = Lab::new()?;
-    let shape = lab.shape().memory_mib(mebibytes).setting("store=open");
+    let shape = lab.machine().memory_mib(mebibytes).setting("store=open");
     let mut guest = Guest::boot_with_disk(&lab, shape, DISK_MEBIBYTES)?;
     client::run(&mut guest.session, "kv set crowd nobody")?;
     lab.add_address(BURST_SOURCE)?;
@@ -40,7 +40,7 @@ fn all_clients_that_send_at_once_are_answered() -> anyhow::Result<()> {
     lab.namespace().ip("link set tap0 txqueuelen 20000")?;
 
     let is_over = AtomicBool::new(false);
-    let (baseline, bystander, latencies) = lab.within(|| {
+    let (baseline, bystander, latencies) = lab.in_namespace(|| {
         let mut stream = connect_from(HOST, PORT)?;
         let baseline: anyhow::Result<Vec<_>> =
             (0..BASELINE_WRITES).map(|_| set(&mut stream)).collect();
@@ -60,7 +60,7 @@ fn all_clients_that_send_at_once_are_answered() -> anyhow::Result<()> {
     println!("{clients} clients: {}", describe(latencies));
     println!("the client beside them: {}", describe(bystander));
     println!("the same before they came: {}", describe(baseline));
-    let sockets = guest.ask("net sockets")?;
+    let sockets = guest.run("net sockets")?;
     println!("{:?}", sockets.fields("tcp")?);
     guest.check_health()
 }

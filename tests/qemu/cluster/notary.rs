@@ -9,8 +9,8 @@ use rayos_kernel::cluster::notary::NotaryDocument;
 use rayos_pbft::{ByzantineFault, QuorumSizes};
 use rayos_tests::report::Report;
 use rayos_tests::{form, poll, xtask_binary};
-use xtask::cluster::{Cluster, Plan};
-use xtask::workspace::Scratch;
+use xtask::cluster::{Cluster, ClusterConfig};
+use xtask::workspace::TempDir;
 
 /// Timeout for ledger operations. It allows for replacing several Byzantine leaders on a busy host.
 const WITHIN: Duration = Duration::from_secs(120);
@@ -20,17 +20,17 @@ struct Rig {
     /// Entries whose append was acknowledged on an honest node.
     texts: Vec<String>,
     ledgers: HashSet<String>,
-    disks: Scratch,
+    disks: TempDir,
 }
 
 impl Rig {
     fn boot(nodes: u8) -> anyhow::Result<Rig> {
-        let mut plan = Plan::of_founders(nodes, "debug=1");
+        let mut plan = ClusterConfig::bootstrapped(nodes, "debug=1");
         // In a four-node cluster, each node verifies signatures on a second core; with seven nodes, each has a single
         // core.
         plan.machine = plan.machine.cores(if nodes == 4 { 2 } else { 1 });
         plan.has_tpm = true;
-        let disks = Scratch::new()?;
+        let disks = TempDir::new()?;
         plan.disks = Some(disks.path().into());
         Ok(Rig {
             cluster: Cluster::boot(&plan)?,
@@ -46,12 +46,12 @@ impl Rig {
             let answer = self.cluster.run(node, &format!("bft append \"{text}\""))?;
             Ok(answer.ok.then_some(answer.output))
         })?;
-        let document = NotaryDocument::find(&certificate);
+        let document = NotaryDocument::from_output(&certificate);
         let document = document.map_err(|error| anyhow::anyhow!("{error}: {certificate}"))?;
         let verdict = document.verify();
         ensure!(verdict.is_ok(), "{verdict:?}: {certificate}");
         ensure!(*document.certificate.text == *text.as_bytes());
-        self.ledgers.insert(document.ledger().to_string());
+        self.ledgers.insert(document.ledger_name().to_string());
         self.texts.push(text.to_string());
         Ok(certificate)
     }
@@ -131,11 +131,11 @@ impl Rig {
     }
 
     /// Anchors a node's audit trail; returns a directory with its TPM quote, exported from node 1.
-    fn export_quote(&mut self, node: u8) -> anyhow::Result<Scratch> {
+    fn export_quote(&mut self, node: u8) -> anyhow::Result<TempDir> {
         self.run_on(&[node], "audit anchor")?;
         let entry = self.find(1, &format!("TPM quote of node {node}"))?;
         let certificate = self.cluster.run(1, &format!("bft certificate {entry}"))?;
-        let scratch = Scratch::new()?;
+        let scratch = TempDir::new()?;
         let directory = scratch.path().to_string_lossy().into_owned();
         let arguments = ["bft", "verify", "-", "--quote", &directory];
         let output = xtask_binary::call(&arguments, &certificate.output, WITHIN)?;
@@ -241,7 +241,7 @@ fn honest_nodes_agree_with_one_of_four_byzantine() -> anyhow::Result<()> {
 
 #[test]
 fn honest_nodes_agree_with_two_of_seven_colluding() -> anyhow::Result<()> {
-    if form::skips("seven nodes take minutes; `cargo xtask test --long` runs them") {
+    if form::skip_unless_long("seven nodes take minutes; `cargo xtask test --long` runs them") {
         return Ok(());
     }
     run_all_faults(7)

@@ -12,7 +12,7 @@ use rayos_base::task::poll_once;
 use rayos_sim::transactions::{Connection, Reply, Workload};
 use rayos_tests::report::wait_for_lease;
 use rayos_tests::{form, poll};
-use xtask::cluster::{Cluster, Plan};
+use xtask::cluster::{Cluster, ClusterConfig};
 use xtask::session::Session;
 
 const CLIENTS: u64 = 3;
@@ -75,7 +75,7 @@ impl Rig {
         cluster.start(nodes)?;
         for (node, port) in cluster.node_numbers().zip(&self.ports) {
             wait_for_lease(cluster.session(node)?)?;
-            port.store(cluster.port(node, 6379).unwrap_or(0), Relaxed);
+            port.store(cluster.host_port(node, 6379).unwrap_or(0), Relaxed);
         }
         Ok(())
     }
@@ -121,7 +121,7 @@ fn run_admin(session: &mut Session, line: &str) -> anyhow::Result<()> {
 
 fn try_cluster(nodes: u8, rounds: u8) -> anyhow::Result<()> {
     let password = format!("password-of-shards-on-{nodes}");
-    let plan = Plan::of_founders(nodes, &format!("store-password={password}"));
+    let plan = ClusterConfig::bootstrapped(nodes, &format!("store-password={password}"));
     let cluster = &mut Cluster::boot(&plan)?;
     let ports = cluster.node_numbers().map(|_| AtomicU16::new(0)).collect();
     let rig = &Rig {
@@ -180,7 +180,7 @@ mod interop {
     use anyhow::{Context, ensure};
     use rayos_tests::lab::{BRIDGE, Lab};
     use xtask::cluster::format_disk;
-    use xtask::qemu::devices::{Backend, Device, Role};
+    use xtask::qemu::devices::{Device, DeviceKind, NetBackend};
 
     use super::*;
     use crate::cluster::client::query;
@@ -195,16 +195,16 @@ mod interop {
         lab.namespace()
             .ip(&format!("link set {tap} master {BRIDGE}"))?;
         std::fs::File::create(&disk)?.set_len(512 << 20)?;
-        let shape = lab.shape_with(Device::network(
+        let shape = lab.machine_with(Device::network(
             "net0",
-            Backend::Tap(tap),
+            NetBackend::Tap(tap),
             &format!("52:54:00:52:00:0{node}"),
         ));
         let shape = shape
             .cores(1)
             .memory_mib(128)
-            .virtio(Device::disk(disk))
-            .virtio(Device::new("entropy0", Role::Entropy));
+            .with_device(Device::disk(disk))
+            .with_device(Device::new("entropy0", DeviceKind::Entropy));
         let settings = format!(
             "node={node} ip=10.77.0.{node}/24 cluster-key=key-of-the-lab-0123456789abcdef0123 founders=2 store=open"
         );
@@ -239,7 +239,7 @@ mod interop {
         expect("get foo", "one")?;
         // Write more than the log's capacity to one shard while the other shards are idle.
         let mut client =
-            lab.within(|| Ok(redis::Client::open("redis://10.77.0.2")?.get_connection()?))?;
+            lab.in_namespace(|| Ok(redis::Client::open("redis://10.77.0.2")?.get_connection()?))?;
         client.set_read_timeout(Some(WITHIN))?;
         let mut pipeline = redis::pipe();
         for _ in 0..4 {

@@ -10,7 +10,7 @@ use rayos_sim::history::{Action, Answer, Operation, is_linearizable};
 use rayos_tests::report::{Report, wait_for_lease};
 use rayos_tests::{form, poll};
 use redis::{Commands, Connection, RedisError};
-use xtask::cluster::{Cluster, Plan};
+use xtask::cluster::{Cluster, ClusterConfig};
 
 use super::client::{self, TIMEOUT, leader, query, run, term_as, try_run};
 
@@ -59,7 +59,7 @@ impl Rig {
         }
         let ports = cluster
             .node_numbers()
-            .filter_map(|node| cluster.port(node, REDIS_PORT));
+            .filter_map(|node| cluster.host_port(node, REDIS_PORT));
         *locked(&self.ports) = ports.collect();
         Ok(())
     }
@@ -210,7 +210,7 @@ fn check_trace(cluster: &mut Cluster) -> anyhow::Result<()> {
 /// Injects faults under client load: repeated leader crashes, a partitioned leader, and a power cut on all nodes.
 fn try_cluster(nodes: u8, crashes: u32) -> anyhow::Result<()> {
     let password = format!("password-of-{nodes}-nodes");
-    let plan = Plan::of_founders(nodes, &format!("store-password={password}"));
+    let plan = ClusterConfig::bootstrapped(nodes, &format!("store-password={password}"));
     let mut cluster = Cluster::boot(&plan)?;
     check_trace(&mut cluster)?;
     let rig = Rig::new(password);
@@ -270,7 +270,7 @@ fn five_nodes_lose_nothing_that_they_acknowledged() -> anyhow::Result<()> {
 /// Fills the store with long values, which are the worst case for fragmented memory.
 #[test]
 fn a_full_store_rejects_writes_and_its_node_keeps_running() -> anyhow::Result<()> {
-    let mut plan = Plan::of_founders(1, "store-password=password-of-a-small-node");
+    let mut plan = ClusterConfig::bootstrapped(1, "store-password=password-of-a-small-node");
     plan.machine = plan.machine.memory_mib(128);
     let mut cluster = Cluster::boot(&plan)?;
     let rig = Rig::new("password-of-a-small-node".to_string());

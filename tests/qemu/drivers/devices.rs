@@ -12,15 +12,15 @@ use anyhow::Context;
 use rayos_tests::lab::blank_image;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::{poll, screen};
-use xtask::qemu::devices::{Device, Role};
-use xtask::qemu::{Boot, Shape};
-use xtask::workspace::Scratch;
+use xtask::qemu::devices::{Device, DeviceKind};
+use xtask::qemu::{Boot, QemuConfig};
+use xtask::workspace::TempDir;
 
 const SECTOR: u64 = 512;
 const SEEN_WITHIN: Duration = Duration::from_secs(60);
 
-fn shape() -> Shape {
-    Shape::new(Boot::Pvh)
+fn shape() -> QemuConfig {
+    QemuConfig::new(Boot::Pvh)
 }
 
 fn sector_of(path: &Path, sector: u64) -> anyhow::Result<Vec<u8>> {
@@ -31,7 +31,7 @@ fn sector_of(path: &Path, sector: u64) -> anyhow::Result<Vec<u8>> {
 
 #[test]
 fn sectors_are_the_same_on_both_sides_and_a_flush_outlives_a_killed_machine() {
-    let scratch = Scratch::new().unwrap();
+    let scratch = TempDir::new().unwrap();
     let path = blank_image(&scratch, 4).unwrap();
     let noise: Vec<u8> = (0..8 * SECTOR)
         .map(|index| (index * 131 % 251) as u8)
@@ -40,8 +40,8 @@ fn sectors_are_the_same_on_both_sides_and_a_flush_outlives_a_killed_machine() {
     file.write_all_at(&noise, 100 * SECTOR).unwrap();
 
     let device = Device::disk(path.clone());
-    let mut guest = Guest::boot_plain(&shape().virtio(device)).unwrap();
-    let report = guest.ask("disk read disk0 100 8").unwrap();
+    let mut guest = Guest::boot_plain(&shape().with_device(device)).unwrap();
+    let report = guest.run("disk read disk0 100 8").unwrap();
     let rows = report.column("bytes", "bytes").unwrap();
     let read: Vec<u8> = rows
         .iter()
@@ -51,10 +51,10 @@ fn sectors_are_the_same_on_both_sides_and_a_flush_outlives_a_killed_machine() {
     assert!(read == noise, "the kernel reads something else");
 
     guest
-        .ask("disk write disk0 7 'seen by the host' force")
+        .run("disk write disk0 7 'seen by the host' force")
         .unwrap();
-    guest.ask("disk zero disk0 100 1 force").unwrap();
-    guest.ask("disk flush disk0").unwrap();
+    guest.run("disk zero disk0 100 1 force").unwrap();
+    guest.run("disk flush disk0").unwrap();
     guest
         .expect_error("disk read disk0 8192", "disk0 has sectors 0 to 8191")
         .unwrap();
@@ -68,10 +68,10 @@ fn sectors_are_the_same_on_both_sides_and_a_flush_outlives_a_killed_machine() {
 
 #[test]
 fn random_bytes_come_from_a_device_where_there_is_one() -> anyhow::Result<()> {
-    let device = Device::new("entropy0", Role::Entropy);
-    let mut guest = Guest::boot_plain(&shape().virtio(device))?;
+    let device = Device::new("entropy0", DeviceKind::Entropy);
+    let mut guest = Guest::boot_plain(&shape().with_device(device))?;
     poll::until("a seed from the device", SEEN_WITHIN, || {
-        let sources = guest.ask("status")?.text("system", "entropy")?;
+        let sources = guest.run("status")?.text("system", "entropy")?;
         Ok(sources.contains("virtio-rng").then_some(()))
     })?;
     guest.check_health()
@@ -84,9 +84,9 @@ fn keys_are_random_without_rdrand_and_without_an_entropy_device() -> anyhow::Res
             .processor("qemu64")
             .setting("ssh-key=SHA256:nSvhA8Wslkx/qD/7+tayhERc+UmQ0YsBqnKgNSxsdNg");
         let mut guest = Guest::boot_plain(&shape)?;
-        assert_eq!(guest.ask("status")?.text("system", "entropy")?, "jitter");
+        assert_eq!(guest.run("status")?.text("system", "entropy")?, "jitter");
         poll::until("an SSH host key", SEEN_WITHIN, || {
-            let report = guest.ask("ssh status")?;
+            let report = guest.run("ssh status")?;
             Ok(report.fields("server")?.get("host_key").cloned())
         })
     };
@@ -96,8 +96,8 @@ fn keys_are_random_without_rdrand_and_without_an_entropy_device() -> anyhow::Res
 
 #[test]
 fn a_virtio_console_has_a_shell_and_every_line_of_it_is_audited() {
-    let device = Device::new("console0", Role::Console);
-    let mut guest = Guest::boot_plain(&shape().virtio(device)).unwrap();
+    let device = Device::new("console0", DeviceKind::Console);
+    let mut guest = Guest::boot_plain(&shape().with_device(device)).unwrap();
     let machine = guest.session.machine().unwrap();
     let mut line = UnixStream::connect(machine.scratch().join("console0")).unwrap();
     line.set_read_timeout(Some(Duration::from_millis(200)))
@@ -114,7 +114,7 @@ fn a_virtio_console_has_a_shell_and_every_line_of_it_is_audited() {
             .then_some(()))
     })
     .unwrap();
-    let (_, audit) = guest.attempt("device audit").unwrap();
+    let (_, audit) = guest.try_run("device audit").unwrap();
     assert!(audit.contains("echo on the other console"), "{audit}");
     guest.check_health().unwrap();
 }
@@ -127,8 +127,8 @@ fn expect_on_screen(guest: &mut Guest, wanted: &[&str], name: &str) -> anyhow::R
 #[test]
 fn a_virtual_display_shows_a_panel_and_a_shell_that_its_keyboard_types_into() {
     let shape = shape()
-        .virtio(Device::new("gpu0", Role::Display))
-        .virtio(Device::new("keyboard0", Role::Keyboard));
+        .with_device(Device::new("gpu0", DeviceKind::Display))
+        .with_device(Device::new("keyboard0", DeviceKind::Keyboard));
     let mut guest = Guest::boot_plain(&shape).unwrap();
     expect_on_screen(
         &mut guest,
@@ -141,9 +141,9 @@ fn a_virtual_display_shows_a_panel_and_a_shell_that_its_keyboard_types_into() {
     screen::type_line(machine, "echo typed").unwrap();
     expect_on_screen(&mut guest, &["\ntyped\n"], "gpu-shell").unwrap();
     // The command also appears in the audit trail, read over the serial line.
-    let (_, audit) = guest.attempt("device audit").unwrap();
+    let (_, audit) = guest.try_run("device audit").unwrap();
     assert!(audit.contains("echo typed"), "{audit}");
-    let report = guest.ask("display").unwrap();
+    let report = guest.run("display").unwrap();
     assert!(report.number("display", "rectangles_shown").unwrap() > 2);
     guest.check_health().unwrap();
 }

@@ -6,42 +6,42 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use rayos_tests::exchange::Exchange;
+use rayos_tests::exchange::ExchangePartition;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::lab::{GUEST, Lab, host};
 use rayos_tests::{form, poll, screen};
 use serde_json::json;
 use xtask::deadline::Deadline;
 use xtask::image::update;
-use xtask::qemu::devices::{Device, Model};
-use xtask::qemu::{Boot, Machine, Medium, Payload, Platform, Shape};
+use xtask::qemu::devices::{Device, HardwareModel};
+use xtask::qemu::{Boot, BootSource, Machine, Medium, Platform, QemuConfig};
 use xtask::session::{SerialLine, Session};
-use xtask::workspace::Scratch;
+use xtask::workspace::TempDir;
 
 use crate::drivers::hotplug::address_of;
 
 const WITHIN: Duration = Duration::from_secs(60);
 const ADDRESS: IpAddr = IpAddr::V4(GUEST);
 
-fn disk(scratch: &Scratch, model: Model) -> Result<(PathBuf, Device)> {
+fn disk(scratch: &TempDir, model: HardwareModel) -> Result<(PathBuf, Device)> {
     let path = scratch.path().join(model.name);
     File::create(&path)?.set_len(768 << 20)?;
     Ok((path.clone(), Device::disk(path).model(model)))
 }
 
 fn has_no_errors(guest: &mut Guest) -> Result<()> {
-    let stats = guest.ask("device stats")?;
+    let stats = guest.run("device stats")?;
     ensure!(
         stats.column("devices", "lies")?.iter().all(|it| **it == 0),
         "{:?}",
-        guest.attempt("log warn")
+        guest.try_run("log warn")
     );
     guest.check_health()
 }
 
 /// Runs `test` with every model before reporting any failure.
-fn with_each(models: &[Model], test: fn(Model) -> Result<()>) {
-    let (models, missing): (Vec<Model>, Vec<Model>) =
+fn with_each(models: &[HardwareModel], test: fn(HardwareModel) -> Result<()>) {
+    let (models, missing): (Vec<HardwareModel>, Vec<HardwareModel>) =
         models.iter().partition(|it| it.is_emulated());
     missing
         .iter()
@@ -66,36 +66,36 @@ fn unplug_disk(guest: &mut Guest) -> Result<()> {
 }
 
 /// Resets and unplugs a busy disk, checks that its files survive, powers off, and returns the image's path.
-fn reset_and_unplug_under_load(scratch: &Scratch, model: Model) -> Result<PathBuf> {
+fn reset_and_unplug_under_load(scratch: &TempDir, model: HardwareModel) -> Result<PathBuf> {
     let (path, device) = disk(scratch, model)?;
     let device = device.with_property("share-rw=on");
     fs::write(&path, vec![0x5a; 40 << 20])?;
-    let mut guest = Guest::boot_plain(&Shape::new(Boot::Pvh).virtio(device.clone()))?;
+    let mut guest = Guest::boot_plain(&QemuConfig::new(Boot::Pvh).with_device(device.clone()))?;
     guest.wait_for_output("device list", "disk0")?;
-    guest.ask("disk zero disk0 1 81918 force")?;
+    guest.run("disk zero disk0 1 81918 force")?;
     let mut wanted = vec![0; 40 << 20];
     wanted[..512].fill(0x5a);
     wanted[(40 << 20) - 512..].fill(0x5a);
     ensure!(fs::read(&path)? == wanted, "other sectors were zeroed");
-    let erase = if [Model::NVME, Model::SATA].contains(&model) {
+    let erase = if [HardwareModel::NVME, HardwareModel::SATA].contains(&model) {
         "discard"
     } else {
         "zero"
     };
     for sector in [0, 81912] {
-        guest.ask(&format!("disk {erase} disk0 {sector} 8 force"))?;
+        guest.run(&format!("disk {erase} disk0 {sector} 8 force"))?;
     }
     guest.format_disk()?;
-    guest.ask("put kept.txt from before")?;
-    let devices = guest.ask("device list")?;
+    guest.run("put kept.txt from before")?;
+    let devices = guest.run("device list")?;
     let controller = devices.column("attached", "controller")?[0]
         .as_str()
         .context("no address")?;
-    guest.ask("device load start 1 block 2MB 60")?;
-    guest.ask(&format!("device reset {controller}"))?;
-    guest.ask("disk read disk0 0")?;
+    guest.run("device load start 1 block 2MB 60")?;
+    guest.run(&format!("device reset {controller}"))?;
+    guest.run("disk read disk0 0")?;
     // QEMU cannot unplug a SATA disk, and the SCSI bus is not rescanned.
-    if [Model::NVME, Model::USB].contains(&model) {
+    if [HardwareModel::NVME, HardwareModel::USB].contains(&model) {
         unplug_disk(&mut guest)?;
         guest.wait_for_output("ls", "no disk is formatted")?;
         guest.plug(&device)?;
@@ -108,23 +108,23 @@ fn reset_and_unplug_under_load(scratch: &Scratch, model: Model) -> Result<PathBu
 
 #[test]
 fn every_disk_keeps_its_files_when_it_is_reset_or_unplugged_under_load() {
-    with_each(&Model::DISKS, |model| {
-        reset_and_unplug_under_load(&Scratch::new()?, model).map(drop)
+    with_each(&HardwareModel::DISKS, |model| {
+        reset_and_unplug_under_load(&TempDir::new()?, model).map(drop)
     });
 }
 
 #[test]
 fn a_machine_without_pci_has_the_disk_and_the_card_that_its_settings_name() -> Result<()> {
-    let scratch = Scratch::new()?;
-    let (path, _) = disk(&scratch, Model::NVME)?;
+    let scratch = TempDir::new()?;
+    let (path, _) = disk(&scratch, HardwareModel::NVME)?;
     let drive = format!("if=none,id=d,format=raw,file={}", path.display());
-    let mut shape = Shape::new(Boot::Pvh)
+    let mut shape = QemuConfig::new(Boot::Pvh)
         .platform(Platform::Microvm)
-        .device(&["-machine", "ioapic2=off"])
-        .device(&["-global", "virtio-mmio.force-legacy=false"])
-        .device(&["-drive", &drive, "-netdev", "user,id=n"])
-        .device(&["-device", "virtio-blk-device,drive=d,bus=virtio-mmio-bus.0"])
-        .device(&[
+        .qemu_args(&["-machine", "ioapic2=off"])
+        .qemu_args(&["-global", "virtio-mmio.force-legacy=false"])
+        .qemu_args(&["-drive", &drive, "-netdev", "user,id=n"])
+        .qemu_args(&["-device", "virtio-blk-device,drive=d,bus=virtio-mmio-bus.0"])
+        .qemu_args(&[
             "-device",
             "virtio-net-device,netdev=n,bus=virtio-mmio-bus.1",
         ]);
@@ -137,11 +137,11 @@ fn a_machine_without_pci_has_the_disk_and_the_card_that_its_settings_name() -> R
     guest.wait_for_output("log warn", "no virtio device at 0xfeb00400")?;
     guest.wait_for_output("status", "10.0.2.15")?;
     guest.format_disk()?;
-    guest.ask("put kept.txt from before")?;
-    guest.ask("device reset mmio0")?;
-    guest.ask("put second.txt from afterwards")?;
+    guest.run("put kept.txt from before")?;
+    guest.run("device reset mmio0")?;
+    guest.run("put second.txt from afterwards")?;
     guest.wait_for_output("cat kept.txt", "from before")?;
-    let stats = guest.ask("device stats")?;
+    let stats = guest.run("device stats")?;
     let interrupts = stats.column("devices", "interrupts")?;
     ensure!(
         interrupts.len() == 2 && interrupts.iter().all(|it| it.as_u64() > Some(0)),
@@ -159,24 +159,24 @@ fn press_power_button(mut guest: Guest) -> Result<()> {
 
 #[test]
 fn a_bad_sector_fails_its_own_request_and_no_other() {
-    with_each(&Model::DISKS, |model| {
-        let scratch = Scratch::new()?;
+    with_each(&HardwareModel::DISKS, |model| {
+        let scratch = TempDir::new()?;
         let (path, _) = disk(&scratch, model)?;
         let drive = json!({"driver": "raw", "node-name": "bad", "file": {
             "driver": "blkdebug", "inject-error": [{"event": "read_aio", "sector": 5000}],
             "image": {"driver": "file", "filename": path}
         }});
-        let mut shape = Shape::new(Boot::Pvh)
+        let mut shape = QemuConfig::new(Boot::Pvh)
             .platform(Platform::Pc)
-            .device(&["-blockdev", &drive.to_string()]);
+            .qemu_args(&["-blockdev", &drive.to_string()]);
         let mut device = format!("{},drive=bad,serial=1", model.device);
         if let Some(controller) = model.controller {
-            shape = shape.device(&["-device", &format!("{controller},id=controller")]);
+            shape = shape.qemu_args(&["-device", &format!("{controller},id=controller")]);
             device += ",bus=controller.0";
         }
-        let mut guest = Guest::boot_plain(&shape.device(&["-device", &device]))?;
+        let mut guest = Guest::boot_plain(&shape.qemu_args(&["-device", &device]))?;
         guest.wait_for_output("disk read disk0 5000", "failed at sector 5000")?;
-        guest.ask("disk read disk0 5001")?;
+        guest.run("disk read disk0 5001")?;
         has_no_errors(&mut guest)?;
         press_power_button(guest)
     });
@@ -184,32 +184,32 @@ fn a_bad_sector_fails_its_own_request_and_no_other() {
 
 #[test]
 fn every_card_carries_streams_and_survives_a_reset_and_unplugging_under_load() {
-    with_each(&Model::CARDS, |model| {
+    with_each(&HardwareModel::CARDS, |model| {
         let lab = Lab::new()?;
         let device = lab.network_device().model(model);
-        let mut guest = Guest::boot(&lab.shape_with(device.clone()))?;
+        let mut guest = Guest::boot(&lab.machine_with(device.clone()))?;
         guest.wait_for_output("device list", "eth0")?;
-        guest.expect_reachable(&lab, ADDRESS)?;
+        guest.wait_until_reachable(&lab, ADDRESS)?;
         let mut bytes = vec![0; 100_000];
         rayos_base::prng::Prng::new(1).fill(&mut bytes);
         // Repeat the transfer often enough for every ring to wrap around.
-        (0..40).try_for_each(|_| host::echo(&lab, ADDRESS, &bytes))?;
+        (0..40).try_for_each(|_| host::check_echo(&lab, ADDRESS, &bytes))?;
         let card = address_of(&mut guest, "name", "eth0")?;
-        guest.ask("device load start 1 network 1MB 60 10.77.0.1:9")?;
-        guest.ask(&format!("device reset {card}"))?;
-        host::echo(&lab, ADDRESS, b"after a reset")?;
+        guest.run("device load start 1 network 1MB 60 10.77.0.1:9")?;
+        guest.run(&format!("device reset {card}"))?;
+        host::check_echo(&lab, ADDRESS, b"after a reset")?;
         has_no_errors(&mut guest)?;
         guest.unplug("net0")?;
         guest.wait_for_output("device list", "eth0 was unplugged")?;
         guest.plug(&device)?;
-        guest.expect_reachable(&lab, ADDRESS)?;
+        guest.wait_until_reachable(&lab, ADDRESS)?;
         has_no_errors(&mut guest)
     });
 }
 
 #[test]
 fn a_chain_of_hubs_with_all_kinds_of_devices_is_listed_and_can_be_unplugged() -> Result<()> {
-    let mut shape = Shape::new(Boot::Pvh).device(&[
+    let mut shape = QemuConfig::new(Boot::Pvh).qemu_args(&[
         "-blockdev",
         "null-co,node-name=null,size=3298534883328,read-zeroes=on",
     ]);
@@ -222,7 +222,7 @@ fn a_chain_of_hubs_with_all_kinds_of_devices_is_listed_and_can_be_unplugged() ->
         "usb-storage,port=1.8.3,drive=null",
         "usb-kbd,port=1.8.4",
     ] {
-        shape = shape.device(&["-device", device]);
+        shape = shape.qemu_args(&["-device", device]);
     }
     let mut guest = Guest::boot_plain(&shape)?;
     for text in [
@@ -232,9 +232,9 @@ fn a_chain_of_hubs_with_all_kinds_of_devices_is_listed_and_can_be_unplugged() ->
     ] {
         guest.wait_for_output("device report", text)?;
     }
-    guest.ask("disk read disk0 6000000000")?;
+    guest.run("disk read disk0 6000000000")?;
 
-    guest.ask("device load start 1 block 1MB 60")?;
+    guest.run("device load start 1 block 1MB 60")?;
     guest.unplug("hub")?;
     guest.wait_for_output("log warn", "USB hub was unplugged")?;
     guest.wait_for_output("disk read disk0 0", "there is no disk")?;
@@ -252,25 +252,25 @@ mod interop {
 
     #[test]
     fn fsck_accepts_every_disk_that_was_reset_or_unplugged_under_load() {
-        with_each(&Model::DISKS, |model| {
-            let scratch = Scratch::new()?;
-            Exchange::of(&reset_and_unplug_under_load(&scratch, model)?)?.check()
+        with_each(&HardwareModel::DISKS, |model| {
+            let scratch = TempDir::new()?;
+            ExchangePartition::in_image(&reset_and_unplug_under_load(&scratch, model)?)?.fsck()
         });
     }
 
-    fn installs(boot: Boot, model: Model) -> Result<()> {
-        let scratch = Scratch::new()?;
+    fn installs(boot: Boot, model: HardwareModel) -> Result<()> {
+        let scratch = TempDir::new()?;
         let (path, device) = disk(&scratch, model)?;
-        let card = Device::user_network().model(Model::E1000E);
-        let pc = Shape::new(boot)
+        let card = Device::user_network().model(HardwareModel::E1000E);
+        let pc = QemuConfig::new(boot)
             .medium(Medium::UsbStorage)
-            .virtio(card)
-            .setting(&update::setting(&UPDATE_KEY))
-            .device(&["-machine", "i8042=off"]);
+            .with_device(card)
+            .setting(&update::key_setting(&UPDATE_KEY))
+            .qemu_args(&["-machine", "i8042=off"]);
         let first = pc
             .clone()
-            .virtio(device.clone())
-            .device(&["-device", "usb-kbd"]);
+            .with_device(device.clone())
+            .qemu_args(&["-device", "usb-kbd"]);
         let mut guest = Guest::boot_plain(&first)?;
         guest.wait_for_output("dhcp status", "10.0.2.15")?;
         guest.wait_for_output("uptime", "\"started\":\"20")?;
@@ -288,7 +288,7 @@ mod interop {
             &format!("install-{boot:?}"),
             3 * WITHIN,
         )?;
-        guest.ask("device report save hardware.txt")?;
+        guest.run("device report save hardware.txt")?;
         has_no_errors(&mut guest)?;
         press_power_button(guest)?;
         let verdict = std::process::Command::new("sgdisk")
@@ -301,15 +301,15 @@ mod interop {
         );
 
         // The setting for JSON output was copied from the stick.
-        let pc = pc.virtio(device.with_property("bootindex=1"));
+        let pc = pc.with_device(device.with_property("bootindex=1"));
         let mut guest = boot_installed(&pc)?;
         guest.wait_for_output("cat hardware.txt", "8086:10d3 class 020000")?;
         has_no_errors(&mut guest)?;
         updates(guest, &pc)
     }
 
-    fn boot_installed(pc: &Shape) -> Result<Guest> {
-        let machine = Machine::start(pc, &Payload::Installed, Deadline::after(WITHIN))?;
+    fn boot_installed(pc: &QemuConfig) -> Result<Guest> {
+        let machine = Machine::start(pc, &BootSource::Installed, Deadline::after(WITHIN))?;
         let mut session = Session::over(SerialLine::to_machine(machine)?);
         session.wait_until_ready(3 * WITHIN)?;
         Ok(Guest { session })
@@ -319,21 +319,21 @@ mod interop {
     fn offer(guest: &mut Guest, package: Vec<u8>) -> Result<String> {
         let (port, _) = xtask::serve_once::serve_once(package)?;
         guest.wait_for_output("dhcp status", "10.0.2.15")?;
-        guest.ask(&format!("net fetch http://10.0.2.2:{port}/ -o new"))?;
-        Ok(guest.attempt("update install new")?.1)
+        guest.run(&format!("net fetch http://10.0.2.2:{port}/ -o new"))?;
+        Ok(guest.try_run("update install new")?.1)
     }
 
     /// An update with a changed help text is retained; one that faults at its entry point is rolled back.
-    fn updates(mut guest: Guest, pc: &Shape) -> Result<()> {
-        let mut kernel = update::stripped(&xtask::kernel::ensure(pc.build)?)?;
+    fn updates(mut guest: Guest, pc: &QemuConfig) -> Result<()> {
+        let mut kernel = update::stripped_kernel(&xtask::kernel::ensure(pc.build)?)?;
         let help = b"update the kernel of an installed node";
         let at = kernel
             .windows(help.len())
             .position(|it| it == help)
             .context("no help text")?;
         kernel[at..at + 6].copy_from_slice(b"UPDATE");
-        let good = update::package(&kernel, "good", &UPDATE_KEY)?;
-        let foreign = update::package(&kernel, "foreign", &[8; 32])?;
+        let good = update::sign_package(&kernel, "good", &UPDATE_KEY)?;
+        let foreign = update::sign_package(&kernel, "foreign", &[8; 32])?;
         for (package, answer) in [
             (&foreign[..9000], "not signed"),
             (&good[..9000], "damaged"),
@@ -348,7 +348,10 @@ mod interop {
         guest.wait_for_output("log info", "good is ready")?;
         // Zero the entry point in the ELF header.
         kernel[24..32].fill(0);
-        let output = offer(&mut guest, update::package(&kernel, "bad", &UPDATE_KEY)?)?;
+        let output = offer(
+            &mut guest,
+            update::sign_package(&kernel, "bad", &UPDATE_KEY)?,
+        )?;
         ensure!(output.contains("reboot to try it"), "{output}");
         drop(guest);
         let crash = boot_installed(pc)
@@ -365,7 +368,7 @@ mod interop {
     #[test]
     fn a_bios_stick_installs_itself_and_the_disk_boots() {
         with_each(
-            &form::cases(vec![], || vec![Model::SATA, Model::NVME]),
+            &form::cases(vec![], || vec![HardwareModel::SATA, HardwareModel::NVME]),
             |model| installs(Boot::Bios, model),
         );
     }
@@ -373,7 +376,9 @@ mod interop {
     #[test]
     fn a_uefi_stick_installs_itself_and_the_disk_boots() {
         with_each(
-            &form::cases(vec![Model::NVME], || vec![Model::NVME, Model::SATA]),
+            &form::cases(vec![HardwareModel::NVME], || {
+                vec![HardwareModel::NVME, HardwareModel::SATA]
+            }),
             |model| installs(Boot::Uefi, model),
         );
     }

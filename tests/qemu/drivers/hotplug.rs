@@ -9,16 +9,16 @@ use rayos_tests::form;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::lab::{GUEST, HOST, Lab, host};
 use rayos_tests::poll;
-use xtask::qemu::devices::{Device, Role};
-use xtask::qemu::{Boot, Shape};
-use xtask::workspace::Scratch;
+use xtask::qemu::devices::{Device, DeviceKind};
+use xtask::qemu::{Boot, QemuConfig};
+use xtask::workspace::TempDir;
 
 const ADDRESS: IpAddr = IpAddr::V4(GUEST);
 const NOTICED_WITHIN: Duration = Duration::from_secs(60);
 
 /// Number of devices in `device list` that are not gone.
 fn device_count(guest: &mut Guest) -> anyhow::Result<usize> {
-    let report = guest.ask("device list")?;
+    let report = guest.run("device list")?;
     let states = report.column("devices", "state")?;
     Ok(states.iter().filter(|state| **state != "gone").count())
 }
@@ -32,7 +32,7 @@ fn expect_devices(guest: &mut Guest, count: usize) -> anyhow::Result<()> {
 
 /// Checks that a removed device is still listed, with a reason.
 fn expect_removal_listed(guest: &mut Guest) -> anyhow::Result<()> {
-    let report = guest.ask("device list")?;
+    let report = guest.run("device list")?;
     let states = report.column("devices", "state")?;
     let reasons = report.column("devices", "reason")?;
     let mut gone = states
@@ -50,18 +50,18 @@ fn expect_removal_listed(guest: &mut Guest) -> anyhow::Result<()> {
 fn a_network_device_that_is_unplugged_works_again_when_it_is_back() {
     let lab = Lab::new().unwrap();
     let device = lab.network_device();
-    let mut guest = Guest::boot_in(&lab, &lab.shape_with(device.clone())).unwrap();
+    let mut guest = Guest::boot_in(&lab, &lab.machine_with(device.clone())).unwrap();
     let before = device_count(&mut guest).unwrap();
 
     guest.unplug("net0").unwrap();
     expect_devices(&mut guest, before - 1).unwrap();
     expect_removal_listed(&mut guest).unwrap();
-    let (ok, output) = guest.attempt(&format!("net ping {HOST} 1")).unwrap();
+    let (ok, output) = guest.try_run(&format!("net ping {HOST} 1")).unwrap();
     assert!(!ok, "{output}");
 
     guest.plug(&device).unwrap();
-    guest.expect_reachable(&lab, ADDRESS).unwrap();
-    host::echo(&lab, ADDRESS, b"back again").unwrap();
+    guest.wait_until_reachable(&lab, ADDRESS).unwrap();
+    host::check_echo(&lab, ADDRESS, b"back again").unwrap();
     guest.check_health().unwrap();
 }
 
@@ -69,20 +69,20 @@ fn a_network_device_that_is_unplugged_works_again_when_it_is_back() {
 fn a_device_can_be_replugged_many_times() {
     let lab = Lab::new().unwrap();
     let device = lab.network_device();
-    let mut guest = Guest::boot(&lab.shape_with(device.clone())).unwrap();
+    let mut guest = Guest::boot(&lab.machine_with(device.clone())).unwrap();
     for _ in 0..3 {
-        guest.expect_reachable(&lab, ADDRESS).unwrap();
+        guest.wait_until_reachable(&lab, ADDRESS).unwrap();
         guest.unplug("net0").unwrap();
         guest.plug(&device).unwrap();
     }
-    guest.expect_reachable(&lab, ADDRESS).unwrap();
+    guest.wait_until_reachable(&lab, ADDRESS).unwrap();
     guest.check_health().unwrap();
 }
 
 #[test]
 fn a_device_that_is_unplugged_in_a_transfer_leaves_a_working_shell() {
     let lab = Lab::new().unwrap();
-    let mut guest = Guest::boot_in(&lab, &lab.shape()).unwrap();
+    let mut guest = Guest::boot_in(&lab, &lab.machine()).unwrap();
     let mut stream = host::connect(&lab, ADDRESS, 19).unwrap();
     stream.read_exact(&mut [0]).unwrap();
     let mut rest = stream.try_clone().unwrap();
@@ -101,7 +101,7 @@ fn a_device_that_is_unplugged_in_a_transfer_leaves_a_working_shell() {
 /// Waits until a ping of the host succeeds, or until one fails.
 fn expect_ping(guest: &mut Guest, succeeds: bool) -> anyhow::Result<()> {
     poll::until("the ping's result", NOTICED_WITHIN, || {
-        let (is_ok, _) = guest.attempt(&format!("net ping {HOST} 1"))?;
+        let (is_ok, _) = guest.try_run(&format!("net ping {HOST} 1"))?;
         Ok((is_ok == succeeds).then_some(()))
     })
 }
@@ -109,47 +109,47 @@ fn expect_ping(guest: &mut Guest, succeeds: bool) -> anyhow::Result<()> {
 #[test]
 fn a_cable_that_is_pulled_is_noticed_and_so_is_its_return() {
     let lab = Lab::new().unwrap();
-    let mut guest = Guest::boot_in(&lab, &lab.shape()).unwrap();
+    let mut guest = Guest::boot_in(&lab, &lab.machine()).unwrap();
     guest.qmp().set_link("net0", false).unwrap();
     expect_ping(&mut guest, false).unwrap();
     guest.qmp().set_link("net0", true).unwrap();
-    guest.expect_reachable(&lab, ADDRESS).unwrap();
+    guest.wait_until_reachable(&lab, ADDRESS).unwrap();
     expect_ping(&mut guest, true).unwrap();
     guest.check_health().unwrap();
 }
 
 /// The bus address of the device that has `value` in `column`.
 pub fn address_of(guest: &mut Guest, column: &str, value: &str) -> anyhow::Result<String> {
-    let report = guest.ask("device list")?;
+    let report = guest.run("device list")?;
     let address = report.cell("devices", column, value, "address")?;
     Ok(address.as_str().unwrap_or_default().to_string())
 }
 
 fn free_memory(guest: &mut Guest) -> anyhow::Result<u64> {
-    guest.ask("mem")?.number("memory", "free_bytes")
+    guest.run("mem")?.number("memory", "free_bytes")
 }
 
 #[test]
 fn repeated_resets_and_replugs_of_a_card_leak_no_memory() {
     let lab = Lab::new().unwrap();
     let device = lab.network_device();
-    let mut guest = Guest::boot_in(&lab, &lab.shape_with(device.clone())).unwrap();
+    let mut guest = Guest::boot_in(&lab, &lab.machine_with(device.clone())).unwrap();
     let card = address_of(&mut guest, "name", "eth0").unwrap();
     let mut stream = host::connect(&lab, ADDRESS, 7).unwrap();
     let mut free = None;
     let rounds = if form::is_long() { 20 } else { 3 };
     for round in 0..rounds {
         // Leaves frames queued in the stack, waiting for a neighbour that does not exist.
-        let (is_answered, _) = guest.attempt("net ping 10.77.0.200 1").unwrap();
+        let (is_answered, _) = guest.try_run("net ping 10.77.0.200 1").unwrap();
         assert!(!is_answered);
         if round % 5 == 2 {
             guest.unplug("net0").unwrap();
             guest.plug(&device).unwrap();
         } else {
-            guest.ask(&format!("device reset {card}")).unwrap();
+            guest.run(&format!("device reset {card}")).unwrap();
         }
-        guest.expect_reachable(&lab, ADDRESS).unwrap();
-        host::echo(&lab, ADDRESS, b"after a reset").unwrap();
+        guest.wait_until_reachable(&lab, ADDRESS).unwrap();
+        host::check_echo(&lab, ADDRESS, b"after a reset").unwrap();
         // Connections outlive the card.
         let mut received = [0; 5];
         stream.write_all(b"still").unwrap();
@@ -170,23 +170,23 @@ fn repeated_resets_and_replugs_of_a_card_leak_no_memory() {
 fn others(disk: &std::path::Path) -> Vec<Device> {
     vec![
         Device::disk(disk),
-        Device::new("gpu0", Role::Display),
-        Device::new("keyboard0", Role::Keyboard),
-        Device::new("console0", Role::Console),
-        Device::new("entropy0", Role::Entropy),
+        Device::new("gpu0", DeviceKind::Display),
+        Device::new("keyboard0", DeviceKind::Keyboard),
+        Device::new("console0", DeviceKind::Console),
+        Device::new("entropy0", DeviceKind::Entropy),
     ]
 }
 
 /// Resets the machine's only virtio device and waits until its driver is back.
 fn reset_device(guest: &mut Guest) -> anyhow::Result<()> {
-    let report = guest.ask("device list")?;
+    let report = guest.run("device list")?;
     let mut drivers = report.column("devices", "driver")?.into_iter();
     let driver = drivers.find_map(|it| it.as_str().filter(|it| it.starts_with("virtio")));
     let driver = driver.context("no virtio device is driven")?;
     let address = address_of(guest, "driver", driver)?;
-    guest.ask(&format!("device reset {address}"))?;
+    guest.run(&format!("device reset {address}"))?;
     poll::until("the device that was reset", NOTICED_WITHIN, || {
-        let report = guest.ask("device list")?;
+        let report = guest.run("device list")?;
         let cell = |column| report.cell("devices", "address", &address, column);
         let is_reported = cell("reason")?
             .as_str()
@@ -196,7 +196,7 @@ fn reset_device(guest: &mut Guest) -> anyhow::Result<()> {
 }
 
 fn unplug_and_replug(device: &Device) -> anyhow::Result<()> {
-    let shape = Shape::new(Boot::Pvh).virtio(device.clone());
+    let shape = QemuConfig::new(Boot::Pvh).with_device(device.clone());
     let mut guest = Guest::boot_plain(&shape)?;
     let before = device_count(&mut guest)?;
     reset_device(&mut guest)?;
@@ -211,11 +211,11 @@ fn unplug_and_replug(device: &Device) -> anyhow::Result<()> {
 
 #[test]
 fn every_other_device_can_be_replugged() {
-    let scratch = Scratch::new().unwrap();
+    let scratch = TempDir::new().unwrap();
     let disk = scratch.path().join("disk.img");
     std::fs::write(&disk, vec![0; 1 << 20]).unwrap();
     for device in others(&disk) {
-        if device.role == Role::Display {
+        if device.role == DeviceKind::Display {
             // QEMU itself refuses: "does not support hotplugging".
             continue;
         }
@@ -225,20 +225,20 @@ fn every_other_device_can_be_replugged() {
 
 /// Number of file operation slots in use.
 fn files_in_use(guest: &mut Guest) -> anyhow::Result<u64> {
-    let report = guest.ask("limits | where name=FILE_WORKS_MAX")?;
+    let report = guest.run("limits | where name=FILE_WORKS_MAX")?;
     Ok(report.numbers("limits", "used")?[0])
 }
 
 #[test]
 fn files_are_there_again_when_their_disk_is_back() {
-    let scratch = Scratch::new().unwrap();
+    let scratch = TempDir::new().unwrap();
     let image = scratch.path().join("disk.img");
     std::fs::write(&image, vec![0; 24 << 20]).unwrap();
     let device = Device::disk(image);
-    let shape = Shape::new(Boot::Pvh).virtio(device.clone());
+    let shape = QemuConfig::new(Boot::Pvh).with_device(device.clone());
     let mut guest = Guest::boot_plain(&shape).unwrap();
     guest.format_disk().unwrap();
-    guest.ask("put kept.txt from before").unwrap();
+    guest.run("put kept.txt from before").unwrap();
     for round in 0..3 {
         guest.unplug("disk0").unwrap();
         guest
@@ -246,15 +246,15 @@ fn files_are_there_again_when_their_disk_is_back() {
             .unwrap();
         assert_eq!(files_in_use(&mut guest).unwrap(), 0, "round {round}");
         guest.plug(&device).unwrap();
-        guest.expect_files().unwrap();
+        guest.wait_for_file_system().unwrap();
         guest.expect_output("cat kept.txt", "from before").unwrap();
-        guest.ask("put new.txt x").unwrap();
+        guest.run("put new.txt x").unwrap();
     }
     guest.check_health().unwrap();
 }
 
 fn boots_without(missing: &str, devices: &[Device]) -> anyhow::Result<()> {
-    let mut shape = Shape::new(Boot::Pvh);
+    let mut shape = QemuConfig::new(Boot::Pvh);
     shape.virtio.extend(
         devices
             .iter()
@@ -271,7 +271,7 @@ fn boots_without(missing: &str, devices: &[Device]) -> anyhow::Result<()> {
 
 #[test]
 fn the_kernel_boots_with_any_one_device_missing() {
-    let scratch = Scratch::new().unwrap();
+    let scratch = TempDir::new().unwrap();
     let disk = scratch.path().join("disk.img");
     std::fs::write(&disk, vec![0; 1 << 20]).unwrap();
     let devices = others(&disk);
@@ -283,8 +283,8 @@ fn the_kernel_boots_with_any_one_device_missing() {
 
 #[test]
 fn ping_fails_without_a_network_card() {
-    let mut guest = Guest::boot(&Shape::new(Boot::Pvh)).unwrap();
-    let (ok, output) = guest.attempt(&format!("net ping {HOST} 1")).unwrap();
+    let mut guest = Guest::boot(&QemuConfig::new(Boot::Pvh)).unwrap();
+    let (ok, output) = guest.try_run(&format!("net ping {HOST} 1")).unwrap();
     assert!(!ok, "{output}");
     guest.check_health().unwrap();
 }

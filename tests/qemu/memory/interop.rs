@@ -3,27 +3,27 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use rayos_tests::lab::containers::{Node, TIMEOUT};
+use rayos_tests::lab::containers::{ContainerNode, TIMEOUT};
 use rayos_tests::{form, poll};
-use xtask::qemu::Shape;
-use xtask::workspace::Scratch;
+use xtask::qemu::QemuConfig;
+use xtask::workspace::TempDir;
 use xtask::{compile, examples};
 use xtask_bench::{PAGES_SOURCE, pages_checked};
 
-fn boot(memory_mib: u32, cores: u32) -> Result<Node> {
+fn boot(memory_mib: u32, cores: u32) -> Result<ContainerNode> {
     boot_shaped(|shape| shape.memory_mib(memory_mib).cores(cores))
 }
 
-fn boot_shaped(change: impl Fn(Shape) -> Shape) -> Result<Node> {
-    let scratch = Scratch::new()?;
+fn boot_shaped(change: impl Fn(QemuConfig) -> QemuConfig) -> Result<ContainerNode> {
+    let scratch = TempDir::new()?;
     let module = examples::build(PAGES_SOURCE, scratch.path())?;
     let code = compile::program(&module, &scratch.path().join("pages.native"))?;
-    Node::boot_shaped("native", &[code.path], |shape| {
+    ContainerNode::boot_shaped("native", &[code.path], |shape| {
         change(shape).setting(&code.setting)
     })
 }
 
-fn start(node: &mut Node, number: u64, mebibytes: u64, rest: &str) -> Result<()> {
+fn start(node: &mut ContainerNode, number: u64, mebibytes: u64, rest: &str) -> Result<()> {
     let options = format!(
         "--memory {}M -- {mebibytes} {number} {rest}",
         mebibytes + 4.max(mebibytes / 25)
@@ -31,24 +31,24 @@ fn start(node: &mut Node, number: u64, mebibytes: u64, rest: &str) -> Result<()>
     node.run("pages", &format!("p{number}"), &options)
 }
 
-fn checked(node: &mut Node, number: u64) -> Result<u64> {
+fn checked(node: &mut ContainerNode, number: u64) -> Result<u64> {
     let pages = pages_checked(
         &node
             .guest
-            .attempt(&format!("containers logs p{number} --tail 1"))?
+            .try_run(&format!("containers logs p{number} --tail 1"))?
             .1,
     )?;
-    let ending = node.cell(&format!("p{number}"), "ending")?;
+    let ending = node.container_field(&format!("p{number}"), "ending")?;
     ensure!(
         ending == "",
         "p{number}: {ending}, {}",
-        node.guest.attempt("mem")?.1
+        node.guest.try_run("mem")?.1
     );
     Ok(pages)
 }
 
 /// Waits until the first `programs` programs have each checked `mebibytes` more; returns the total pages checked.
-fn expect_round(node: &mut Node, programs: u64, mebibytes: u64) -> Result<u64> {
+fn expect_round(node: &mut ContainerNode, programs: u64, mebibytes: u64) -> Result<u64> {
     let before = (0..programs)
         .map(|it| checked(node, it))
         .collect::<Result<Vec<_>>>()?;
@@ -60,18 +60,18 @@ fn expect_round(node: &mut Node, programs: u64, mebibytes: u64) -> Result<u64> {
     (0..).zip(before).map(wait).sum()
 }
 
-fn stop(node: &mut Node, number: u64) -> Result<()> {
-    node.guest.ask(&format!("containers stop p{number}"))?;
+fn stop(node: &mut ContainerNode, number: u64) -> Result<()> {
+    node.guest.run(&format!("containers stop p{number}"))?;
     node.guest
-        .ask(&format!("containers remove p{number}"))
+        .run(&format!("containers remove p{number}"))
         .map(drop)
 }
 
-fn expect_stored(node: &mut Node, is_right: fn(u64) -> bool) -> Result<()> {
+fn expect_stored(node: &mut ContainerNode, is_right: fn(u64) -> bool) -> Result<()> {
     poll::until("compressed pages", TIMEOUT, || {
         Ok(is_right(
             node.guest
-                .ask("compress")?
+                .run("compress")?
                 .number("compression", "pool_bytes")?,
         )
         .then_some(()))
@@ -89,21 +89,21 @@ fn overcommitted_containers_get_every_page_back() -> Result<()> {
     let seconds = std::env::var("RAYOS_SECONDS").map_or(Ok(seconds), |it| it.parse())?;
     let mut node = boot(machine, 3)?;
     ensure!(start(&mut node, 0, 4 * each, "0").is_err());
-    node.guest.ask("compress level fast")?;
-    node.guest.ask("compress overcommit 500")?;
+    node.guest.run("compress level fast")?;
+    node.guest.run("compress overcommit 500")?;
     (0..4).try_for_each(|number| start(&mut node, number, each, "0"))?;
     let (begun, mut pages) = (Instant::now(), 0);
     while pages == 0 || begun.elapsed() < Duration::from_secs(seconds) {
-        node.guest.ask("mem defrag")?;
+        node.guest.run("mem defrag")?;
         pages = expect_round(&mut node, 4, each)?;
     }
     println!("{pages} pages checked in {:?}", begun.elapsed());
     for command in ["compress", "compress stats", "mem"] {
-        println!("{}", node.guest.attempt(command)?.1);
+        println!("{}", node.guest.try_run(command)?.1);
     }
     ensure!(
         node.guest
-            .ask("compress stats")?
+            .run("compress stats")?
             .number("counters", "restored")?
             > 256 * each
     );
@@ -115,10 +115,10 @@ fn overcommitted_containers_get_every_page_back() -> Result<()> {
     let ending = node.wait_for_exit("p0")?;
     ensure!(ending.starts_with("out of memory"), "{ending}");
     expect_stored(&mut node, |bytes| bytes == 0)?;
-    node.guest.ask("containers remove p0")?;
+    node.guest.run("containers remove p0")?;
     start(&mut node, 0, 1, "0")?;
     expect_round(&mut node, 1, 1)?;
-    ensure!(node.guest.ask("mem")?.number("heap", "heap_refused")? == 0);
+    ensure!(node.guest.run("mem")?.number("heap", "heap_refused")? == 0);
     node.guest.check_health()
 }
 
@@ -131,10 +131,10 @@ fn pages_come_from_the_node_of_their_core_until_it_is_full() -> Result<()> {
         shape
             .memory_mib(256)
             .cores(2)
-            .device(&numa.split(' ').collect::<Vec<_>>())
+            .qemu_args(&numa.split(' ').collect::<Vec<_>>())
     })?;
-    let unused_low = |node: &mut Node| -> Result<u64> {
-        let low = node.guest.ask("mem numa | where node=0")?;
+    let unused_low = |node: &mut ContainerNode| -> Result<u64> {
+        let low = node.guest.run("mem numa | where node=0")?;
         let bytes =
             |column| Ok::<_, anyhow::Error>(low.column("nodes", column)?[0].as_u64().unwrap_or(0));
         ensure!((bytes("unused_bytes")?..=96 << 20).contains(&bytes("usable_bytes")?));
@@ -146,7 +146,7 @@ fn pages_come_from_the_node_of_their_core_until_it_is_full() -> Result<()> {
     ensure!(unused_low(&mut node)? + (8 << 20) <= before);
     ensure!(
         node.guest
-            .ask("mem numa")?
+            .run("mem numa")?
             .number("pages of workloads", "remote")?
             == 0
     );
@@ -154,7 +154,7 @@ fn pages_come_from_the_node_of_their_core_until_it_is_full() -> Result<()> {
     expect_round(&mut node, 2, 1)?;
     ensure!(
         node.guest
-            .ask("mem numa")?
+            .run("mem numa")?
             .number("pages of workloads", "remote")?
             > 0
     );
@@ -167,11 +167,11 @@ fn defrag_joins_free_frames_and_the_policies_find_cold_pages() -> Result<()> {
     // One command line starts both programs, so they grow side by side and their frames alternate.
     let run =
         |number| format!("containers run pages --name p{number} --memory 32M -- 28 {number} 0");
-    let (is_ok, output) = node.guest.attempt(&[0, 1].map(run).join("; "))?;
+    let (is_ok, output) = node.guest.try_run(&[0, 1].map(run).join("; "))?;
     ensure!(is_ok, "{output}");
     expect_round(&mut node, 2, 1)?;
     stop(&mut node, 1)?;
-    let report = node.guest.ask("mem defrag")?;
+    let report = node.guest.run("mem defrag")?;
     println!(
         "{:?}\n{:?}",
         report.fields("before")?,
@@ -192,11 +192,11 @@ fn defrag_joins_free_frames_and_the_policies_find_cold_pages() -> Result<()> {
             &format!("compress level {level}"),
             &format!("compress policy {policy}"),
         ] {
-            node.guest.ask(command)?;
+            node.guest.run(command)?;
         }
         expect_stored(&mut node, |bytes| bytes > 256 << 10)?;
-        node.guest.ask("compress policy demand")?;
-        node.guest.ask("containers resume p0")?;
+        node.guest.run("compress policy demand")?;
+        node.guest.run("containers resume p0")?;
         expect_stored(&mut node, |bytes| bytes < 128 << 10)?;
     }
     expect_round(&mut node, 1, 2).map(drop)

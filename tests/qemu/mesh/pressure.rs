@@ -17,16 +17,17 @@ const GET: &str = "GET /favicon.ico HTTP/1.1\r\nHost: localhost\r\nConnection: c
 #[test]
 fn the_mesh_serves_despite_idle_slow_and_silent_peers() -> anyhow::Result<()> {
     let skipped = "400 of 10,000 idle clients; `cargo xtask test --long` connects all";
-    let (idle, slow, mebibytes) = form::pick((400, 250, 128), (10_000, 2_000, 1024), skipped);
+    let (idle, slow, mebibytes) =
+        form::short_or_long((400, 250, 128), (10_000, 2_000, 1024), skipped);
     let lab = Lab::new()?;
     let mut guest = boot(&lab, mebibytes)?;
-    guest.ask("mesh register localhost 127.0.0.1:80")?;
-    guest.ask(&format!("mesh register silent {HOST}:9001"))?;
-    guest.ask("mesh set silent --check none")?;
+    guest.run("mesh register localhost 127.0.0.1:80")?;
+    guest.run(&format!("mesh register silent {HOST}:9001"))?;
+    guest.run("mesh set silent --check none")?;
     // Test UDP first: the tap drops frames when all the TCP clients disconnect.
     datagrams(&lab, &mut guest)?;
-    lab.within(|| check_under_pressure(idle, slow))?;
-    let heads = guest.ask("limits | where name=LONG_HEADS_BYTES_MAX")?;
+    lab.in_namespace(|| check_under_pressure(idle, slow))?;
+    let heads = guest.run("limits | where name=LONG_HEADS_BYTES_MAX")?;
     ensure!(
         *heads.column("limits", "refused")?[0] != 0,
         "long heads were not limited"
@@ -39,21 +40,21 @@ fn a_small_node_full_of_containers_survives_floods_on_all_ports() -> anyhow::Res
     let lab = Lab::new()?;
     let mut guest = boot(&lab, 64)?;
     let program = rayos_sim::programs::compile("web").map_err(anyhow::Error::msg)?;
-    let (port, _) = lab.within(|| serve_once_at(HOST, program))?;
-    guest.ask(&format!("containers pull http://{HOST}:{port}/ web"))?;
+    let (port, _) = lab.in_namespace(|| serve_once_at(HOST, program))?;
+    guest.run(&format!("containers pull http://{HOST}:{port}/ web"))?;
     let options = format!(
         "--replicas 2 --memory 128K --expose 80 --env A={}",
         "x".repeat(700)
     );
     let mut services = 0;
     while guest
-        .attempt(&format!("schedule run web --name s{services} {options}"))?
+        .try_run(&format!("schedule run web --name s{services} {options}"))?
         .0
     {
         services += 1;
     }
     poll::until("twenty containers", WITHIN, || {
-        let running = guest.ask("containers | where state=running")?;
+        let running = guest.run("containers | where state=running")?;
         Ok((running.column("containers", "name")?.len() >= 20).then_some(()))
     })?;
     let half_record = b"\x16\x03\x01\x40\0".as_slice();
@@ -62,12 +63,12 @@ fn a_small_node_full_of_containers_survives_floods_on_all_ports() -> anyhow::Res
     let mut held = Vec::new();
     for (port, start) in [(443, half_record), (MESH_PORT, half_headers)].repeat(150) {
         let mut stream =
-            lab.within(|| Ok(TcpStream::connect_timeout(&(GUEST, port).into(), WITHIN)?))?;
+            lab.in_namespace(|| Ok(TcpStream::connect_timeout(&(GUEST, port).into(), WITHIN)?))?;
         // The node may have refused the connection already.
         let _ = stream.write_all(&[start, &[0; 16_000]].concat());
         held.push(stream);
         ensure!(
-            guest.ask("mem")?.number("heap", "heap_refused")? == 0,
+            guest.run("mem")?.number("heap", "heap_refused")? == 0,
             "the heap has run out"
         );
     }
@@ -75,7 +76,7 @@ fn a_small_node_full_of_containers_survives_floods_on_all_ports() -> anyhow::Res
 }
 
 fn boot(lab: &Lab, mebibytes: u32) -> anyhow::Result<Guest> {
-    Guest::boot_with_disk(lab, lab.shape().memory_mib(mebibytes), 512)
+    Guest::boot_with_disk(lab, lab.machine().memory_mib(mebibytes), 512)
 }
 
 fn send(text: &str) -> anyhow::Result<TcpStream> {
@@ -122,10 +123,10 @@ fn check_under_pressure(idle: usize, slow: usize) -> anyhow::Result<()> {
 
 /// More clients than flow slots: servers are chosen round-robin, and each client receives only from its own server.
 fn datagrams(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
-    guest.ask("lb create game 7000/udp --timeout 10m")?;
-    guest.ask(&format!("lb add game {HOST}:7001"))?;
-    guest.ask(&format!("lb add game {HOST}:7002"))?;
-    lab.within(|| {
+    guest.run("lb create game 7000/udp --timeout 10m")?;
+    guest.run(&format!("lb add game {HOST}:7001"))?;
+    guest.run(&format!("lb add game {HOST}:7002"))?;
+    lab.in_namespace(|| {
         let bind = |port| -> anyhow::Result<UdpSocket> {
             let socket = UdpSocket::bind((HOST, port))?;
             socket.set_read_timeout(Some(WITHIN))?;
@@ -155,9 +156,9 @@ fn datagrams(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
         }
         Ok(())
     })?;
-    guest.ask("lb delete game")?;
-    guest.ask("lb create game 7000/udp")?;
-    let sockets = guest.ask("limits | where name=UDP_SOCKETS_MAX")?;
+    guest.run("lb delete game")?;
+    guest.run("lb create game 7000/udp")?;
+    let sockets = guest.run("limits | where name=UDP_SOCKETS_MAX")?;
     ensure!(
         sockets.column("limits", "used")?[0].as_u64() < Some(10),
         "flows have kept their sockets"
@@ -172,8 +173,8 @@ mod interop {
     fn nslookup_finds_services_and_nothing_else() -> anyhow::Result<()> {
         let lab = Lab::new()?;
         let mut guest = boot(&lab, 128)?;
-        guest.ask(&format!("mesh register silent {HOST}:9001"))?;
-        guest.ask("mesh set silent --check none")?;
+        guest.run(&format!("mesh register silent {HOST}:9001"))?;
+        guest.run("mesh set silent --check none")?;
         let server = GUEST.to_string();
         let found = format!("silent.mesh\nAddress: {GUEST}");
         for (name, expected) in [

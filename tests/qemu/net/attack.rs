@@ -35,8 +35,8 @@ const UNREAD: usize = 40;
 #[test]
 fn an_attack_at_most_doubles_the_instructions_for_a_request() -> anyhow::Result<()> {
     let lab = Lab::new()?;
-    let shape = lab.shape().cores(1).memory_mib(1024);
-    let mut guest = Guest::boot_in(&lab, &shape.device(&COUNT_INSTRUCTIONS))?;
+    let shape = lab.machine().cores(1).memory_mib(1024);
+    let mut guest = Guest::boot_in(&lab, &shape.qemu_args(&COUNT_INSTRUCTIONS))?;
     let address = format!("{ATTACKER}/{PREFIX_LEN} dev {BRIDGE}");
     lab.namespace().ip(&format!("addr add {address}"))?;
     // Enlarge the tap's queue, because dropped frames would be retransmitted during a measurement.
@@ -44,7 +44,7 @@ fn an_attack_at_most_doubles_the_instructions_for_a_request() -> anyhow::Result<
     // Wait until the kernel has hashed its image for measured boot, or that work would count towards the first
     // requests.
     poll::until("the kernel to measure itself", WITHIN, || {
-        let report = guest.ask("tpm | where phase=kernel")?;
+        let report = guest.run("tpm | where phase=kernel")?;
         Ok((report.column("phases", "state")? == ["measured"]).then_some(()))
     })?;
 
@@ -53,7 +53,7 @@ fn an_attack_at_most_doubles_the_instructions_for_a_request() -> anyhow::Result<
     wait_until_stalled(&mut guest)?;
     let beside = instructions_per_request(&lab, &mut guest, 0)?;
     let flooded = instructions_per_request(&lab, &mut guest, SYNS_PER_REQUEST)?;
-    let sockets = guest.ask("net sockets")?;
+    let sockets = guest.run("net sockets")?;
     ensure!(sockets.number("tcp", "connections")? >= (HELD / 3) as u64);
     ensure!(sockets.number("tcp refusals", "syn_cookies_sent")? > 0);
     // The attacker vanishes without sending FIN or RST.
@@ -74,8 +74,8 @@ fn core_time_ns(report: &Report, column: &str) -> anyhow::Result<u64> {
 fn wait_until_stalled(guest: &mut Guest) -> anyhow::Result<()> {
     let (mut last_count, mut since_ns) = (0, 0);
     poll::until("the attacker's connections to stall", WITHIN, || {
-        let count = guest.ask("api status")?.number("requests", "requests")?;
-        let now_ns = core_time_ns(&guest.ask("cpu")?, "idle_ns")?;
+        let count = guest.run("api status")?.number("requests", "requests")?;
+        let now_ns = core_time_ns(&guest.run("cpu")?, "idle_ns")?;
         if count != last_count {
             (last_count, since_ns) = (count, now_ns);
         }
@@ -86,8 +86,8 @@ fn wait_until_stalled(guest: &mut Guest) -> anyhow::Result<()> {
 /// Opens a connection for each request, after `syns` forged SYNs; every request must be served.
 fn instructions_per_request(lab: &Lab, guest: &mut Guest, syns: usize) -> anyhow::Result<u64> {
     let requests = if form::is_long() { 5000 } else { 300 };
-    let start = core_time_ns(&guest.ask("cpu")?, "busy_ns")?;
-    lab.within(|| {
+    let start = core_time_ns(&guest.run("cpu")?, "busy_ns")?;
+    lab.in_namespace(|| {
         let raw = rustix::net::socket(AddressFamily::INET, SocketType::RAW, Some(ipproto::RAW))?;
         let (to, mut prng) = (SocketAddrV4::new(GUEST, 0), Prng::new(1));
         (0..requests).try_for_each(|number| {
@@ -97,7 +97,7 @@ fn instructions_per_request(lab: &Lab, guest: &mut Guest, syns: usize) -> anyhow
             get_page().with_context(|| format!("request {number}"))
         })
     })?;
-    Ok((core_time_ns(&guest.ask("cpu")?, "busy_ns")? - start) / requests)
+    Ok((core_time_ns(&guest.run("cpu")?, "busy_ns")? - start) / requests)
 }
 
 fn get_page() -> anyhow::Result<()> {
@@ -111,7 +111,7 @@ fn get_page() -> anyhow::Result<()> {
 
 /// Opens the attacker's connections: some send nothing, some stall mid-request, and some never read their responses.
 fn hold(lab: &Lab) -> anyhow::Result<Vec<TcpStream>> {
-    lab.within(|| {
+    lab.in_namespace(|| {
         thread::scope(|scope| {
             let threads: Vec<_> = (0..THREADS)
                 .map(|_| scope.spawn(|| (0..HELD / THREADS).map(hold_one).collect()))

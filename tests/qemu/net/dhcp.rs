@@ -11,7 +11,7 @@ use rayos_tests::lab::guest::Guest;
 use rayos_tests::lab::{HOST, Lab};
 use rayos_tests::poll;
 use xtask::qemu::devices::Device;
-use xtask::qemu::{Boot, Shape};
+use xtask::qemu::{Boot, QemuConfig};
 
 /// How long to wait for a lease. This exceeds the one-minute retransmission interval of a renewal.
 const LEASED_WITHIN: Duration = Duration::from_secs(120);
@@ -23,7 +23,7 @@ const DNSMASQ_LEASE_SECONDS: u32 = 120;
 
 /// A field of the first client in `dhcp status`.
 fn client(guest: &mut Guest, key: &str) -> anyhow::Result<String> {
-    let report = guest.ask("dhcp status")?;
+    let report = guest.run("dhcp status")?;
     let value = report.fields("client")?.get(key).cloned();
     let value = value.with_context(|| format!("the client has no {key}"))?;
     Ok(value
@@ -44,7 +44,7 @@ fn expect_state(guest: &mut Guest, states: &[&str], within: Duration) {
 /// Waits for a lease, and returns its address.
 fn leased(guest: &mut Guest, within: Duration) -> Ipv4Addr {
     poll::until("a lease", within, || {
-        let report = guest.ask("dhcp status")?;
+        let report = guest.run("dhcp status")?;
         let client = report.fields("client")?;
         if client["state"] != "bound" {
             return Ok(None);
@@ -59,7 +59,7 @@ fn leased(guest: &mut Guest, within: Duration) -> Ipv4Addr {
 
 /// Number of occurrences of an event in the history, including repetitions.
 fn times(guest: &mut Guest, event: &str) -> u64 {
-    let report = guest.ask("dhcp history").unwrap();
+    let report = guest.run("dhcp history").unwrap();
     let events = report.column("transactions", "event").unwrap();
     let times = report.column("transactions", "times").unwrap();
     let rows = events.iter().zip(times);
@@ -69,7 +69,7 @@ fn times(guest: &mut Guest, event: &str) -> u64 {
 
 /// The addresses of all clients.
 fn leases(guest: &mut Guest) -> anyhow::Result<Vec<Ipv4Addr>> {
-    let report = guest.ask("dhcp leases")?;
+    let report = guest.run("dhcp leases")?;
     let addresses = report.column("leases", "address")?.into_iter();
     let texts = addresses.filter_map(|address| address.as_str()?.split('/').next());
     Ok(texts.filter_map(|word| word.parse().ok()).collect())
@@ -91,7 +91,7 @@ fn dnsmasq_with_timers(lab: &Lab, renew: u32, rebind: u32) -> DhcpServer {
 #[test]
 fn qemu_s_own_server_gives_a_lease() {
     let network = Device::user_network();
-    let shape = Shape::new(Boot::Pvh).virtio(network);
+    let shape = QemuConfig::new(Boot::Pvh).with_device(network);
     let mut guest = Guest::boot_plain(&shape).unwrap();
     assert_eq!(
         leased(&mut guest, LEASED_WITHIN),
@@ -118,7 +118,7 @@ fn dnsmasq_options_are_applied_and_commands_reach_the_server() {
         "--dhcp-option=option:classless-static-route,192.0.2.0/24,10.77.0.9,0.0.0.0/0,10.77.0.1",
     ];
     let mut dhcp = DhcpServer::dnsmasq(&lab, DNSMASQ_LEASE_SECONDS, &options).unwrap();
-    let mut guest = Guest::boot_plain(&lab.shape()).unwrap();
+    let mut guest = Guest::boot_plain(&lab.machine()).unwrap();
     let address = leased(&mut guest, LEASED_WITHIN);
     assert!(is_in_pool(address));
     for (key, value) in [
@@ -131,17 +131,17 @@ fn dnsmasq_options_are_applied_and_commands_reach_the_server() {
     ] {
         assert_eq!(client(&mut guest, key).unwrap(), value, "{key}");
     }
-    guest.expect_reachable(&lab, address.into()).unwrap();
+    guest.wait_until_reachable(&lab, address.into()).unwrap();
     for (command, message) in [
         ("dhcp inform", "DHCPINFORM(bridge0)"),
         ("dhcp release", "DHCPRELEASE(bridge0)"),
     ] {
-        guest.ask(command).unwrap();
+        guest.run(command).unwrap();
         let logged = format!("{message} {address}");
-        dhcp.server.expect(&logged, LOGGED_WITHIN).unwrap();
+        dhcp.server.wait_for_log(&logged, LOGGED_WITHIN).unwrap();
     }
     assert_eq!(client(&mut guest, "state").unwrap(), "released");
-    guest.ask("dhcp renew").unwrap();
+    guest.run("dhcp renew").unwrap();
     assert_eq!(leased(&mut guest, LEASED_WITHIN), address);
 }
 
@@ -149,11 +149,11 @@ fn dnsmasq_options_are_applied_and_commands_reach_the_server() {
 fn eight_clients_side_by_side_have_eight_addresses() {
     let lab = Lab::new().unwrap();
     let mut dhcp = DhcpServer::dnsmasq(&lab, DNSMASQ_LEASE_SECONDS, &[]).unwrap();
-    let mut guest = Guest::boot_plain(&lab.shape()).unwrap();
+    let mut guest = Guest::boot_plain(&lab.machine()).unwrap();
     for tenant in 1..CLIENTS {
         let grant = format!("cap grant tenant-{tenant} NET 1h");
-        guest.ask(&grant).unwrap();
-        guest.ask(&format!("device tenant {tenant}")).unwrap();
+        guest.run(&grant).unwrap();
+        guest.run(&format!("device tenant {tenant}")).unwrap();
     }
     let mut addresses = Vec::new();
     poll::until("eight leases", LEASED_WITHIN, || {
@@ -165,7 +165,9 @@ fn eight_clients_side_by_side_have_eight_addresses() {
     assert_eq!(different.len(), CLIENTS);
     for address in &addresses {
         let acknowledged = format!("DHCPACK(bridge0) {address}");
-        dhcp.server.expect(&acknowledged, LOGGED_WITHIN).unwrap();
+        dhcp.server
+            .wait_for_log(&acknowledged, LOGGED_WITHIN)
+            .unwrap();
     }
     // Each client has its own MAC address, and hence its own lease on the server.
     let macs = String::from_utf8(dhcp.lease_bytes()).unwrap();
@@ -179,14 +181,17 @@ fn eight_clients_side_by_side_have_eight_addresses() {
 fn a_server_that_was_down_at_t1_extends_the_lease_at_t2() {
     let lab = Lab::new().unwrap();
     let mut dhcp = dnsmasq_with_timers(&lab, 3, 6);
-    let mut guest = Guest::boot_plain(&lab.shape()).unwrap();
+    let mut guest = Guest::boot_plain(&lab.machine()).unwrap();
     let address = leased(&mut guest, LEASED_WITHIN);
     dhcp.server.stop();
     expect_state(&mut guest, &["renewing", "rebinding"], LEASED_WITHIN);
     // The next request is the broadcast at T2, because renewals are a minute apart.
     let mut again = dnsmasq_with_timers(&lab, 60, 90);
     let acknowledged = format!("DHCPACK(bridge0) {address}");
-    again.server.expect(&acknowledged, LEASED_WITHIN).unwrap();
+    again
+        .server
+        .wait_for_log(&acknowledged, LEASED_WITHIN)
+        .unwrap();
     assert_eq!(leased(&mut guest, LEASED_WITHIN), address);
     assert!(times(&mut guest, "lease extended") >= 1);
 }
@@ -195,7 +200,7 @@ fn a_server_that_was_down_at_t1_extends_the_lease_at_t2() {
 fn a_nak_on_renewal_leads_to_a_new_address() {
     let lab = Lab::new().unwrap();
     let mut dhcp = DhcpServer::dnsmasq(&lab, DNSMASQ_LEASE_SECONDS, &[]).unwrap();
-    let mut guest = Guest::boot_plain(&lab.shape()).unwrap();
+    let mut guest = Guest::boot_plain(&lab.machine()).unwrap();
     let address = leased(&mut guest, LEASED_WITHIN);
     dhcp.server.stop();
     std::fs::remove_file(&dhcp.leases).unwrap();
@@ -203,10 +208,10 @@ fn a_nak_on_renewal_leads_to_a_new_address() {
     let reserved = format!("--dhcp-host=02:00:00:00:00:77,{address}");
     let options = ["--dhcp-authoritative", &reserved];
     let mut other = DhcpServer::dnsmasq(&lab, DNSMASQ_LEASE_SECONDS, &options).unwrap();
-    guest.ask("dhcp renew").unwrap();
+    guest.run("dhcp renew").unwrap();
     let refused = format!("DHCPNAK(bridge0) {address}");
-    other.server.expect(&refused, LOGGED_WITHIN).unwrap();
-    other.server.expect("DHCPACK", LOGGED_WITHIN).unwrap();
+    other.server.wait_for_log(&refused, LOGGED_WITHIN).unwrap();
+    other.server.wait_for_log("DHCPACK", LOGGED_WITHIN).unwrap();
     let next = leased(&mut guest, LEASED_WITHIN);
     assert!(is_in_pool(next) && next != address);
 }
@@ -215,18 +220,18 @@ fn a_nak_on_renewal_leads_to_a_new_address() {
 fn an_address_in_use_by_another_host_is_declined() {
     let lab = Lab::new().unwrap();
     let mut dhcp = DhcpServer::dnsmasq(&lab, DNSMASQ_LEASE_SECONDS, &[]).unwrap();
-    let mut guest = Guest::boot_plain(&lab.shape()).unwrap();
+    let mut guest = Guest::boot_plain(&lab.machine()).unwrap();
     let address = leased(&mut guest, LEASED_WITHIN);
-    guest.ask("dhcp release").unwrap();
+    guest.run("dhcp release").unwrap();
     let released = format!("DHCPRELEASE(bridge0) {address}");
-    dhcp.server.expect(&released, LOGGED_WITHIN).unwrap();
+    dhcp.server.wait_for_log(&released, LOGGED_WITHIN).unwrap();
     // The lab's host answers ARP for all of its addresses.
     lab.namespace()
         .ip(&format!("addr add {address}/32 dev lo"))
         .unwrap();
-    guest.ask("dhcp renew").unwrap();
+    guest.run("dhcp renew").unwrap();
     let declined = format!("DHCPDECLINE(bridge0) {address}");
-    dhcp.server.expect(&declined, LOGGED_WITHIN).unwrap();
+    dhcp.server.wait_for_log(&declined, LOGGED_WITHIN).unwrap();
     let next = leased(&mut guest, LEASED_WITHIN);
     assert!(is_in_pool(next) && next != address);
     assert_eq!(times(&mut guest, "decline sent"), 1);
@@ -234,13 +239,13 @@ fn an_address_in_use_by_another_host_is_declined() {
 
 #[test]
 fn without_any_server_there_is_a_link_local_address() {
-    if form::skips(
+    if form::skip_unless_long(
         "the link-local address, which takes half a minute; `cargo xtask test --long` waits",
     ) {
         return;
     }
     let lab = Lab::new().unwrap();
-    let mut guest = Guest::boot_plain(&lab.shape()).unwrap();
+    let mut guest = Guest::boot_plain(&lab.machine()).unwrap();
     poll::until("an address of 169.254.0.0/16", LEASED_WITHIN, || {
         let address = client(&mut guest, "address")?;
         Ok(address.starts_with("169.254.").then_some(()))
@@ -261,9 +266,9 @@ mod interop {
         let options = ["--dhcp-option=option:ntp-server,10.77.0.1"];
         let _dhcp = DhcpServer::dnsmasq(&lab, DNSMASQ_LEASE_SECONDS, &options).unwrap();
         let _chrony = Server::chrony(&lab, &[]).unwrap();
-        let mut guest = Guest::boot_plain(&lab.shape()).unwrap();
+        let mut guest = Guest::boot_plain(&lab.machine()).unwrap();
         poll::until("the time of chrony", LEASED_WITHIN, || {
-            let date = guest.ask("date")?;
+            let date = guest.run("date")?;
             let source = date.fields("date")?.get("source").cloned();
             Ok((source == Some(format!("ntp {HOST}").into())).then_some(()))
         })
@@ -274,12 +279,12 @@ mod interop {
     fn udhcpd_gives_a_lease_that_is_renewed_at_t1_and_ends_without_the_server() {
         let lab = Lab::new().unwrap();
         let mut dhcp = DhcpServer::udhcpd(&lab, 6, "").unwrap();
-        let mut guest = Guest::boot_plain(&lab.shape()).unwrap();
+        let mut guest = Guest::boot_plain(&lab.machine()).unwrap();
         let address = leased(&mut guest, LEASED_WITHIN);
         assert!(is_in_pool(address));
         let acknowledged = format!("sending ACK to {address}");
         dhcp.server
-            .expect_count(&acknowledged, 3, LEASED_WITHIN)
+            .wait_for_log_count(&acknowledged, 3, LEASED_WITHIN)
             .unwrap();
         poll::until("a renewal", LEASED_WITHIN, || {
             Ok((times(&mut guest, "lease extended") >= 1).then_some(()))

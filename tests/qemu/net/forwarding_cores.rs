@@ -8,8 +8,8 @@ use anyhow::{Context, Result, ensure};
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::poll;
 use xtask::namespace::Namespace;
-use xtask::qemu::devices::{Backend, Device};
-use xtask::qemu::{Boot, Shape};
+use xtask::qemu::devices::{Device, NetBackend};
+use xtask::qemu::{Boot, QemuConfig};
 
 const WITHIN: Duration = Duration::from_secs(60);
 const FLOWS: u16 = 32;
@@ -24,14 +24,17 @@ struct Site {
 impl Site {
     fn boot(has_rss: bool) -> Result<Self> {
         let hosts = [Namespace::new()?, Namespace::new()?];
-        let mut shape = Shape::new(Boot::Pvh).cores(3);
+        let mut shape = QemuConfig::new(Boot::Pvh).cores(3);
         for card in 0..2 {
             let tap = format!("tap{card}");
             hosts[0].add_tap_with(&tap, "multi_queue")?;
             let address = format!("52:54:00:00:00:0{card}");
-            let device =
-                Device::network(&format!("net{card}"), Backend::QueuedTap(tap, 3), &address);
-            shape = shape.virtio(device.with_property("mq").feature("rss", has_rss));
+            let device = Device::network(
+                &format!("net{card}"),
+                NetBackend::QueuedTap(tap, 3),
+                &address,
+            );
+            shape = shape.with_device(device.with_property("mq").feature("rss", has_rss));
         }
         let shape = shape.in_namespace(hosts[0].file());
         let mut node = Guest::boot_plain(&shape.setting("ip=10.0.0.9/24 services=echo"))?;
@@ -39,15 +42,15 @@ impl Site {
         for (side, host) in hosts.iter().enumerate() {
             host.ip(&format!("addr add 10.0.0.{}/24 dev tap{side}", side + 1))?;
         }
-        node.ask("network create n --uplink eth0 --uplink eth1")?;
-        node.ask("netio dedicate 2")?;
+        node.run("network create n --uplink eth0 --uplink eth1")?;
+        node.run("netio dedicate 2")?;
         Ok(Self { node, hosts })
     }
 
     /// The sending and the receiving socket of the flow to `port`.
     fn flow(&self, port: u16) -> Result<(UdpSocket, UdpSocket)> {
-        let receiver = self.hosts[1].within(|| UdpSocket::bind(("10.0.0.2", port)))??;
-        let sender = self.hosts[0].within(|| UdpSocket::bind("10.0.0.1:4000"))??;
+        let receiver = self.hosts[1].run_inside(|| UdpSocket::bind(("10.0.0.2", port)))??;
+        let sender = self.hosts[0].run_inside(|| UdpSocket::bind("10.0.0.1:4000"))??;
         sender.connect(("10.0.0.2", port))?;
         Ok((sender, receiver))
     }
@@ -89,7 +92,7 @@ impl Site {
             sender.send(&[number])?;
         }
         poll::until("the firewall to drop the datagrams", WITHIN, || {
-            let report = self.node.ask("netio | where reason=firewall")?;
+            let report = self.node.run("netio | where reason=firewall")?;
             ensure!(
                 receiver.recv(&mut [0]).is_err(),
                 "a core keeps an old verdict"
@@ -107,12 +110,12 @@ impl Site {
         let bytes: Vec<u8> = (0..1u32 << 20).flat_map(u32::to_le_bytes).collect();
         let connect = |to: &str| -> Result<_> {
             let to = to.parse()?;
-            let stream = self.hosts[0].within(|| TcpStream::connect_timeout(&to, WITHIN))??;
+            let stream = self.hosts[0].run_inside(|| TcpStream::connect_timeout(&to, WITHIN))??;
             stream.set_read_timeout(Some(WITHIN))?;
             stream.set_write_timeout(Some(WITHIN))?;
             Ok(stream)
         };
-        let listener = self.hosts[1].within(|| TcpListener::bind("10.0.0.2:0"))??;
+        let listener = self.hosts[1].run_inside(|| TcpListener::bind("10.0.0.2:0"))??;
         let mut sender = connect(&listener.local_addr()?.to_string())?;
         let (mut receiver, mut got) = (listener.accept()?.0, vec![0; bytes.len()]);
         receiver.set_read_timeout(Some(WITHIN))?;
@@ -129,7 +132,7 @@ impl Site {
     }
 
     fn forwarded(&mut self) -> Result<Vec<u64>> {
-        let cores = self.node.ask("netio cores")?;
+        let cores = self.node.run("netio cores")?;
         cores.numbers("forwarding cores", "forwarded")
     }
 }
@@ -146,18 +149,18 @@ fn flows_stay_on_their_cores_in_order_and_obey_rules_and_resets() -> Result<()> 
         one > 0 && two > 0 && one + two + 1 >= FLOWS.into(),
         "{before:?}, then {after:?}"
     );
-    let flows = site.node.ask("netio flows | where to=10.0.0.2:5000")?;
+    let flows = site.node.run("netio flows | where to=10.0.0.2:5000")?;
     ensure!(
         flows.column("flows", "pair")?.len() == 2,
         "not one core and the loop know a flow"
     );
 
     site.expect_flow(5000)?;
-    site.node.ask("firewall add deny udp port 5000")?;
+    site.node.run("firewall add deny udp port 5000")?;
     site.expect_denied(5000)?;
-    site.node.ask("firewall remove 1")?;
+    site.node.run("firewall remove 1")?;
 
-    let reset = site.node.ask("recover run reset-network")?;
+    let reset = site.node.run("recover run reset-network")?;
     ensure!(reset.fields("action")?.contains_key("target"), "{reset:?}");
     poll::until("frames on a core after the reset", WITHIN, || {
         let before = site.forwarded()?;
@@ -167,7 +170,7 @@ fn flows_stay_on_their_cores_in_order_and_obey_rules_and_resets() -> Result<()> 
     site.expect_flow(5001)?;
     site.node
         .expect_error("netio dedicate 3", "enough queues")?;
-    site.node.ask("netio dedicate 0")?;
+    site.node.run("netio dedicate 0")?;
     site.expect_streams()?;
     site.node.check_health()
 }
@@ -176,7 +179,7 @@ fn flows_stay_on_their_cores_in_order_and_obey_rules_and_resets() -> Result<()> 
 fn a_burst_that_overflows_the_rings_stalls_no_flow() -> Result<()> {
     let site = Site::boot(true)?;
     site.expect_flows()?;
-    let sender = site.hosts[0].within(|| UdpSocket::bind("10.0.0.1:0"))??;
+    let sender = site.hosts[0].run_inside(|| UdpSocket::bind("10.0.0.1:0"))??;
     sender.set_nonblocking(true)?;
     for port in (10_000..18_000).cycle().take(40_000) {
         // The overload is intentional, so most datagrams are dropped.

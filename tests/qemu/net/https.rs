@@ -9,9 +9,9 @@ use rayos_tests::lab::{GUEST, Lab, shell};
 #[test]
 fn the_page_is_served_over_tls_http2_and_http3() -> anyhow::Result<()> {
     let lab = Lab::new()?;
-    let mut guest = Guest::boot_with_disk(&lab, lab.shape(), 64)?;
-    guest.ask("mesh register localhost 127.0.0.1:80")?;
-    guest.save_authority(&lab)?;
+    let mut guest = Guest::boot_with_disk(&lab, lab.machine(), 64)?;
+    guest.run("mesh register localhost 127.0.0.1:80")?;
+    guest.save_ca_certificate(&lab)?;
 
     let curl = format!("curl -fsS --cacert ca.pem --connect-to ::{GUEST} -w '%{{http_version}}'");
     let page = shell(&lab, &format!("{curl} https://localhost/"))?;
@@ -19,9 +19,9 @@ fn the_page_is_served_over_tls_http2_and_http3() -> anyhow::Result<()> {
     ensure!(page.ends_with("</html>\n"), "{page}");
     let proxied = shell(&lab, &format!("{curl} https://localhost:8443/"))?;
     ensure!(proxied == format!("{page}2"), "{proxied}");
-    guest.ask(&format!("net fetch h3://{GUEST}/ -o page"))?;
+    guest.run(&format!("net fetch h3://{GUEST}/ -o page"))?;
     fs::write(lab.scratch().path().join("page"), page)?;
     let sum = shell(&lab, "sha256sum page")?;
-    ensure!(guest.attempt("sum page")?.1.contains(&sum[..64]));
+    ensure!(guest.try_run("sum page")?.1.contains(&sum[..64]));
     guest.check_health()
 }

@@ -15,13 +15,13 @@ fn a_namespace_isolates_interfaces_and_ports() {
     assert!(!Path::new("/sys/class/net/tap7").exists());
     // Avoid 127.0.0.1, where another test may be listening on the same port.
     let listener = namespace
-        .within(|| TcpListener::bind((Ipv4Addr::new(127, 0, 0, 77), 0)))
+        .run_inside(|| TcpListener::bind((Ipv4Addr::new(127, 0, 0, 77), 0)))
         .unwrap()
         .unwrap();
     let address = listener.local_addr().unwrap();
     assert!(TcpStream::connect(address).is_err());
     namespace
-        .within(|| TcpStream::connect(address))
+        .run_inside(|| TcpStream::connect(address))
         .unwrap()
         .unwrap();
 }
@@ -87,7 +87,7 @@ mod interop {
                 "dnsmasq" => "DHCPACK(bridge0) 10.77.0.",
                 _ => "sending ACK to 10.77.0.",
             };
-            dhcp.server.expect(expected, SERVED_WITHIN).unwrap();
+            dhcp.server.wait_for_log(expected, SERVED_WITHIN).unwrap();
         }
     }
 }

@@ -23,7 +23,7 @@ const EXPIRED_WITHIN: Duration = Duration::from_secs(300);
 
 fn transfer_bytes(long: u64) -> u64 {
     let skipped = "a hundredth of the bytes; `cargo xtask test --long` moves all of them";
-    form::pick(long / 100, long, skipped)
+    form::short_or_long(long / 100, long, skipped)
 }
 
 const REPLY_WITHIN: Duration = Duration::from_secs(60);
@@ -43,22 +43,22 @@ const BAD: Impairments = Impairments {
 #[test]
 fn pings_are_answered_both_ways() {
     let lab = Lab::new().unwrap();
-    let mut guest = Guest::boot_in(&lab, &lab.shape()).unwrap();
+    let mut guest = Guest::boot_in(&lab, &lab.machine()).unwrap();
     for size in 0..5 {
         host::ping(&lab, ADDRESS, size, REPLY_WITHIN).unwrap();
     }
-    guest.ask(&format!("net ping {HOST} 2")).unwrap();
+    guest.run(&format!("net ping {HOST} 2")).unwrap();
 }
 
 #[test]
 fn an_address_from_a_router_is_reachable_over_ipv6() {
     let lab = Lab::new().unwrap();
     let _router = DhcpServer::dnsmasq(&lab, 120, &["--ra-param=bridge0,5,60"]).unwrap();
-    let mut guest = Guest::boot(&lab.shape()).unwrap();
+    let mut guest = Guest::boot(&lab.machine()).unwrap();
     let address = slaac_address();
-    guest.expect_reachable(&lab, address).unwrap();
-    guest.ask(&format!("net ping {HOST_V6} 2")).unwrap();
-    host::echo(&lab, address, b"over IPv6").unwrap();
+    guest.wait_until_reachable(&lab, address).unwrap();
+    guest.run(&format!("net ping {HOST_V6} 2")).unwrap();
+    host::check_echo(&lab, address, b"over IPv6").unwrap();
 }
 
 /// The address that the machine derives from the lab's prefix and its MAC address (RFC 4291, appendix A).
@@ -79,19 +79,19 @@ fn slaac_address() -> IpAddr {
 fn jumbo_frames_pass_if_the_device_supports_them() {
     let lab = Lab::with_mtu(9000).unwrap();
     let device = lab.network_device().with_property("host_mtu=9000");
-    let mut guest = Guest::boot_in(&lab, &lab.shape_with(device)).unwrap();
+    let mut guest = Guest::boot_in(&lab, &lab.machine_with(device)).unwrap();
     // These sizes exceed a standard Ethernet frame, and the bridge never reassembles fragments.
     for size in 8900..8903 {
         host::ping(&lab, ADDRESS, size, REPLY_WITHIN).unwrap();
     }
-    host::send(&lab, ADDRESS, 1_000_000).unwrap();
+    host::send_pattern(&lab, ADDRESS, 1_000_000).unwrap();
     guest.check_health().unwrap();
 }
 
 fn transfers_both_ways(lab: &Lab, guest: &mut Guest, bytes: u64) -> anyhow::Result<()> {
-    guest.expect_reachable(lab, ADDRESS)?;
+    guest.wait_until_reachable(lab, ADDRESS)?;
     let begun = Instant::now();
-    let sum = host::send(lab, ADDRESS, bytes)?;
+    let sum = host::send_pattern(lab, ADDRESS, bytes)?;
     let sent_within = begun.elapsed();
     poll::until("the machine's own sum", CONFIGURED_WITHIN, || {
         Ok((guest.service_cell("discard", "last_bytes")? == bytes).then_some(()))
@@ -102,7 +102,7 @@ fn transfers_both_ways(lab: &Lab, guest: &mut Guest, bytes: u64) -> anyhow::Resu
         "the host sent {sum:016x}, the machine read {reported}"
     );
     let begun = Instant::now();
-    host::receive(lab, ADDRESS, bytes)?;
+    host::receive_pattern(lab, ADDRESS, bytes)?;
     let received_within = begun.elapsed();
     println!("{bytes} bytes to the machine in {sent_within:?}, from it in {received_within:?}");
     guest.check_health()
@@ -111,9 +111,9 @@ fn transfers_both_ways(lab: &Lab, guest: &mut Guest, bytes: u64) -> anyhow::Resu
 #[test]
 fn a_transfer_arrives_whole_over_a_good_wire() {
     let lab = Lab::new().unwrap();
-    let mut guest = Guest::boot(&lab.shape()).unwrap();
+    let mut guest = Guest::boot(&lab.machine()).unwrap();
     transfers_both_ways(&lab, &mut guest, transfer_bytes(WHOLE_TRANSFER)).unwrap();
-    let path = guest.ask("netio").unwrap();
+    let path = guest.run("netio").unwrap();
     let in_place = path.number("data path", "tcp_sent_in_place_bytes").unwrap();
     // Only virtio cards transmit directly from TCP's buffers.
     assert_eq!(in_place > 0, lab.network_device().model.is_none());
@@ -122,7 +122,7 @@ fn a_transfer_arrives_whole_over_a_good_wire() {
 #[test]
 fn a_transfer_arrives_whole_over_a_bad_wire() {
     let lab = Lab::new().unwrap();
-    let (shape, wire) = lab.shape_behind_wire(BAD).unwrap();
+    let (shape, wire) = lab.machine_behind_wire(BAD).unwrap();
     let mut guest = Guest::boot(&shape).unwrap();
     transfers_both_ways(&lab, &mut guest, transfer_bytes(WHOLE_TRANSFER))
         .with_context(|| format!("the wire: {:?}", wire.counters))
@@ -147,7 +147,7 @@ fn transfers_work_without_optional_device_features() {
     let device = plain.iter().fold(lab.network_device(), |device, name| {
         device.feature(name, false)
     });
-    let mut guest = Guest::boot(&lab.shape_with(device)).unwrap();
+    let mut guest = Guest::boot(&lab.machine_with(device)).unwrap();
     transfers_both_ways(&lab, &mut guest, 1_000_000).unwrap();
 }
 
@@ -157,12 +157,12 @@ const LINGERING_LIMITS: [&str; 3] = ["TCP_TIME_WAIT_MAX", "FLOWS_MAX", "FLOWS_TE
 #[test]
 fn a_thousand_connections_leave_every_pool_as_it_was() {
     let skipped = "800 of 1,000 connections and the minute until they are forgotten; `cargo xtask test --long` opens all of them";
-    let count = form::pick(200, 1000, skipped);
+    let count = form::short_or_long(200, 1000, skipped);
     let lab = Lab::new().unwrap();
-    let mut guest = Guest::boot_in(&lab, &lab.shape()).unwrap();
+    let mut guest = Guest::boot_in(&lab, &lab.machine()).unwrap();
     // The first connection triggers one-off allocations.
-    host::echo(&lab, ADDRESS, b"first").unwrap();
-    let mut before = guest.usage().unwrap();
+    host::check_echo(&lab, ADDRESS, b"first").unwrap();
+    let mut before = guest.limit_usage().unwrap();
     if !form::is_long() {
         // The state of closed connections takes a minute to expire, so the short form ignores it.
         before.retain(|(name, _)| !LINGERING_LIMITS.contains(&name.as_str()));
@@ -170,7 +170,7 @@ fn a_thousand_connections_leave_every_pool_as_it_was() {
     }
     for number in 0..count {
         match number % 4 {
-            0 => host::echo(&lab, ADDRESS, b"hello").unwrap(),
+            0 => host::check_echo(&lab, ADDRESS, b"hello").unwrap(),
             // Closing with unread chargen data sends a reset.
             1 => drop(host::connect(&lab, ADDRESS, 19).unwrap()),
             2 => drop(host::connect(&lab, ADDRESS, 9).unwrap()),
@@ -182,24 +182,24 @@ fn a_thousand_connections_leave_every_pool_as_it_was() {
         }
     }
     let served = poll::until("all connections to be accepted", REPLY_WITHIN, || {
-        let report = guest.ask("net services")?;
+        let report = guest.run("net services")?;
         let counts = report.column("services", "connections")?;
         let served: u64 = counts.iter().filter_map(|it| it.as_u64()).sum();
         Ok((served > count).then_some(served))
     })
     .unwrap();
     assert_eq!(served, count + 1);
-    guest.expect_usage(&before, EXPIRED_WITHIN).unwrap();
+    guest.wait_for_usage(&before, EXPIRED_WITHIN).unwrap();
     guest.check_health().unwrap();
 }
 
 #[test]
 fn a_port_that_nobody_listens_on_is_not_opened() {
     let lab = Lab::new().unwrap();
-    let _guest = Guest::boot_in(&lab, &lab.shape()).unwrap();
+    let _guest = Guest::boot_in(&lab, &lab.machine()).unwrap();
     let stream = host::start_connect(&lab, HOST, 23).unwrap();
     // Frames are handled in order, so an answer to the SYN would arrive before the echo.
-    host::echo(&lab, ADDRESS, b"after the SYN").unwrap();
+    host::check_echo(&lab, ADDRESS, b"after the SYN").unwrap();
     // The SYN is either refused or silently dropped by the firewall.
     assert!(stream.peer_addr().is_err());
 }
@@ -248,9 +248,9 @@ fn hostile_frame(prng: &mut Prng) -> Vec<u8> {
 #[test]
 fn hostile_frames_break_nothing() {
     let skipped = "95,000 of 100,000 frames; `cargo xtask test --long` sends all of them";
-    let count = form::pick(5_000, 100_000, skipped);
+    let count = form::short_or_long(5_000, 100_000, skipped);
     let lab = Lab::new().unwrap();
-    let (shape, wire) = lab.shape_behind_wire(Impairments::default()).unwrap();
+    let (shape, wire) = lab.machine_behind_wire(Impairments::default()).unwrap();
     let mut guest = Guest::boot_in(&lab, &shape).unwrap();
     let mut prng = Prng::new(99);
     for number in 0..count {
@@ -261,11 +261,11 @@ fn hostile_frames_break_nothing() {
         }
         assert!(wire.inject(&frame), "frame {number} is not taken");
         if number % 1000 == 999 {
-            guest.expect_reachable(&lab, ADDRESS).unwrap();
+            guest.wait_until_reachable(&lab, ADDRESS).unwrap();
         }
     }
-    host::echo(&lab, ADDRESS, b"still there").unwrap();
-    let report = guest.ask("net status").unwrap();
+    host::check_echo(&lab, ADDRESS, b"still there").unwrap();
+    let report = guest.run("net status").unwrap();
     let errors = report.column("drops", "received").unwrap();
     let dropped: u64 = errors.iter().filter_map(|count| count.as_u64()).sum();
     println!("of {count} hostile frames {dropped} were dropped with a reason");

@@ -28,7 +28,7 @@ fn a_guesser_is_blocked_and_the_decoy_of_a_scan_is_not() {
 fn scan_and_guess(scan: impl FnOnce(&Lab)) {
     let lab = Lab::new().unwrap();
     let shape = lab
-        .shape()
+        .machine()
         .setting(&format!("token={TOKEN} threat=respond"));
     let mut guest = Guest::boot_in(&lab, &shape).unwrap();
     for address in [ATTACKER, DECOY] {
@@ -40,7 +40,7 @@ fn scan_and_guess(scan: impl FnOnce(&Lab)) {
         let _ = status(&lab, ATTACKER, &format!("password{round}"));
     }
     let events = poll::until("the block", WITHIN, || {
-        let events = guest.ask("threat events")?;
+        let events = guest.run("threat events")?;
         let is_blocked = events
             .column("events", "response")?
             .iter()
@@ -66,14 +66,14 @@ fn scan_and_guess(scan: impl FnOnce(&Lab)) {
     assert_eq!(status(&lab, DECOY, TOKEN).unwrap(), "HTTP/1.1 200");
     // Frames are handled in order, so an answer to the earlier SYN would have arrived.
     assert!(blocked.peer_addr().is_err());
-    guest.ask("threat undo 3").unwrap();
+    guest.run("threat undo 3").unwrap();
     assert_eq!(status(&lab, ATTACKER, TOKEN).unwrap(), "HTTP/1.1 200");
     guest.check_health().unwrap();
 }
 
 /// Sends a request from one of the lab's addresses; returns the start of the status line.
 fn status(lab: &Lab, source: Ipv4Addr, token: &str) -> anyhow::Result<String> {
-    lab.within(|| {
+    lab.in_namespace(|| {
         let mut stream = host::connect_from(source, 80)?;
         stream.set_read_timeout(Some(WITHIN))?;
         let head = format!("Host: {GUEST}\r\nAuthorization: Bearer {token}");

@@ -8,14 +8,16 @@ use rayos_tests::lab::blank_image;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::poll;
 use xtask::qemu::devices::Device;
-use xtask::qemu::{Boot, Shape};
-use xtask::workspace::Scratch;
+use xtask::qemu::{Boot, QemuConfig};
+use xtask::workspace::TempDir;
 
 const WITHIN: Duration = Duration::from_secs(60);
 const BOOTS: u64 = 3;
 
 fn boot(image: &Path) -> anyhow::Result<Guest> {
-    let shape = Shape::new(Boot::Pvh).cores(1).virtio(Device::disk(image));
+    let shape = QemuConfig::new(Boot::Pvh)
+        .cores(1)
+        .with_device(Device::disk(image));
     Guest::boot_plain(&shape)
 }
 
@@ -23,7 +25,7 @@ fn boot(image: &Path) -> anyhow::Result<Guest> {
 fn wait_until_durable(guest: &mut Guest) -> anyhow::Result<()> {
     let mut appended = None;
     poll::until("a trail that is safe", WITHIN, || {
-        let report = guest.ask("storage logs")?;
+        let report = guest.run("storage logs")?;
         let columns = ["log", "next", "safe"].map(|name| report.column("logs", name));
         let [Ok(names), Ok(next), Ok(durable)] = columns else {
             return Ok(None);
@@ -41,20 +43,20 @@ fn wait_until_durable(guest: &mut Guest) -> anyhow::Result<()> {
 
 #[test]
 fn the_audit_trail_survives_kills_and_verifies_across_boots() -> anyhow::Result<()> {
-    let scratch = Scratch::new()?;
+    let scratch = TempDir::new()?;
     let image = blank_image(&scratch, 24)?;
     let mut guest = boot(&image)?;
     guest.format("disk0")?;
     for number in 1..=BOOTS {
         wait_until_durable(&mut guest)?;
-        guest.ask(&format!("device quota set 2 network-out {number}MB"))?;
-        guest.ask("echo between")?;
+        guest.run(&format!("device quota set 2 network-out {number}MB"))?;
+        guest.run("echo between")?;
         wait_until_durable(&mut guest)?;
         // Kill QEMU to simulate a power cut.
         drop(guest);
         guest = boot(&image)?;
         wait_until_durable(&mut guest)?;
-        let (is_ok, output) = guest.attempt("audit earlier 200")?;
+        let (is_ok, output) = guest.try_run("audit earlier 200")?;
         let wanted = format!("to {number}000000 bytes/s");
         ensure!(is_ok && output.contains(&wanted), "{output}");
         guest.expect_output("audit verify", "on disk")?;
@@ -66,18 +68,18 @@ fn the_audit_trail_survives_kills_and_verifies_across_boots() -> anyhow::Result<
 
 #[test]
 fn logging_resumes_when_the_disk_is_replugged() -> anyhow::Result<()> {
-    let scratch = Scratch::new()?;
+    let scratch = TempDir::new()?;
     let image = blank_image(&scratch, 24)?;
     let mut guest = boot(&image)?;
     guest.format("disk0")?;
-    guest.ask("storage create box object 1MB")?;
-    guest.ask("storage put box key something")?;
+    guest.run("storage create box object 1MB")?;
+    guest.run("storage put box key something")?;
     for number in 1..=2 {
-        guest.ask(&format!("device quota set 2 network-out {number}MB"))?;
+        guest.run(&format!("device quota set 2 network-out {number}MB"))?;
         wait_until_durable(&mut guest)?;
         guest.unplug("disk0")?;
         guest.wait_for_output("storage logs", "no disk is in use")?;
-        guest.ask("echo without a disk")?;
+        guest.run("echo without a disk")?;
         guest.plug(&Device::disk(&image))?;
         guest.wait_for_output("storage get box key", "something")?;
         wait_until_durable(&mut guest)?;
@@ -85,7 +87,7 @@ fn logging_resumes_when_the_disk_is_replugged() -> anyhow::Result<()> {
     guest.expect_output("audit verify", "on disk")?;
     drop(guest);
     let mut guest = boot(&image)?;
-    let (is_ok, output) = guest.attempt("audit earlier 256")?;
+    let (is_ok, output) = guest.try_run("audit earlier 256")?;
     ensure!(is_ok, "{output}");
     for wanted in ["to 1000000 bytes", "to 2000000 bytes"] {
         ensure!(output.matches(wanted).count() == 1, "{wanted}: {output}");

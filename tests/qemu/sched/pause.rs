@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use rayos_tests::panic_report::PanicReport;
 use rayos_tests::poll;
 use rayos_tests::report::Report;
-use xtask::cluster::{Cluster, Plan};
-use xtask::qemu::{Boot, Shape, TpmInterface};
+use xtask::cluster::{Cluster, ClusterConfig};
+use xtask::qemu::{Boot, QemuConfig, TpmInterface};
 use xtask::session::Session;
-use xtask::workspace::Scratch;
+use xtask::workspace::TempDir;
 
 /// The length of the pause. It exceeds the timeouts of a short TPM command and of cluster peers.
 const PAUSE: Duration = Duration::from_secs(5);
@@ -27,18 +27,18 @@ fn signal(name: &str, pids: &[u32]) {
 
 fn pause(pids: &[u32]) {
     signal("STOP", pids);
-    poll::hold(PAUSE);
+    poll::prolong_fault(PAUSE);
     signal("CONT", pids);
 }
 
 #[test]
 fn the_watchdog_does_not_count_a_pause_and_finds_a_hang_on_the_only_core() {
-    let shape = Shape::new(Boot::Pvh).cores(1).setting("debug=1");
+    let shape = QemuConfig::new(Boot::Pvh).cores(1).setting("debug=1");
     let mut session = Session::boot(&shape).unwrap();
     let qemu = session.machine().unwrap().pid();
     let start = Instant::now();
     assert!(session.run("debug hang").unwrap().ok);
-    poll::hold(HEAD_START);
+    poll::prolong_fault(HEAD_START);
     pause(&[qemu]);
     let report = PanicReport::wait(&mut session, WITHIN).unwrap();
     crate::boot::failure::names_the_hang(&report).unwrap();
@@ -49,8 +49,8 @@ fn the_watchdog_does_not_count_a_pause_and_finds_a_hang_on_the_only_core() {
 
 #[test]
 fn a_tpm_command_survives_a_pause() {
-    let state = Scratch::new().unwrap();
-    let shape = Shape::new(Boot::Pvh).tpm(TpmInterface::Crb, state.path());
+    let state = TempDir::new().unwrap();
+    let shape = QemuConfig::new(Boot::Pvh).tpm(TpmInterface::Crb, state.path());
     let mut session = Session::boot(&shape.cores(1)).unwrap();
     session.run("tpm verify").unwrap();
     let machine = session.machine().unwrap();
@@ -59,15 +59,15 @@ fn a_tpm_command_survives_a_pause() {
     signal("STOP", &[tpm]);
     let answer = thread::scope(|scope| {
         scope.spawn(|| {
-            poll::hold(HEAD_START);
+            poll::prolong_fault(HEAD_START);
             pause(&[qemu]);
-            poll::hold(HEAD_START);
+            poll::prolong_fault(HEAD_START);
             signal("CONT", &[tpm]);
         });
         session.run("tpm verify").unwrap()
     });
     assert!(answer.ok, "{}", answer.output);
-    let status = Report::ask(&mut session, "tpm status | json").unwrap();
+    let status = Report::query(&mut session, "tpm status | json").unwrap();
     assert_eq!(status.fields("tpm").unwrap()["state"], "attested");
 }
 
@@ -84,7 +84,7 @@ fn common_term(cluster: &mut Cluster) -> anyhow::Result<Option<u64>> {
 
 #[test]
 fn a_cluster_that_is_paused_as_a_whole_keeps_its_term() {
-    let mut plan = Plan::of_founders(3, "");
+    let mut plan = ClusterConfig::bootstrapped(3, "");
     // This delay raises the election timeout to 1.8 s, in case the host resumes one node later than the others.
     plan.faults.delay = Duration::from_millis(150);
     let mut cluster = Cluster::boot(&plan).unwrap();

@@ -11,19 +11,19 @@ use rayos_tests::lab::guest::Guest;
 use rayos_tests::report::Report;
 use rayos_tests::{form, poll};
 use xtask::qemu::devices::Device;
-use xtask::qemu::{Boot, Shape};
-use xtask::workspace::Scratch;
+use xtask::qemu::{Boot, QemuConfig};
+use xtask::workspace::TempDir;
 
 const WITHIN: Duration = Duration::from_secs(120);
 
-fn shape(cores: u32) -> Shape {
-    Shape::new(Boot::Pvh).cores(cores)
+fn shape(cores: u32) -> QemuConfig {
+    QemuConfig::new(Boot::Pvh).cores(cores)
 }
 
 /// Boots a machine whose clock counts instructions, at 4 ns each.
 fn boot_counting() -> Result<Guest> {
-    let mut guest = Guest::boot_plain(&shape(1).device(&["-icount", "shift=2,sleep=off"]))?;
-    guest.ask("rt reserve 1")?;
+    let mut guest = Guest::boot_plain(&shape(1).qemu_args(&["-icount", "shift=2,sleep=off"]))?;
+    guest.run("rt reserve 1")?;
     Ok(guest)
 }
 
@@ -35,7 +35,7 @@ fn measured(report: &Report, name: &str, column: &str) -> Result<u64> {
 /// Waits until a task's counter reaches `min`.
 pub fn wait_for_counter(guest: &mut Guest, name: &str, column: &str, min: u64) -> Result<Report> {
     poll::until(&format!("{min} {column} of {name}"), WITHIN, || {
-        let report = guest.ask("rt tasks")?;
+        let report = guest.run("rt tasks")?;
         Ok((measured(&report, name, column)? >= min).then_some(report))
     })
 }
@@ -48,21 +48,21 @@ fn run(guest: &mut Guest, tasks: &[impl AsRef<str>], jobs: u64, misses: &[&str])
         .filter_map(|it| it.as_ref().split_once(' '))
         .collect();
     for (name, options) in &tasks {
-        guest.ask(&format!("rt create {name} {options}"))?;
+        guest.run(&format!("rt create {name} {options}"))?;
     }
     for miss in misses {
         guest.wait_for_output("rt misses", miss)?;
     }
     let report = wait_for_counter(guest, tasks[tasks.len() - 1].0, "jobs", jobs)?;
     for (name, _) in tasks.iter().rev() {
-        guest.ask(&format!("rt delete {name}"))?;
+        guest.run(&format!("rt delete {name}"))?;
     }
     for (name, _) in tasks.iter().filter(|it| it.1 != "--service") {
         let has_missed = measured(&report, name, "misses")? > 0;
         ensure!(
             has_missed == name.starts_with("late"),
             "{name} of {tasks:?}: {report:?}\n{}",
-            guest.attempt("rt misses")?.1
+            guest.try_run("rt misses")?.1
         );
     }
     Ok(report)
@@ -145,11 +145,11 @@ fn ordinary_threads_leave_an_isolated_core_and_come_back() -> Result<()> {
     let mut guest = Guest::boot_plain(&shape(2))?;
     let expect_watchdog = |guest: &mut Guest, core: u64| {
         poll::until("the watchdog's move", WITHIN, || {
-            let threads = guest.ask("threads")?;
+            let threads = guest.run("threads")?;
             Ok((threads.cell("threads", "name", "watchdog", "core")? == core).then_some(()))
         })
     };
-    guest.ask("selftest preemption 2")?;
+    guest.run("selftest preemption 2")?;
     for _ in 0..20 {
         for line in [
             "isolate 1",
@@ -157,35 +157,35 @@ fn ordinary_threads_leave_an_isolated_core_and_come_back() -> Result<()> {
             "delete full",
             "isolate 1 off",
         ] {
-            guest.ask(&format!("rt {line}"))?;
+            guest.run(&format!("rt {line}"))?;
         }
     }
-    guest.ask("rt isolate 1")?;
-    guest.ask("rt create full --budget 10ms --run forever")?;
-    ensure!(guest.ask("selftest jobs 1")?.number("jobs", "passed")? > 0);
+    guest.run("rt isolate 1")?;
+    guest.run("rt create full --budget 10ms --run forever")?;
+    ensure!(guest.run("selftest jobs 1")?.number("jobs", "passed")? > 0);
     expect_watchdog(&mut guest, 0)?;
-    guest.ask("rt delete full")?;
-    guest.ask("rt isolate 1 off")?;
+    guest.run("rt delete full")?;
+    guest.run("rt isolate 1 off")?;
     expect_watchdog(&mut guest, 1)?;
-    ensure!(guest.ask("selftest")?.number("self test", "failed")? == 0);
+    ensure!(guest.run("selftest")?.number("self test", "failed")? == 0);
     Ok(())
 }
 
 #[test]
 fn a_task_whose_job_panics_is_deleted_and_a_full_core_refuses() -> Result<()> {
     let mut guest = Guest::boot_plain(&shape(1).setting("debug=1"))?;
-    guest.ask("rt create jobs --tenant 0 --budget 5ms")?;
-    guest.attempt("debug job")?;
+    guest.run("rt create jobs --tenant 0 --budget 5ms")?;
+    guest.try_run("debug job")?;
     poll::until("the end of the task", WITHIN, || {
         Ok(guest
-            .ask("rt tasks")?
+            .run("rt tasks")?
             .column("tasks", "name")?
             .is_empty()
             .then_some(()))
     })?;
-    ensure!(guest.ask("selftest jobs 1")?.number("jobs", "passed")? > 0);
+    ensure!(guest.run("selftest jobs 1")?.number("jobs", "passed")? > 0);
     for index in 0..32 {
-        guest.ask(&format!("rt create t{index} --service"))?;
+        guest.run(&format!("rt create t{index} --service"))?;
     }
     guest.expect_error("rt create more --service", "too many")?;
     Ok(())
@@ -194,22 +194,22 @@ fn a_task_whose_job_panics_is_deleted_and_a_full_core_refuses() -> Result<()> {
 /// Checks only the I/O class. `real_time_reads_are_answered_within_50_ms_under_a_flood` checks the latency.
 #[test]
 fn only_the_reads_of_a_real_time_tenant_are_in_the_real_time_class() -> Result<()> {
-    let scratch = Scratch::new()?;
+    let scratch = TempDir::new()?;
     let image = blank_image(&scratch, 256)?;
-    let mut guest = Guest::boot_plain(&shape(1).virtio(Device::disk(image)))?;
-    ensure!(guest.ask("io policy")?.column("disks", "scheduler")? == ["mq-deadline"]);
-    guest.ask("rt create reader --tenant 1 --budget 1ms")?;
+    let mut guest = Guest::boot_plain(&shape(1).with_device(Device::disk(image)))?;
+    ensure!(guest.run("io policy")?.column("disks", "scheduler")? == ["mq-deadline"]);
+    guest.run("rt create reader --tenant 1 --budget 1ms")?;
     for (tenant, is_real_time) in [(2, false), (1, true)] {
-        guest.ask(&format!("cap standing tenant-{tenant} disk_r"))?;
-        guest.ask(&format!("device load start {tenant} block 1MB 3600"))?;
+        guest.run(&format!("cap standing tenant-{tenant} disk_r"))?;
+        guest.run(&format!("device load start {tenant} block 1MB 3600"))?;
         let done = poll::until("50 reads", WITHIN, || {
-            let load = guest.ask(&format!("device load | where tenant={tenant}"))?;
+            let load = guest.run(&format!("device load | where tenant={tenant}"))?;
             Ok(load.column("loads", "done")?[0]
                 .as_u64()
                 .filter(|it| *it >= 50))
         })?;
-        guest.ask(&format!("device load stop {tenant}"))?;
-        let stats = guest.ask("io stats")?;
+        guest.run(&format!("device load stop {tenant}"))?;
+        let stats = guest.run("io stats")?;
         let urgent = stats.cell("latency", "kind", "real-time", "count");
         let urgent = urgent.ok().and_then(|it| it.as_u64());
         ensure!(
@@ -226,32 +226,32 @@ fn only_the_reads_of_a_real_time_tenant_are_in_the_real_time_class() -> Result<(
 
 mod interop {
     use rayos_sim::hostile;
-    use rayos_tests::lab::containers::{Node, compiled};
+    use rayos_tests::lab::containers::{ContainerNode, compile_module};
 
     use super::*;
 
     #[test]
     fn a_container_runs_in_its_task_across_restarts_and_outlives_it() -> Result<()> {
-        let scratch = Scratch::new()?;
-        let mut node = Node::boot_compiled(&[compiled(
+        let scratch = TempDir::new()?;
+        let mut node = ContainerNode::boot_compiled(&[compile_module(
             &scratch,
             "spin",
             &hostile::module("(loop (br 0))"),
         )?])?;
         node.guest
-            .ask("rt create task --container spin --budget 2ms")?;
+            .run("rt create task --container spin --budget 2ms")?;
         node.run("spin", "spin", "")?;
         wait_for_counter(&mut node.guest, "task", "throttled", 20)?;
-        node.guest.ask("containers restart spin")?;
-        let before = measured(&node.guest.ask("rt tasks")?, "task", "throttled")?;
+        node.guest.run("containers restart spin")?;
+        let before = measured(&node.guest.run("rt tasks")?, "task", "throttled")?;
         wait_for_counter(&mut node.guest, "task", "throttled", before + 20)?;
-        node.guest.ask("rt delete task")?;
+        node.guest.run("rt delete task")?;
         let before = node
-            .cell("spin", "busy_ns")?
+            .container_field("spin", "busy_ns")?
             .as_u64()
             .map(|it| it + 200_000_000);
         poll::until("more slices", WITHIN, || {
-            Ok((node.cell("spin", "busy_ns")?.as_u64() > before).then_some(()))
+            Ok((node.container_field("spin", "busy_ns")?.as_u64() > before).then_some(()))
         })
     }
 }

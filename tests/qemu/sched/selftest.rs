@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::ensure;
 use rayos_tests::report::{self, Report};
 use rayos_tests::{form, poll};
-use xtask::qemu::{Boot, Shape};
+use xtask::qemu::{Boot, QemuConfig};
 use xtask::session::Session;
 
 const TITLE: &str = "self test";
@@ -15,7 +15,7 @@ const END_WITHIN: Duration = Duration::from_secs(120);
 const ROUNDS: usize = 30;
 
 fn boot(cores: u32) -> anyhow::Result<Session> {
-    report::boot(&Shape::new(Boot::Pvh).cores(cores))
+    report::boot(&QemuConfig::new(Boot::Pvh).cores(cores))
 }
 
 #[derive(Debug)]
@@ -28,9 +28,9 @@ pub struct Outcome {
 
 /// Starts a self test and waits until it is over.
 pub fn run(session: &mut Session, test: &str, within: Duration) -> anyhow::Result<Outcome> {
-    Report::ask(session, &format!("selftest {test}"))?;
+    Report::query(session, &format!("selftest {test}"))?;
     let report = poll::until(&format!("the end of {test}"), within, || {
-        let report = Report::ask(session, "selftest status")?;
+        let report = Report::query(session, "selftest status")?;
         let is_running = report.fields(TITLE)?["running"] == true;
         Ok((!is_running).then_some(report))
     })?;
@@ -100,21 +100,21 @@ fn no_wake_up_between_cores_is_lost() {
 fn pre_empted_threads_keep_their_registers_and_stacks() {
     let skipped =
         "ten minutes of pre-emption; these are seconds, `cargo xtask test --long` runs them";
-    let seconds: u64 = form::pick(1, 600, skipped);
+    let seconds: u64 = form::short_or_long(1, 600, skipped);
     let mut session = boot(4).unwrap();
     preempt(&mut session, seconds, 10_000.max(100 * seconds)).unwrap();
-    assert!(Report::ask(&mut session, "version").is_ok());
+    assert!(Report::query(&mut session, "version").is_ok());
 }
 
 #[test]
 fn the_shell_answers_while_every_core_is_pre_empted() {
     let mut session = boot(2).unwrap();
-    Report::ask(&mut session, "selftest preemption 3600").unwrap();
+    Report::query(&mut session, "selftest preemption 3600").unwrap();
     let refused = session.run("selftest exceptions").unwrap();
     assert!(!refused.ok, "two self tests at once: {}", refused.output);
     let mut answers = 0;
     poll::until("answers between context switches", END_WITHIN, || {
-        let report = Report::ask(&mut session, "selftest status")?;
+        let report = Report::query(&mut session, "selftest status")?;
         ensure!(report.fields(TITLE)?["running"] == true, "{report:?}");
         answers += u32::from(report.number(TITLE, "passed")? > 0);
         Ok((answers >= 5 && report.number(TITLE, "switches")? >= 1000).then_some(()))
@@ -138,10 +138,10 @@ fn self_tests_can_be_run_one_after_the_other() {
 
 /// Runs one more hashing job than there are job cores, so hashing dominates the profile and some jobs wait.
 fn a_profile_names_what_kept_the_cores_busy(session: &mut Session) -> anyhow::Result<()> {
-    Report::ask(session, "profile start --rate 200")?;
-    Report::ask(session, "selftest jobs 1")?;
-    Report::ask(session, "profile stop")?;
-    let calls = Report::ask(session, "profile report")?;
+    Report::query(session, "profile start --rate 200")?;
+    Report::query(session, "selftest jobs 1")?;
+    Report::query(session, "profile stop")?;
+    let calls = Report::query(session, "profile report")?;
     let names = calls.column("calls", "function")?;
     let shares = calls.column("calls", "total_ratio")?;
     let hashing = names.iter().zip(shares).find(|(name, _)| {
@@ -151,7 +151,7 @@ fn a_profile_names_what_kept_the_cores_busy(session: &mut Session) -> anyhow::Re
     let share = hashing.and_then(|(_, share)| share.as_f64());
     ensure!(share.is_some_and(|share| share > 0.5), "{calls:?}");
 
-    let waits = Report::ask(session, "profile waits")?;
+    let waits = Report::query(session, "profile waits")?;
     let title = "jobs between their order and their beginning";
     let locations = waits.column(title, "ordered_at")?;
     let waited = waits.column(title, "waited_ns")?;
@@ -171,15 +171,15 @@ fn a_profile_names_what_kept_the_cores_busy(session: &mut Session) -> anyhow::Re
 #[test]
 fn no_tick_of_an_idle_machine_is_over_its_budget() {
     let minutes = if form::is_long() { 10 } else { 1 };
-    let shape = Shape::new(Boot::Pvh).cores(1);
-    let mut session = report::boot(&shape.device(&["-icount", "shift=0,sleep=off"])).unwrap();
+    let shape = QemuConfig::new(Boot::Pvh).cores(1);
+    let mut session = report::boot(&shape.qemu_args(&["-icount", "shift=0,sleep=off"])).unwrap();
     let mut overruns = |after: Duration| {
         poll::until("time to pass in the machine", END_WITHIN, || {
-            let report = Report::ask(&mut session, "uptime")?;
+            let report = Report::query(&mut session, "uptime")?;
             let is_over = report.number("uptime", "uptime_ns")? >= after.as_nanos() as u64;
             Ok(is_over.then_some(()))
         })?;
-        let report = Report::ask(&mut session, "status")?;
+        let report = Report::query(&mut session, "status")?;
         let overruns = report.column("tick", "overruns")?;
         Ok::<_, anyhow::Error>(overruns.into_iter().cloned().collect::<Vec<_>>())
     };

@@ -10,10 +10,10 @@ use rayos_tests::report;
 use rayos_tests::tpm::set_owner_password;
 use xtask::deadline::Deadline;
 use xtask::qemu::devices::Device;
-use xtask::qemu::{Boot, Shape, TpmInterface, forward};
+use xtask::qemu::{Boot, QemuConfig, TpmInterface, forward};
 use xtask::serve_once::request_once;
 use xtask::session::Session;
-use xtask::workspace::Scratch;
+use xtask::workspace::TempDir;
 use xtask_attest::bank::hex;
 use xtask_attest::evidence;
 
@@ -45,11 +45,11 @@ impl Transcript {
     }
 }
 
-fn shape(state: &Scratch, shell: &str) -> Shape {
+fn shape(state: &TempDir, shell: &str) -> QemuConfig {
     let [token, owner] = SECRETS;
-    Shape::new(Boot::Pvh)
+    QemuConfig::new(Boot::Pvh)
         .tpm(TpmInterface::Tis, state.path())
-        .virtio(Device::user_network())
+        .with_device(Device::user_network())
         .setting(&format!(
             "token={token} tpm-owner={owner} api=open debug=1 panic=halt"
         ))
@@ -121,7 +121,7 @@ fn get(port: u16, path: &str, headers: &str) -> anyhow::Result<Vec<u8>> {
 
 fn request_all_paths(
     session: &mut Session,
-    shape: &Shape,
+    shape: &QemuConfig,
     transcript: &mut Transcript,
 ) -> anyhow::Result<()> {
     let machine = session.machine().context("no machine")?;
@@ -151,8 +151,8 @@ fn request_all_paths(
 }
 
 /// A TPM with the owner password set.
-fn owned_tpm() -> Scratch {
-    let state = Scratch::new().unwrap();
+fn owned_tpm() -> TempDir {
+    let state = TempDir::new().unwrap();
     set_owner_password(state.path(), SECRETS[1]).unwrap();
     state
 }

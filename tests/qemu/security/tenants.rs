@@ -11,8 +11,8 @@ use rayos_tests::lab::{Lab, blank_image};
 use rayos_tests::poll;
 use serde_json::Value;
 use xtask::qemu::devices::Device;
-use xtask::qemu::{Boot, Shape};
-use xtask::workspace::Scratch;
+use xtask::qemu::{Boot, QemuConfig};
+use xtask::workspace::TempDir;
 
 const FLOODING: u64 = 1;
 const MODEST: u64 = 2;
@@ -33,7 +33,7 @@ struct Load {
 }
 
 fn load(guest: &mut Guest, tenant: u64) -> anyhow::Result<Load> {
-    let report = guest.ask("device load")?;
+    let report = guest.run("device load")?;
     let tenants = report.column("loads", "tenant")?;
     let row = tenants.iter().position(|number| **number == tenant);
     let row = row.with_context(|| format!("tenant {tenant} has no load"))?;
@@ -63,13 +63,13 @@ fn wait_for(guest: &mut Guest, tenant: u64, condition: impl Fn(&Load) -> bool) -
 /// Stops a load once the condition holds, and returns its final counters.
 fn stop_when(guest: &mut Guest, tenant: u64, condition: impl Fn(&Load) -> bool) -> Load {
     wait_for(guest, tenant, condition);
-    guest.ask(&format!("device load stop {tenant}")).unwrap();
+    guest.run(&format!("device load stop {tenant}")).unwrap();
     wait_for(guest, tenant, |it| it.has_ended)
 }
 
 /// Usage and denial count of a tenant's quota, from `device quota`.
 fn quota(guest: &mut Guest, tenant: u64, name: &str) -> (Value, u64) {
-    let report = guest.ask(&format!("device quota {tenant}")).unwrap();
+    let report = guest.run(&format!("device quota {tenant}")).unwrap();
     let cell = |column| report.cell("quotas", "quota", name, column).unwrap();
     (cell("used").clone(), cell("denied").as_u64().unwrap())
 }
@@ -77,9 +77,9 @@ fn quota(guest: &mut Guest, tenant: u64, name: &str) -> (Value, u64) {
 /// Runs 200 operations of the modest load during the flood, and returns both loads. Most of the flood's operations must
 /// be refused.
 fn beside_flood(guest: &mut Guest, modest: &str, flood: &str) -> [Load; 2] {
-    guest.ask(flood).unwrap();
+    guest.run(flood).unwrap();
     wait_for(guest, FLOODING, |it| it.denied > 0);
-    guest.ask(modest).unwrap();
+    guest.run(modest).unwrap();
     [
         stop_when(guest, MODEST, |it| it.done >= 200),
         stop_when(guest, FLOODING, |it| it.denied > it.done),
@@ -94,7 +94,7 @@ fn allowance(per_second: u64, load: &Load) -> u64 {
 /// Grants a capability; tenants have none by default.
 fn allow(guest: &mut Guest, tenant: u64, capability: &str) {
     let grant = format!("cap grant tenant-{tenant} {capability} 1h");
-    guest.ask(&grant).unwrap();
+    guest.run(&grant).unwrap();
 }
 
 /// Number of frames that the lab's host has received from the machine.
@@ -108,10 +108,10 @@ fn frames_received(lab: &Lab) -> u64 {
 fn tenants_with_addresses(guest: &mut Guest) {
     for tenant in [FLOODING, MODEST] {
         allow(guest, tenant, "NET");
-        guest.ask(&format!("device tenant {tenant}")).unwrap();
+        guest.run(&format!("device tenant {tenant}")).unwrap();
     }
     poll::until("three leases", LEASED_WITHIN, || {
-        let report = guest.ask("dhcp leases")?;
+        let report = guest.run("dhcp leases")?;
         let addresses = report.column("leases", "address")?;
         Ok((addresses.len() == 3).then_some(()))
     })
@@ -123,11 +123,11 @@ fn a_tenant_that_sends_ten_times_its_quota_is_refused_and_the_next_one_is_not() 
     let quota_bytes = 600_000;
     let lab = Lab::new().unwrap();
     let _server = DhcpServer::dnsmasq(&lab, 600, &[]).unwrap();
-    let mut guest = Guest::boot_plain(&lab.shape()).unwrap();
+    let mut guest = Guest::boot_plain(&lab.machine()).unwrap();
     tenants_with_addresses(&mut guest);
     for tenant in [FLOODING, MODEST] {
         let limit = format!("device quota set {tenant} network-out {quota_bytes}");
-        guest.ask(&limit).unwrap();
+        guest.run(&limit).unwrap();
     }
     let flood = format!(
         "device load start {FLOODING} network {} {SECONDS} 10.77.0.1:9",
@@ -141,7 +141,7 @@ fn a_tenant_that_sends_ten_times_its_quota_is_refused_and_the_next_one_is_not() 
     // Datagrams may be dropped until ARP has resolved their destination.
     for (tenant, load) in [(FLOODING, &flood), (MODEST, &modest)] {
         let before = frames_received(&lab);
-        guest.ask(load).unwrap();
+        guest.run(load).unwrap();
         stop_when(&mut guest, tenant, |_| frames_received(&lab) > before + 100);
     }
     let before = frames_received(&lab);
@@ -160,7 +160,7 @@ fn a_tenant_that_sends_ten_times_its_quota_is_refused_and_the_next_one_is_not() 
         Ok((carried >= flooding.done + beside.done).then_some(()))
     })
     .unwrap();
-    let audit = guest.ask("device audit").unwrap();
+    let audit = guest.run("device audit").unwrap();
     let tenants = audit.column("operations", "tenant").unwrap();
     assert!(tenants.iter().any(|tenant| **tenant == FLOODING));
     guest.check_health().unwrap();
@@ -168,13 +168,13 @@ fn a_tenant_that_sends_ten_times_its_quota_is_refused_and_the_next_one_is_not() 
 
 #[test]
 fn reading_at_ten_times_the_quota_is_refused_and_the_next_reader_is_not() {
-    let scratch = Scratch::new().unwrap();
+    let scratch = TempDir::new().unwrap();
     let mut guest = machine_with_a_disk(&scratch).unwrap();
     // Allow each tenant 200 reads of 4 KiB per second.
     for tenant in [FLOODING, MODEST] {
         allow(&mut guest, tenant, "DISK_R");
         let limit = format!("device quota set {tenant} block-reads 200");
-        guest.ask(&limit).unwrap();
+        guest.run(&limit).unwrap();
     }
     let flood = format!("device load start {FLOODING} block 8192000 {SECONDS}");
     let modest = format!("device load start {MODEST} block 409600 {SECONDS}");
@@ -190,17 +190,17 @@ fn reading_at_ten_times_the_quota_is_refused_and_the_next_reader_is_not() {
 
 #[test]
 fn display_memory_input_queue_and_disk_space_are_capped_by_quotas() {
-    let scratch = Scratch::new().unwrap();
+    let scratch = TempDir::new().unwrap();
     let mut guest = machine_with_a_disk(&scratch).unwrap();
-    guest.ask("device quota set 3 gpu-memory 8MiB").unwrap();
-    guest.ask("device quota set 4 input-queue 5").unwrap();
-    guest.ask("device quota set 5 block-space 1MiB").unwrap();
+    guest.run("device quota set 3 gpu-memory 8MiB").unwrap();
+    guest.run("device quota set 4 input-queue 5").unwrap();
+    guest.run("device quota set 5 block-space 1MiB").unwrap();
     for (tenant, capability) in [(3, "GPU"), (4, "INPUT"), (5, "DISK_R"), (6, "CONSOLE_W")] {
         allow(&mut guest, tenant, capability);
     }
     for load in ["3 gpu 100", "4 input 100", "5 block 4MB", "6 console 100"] {
         guest
-            .ask(&format!("device load start {load} {SECONDS}"))
+            .run(&format!("device load start {load} {SECONDS}"))
             .unwrap();
     }
     for (tenant, name, done) in [(3, "gpu-memory", 8), (4, "input-queue", 5)] {
@@ -223,33 +223,33 @@ fn display_memory_input_queue_and_disk_space_are_capped_by_quotas() {
     guest.check_health().unwrap();
 }
 
-fn machine_with_a_disk(scratch: &Scratch) -> anyhow::Result<Guest> {
+fn machine_with_a_disk(scratch: &TempDir) -> anyhow::Result<Guest> {
     let disk = Device::disk(blank_image(scratch, 4)?);
-    let shape = Shape::new(Boot::Pvh).cores(1);
-    Guest::boot_plain(&shape.setting("ip=off").virtio(disk))
+    let shape = QemuConfig::new(Boot::Pvh).cores(1);
+    Guest::boot_plain(&shape.setting("ip=off").with_device(disk))
 }
 
 /// Number of operations denied for lack of a capability.
 fn forbidden(guest: &mut Guest) -> u64 {
     let audit = "device audit | where event=forbidden";
-    let report = guest.ask(audit).unwrap();
+    let report = guest.run(audit).unwrap();
     let times = report.column("operations", "times").unwrap();
     times.iter().map(|times| times.as_u64().unwrap()).sum()
 }
 
 #[test]
 fn a_reader_stops_at_once_when_its_capability_is_revoked() {
-    let scratch = Scratch::new().unwrap();
+    let scratch = TempDir::new().unwrap();
     let mut guest = machine_with_a_disk(&scratch).unwrap();
-    guest.ask("device load start 3 block 409600 600").unwrap();
+    guest.run("device load start 3 block 409600 600").unwrap();
     let denied = stop_when(&mut guest, 3, |it| it.denied > 0);
     assert_eq!(denied.done, 0, "{denied:?}");
     guest
-        .ask("cap grant tenant-3 DISK_R 1h concurrency=2")
+        .run("cap grant tenant-3 DISK_R 1h concurrency=2")
         .unwrap();
-    guest.ask("device load start 3 block 409600 600").unwrap();
+    guest.run("device load start 3 block 409600 600").unwrap();
     wait_for(&mut guest, 3, |it| it.done > 10);
-    guest.ask("cap revoke 1").unwrap();
+    guest.run("cap revoke 1").unwrap();
     let (after, refused) = (load(&mut guest, 3).unwrap().done, forbidden(&mut guest));
     poll::until("refusals", ENDED_WITHIN, || {
         Ok((forbidden(&mut guest) > refused + 20).then_some(()))
@@ -257,6 +257,6 @@ fn a_reader_stops_at_once_when_its_capability_is_revoked() {
     .unwrap();
     // Up to two reads in flight may still complete.
     assert!(load(&mut guest, 3).unwrap().done <= after + 2);
-    guest.ask("device load stop 3").unwrap();
+    guest.run("device load stop 3").unwrap();
     guest.check_health().unwrap();
 }

@@ -11,14 +11,14 @@ use serde_json::Value;
 use xtask::deadline::Deadline;
 use xtask::kernel;
 use xtask::qemu::devices::Device;
-use xtask::qemu::{Boot, Shape, TpmInterface, forward};
+use xtask::qemu::{Boot, QemuConfig, TpmInterface, forward};
 use xtask::serve_once::request_once;
 use xtask::session::Session;
-use xtask::workspace::Scratch;
+use xtask::workspace::TempDir;
 use xtask_attest::bank::Bank;
 use xtask_attest::event_log::EventLog;
 use xtask_attest::evidence::Evidence;
-use xtask_attest::golden::{Golden, Inputs};
+use xtask_attest::golden::{GoldenValues, Inputs};
 use xtask_attest::judgement::{self, Verdict};
 use xtask_attest::quote::Quote;
 
@@ -26,21 +26,23 @@ const WITHIN: Duration = Duration::from_secs(90);
 const UNATTESTED: &str = "software (not attested)";
 const OWNER: &str = "owner-of-this-tpm";
 
-fn shape(interface: TpmInterface, state: &Scratch) -> Shape {
-    Shape::new(Boot::Pvh).cores(1).tpm(interface, state.path())
+fn shape(interface: TpmInterface, state: &TempDir) -> QemuConfig {
+    QemuConfig::new(Boot::Pvh)
+        .cores(1)
+        .tpm(interface, state.path())
 }
 
 #[test]
 fn a_machine_with_a_tpm_is_attested_and_names_it() {
     for (interface, name) in [(TpmInterface::Tis, "tis"), (TpmInterface::Crb, "crb")] {
-        let state = Scratch::new().unwrap();
+        let state = TempDir::new().unwrap();
         let mut guest = Guest::boot_plain(&shape(interface, &state)).unwrap();
-        let report = guest.ask("tpm status").unwrap();
+        let report = guest.run("tpm status").unwrap();
         let status = report.fields("tpm").unwrap();
         assert_eq!(status["state"], "attested", "{status:?}");
         assert_eq!(status["interface"], name);
         assert_eq!(status["manufacturer"], "IBM");
-        guest.ask("tpm verify").unwrap();
+        guest.run("tpm verify").unwrap();
         guest.check_health().unwrap();
     }
 }
@@ -48,18 +50,18 @@ fn a_machine_with_a_tpm_is_attested_and_names_it() {
 /// The quote's signature is not checked here, but in `interop::attest`.
 #[test]
 fn the_quote_matches_the_log_and_the_log_matches_the_build() -> anyhow::Result<()> {
-    let state = Scratch::new()?;
+    let state = TempDir::new()?;
     let shape = shape(TpmInterface::Crb, &state).setting("shell=framed-json");
     let mut session = Session::boot(&shape)?;
     let evidence = Evidence::fetch(&mut session, b"nonce", Deadline::after(WITHIN))?;
     let quote = Quote::parse(&evidence.message)?;
-    assert_eq!(quote.problem(b"nonce", &evidence.registers), None);
+    assert_eq!(quote.find_mismatch(b"nonce", &evidence.registers), None);
     let log = EventLog::parse(&evidence.log)?;
     let replayed = log.replay(Bank::Sha256);
     for (number, value) in &evidence.registers {
         assert_eq!(replayed[*number], value, "PCR {number}");
     }
-    let golden = Golden::of(&Inputs {
+    let golden = GoldenValues::of(&Inputs {
         boot: shape.boot,
         kernel: kernel::ensure(shape.build)?,
         settings: shape.command_line,
@@ -73,7 +75,7 @@ fn the_quote_matches_the_log_and_the_log_matches_the_build() -> anyhow::Result<(
 
 #[test]
 fn nv_data_survives_a_reboot_and_is_in_no_other_tpm() {
-    let state = Scratch::new().unwrap();
+    let state = TempDir::new().unwrap();
     let shape = shape(TpmInterface::Crb, &state);
     let stored = |report: &Report| -> Vec<Value> {
         let fields = report.fields("stored").unwrap();
@@ -88,23 +90,23 @@ fn nv_data_survives_a_reboot_and_is_in_no_other_tpm() {
         .to_vec()
     };
     let mut guest = Guest::boot_plain(&shape).unwrap();
-    let (ok, output) = guest.attempt("tpm nv load").unwrap();
+    let (ok, output) = guest.try_run("tpm nv load").unwrap();
     assert!(!ok, "there is something before it was stored: {output}");
-    guest.ask("tpm nv store").unwrap();
-    let before = stored(&guest.ask("tpm nv load").unwrap());
+    guest.run("tpm nv store").unwrap();
+    let before = stored(&guest.run("tpm nv load").unwrap());
     // Dropping the session kills QEMU and the TPM.
     drop(guest);
     let mut guest = Guest::boot_plain(&shape).unwrap();
-    assert_eq!(stored(&guest.ask("tpm nv load").unwrap()), before);
+    assert_eq!(stored(&guest.run("tpm nv load").unwrap()), before);
     drop(guest);
-    let other = Scratch::new().unwrap();
+    let other = TempDir::new().unwrap();
     let mut guest = Guest::boot_plain(&shape.clone().tpm(TpmInterface::Crb, other.path())).unwrap();
-    assert!(!guest.attempt("tpm nv load").unwrap().0);
+    assert!(!guest.try_run("tpm nv load").unwrap().0);
 }
 
 #[test]
 fn storing_requires_the_owner_password_and_the_error_says_so() {
-    let state = Scratch::new().unwrap();
+    let state = TempDir::new().unwrap();
     set_owner_password(state.path(), OWNER).unwrap();
     for (setting, is_owner) in [
         ("", false),
@@ -113,7 +115,7 @@ fn storing_requires_the_owner_password_and_the_error_says_so() {
     ] {
         let shape = shape(TpmInterface::Tis, &state).setting(setting);
         let mut guest = Guest::boot_plain(&shape).unwrap();
-        let (ok, output) = guest.attempt("tpm nv store").unwrap();
+        let (ok, output) = guest.try_run("tpm nv store").unwrap();
         assert_eq!(ok, is_owner, "{setting}: {output}");
         assert!(is_owner || output.contains("tpm-owner"), "{output}");
         for secret in [OWNER, "somebody-else"] {
@@ -125,11 +127,11 @@ fn storing_requires_the_owner_password_and_the_error_says_so() {
 
 #[test]
 fn machines_that_are_switched_off_hard_do_not_lock_the_tpm() {
-    let state = Scratch::new().unwrap();
+    let state = TempDir::new().unwrap();
     // Boot more than three times: a TPM locks after three power losses that follow the use of a lockout-protected key.
     for round in 0..6 {
         let mut guest = Guest::boot_plain(&shape(TpmInterface::Crb, &state)).unwrap();
-        let (ok, output) = guest.attempt("tpm quote 00").unwrap();
+        let (ok, output) = guest.try_run("tpm quote 00").unwrap();
         assert!(ok, "boot {round}: {output}");
     }
 }
@@ -137,23 +139,23 @@ fn machines_that_are_switched_off_hard_do_not_lock_the_tpm() {
 #[test]
 fn the_tpm_is_shut_down_before_poweroff() {
     for interface in [TpmInterface::Tis, TpmInterface::Crb] {
-        let state = Scratch::new().unwrap();
+        let state = TempDir::new().unwrap();
         let diary = state.path().join("diary");
         let mut shape = shape(interface, &state);
         shape.tpm.as_mut().unwrap().log_file = Some(diary.clone());
         let mut guest = Guest::boot_plain(&shape).unwrap();
         assert!(!diary::ends_with_a_shutdown(&diary).unwrap());
-        assert!(guest.attempt("poweroff").unwrap().0);
-        guest.session.wait_for_end(WITHIN).unwrap();
+        assert!(guest.try_run("poweroff").unwrap().0);
+        guest.session.wait_for_exit(WITHIN).unwrap();
         assert!(diary::ends_with_a_shutdown(&diary).unwrap());
     }
 }
 
 /// Kills the TPM after QEMU has initialised it and before the first instruction, and waits for the shell.
 fn boot_with_dead_tpm(interface: TpmInterface) -> anyhow::Result<Guest> {
-    let state = Scratch::new()?;
+    let state = TempDir::new()?;
     let shape = shape(interface, &state).setting("shell=framed-json");
-    let mut session = Session::start(&shape.device(&["-S"]), WITHIN)?;
+    let mut session = Session::start(&shape.qemu_args(&["-S"]), WITHIN)?;
     let machine = session.machine().context("no machine")?;
     machine.tpm().context("no TPM")?.kill();
     machine.qmp().resume()?;
@@ -168,9 +170,9 @@ fn a_tpm_failure_during_boot_is_reported() {
     });
     for interface in interfaces {
         let mut guest = boot_with_dead_tpm(interface).unwrap();
-        let status = guest.ask("tpm status").unwrap();
+        let status = guest.run("tpm status").unwrap();
         assert_eq!(status.text("tpm", "state").unwrap(), UNATTESTED);
-        assert!(!guest.attempt("tpm quote 00").unwrap().0);
+        assert!(!guest.try_run("tpm quote 00").unwrap().0);
         guest.check_health().unwrap();
     }
 }
@@ -178,19 +180,19 @@ fn a_tpm_failure_during_boot_is_reported() {
 #[test]
 fn a_later_tpm_failure_is_detected_by_the_next_command() {
     for interface in [TpmInterface::Tis, TpmInterface::Crb] {
-        let state = Scratch::new().unwrap();
+        let state = TempDir::new().unwrap();
         let mut guest = Guest::boot_plain(&shape(interface, &state)).unwrap();
         let machine = guest.session.machine().unwrap();
         machine.tpm().unwrap().kill();
-        let (ok, output) = guest.attempt("tpm quote 00").unwrap();
+        let (ok, output) = guest.try_run("tpm quote 00").unwrap();
         assert!(!ok, "a dead TPM signs: {output}");
-        let status = guest.ask("tpm status").unwrap();
+        let status = guest.run("tpm status").unwrap();
         assert_eq!(status.text("tpm", "state").unwrap(), UNATTESTED);
         guest.check_health().unwrap();
     }
 }
 
-fn status_by_http(session: &mut Session, shape: &Shape) -> anyhow::Result<String> {
+fn status_by_http(session: &mut Session, shape: &QemuConfig) -> anyhow::Result<String> {
     report::wait_for_lease(session)?;
     let machine = session.machine().context("no machine")?;
     let port = forward::open_free(machine, shape, 80)?.host_port;
@@ -201,7 +203,9 @@ fn status_by_http(session: &mut Session, shape: &Shape) -> anyhow::Result<String
 #[test]
 fn without_a_tpm_every_interface_reports_not_attested() {
     let network = Device::user_network();
-    let shape = Shape::new(Boot::Pvh).virtio(network).setting("api=open");
+    let shape = QemuConfig::new(Boot::Pvh)
+        .with_device(network)
+        .setting("api=open");
     let mut session = Session::boot(&shape).unwrap();
     let table = session.run("tpm status").unwrap().output;
     assert!(table.contains(UNATTESTED), "{table}");
@@ -216,13 +220,13 @@ fn without_a_tpm_every_interface_reports_not_attested() {
     );
     drop(session);
     for (setting, interface) in [("tpm=off", Some(TpmInterface::Tis)), ("log=info", None)] {
-        let state = Scratch::new().unwrap();
-        let mut shape = Shape::new(Boot::Pvh).setting(setting);
+        let state = TempDir::new().unwrap();
+        let mut shape = QemuConfig::new(Boot::Pvh).setting(setting);
         if let Some(interface) = interface {
             shape = shape.tpm(interface, state.path());
         }
         let mut session = report::boot(&shape).unwrap();
-        let report = Report::ask(&mut session, "tpm status").unwrap();
+        let report = Report::query(&mut session, "tpm status").unwrap();
         assert_eq!(
             report.fields("tpm").unwrap()["state"],
             UNATTESTED,

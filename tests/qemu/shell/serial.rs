@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use rayos_drivers::limits::SERIAL_RECEIVE_BYTES;
 use rayos_editor::limits::PASTE_BYTES_MAX;
 use rayos_tests::report::{self, Report};
-use xtask::qemu::{Boot, Exit, Platform, Shape};
+use xtask::qemu::{Boot, Exit, Platform, QemuConfig};
 use xtask::session::{PROMPT, Terminal};
 
 const BOOT_WITHIN: Duration = Duration::from_secs(60);
@@ -25,10 +25,10 @@ struct Rig {
 
 impl Rig {
     fn new() -> anyhow::Result<Rig> {
-        Rig::at(&Shape::new(Boot::Pvh))
+        Rig::at(&QemuConfig::new(Boot::Pvh))
     }
 
-    fn at(shape: &Shape) -> anyhow::Result<Rig> {
+    fn at(shape: &QemuConfig) -> anyhow::Result<Rig> {
         let mut terminal = Terminal::boot(shape, BOOT_WITHIN)?;
         terminal.expect(PROMPT, BOOT_WITHIN)?;
         Ok(Rig {
@@ -93,11 +93,11 @@ fn a_typed_line_is_shown_run_and_followed_by_a_prompt() {
 /// Input that the control loop cannot read at once waits in the driver's queue without loss.
 #[test]
 fn a_maximum_length_line_arrives_intact() {
-    let mut session = report::boot(&Shape::new(Boot::Pvh)).unwrap();
+    let mut session = report::boot(&QemuConfig::new(Boot::Pvh)).unwrap();
     let letters = |from: usize| (from..from + 1000).map(|at| char::from(b'a' + (at % 26) as u8));
     for from in 0..20 {
         let text: String = letters(from).collect();
-        let report = Report::ask(&mut session, &format!("echo {text}")).unwrap();
+        let report = Report::query(&mut session, &format!("echo {text}")).unwrap();
         assert_eq!(report.lines("").unwrap(), [text]);
     }
 }
@@ -268,16 +268,16 @@ const BOARDS: [Platform; 3] = [Platform::Q35, Platform::Pc, Platform::Microvm];
 #[test]
 fn poweroff_ends_qemu_with_success_on_every_board() {
     for platform in BOARDS {
-        let mut rig = Rig::at(&Shape::new(Boot::Pvh).platform(platform)).unwrap();
+        let mut rig = Rig::at(&QemuConfig::new(Boot::Pvh).platform(platform)).unwrap();
         rig.type_keys(b"poweroff\r").unwrap();
-        let ending = rig.terminal.wait_for_end(END_WITHIN).unwrap();
+        let ending = rig.terminal.wait_for_exit(END_WITHIN).unwrap();
         assert_eq!(ending.exit, Exit::Success, "{platform:?}");
         assert_eq!(
             ending.reason.as_deref(),
             Some("guest-shutdown"),
             "{platform:?}"
         );
-        let output = rig.terminal.unread();
+        let output = rig.terminal.unread_output();
         assert!(output.contains("powering off"), "{platform:?}: {output}");
     }
 }
@@ -285,9 +285,9 @@ fn poweroff_ends_qemu_with_success_on_every_board() {
 #[test]
 fn reboot_resets_every_board() {
     for platform in BOARDS {
-        let mut rig = Rig::at(&Shape::new(Boot::Pvh).platform(platform)).unwrap();
+        let mut rig = Rig::at(&QemuConfig::new(Boot::Pvh).platform(platform)).unwrap();
         rig.type_keys(b"reboot\r").unwrap();
-        let ending = rig.terminal.wait_for_end(END_WITHIN).unwrap();
+        let ending = rig.terminal.wait_for_exit(END_WITHIN).unwrap();
         assert_eq!(
             ending.reason.as_deref(),
             Some("guest-reset"),
@@ -298,7 +298,7 @@ fn reboot_resets_every_board() {
 
 #[test]
 fn a_machine_that_may_restart_comes_back_to_its_prompt() {
-    let shape = Shape::new(Boot::Pvh).restarts().setting("debug=1");
+    let shape = QemuConfig::new(Boot::Pvh).allow_reboot().setting("debug=1");
     let mut rig = Rig::at(&shape).unwrap();
     assert_eq!(rig.ask("echo one").unwrap(), "one");
     for (ending, is_panic) in [("debug panic\r", true), ("reboot\r", false)] {

@@ -6,15 +6,15 @@ use std::time::Duration;
 use rayos_tests::lab::guest::Guest;
 use xtask::process;
 use xtask::qemu::devices::Device;
-use xtask::qemu::{Boot, Shape};
-use xtask::workspace::{self, Scratch};
+use xtask::qemu::{Boot, QemuConfig};
+use xtask::workspace::{self, TempDir};
 
 /// The old disk image. Never regenerate it; add another image when a format changes.
 const IMAGE: &str = "tests/disks/2026-12.tar.gz";
 
 #[test]
 fn an_old_disk_keeps_its_keys_files_volumes_rules_and_audit_trail() -> anyhow::Result<()> {
-    let scratch = Scratch::new()?;
+    let scratch = TempDir::new()?;
     let mut tar = Command::new("tar");
     tar.current_dir(scratch.path()).arg("-xzf");
     process::checked_output(
@@ -22,7 +22,7 @@ fn an_old_disk_keeps_its_keys_files_volumes_rules_and_audit_trail() -> anyhow::R
         Duration::from_secs(60),
     )?;
     let disk = Device::disk(scratch.path().join("disk.img"));
-    let mut guest = Guest::boot_plain(&Shape::new(Boot::Pvh).virtio(disk))?;
+    let mut guest = Guest::boot_plain(&QemuConfig::new(Boot::Pvh).with_device(disk))?;
     for (command, expected) in [
         ("kv get a", "\"old\""),
         ("cat f.txt", "oldfile"),

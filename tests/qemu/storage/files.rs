@@ -9,23 +9,23 @@ use rayos_tests::lab::blank_image;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::report;
 use xtask::qemu::devices::Device;
-use xtask::qemu::{Boot, Shape};
+use xtask::qemu::{Boot, QemuConfig};
 use xtask::serve_once::serve_once;
-use xtask::workspace::Scratch;
+use xtask::workspace::TempDir;
 
 const LARGE_BYTES: usize = 1_300_007;
 const LONG_NAME: &str = "Ein längerer Name mit Leerzeichen, für beide Seiten.txt";
 
 fn boot(image: &Path) -> anyhow::Result<Guest> {
-    let shape = Shape::new(Boot::Pvh)
+    let shape = QemuConfig::new(Boot::Pvh)
         .cores(1)
-        .virtio(Device::disk(image))
-        .virtio(Device::user_network());
+        .with_device(Device::disk(image))
+        .with_device(Device::user_network());
     Guest::boot_plain(&shape)
 }
 
 fn sum(guest: &mut Guest, path: &str) -> anyhow::Result<String> {
-    guest.ask(&format!("sum '{path}'"))?.text("", "sha256")
+    guest.run(&format!("sum '{path}'"))?.text("", "sha256")
 }
 
 fn noise(seed: u64) -> Vec<u8> {
@@ -42,7 +42,7 @@ fn sum_of(bytes: &[u8]) -> String {
 pub fn fetch(guest: &mut Guest, path: &str, bytes: &[u8]) -> anyhow::Result<()> {
     report::wait_for_lease(&mut guest.session)?;
     let (port, serving) = serve_once(bytes.to_vec())?;
-    let report = guest.ask(&format!("net fetch http://10.0.2.2:{port}/ -o '{path}'"))?;
+    let report = guest.run(&format!("net fetch http://10.0.2.2:{port}/ -o '{path}'"))?;
     let saved = report.fields("answer")?.get("saved_bytes").cloned();
     ensure!(saved == Some(bytes.len().into()), "saved: {saved:?}");
     serving.join().ok().context("the server broke")
@@ -50,19 +50,19 @@ pub fn fetch(guest: &mut Guest, path: &str, bytes: &[u8]) -> anyhow::Result<()> 
 
 /// Writes files in the guest for the host to read.
 fn write_on_the_kernel(guest: &mut Guest, large: &[u8]) -> anyhow::Result<()> {
-    guest.ask("put NOTE.TXT written by the kernel")?;
-    guest.ask(&format!("put '{LONG_NAME}' first line"))?;
-    guest.ask(&format!("append '{LONG_NAME}' second line"))?;
-    guest.ask("mkdir reports")?;
-    guest.ask("mkdir 'reports/of today'")?;
+    guest.run("put NOTE.TXT written by the kernel")?;
+    guest.run(&format!("put '{LONG_NAME}' first line"))?;
+    guest.run(&format!("append '{LONG_NAME}' second line"))?;
+    guest.run("mkdir reports")?;
+    guest.run("mkdir 'reports/of today'")?;
     for number in 0..40 {
-        guest.ask(&format!(
+        guest.run(&format!(
             "put 'reports/of today/measurement {number}.csv' {number}"
         ))?;
     }
-    guest.ask("put gone.txt gone")?;
-    guest.ask("rm gone.txt")?;
-    guest.ask("put NOTE.TXT replaced by the kernel")?;
+    guest.run("put gone.txt gone")?;
+    guest.run("rm gone.txt")?;
+    guest.run("put NOTE.TXT replaced by the kernel")?;
     fetch(guest, "large from the net.bin", large)?;
     ensure!(sum(guest, "large from the net.bin")? == sum_of(large));
     guest.check_health()
@@ -70,16 +70,16 @@ fn write_on_the_kernel(guest: &mut Guest, large: &[u8]) -> anyhow::Result<()> {
 
 #[test]
 fn files_are_there_after_a_power_cut() -> anyhow::Result<()> {
-    let scratch = Scratch::new()?;
+    let scratch = TempDir::new()?;
     let image = blank_image(&scratch, 4096)?;
     let mut guest = boot(&image)?;
     guest.format_disk()?;
-    ensure!(guest.ask("df")?.text("", "kind")? == "FAT32");
+    ensure!(guest.run("df")?.text("", "kind")? == "FAT32");
     let large = noise(1);
     write_on_the_kernel(&mut guest, &large)?;
     drop(guest);
     let mut guest = boot(&image)?;
-    guest.expect_files()?;
+    guest.wait_for_file_system()?;
     for (path, content) in [
         ("NOTE.TXT", &b"replaced by the kernel\n"[..]),
         (LONG_NAME, b"first line\nsecond line\n"),
@@ -88,20 +88,20 @@ fn files_are_there_after_a_power_cut() -> anyhow::Result<()> {
     ] {
         ensure!(sum(&mut guest, path)? == sum_of(content), "{path}");
     }
-    ensure!(!guest.attempt("cat gone.txt")?.0);
+    ensure!(!guest.try_run("cat gone.txt")?.0);
     guest.check_health()
 }
 
 mod interop {
     use std::fs;
 
-    use rayos_tests::exchange::Exchange;
+    use rayos_tests::exchange::ExchangePartition;
 
     use super::*;
 
-    fn read_on_the_host(exchange: &Exchange, large: &[u8]) -> anyhow::Result<()> {
+    fn read_on_the_host(exchange: &ExchangePartition, large: &[u8]) -> anyhow::Result<()> {
         exchange.check_table()?;
-        exchange.check()?;
+        exchange.fsck()?;
         ensure!(exchange.copy_out("NOTE.TXT")? == b"replaced by the kernel\n");
         ensure!(exchange.copy_out(LONG_NAME)? == b"first line\nsecond line\n");
         ensure!(exchange.copy_out("reports/of today/measurement 39.csv")? == b"39\n");
@@ -112,7 +112,7 @@ mod interop {
     }
 
     /// The host writes files, and a freshly booted kernel reads them.
-    fn host_to_guest(scratch: &Scratch, exchange: &Exchange) -> anyhow::Result<()> {
+    fn host_to_guest(scratch: &TempDir, exchange: &ExchangePartition) -> anyhow::Result<()> {
         let large = noise(2);
         let file = scratch.path().join("from the host");
         fs::write(&file, &large)?;
@@ -124,20 +124,20 @@ mod interop {
         exchange.copy_in(&file, "start.txt")?;
 
         let mut guest = boot(&exchange.image)?;
-        guest.expect_files()?;
+        guest.wait_for_file_system()?;
         ensure!(sum(&mut guest, "a large file from the host.BIN")? == sum_of(&large));
         guest.expect_output(
             "cat 'Vom Host/ein Text für den Kern.txt'",
             r#"["one","two"]"#,
         )?;
-        let (is_ok, output) = guest.attempt("run start.txt")?;
+        let (is_ok, output) = guest.try_run("run start.txt")?;
         ensure!(is_ok && output.contains("from a script"), "{output}");
         ensure!(output.contains("ein Text für den Kern.txt"), "{output}");
-        guest.ask("rm 'A large file from the Host.bin'")?;
-        guest.ask("put 'Vom Host/answer.txt' read it")?;
+        guest.run("rm 'A large file from the Host.bin'")?;
+        guest.run("put 'Vom Host/answer.txt' read it")?;
         guest.check_health()?;
         drop(guest);
-        exchange.check()?;
+        exchange.fsck()?;
         ensure!(exchange.copy_out("Vom Host/answer.txt")? == b"read it\n");
         ensure!(exchange.copy_out("start.txt")?.starts_with(b"# a script\n"));
         Ok(())
@@ -150,22 +150,22 @@ mod interop {
         expected: &str,
         host: Option<(u32, u32)>,
     ) -> anyhow::Result<()> {
-        let scratch = Scratch::new()?;
+        let scratch = TempDir::new()?;
         let image = blank_image(&scratch, mebibytes)?;
         let mut guest = boot(&image)?;
         guest.format_disk()?;
         if let Some((bits, sectors_per_cluster)) = host {
             drop(guest);
-            Exchange::of(&image)?.format(bits, sectors_per_cluster)?;
+            ExchangePartition::in_image(&image)?.format(bits, sectors_per_cluster)?;
             guest = boot(&image)?;
-            guest.expect_files()?;
+            guest.wait_for_file_system()?;
         }
-        ensure!(guest.ask("df")?.text("", "kind")? == expected);
+        ensure!(guest.run("df")?.text("", "kind")? == expected);
         let large = noise(1);
         write_on_the_kernel(&mut guest, &large)?;
         // Dropping the session kills QEMU; all writes have been acknowledged.
         drop(guest);
-        let exchange = Exchange::of(&image)?;
+        let exchange = ExchangePartition::in_image(&image)?;
         read_on_the_host(&exchange, &large)?;
         host_to_guest(&scratch, &exchange)
     }

@@ -13,10 +13,10 @@ use rayos_tests::cut_state::read;
 use rayos_tests::lab::blank_image;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::{form, poll};
-use xtask::qemu::devices::{Device, Model};
-use xtask::qemu::{Boot, Shape};
-use xtask::session::Failure;
-use xtask::workspace::Scratch;
+use xtask::qemu::devices::{Device, HardwareModel};
+use xtask::qemu::{Boot, QemuConfig};
+use xtask::session::SessionError;
+use xtask::workspace::TempDir;
 
 const MEBIBYTES: u64 = 32;
 const WITHIN: Duration = Duration::from_secs(60);
@@ -30,10 +30,10 @@ const CUTS: u64 = 12;
 const CUTS_LONG: u64 = 2000;
 
 fn boot(disk: &Device) -> anyhow::Result<Guest> {
-    let shape = Shape::new(Boot::Pvh)
+    let shape = QemuConfig::new(Boot::Pvh)
         .cores(1)
         .memory_mib(128)
-        .virtio(disk.clone());
+        .with_device(disk.clone());
     Guest::boot_plain(&shape)
 }
 
@@ -41,7 +41,7 @@ fn boot(disk: &Device) -> anyhow::Result<Guest> {
 fn wait_until_ready(guest: &mut Guest) -> anyhow::Result<()> {
     poll::until("the disk", WITHIN, || {
         let is_there =
-            guest.attempt("ls")?.0 && guest.attempt("storage status")?.1.contains("\"ready\"");
+            guest.try_run("ls")?.0 && guest.try_run("storage status")?.1.contains("\"ready\"");
         Ok(is_there.then_some(()))
     })
 }
@@ -51,7 +51,7 @@ fn prepare(disk: &Device) -> anyhow::Result<()> {
     let mut guest = boot(disk)?;
     guest.format("disk0")?;
     wait_until_ready(&mut guest)?;
-    guest.ask(&format!("storage create {VOLUME} object 4M"))?;
+    guest.run(&format!("storage create {VOLUME} object 4M"))?;
     Ok(())
 }
 
@@ -62,14 +62,14 @@ fn attempt(
     prng: &mut Prng,
     within: Duration,
 ) -> anyhow::Result<Option<StorageOperation>> {
-    let operation = state.choose(prng);
+    let operation = state.random_operation(prng);
     match guest.session.run_within(&operation.command(), within) {
         Ok(answer) => {
             ensure!(answer.ok, "{}: {}", operation.command(), answer.output);
             state.apply(&operation);
             Ok(None)
         }
-        Err(Failure::TimedOut { .. }) => Ok(Some(operation)),
+        Err(SessionError::TimedOut { .. }) => Ok(Some(operation)),
         Err(failure) => bail!("{}: {failure}", operation.command()),
     }
 }
@@ -115,7 +115,7 @@ fn reconcile(
         state.difference(&seen),
         other.difference(&seen),
         state.difference(&read(guest)?),
-        guest.ask("status")?,
+        guest.run("status")?,
     );
     *state = other;
     Ok(())
@@ -123,7 +123,7 @@ fn reconcile(
 
 /// Checks that all allocated data is readable and the audit chain is intact across boots.
 fn check_integrity(guest: &mut Guest) -> anyhow::Result<()> {
-    let found = guest.ask("storage scrub")?;
+    let found = guest.run("storage scrub")?;
     let scrub = found.fields("scrub")?;
     ensure!(
         scrub["state"] == "ended" && scrub["lost"] == 0,
@@ -131,14 +131,14 @@ fn check_integrity(guest: &mut Guest) -> anyhow::Result<()> {
     );
     ensure!(
         guest
-            .ask("storage status")?
+            .run("storage status")?
             .number("pool", "contradictions")?
             == 0,
         "the map contradicts itself"
     );
     // This number is missing if the exchange partition was too damaged to be repaired.
-    guest.ask("df")?.number("", "reclaimed_bytes")?;
-    let report = guest.ask("audit verify")?;
+    guest.run("df")?.number("", "reclaimed_bytes")?;
+    let report = guest.run("audit verify")?;
     let on_disk = report.fields("on disk")?;
     ensure!(on_disk["result"] == "the chain is intact", "{on_disk:?}");
     guest.check_health()
@@ -146,10 +146,10 @@ fn check_integrity(guest: &mut Guest) -> anyhow::Result<()> {
 
 /// Runs `cuts` power cuts; returns the image as repaired by the last boot.
 fn run_cuts(
-    scratch: &Scratch,
+    scratch: &TempDir,
     seed: u64,
     cuts: u64,
-    model: Option<Model>,
+    model: Option<HardwareModel>,
 ) -> anyhow::Result<PathBuf> {
     let image = blank_image(scratch, MEBIBYTES)?;
     let disk = Device {
@@ -188,11 +188,11 @@ fn cuts() -> u64 {
 
 #[test]
 fn nothing_acknowledged_is_lost_when_the_power_goes_at_any_moment() -> anyhow::Result<()> {
-    run_cuts(&Scratch::new()?, 1, cuts(), Model::chosen_disk()).map(drop)
+    run_cuts(&TempDir::new()?, 1, cuts(), HardwareModel::disk_from_env()).map(drop)
 }
 
 mod interop {
-    use rayos_tests::exchange::Exchange;
+    use rayos_tests::exchange::ExchangePartition;
 
     use super::*;
 
@@ -200,19 +200,23 @@ mod interop {
     /// gets the full number of cuts.
     const CUTS_OTHER_DISKS: u64 = 10;
 
-    fn run_cuts_with_fsck(seed: u64, cuts: u64, model: Option<Model>) -> anyhow::Result<()> {
-        let scratch = Scratch::new()?;
-        Exchange::of(&run_cuts(&scratch, seed, cuts, model)?)?.check()
+    fn run_cuts_with_fsck(
+        seed: u64,
+        cuts: u64,
+        model: Option<HardwareModel>,
+    ) -> anyhow::Result<()> {
+        let scratch = TempDir::new()?;
+        ExchangePartition::in_image(&run_cuts(&scratch, seed, cuts, model)?)?.fsck()
     }
 
     #[test]
     fn fsck_finds_no_error_after_power_cuts() -> anyhow::Result<()> {
-        run_cuts_with_fsck(2, cuts(), Model::chosen_disk())
+        run_cuts_with_fsck(2, cuts(), HardwareModel::disk_from_env())
     }
 
     #[test]
     fn fsck_finds_no_error_after_power_cuts_on_other_disk_models() {
-        for model in form::cases(vec![], || Model::DISKS.into()) {
+        for model in form::cases(vec![], || HardwareModel::DISKS.into()) {
             run_cuts_with_fsck(3, CUTS_OTHER_DISKS, Some(model))
                 .context(model.name)
                 .unwrap();

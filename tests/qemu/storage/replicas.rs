@@ -7,9 +7,9 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::poll;
-use xtask::qemu::devices::{Device, Role};
-use xtask::qemu::{Boot, Shape};
-use xtask::workspace::Scratch;
+use xtask::qemu::devices::{Device, DeviceKind};
+use xtask::qemu::{Boot, QemuConfig};
+use xtask::workspace::TempDir;
 
 const MEBIBYTES: u64 = 32;
 const WITHIN: Duration = Duration::from_secs(60);
@@ -17,17 +17,17 @@ const WITHIN: Duration = Duration::from_secs(60);
 const POOL_FIRST: usize = (1 + 4 + 4) << 20;
 
 fn boot(images: &[&Path]) -> anyhow::Result<Guest> {
-    let shape = Shape::new(Boot::Pvh).cores(1).memory_mib(128);
+    let shape = QemuConfig::new(Boot::Pvh).cores(1).memory_mib(128);
     let shape = images.iter().enumerate().fold(shape, |shape, (at, image)| {
-        let role = Role::Disk(image.to_path_buf());
-        shape.virtio(Device::new(&format!("disk{at}"), role))
+        let role = DeviceKind::Disk(image.to_path_buf());
+        shape.with_device(Device::new(&format!("disk{at}"), role))
     });
     Guest::boot_plain(&shape)
 }
 
 fn wait_for(guest: &mut Guest, state: &str) -> anyhow::Result<()> {
     poll::until(&format!("a pool that is {state}"), WITHIN, || {
-        let status = guest.ask("storage status")?;
+        let status = guest.run("storage status")?;
         let pool = status.fields("pool").ok();
         Ok(pool
             .is_some_and(|pool| pool["state"] == state)
@@ -39,8 +39,8 @@ fn wait_for(guest: &mut Guest, state: &str) -> anyhow::Result<()> {
 fn scrub_until_clean(guest: &mut Guest) -> anyhow::Result<()> {
     poll::until("a scrub that has nothing to mend", WITHIN, || {
         // May fail if a scrub is still running.
-        guest.attempt("storage scrub")?;
-        let status = guest.ask("storage status")?;
+        guest.try_run("storage scrub")?;
+        let status = guest.run("storage status")?;
         let what = status.column("scrub", "what")?;
         let states = status.column("scrub", "state")?;
         let at = (0..what.len()).find(|at| *what[*at] == "check" && *states[*at] == "ended");
@@ -73,7 +73,7 @@ fn corrupt(image: &Path, text: &str) -> anyhow::Result<usize> {
     Ok(offsets.len())
 }
 
-fn two_images(scratch: &Scratch) -> anyhow::Result<[PathBuf; 2]> {
+fn two_images(scratch: &TempDir) -> anyhow::Result<[PathBuf; 2]> {
     let paths = ["first.img", "second.img"].map(|name| scratch.path().join(name));
     for path in &paths {
         fs::File::create(path)?.set_len(MEBIBYTES << 20)?;
@@ -85,17 +85,17 @@ fn two_images(scratch: &Scratch) -> anyhow::Result<[PathBuf; 2]> {
 fn a_pool_over_two_disks_outlives_either() -> anyhow::Result<()> {
     const OLD: &str = "a value that rots";
     const NEW: &str = "a value put while degraded";
-    let scratch = Scratch::new()?;
+    let scratch = TempDir::new()?;
     let [first, second] = two_images(&scratch)?;
 
     let mut guest = boot(&[&first, &second])?;
     guest.format("disk0")?;
     wait_for(&mut guest, "ready")?;
-    guest.ask("storage create bag object 1M")?;
-    guest.ask(&format!("storage put bag old \"{OLD}\""))?;
+    guest.run("storage create bag object 1M")?;
+    guest.run(&format!("storage put bag old \"{OLD}\""))?;
     guest.format("disk1")?;
     poll::until("the second disk as a member", WITHIN, || {
-        Ok(guest.attempt("storage join disk1")?.0.then_some(()))
+        Ok(guest.try_run("storage join disk1")?.0.then_some(()))
     })?;
     wait_for(&mut guest, "ready")?;
     guest.check_health()?;
@@ -117,10 +117,10 @@ fn a_pool_over_two_disks_outlives_either() -> anyhow::Result<()> {
 
     let mut guest = boot(&[&first])?;
     wait_for(&mut guest, "waits").context("without the second disk")?;
-    ensure!(!guest.attempt("storage get bag old")?.0, "it did not wait");
-    guest.ask("storage degraded")?;
+    ensure!(!guest.try_run("storage get bag old")?.0, "it did not wait");
+    guest.run("storage degraded")?;
     wait_for(&mut guest, "degraded")?;
-    guest.ask(&format!("storage put bag new \"{NEW}\""))?;
+    guest.run(&format!("storage put bag new \"{NEW}\""))?;
     guest.check_health()?;
     drop(guest);
 
@@ -137,7 +137,7 @@ fn a_pool_over_two_disks_outlives_either() -> anyhow::Result<()> {
 
     let mut guest = boot(&[&second])?;
     wait_for(&mut guest, "waits").context("with the second disk alone")?;
-    guest.ask("storage degraded")?;
+    guest.run("storage degraded")?;
     wait_for(&mut guest, "degraded")?;
     guest.expect_output("storage get bag old", OLD)?;
     guest.expect_output("storage get bag new", NEW)?;

@@ -14,7 +14,7 @@ use rayos_sim::scenario::{Scenario, SimTarget};
 use rayos_tests::book::{self, Block, Document};
 use rayos_tests::xtask_binary;
 use xtask::deadline::Deadline;
-use xtask::workspace::Scratch;
+use xtask::workspace::TempDir;
 use xtask::{process, workspace};
 
 const RUNS_THIS_TEST: &str = "it is what runs this test";
@@ -99,8 +99,8 @@ fn link_targets_exist() {
     let mut problems = Vec::new();
     for document in book::documents() {
         let folder = Path::new(&document.path).parent().unwrap();
-        for (number, line) in document.prose() {
-            for target in book::links(line)
+        for (number, line) in document.prose_lines() {
+            for target in book::link_targets(line)
                 .into_iter()
                 .filter(|target| !target.contains("://"))
             {
@@ -135,7 +135,7 @@ fn files_that_the_book_names_are_there() {
     ];
     let mut problems = Vec::new();
     for document in documents {
-        for (number, line) in document.prose() {
+        for (number, line) in document.prose_lines() {
             for name in book::code_spans(line).filter(|name| is_path(name)) {
                 let is_there = bases.iter().any(|base| base.join(name).exists());
                 if !is_there && !NOT_IN_TREE.contains(&name) && !made_by_guides.contains(name) {
@@ -167,7 +167,7 @@ fn commands_of_the_book_succeed() {
 }
 
 fn run_commands(interop: bool) {
-    let bin = Scratch::new().unwrap();
+    let bin = TempDir::new().unwrap();
     let cargo = bin.path().join("cargo");
     let xtask = xtask_binary::path().unwrap();
     // A nested cargo would wait for the build that runs this test.

@@ -8,7 +8,7 @@ use rayos_tests::report;
 use rayos_tests::xtask_binary::{self, call};
 use xtask::deadline::Deadline;
 use xtask::process::{self, CommandOutput};
-use xtask::workspace::Scratch;
+use xtask::workspace::TempDir;
 
 /// Time limit for one xtask call. It allows for a boot and a few commands on a busy host.
 const CALL_WITHIN: Duration = Duration::from_secs(120);
@@ -57,7 +57,7 @@ fn exec_ends_with_2_on_a_usage_error() {
 
 #[test]
 fn a_settings_file_is_passed_and_the_command_line_overrides_it() {
-    let scratch = Scratch::new().unwrap();
+    let scratch = TempDir::new().unwrap();
     let settings = scratch.path().join("settings");
     for platform in ["q35", "pc", "microvm"] {
         std::fs::write(&settings, "# mine\nfrom=file\ndebug=0\n").unwrap();
@@ -175,7 +175,7 @@ fn run_reads_commands_from_a_pipe_and_ends_with_its_input() {
 /// The script is much larger than the kernel's input buffer.
 #[test]
 fn run_loses_no_line_of_a_long_script() {
-    let scratch = Scratch::new().unwrap();
+    let scratch = TempDir::new().unwrap();
     let script = scratch.path().join("script");
     let lines = (0..600).map(|number| format!("echo this is line {number} of them\n"));
     std::fs::write(&script, lines.collect::<String>()).unwrap();
@@ -202,7 +202,7 @@ fn run_continues_a_script_after_a_reboot() {
 
 #[test]
 fn run_with_a_program_shows_what_it_prints_and_how_it_ends() {
-    let scratch = Scratch::new().unwrap();
+    let scratch = TempDir::new().unwrap();
     let program = scratch.path().join("hello.wasm");
     std::fs::write(&program, programs::compile("hello").unwrap()).unwrap();
     let program = program.to_str().unwrap();

@@ -4,13 +4,13 @@ use std::fs;
 
 use anyhow::ensure;
 use rayos_sim::{hostile, programs};
-use rayos_tests::lab::containers::Node;
-use xtask::workspace::Scratch;
+use rayos_tests::lab::containers::ContainerNode;
+use xtask::workspace::TempDir;
 
 const PORT: u16 = 8081;
 
 fn run(engine: &'static str) -> anyhow::Result<()> {
-    let scratch = Scratch::new()?;
+    let scratch = TempDir::new()?;
     let handler = ("cgi", programs::compile("cgi").map_err(anyhow::Error::msg)?);
     let mut files = Vec::new();
     for (name, module) in hostile::all()
@@ -21,7 +21,7 @@ fn run(engine: &'static str) -> anyhow::Result<()> {
         fs::write(&file, module)?;
         files.push(file);
     }
-    let mut node = Node::boot(engine, &files)?;
+    let mut node = ContainerNode::boot(engine, &files)?;
     node.run(
         "cgi",
         "cgi",
@@ -32,7 +32,7 @@ fn run(engine: &'static str) -> anyhow::Result<()> {
         let ending = node.wait_for_exit(name)?;
         let (_, log) = node
             .guest
-            .attempt(&format!("log tail 100 | match {name}:"))?;
+            .try_run(&format!("log tail 100 | match {name}:"))?;
         ensure!(ending.contains(reason), "{name}: {ending}");
         ensure!(
             log.contains(&format!("{name}: ")) && log.contains(reason),
@@ -67,7 +67,7 @@ mod interop {
     use rayos_kernel::config::limits::NATIVE_PROGRAMS_MAX;
     use rayos_kernel::workloads::containers::program::Program;
     use rayos_tests::form;
-    use rayos_tests::lab::containers::compiled;
+    use rayos_tests::lab::containers::compile_module;
 
     use super::*;
 
@@ -79,23 +79,23 @@ mod interop {
     #[test]
     fn compiled_mutants_end_with_a_reason_and_a_handler_survives() -> anyhow::Result<()> {
         let rounds = form::cases((0..40).collect(), || (0..10_000).collect::<Vec<_>>());
-        let (scratch, mut outcomes) = (Scratch::new()?, BTreeMap::<&str, usize>::new());
-        let handler = compiled(
+        let (scratch, mut outcomes) = (TempDir::new()?, BTreeMap::<&str, usize>::new());
+        let handler = compile_module(
             &scratch,
             "cgi",
             &programs::compile("cgi").map_err(anyhow::Error::msg)?,
         )?;
         // Invalid modules cannot be stored as images or compiled.
-        let all = rounds.iter().zip(hostile::mutants());
+        let all = rounds.iter().zip(hostile::mutated_programs());
         let valid: Vec<_> = all
             .filter(|(_, bytes)| Program::new(bytes).is_ok())
             .collect();
         for batch in valid.chunks(NATIVE_PROGRAMS_MAX - 1) {
             let mut codes = vec![handler.clone()];
             for (round, bytes) in batch {
-                codes.push(compiled(&scratch, &format!("m{round}"), bytes)?);
+                codes.push(compile_module(&scratch, &format!("m{round}"), bytes)?);
             }
-            let mut node = Node::boot_with(
+            let mut node = ContainerNode::boot_with(
                 "native",
                 &xtask::compile::trust_all(&codes),
                 &[codes[0].path.clone()],
@@ -113,20 +113,24 @@ mod interop {
         Ok(())
     }
 
-    fn run_mutant(node: &mut Node, name: &str, code: &[u8]) -> anyhow::Result<&'static str> {
+    fn run_mutant(
+        node: &mut ContainerNode,
+        name: &str,
+        code: &[u8],
+    ) -> anyhow::Result<&'static str> {
         node.put_file("bad.native", code)?;
         let line = format!(
             "containers run bad.native --name {name} {}",
             hostile::OPTIONS
         );
-        if let (false, why) = node.guest.attempt(&line)? {
+        if let (false, why) = node.guest.try_run(&line)? {
             ensure!(
                 why.contains("import") || why.contains("--memory"),
                 "{name}: {why}"
             );
             return Ok("refused");
         }
-        node.guest.attempt(&format!("containers stop {name}"))?;
+        node.guest.try_run(&format!("containers stop {name}"))?;
         let ending = node.wait_for_exit(name)?;
         ensure!(!ending.contains("error of RayOS"), "{name}");
         Ok(["exited", "stopped"]

@@ -6,10 +6,10 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use serde_json::Value;
 use xtask::compile;
-use xtask::qemu::Shape;
+use xtask::qemu::QemuConfig;
 use xtask::qemu::devices::Device;
 use xtask::serve_once::serve_once_at;
-use xtask::workspace::Scratch;
+use xtask::workspace::TempDir;
 
 use super::guest::Guest;
 use super::{GUEST, HOST, Lab};
@@ -19,59 +19,63 @@ pub const TIMEOUT: Duration = Duration::from_secs(60);
 const TOKEN: &str = "token-of-the-test";
 
 /// Compiles a module to a file that is named after `name`.
-pub fn compiled(scratch: &Scratch, name: &str, module: &[u8]) -> anyhow::Result<compile::Compiled> {
+pub fn compile_module(
+    scratch: &TempDir,
+    name: &str,
+    module: &[u8],
+) -> anyhow::Result<compile::CompiledProgram> {
     let file = scratch.path().join(format!("{name}.wasm"));
     std::fs::write(&file, module)?;
     compile::program(&file, &file.with_extension("native"))
 }
 
-pub struct Node {
+pub struct ContainerNode {
     pub guest: Guest,
     pub lab: Lab,
-    shape: Shape,
+    shape: QemuConfig,
     engine: &'static str,
 }
 
-impl Node {
+impl ContainerNode {
     /// Boots a node on which each module is an image named after its file. `engine` is `interpreter` or `native`.
-    pub fn boot(engine: &'static str, modules: &[PathBuf]) -> anyhow::Result<Node> {
+    pub fn boot(engine: &'static str, modules: &[PathBuf]) -> anyhow::Result<ContainerNode> {
         if engine != "native" {
-            return Node::boot_with(engine, "", modules);
+            return ContainerNode::boot_with(engine, "", modules);
         }
         let compile = |it: &PathBuf| compile::program(it, &it.with_extension("native"));
-        Node::boot_compiled(&modules.iter().map(compile).collect::<Result<Vec<_>, _>>()?)
+        ContainerNode::boot_compiled(&modules.iter().map(compile).collect::<Result<Vec<_>, _>>()?)
     }
 
-    pub fn boot_compiled(codes: &[compile::Compiled]) -> anyhow::Result<Node> {
+    pub fn boot_compiled(codes: &[compile::CompiledProgram]) -> anyhow::Result<ContainerNode> {
         let files: Vec<_> = codes.iter().map(|it| it.path.clone()).collect();
-        Node::boot_with("native", &compile::trust_all(codes), &files)
+        ContainerNode::boot_with("native", &compile::trust_all(codes), &files)
     }
 
     pub fn boot_with(
         engine: &'static str,
         settings: &str,
         files: &[PathBuf],
-    ) -> anyhow::Result<Node> {
-        Node::boot_shaped(engine, files, |shape| shape.setting(settings))
+    ) -> anyhow::Result<ContainerNode> {
+        ContainerNode::boot_shaped(engine, files, |shape| shape.setting(settings))
     }
 
     pub fn boot_shaped(
         engine: &'static str,
         files: &[PathBuf],
-        change: impl FnOnce(Shape) -> Shape,
-    ) -> anyhow::Result<Node> {
+        change: impl FnOnce(QemuConfig) -> QemuConfig,
+    ) -> anyhow::Result<ContainerNode> {
         let lab = Lab::new()?;
         let disk = super::blank_image(lab.scratch(), 256)?;
         let shape = lab
-            .shape()
+            .machine()
             .memory_mib(512)
             .setting(&format!("token={TOKEN}"))
-            .virtio(Device::disk(disk));
+            .with_device(Device::disk(disk));
         let shape = change(shape);
         let mut guest = Guest::boot(&shape)?;
         guest.format_disk()?;
-        guest.expect_reachable(&lab, GUEST.into())?;
-        let node = Node {
+        guest.wait_until_reachable(&lab, GUEST.into())?;
+        let node = ContainerNode {
             guest,
             lab,
             shape,
@@ -105,24 +109,26 @@ impl Node {
 
     /// Writes a file of the exchange partition.
     pub fn put_file(&mut self, path: &str, bytes: &[u8]) -> anyhow::Result<()> {
-        let (port, _) = self.lab.within(|| serve_once_at(HOST, bytes.to_vec()))?;
+        let (port, _) = self
+            .lab
+            .in_namespace(|| serve_once_at(HOST, bytes.to_vec()))?;
         self.guest
-            .ask(&format!("net fetch http://{HOST}:{port}/ -o '{path}'"))?;
+            .run(&format!("net fetch http://{HOST}:{port}/ -o '{path}'"))?;
         Ok(())
     }
 
     pub fn run(&mut self, image: &str, name: &str, options: &str) -> anyhow::Result<()> {
         self.guest
-            .ask(&format!("containers run {image} --name {name} {options}"))?;
-        ensure!(self.cell(name, "engine")? == self.engine);
+            .run(&format!("containers run {image} --name {name} {options}"))?;
+        ensure!(self.container_field(name, "engine")? == self.engine);
         Ok(())
     }
 
     /// A cell of the container's row in `containers list`.
-    pub fn cell(&mut self, name: &str, column: &str) -> anyhow::Result<Value> {
+    pub fn container_field(&mut self, name: &str, column: &str) -> anyhow::Result<Value> {
         let report = self
             .guest
-            .ask(&format!("containers list | where name={name}"))?;
+            .run(&format!("containers list | where name={name}"))?;
         let cell = report.column("containers", column)?.pop().cloned();
         cell.with_context(|| format!("there is no container {name}"))
     }
@@ -130,7 +136,7 @@ impl Node {
     /// Waits for a container to exit and returns how it ended.
     pub fn wait_for_exit(&mut self, name: &str) -> anyhow::Result<String> {
         poll::until(&format!("the end of {name}"), TIMEOUT, || {
-            let ending = self.cell(name, "ending")?;
+            let ending = self.container_field(name, "ending")?;
             Ok(ending
                 .as_str()
                 .filter(|it| !it.is_empty())
@@ -139,7 +145,7 @@ impl Node {
     }
 
     pub fn logs(&mut self, name: &str) -> anyhow::Result<String> {
-        let report = self.guest.ask(&format!("containers logs {name}"))?;
+        let report = self.guest.run(&format!("containers logs {name}"))?;
         Ok(report.lines("")?.join("\n"))
     }
 
@@ -147,7 +153,7 @@ impl Node {
     pub fn cut_power(&mut self) -> anyhow::Result<()> {
         self.guest.session.machine().context("no machine")?.quit();
         self.guest = Guest::boot(&self.shape)?;
-        self.guest.expect_files()?;
-        self.guest.expect_reachable(&self.lab, GUEST.into())
+        self.guest.wait_for_file_system()?;
+        self.guest.wait_until_reachable(&self.lab, GUEST.into())
     }
 }

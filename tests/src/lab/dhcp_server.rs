@@ -57,7 +57,7 @@ impl DhcpServer {
         arguments.push(format!("--dhcp-leasefile={}", leases.display()));
         arguments.extend(extra.iter().map(|option| option.to_string()));
         let mut server = Server::start(lab, "dnsmasq", "dnsmasq", arguments)?;
-        server.expect("DHCP, sockets bound", READY_WITHIN)?;
+        server.wait_for_log("DHCP, sockets bound", READY_WITHIN)?;
         Ok(DhcpServer { server, leases })
     }
 
@@ -76,7 +76,7 @@ impl DhcpServer {
         fs::write(&configuration, text).context("the configuration cannot be written")?;
         let arguments = ["-f", &configuration.to_string_lossy()].map(String::from);
         let mut server = Server::start(lab, "udhcpd", "udhcpd", arguments)?;
-        server.expect("started", READY_WITHIN)?;
+        server.wait_for_log("started", READY_WITHIN)?;
         Ok(DhcpServer { server, leases })
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use serde_json::Value;
 use xtask::qemu::devices::Device;
-use xtask::qemu::{Platform, Qmp, Shape};
+use xtask::qemu::{Platform, QemuConfig, Qmp};
 use xtask::session::Session;
 
 use super::{GUEST, HOST, Lab, PREFIX_LEN, blank_image, host};
@@ -24,7 +24,7 @@ pub struct Guest {
 
 impl Guest {
     /// Boots with the lab's static address and the echo, discard and chargen services.
-    pub fn boot(shape: &Shape) -> anyhow::Result<Guest> {
+    pub fn boot(shape: &QemuConfig) -> anyhow::Result<Guest> {
         let shape = shape.clone().setting(&format!(
             "ip={GUEST}/{PREFIX_LEN} gateway={HOST} dns={HOST} services=echo,discard,chargen"
         ));
@@ -32,49 +32,49 @@ impl Guest {
     }
 
     /// Like `boot`, and waits until the machine answers pings.
-    pub fn boot_in(lab: &Lab, shape: &Shape) -> anyhow::Result<Guest> {
+    pub fn boot_in(lab: &Lab, shape: &QemuConfig) -> anyhow::Result<Guest> {
         let guest = Guest::boot(shape)?;
-        guest.expect_reachable(lab, GUEST.into())?;
+        guest.wait_until_reachable(lab, GUEST.into())?;
         Ok(guest)
     }
 
     /// Like `boot_in`, with a newly formatted disk.
-    pub fn boot_with_disk(lab: &Lab, shape: Shape, mebibytes: u64) -> anyhow::Result<Guest> {
+    pub fn boot_with_disk(lab: &Lab, shape: QemuConfig, mebibytes: u64) -> anyhow::Result<Guest> {
         let disk = Device::disk(blank_image(lab.scratch(), mebibytes)?);
-        let mut guest = Guest::boot_in(lab, &shape.virtio(disk))?;
+        let mut guest = Guest::boot_in(lab, &shape.with_device(disk))?;
         guest.format_disk()?;
         Ok(guest)
     }
 
     /// Boots `shape` with a JSON shell, without adding the lab's address or services.
-    pub fn boot_plain(shape: &Shape) -> anyhow::Result<Guest> {
+    pub fn boot_plain(shape: &QemuConfig) -> anyhow::Result<Guest> {
         let session = report::boot(shape)?;
         Ok(Guest { session })
     }
 
     /// Runs a command that must succeed.
-    pub fn ask(&mut self, command: &str) -> anyhow::Result<Report> {
+    pub fn run(&mut self, command: &str) -> anyhow::Result<Report> {
         let answer = self.session.run_within(command, COMMAND_WITHIN)?;
         ensure!(answer.ok, "{command}: {}", answer.output);
         Report::parse(&answer.output)
     }
 
     /// Runs a command that may fail; returns whether it succeeded, and its output.
-    pub fn attempt(&mut self, command: &str) -> anyhow::Result<(bool, String)> {
+    pub fn try_run(&mut self, command: &str) -> anyhow::Result<(bool, String)> {
         let answer = self.session.run_within(command, COMMAND_WITHIN)?;
         Ok((answer.ok, answer.output))
     }
 
     /// Runs a command that must succeed with `text` in its output.
     pub fn expect_output(&mut self, command: &str, text: &str) -> anyhow::Result<()> {
-        let (is_ok, output) = self.attempt(command)?;
+        let (is_ok, output) = self.try_run(command)?;
         ensure!(is_ok && output.contains(text), "{command}: {output}");
         Ok(())
     }
 
     /// Runs a command that must fail with `text` in its output.
     pub fn expect_error(&mut self, command: &str, text: &str) -> anyhow::Result<()> {
-        let (is_ok, output) = self.attempt(command)?;
+        let (is_ok, output) = self.try_run(command)?;
         ensure!(!is_ok && output.contains(text), "{command}: {output}");
         Ok(())
     }
@@ -83,10 +83,10 @@ impl Guest {
     pub fn wait_for_output(&mut self, command: &str, text: &str) -> anyhow::Result<String> {
         let mut output = String::new();
         let seen = poll::until(text, OUTPUT_WITHIN, || {
-            output = self.attempt(command)?.1;
+            output = self.try_run(command)?.1;
             Ok(output.contains(text).then_some(()))
         });
-        seen.with_context(|| format!("{command}: {output}\n{:?}", self.attempt("log warn")))?;
+        seen.with_context(|| format!("{command}: {output}\n{:?}", self.try_run("log warn")))?;
         Ok(output)
     }
 
@@ -104,46 +104,46 @@ impl Guest {
     }
 
     /// Writes the node's root certificate to `ca.pem` in the lab's directory.
-    pub fn save_authority(&mut self, lab: &Lab) -> anyhow::Result<()> {
-        let root = self.ask("tls authority")?.lines("")?.join("\n");
+    pub fn save_ca_certificate(&mut self, lab: &Lab) -> anyhow::Result<()> {
+        let root = self.run("tls authority")?.lines("")?.join("\n");
         Ok(std::fs::write(lab.scratch().path().join("ca.pem"), root)?)
     }
 
     /// Makes the node trust the `roots.pem` that the host serves on `port`.
     pub fn trust_roots(&mut self, port: u16) -> anyhow::Result<()> {
         let url = format!("http://{HOST}:{port}/roots.pem");
-        self.ask(&format!("net fetch {url} -o tls/roots.pem"))?;
-        self.ask("tls reload").map(drop)
+        self.run(&format!("net fetch {url} -o tls/roots.pem"))?;
+        self.run("tls reload").map(drop)
     }
 
     /// Formats the first disk, and waits until its files are available.
     pub fn format_disk(&mut self) -> anyhow::Result<()> {
         self.format("disk0")?;
-        self.expect_files()
+        self.wait_for_file_system()
     }
 
     /// Formats a disk, entering the confirmation code.
     pub fn format(&mut self, disk: &str) -> anyhow::Result<()> {
         let command = &format!("storage format {disk}");
         let code = poll::until("a disk that was looked at", FORMATTED_WITHIN, || {
-            let (is_ok, output) = self.attempt(command)?;
+            let (is_ok, output) = self.try_run(command)?;
             let code = output.split(&format!("{command} ")).nth(1);
             Ok(code
                 .filter(|_| is_ok)
                 .and_then(|code| Some(code.get(..8)?.to_string())))
         })?;
-        self.ask(&format!("{command} {code}")).map(drop)
+        self.run(&format!("{command} {code}")).map(drop)
     }
 
-    pub fn expect_files(&mut self) -> anyhow::Result<()> {
+    pub fn wait_for_file_system(&mut self) -> anyhow::Result<()> {
         poll::until("the exchange partition", FORMATTED_WITHIN, || {
-            Ok(self.attempt("ls")?.0.then_some(()))
+            Ok(self.try_run("ls")?.0.then_some(()))
         })
     }
 
     /// Checks that the shell still responds and no invariant was violated.
     pub fn check_health(&mut self) -> anyhow::Result<()> {
-        self.ask("status")?;
+        self.run("status")?;
         let log = self.session.run_within("log error", COMMAND_WITHIN)?;
         ensure!(!log.output.contains("invariant"), "{}", log.output);
         Ok(())
@@ -151,13 +151,13 @@ impl Guest {
 
     /// The cell of a service's row in `net services`.
     pub fn service_cell(&mut self, service: &str, column: &str) -> anyhow::Result<Value> {
-        let report = self.ask("net services")?;
+        let report = self.run("net services")?;
         report.cell("services", "service", service, column).cloned()
     }
 
     /// Current usage of each limit, by name. Omits limits whose usage is not tracked.
-    pub fn usage(&mut self) -> anyhow::Result<Vec<(String, u64)>> {
-        let report = self.ask("limits")?;
+    pub fn limit_usage(&mut self) -> anyhow::Result<Vec<(String, u64)>> {
+        let report = self.run("limits")?;
         let names = report.column("limits", "name")?;
         let used = report.column("limits", "used")?;
         let rows = names.iter().zip(used);
@@ -167,14 +167,14 @@ impl Guest {
     }
 
     /// Waits until no network resource has a higher usage than in `before`.
-    pub fn expect_usage(
+    pub fn wait_for_usage(
         &mut self,
         before: &[(String, u64)],
         within: Duration,
     ) -> anyhow::Result<()> {
         let mut more = Vec::new();
         let result = poll::until("the pools as they were", within, || {
-            let now = self.usage()?;
+            let now = self.limit_usage()?;
             more = now
                 .into_iter()
                 .filter(|(name, used)| {
@@ -188,7 +188,7 @@ impl Guest {
     }
 
     /// Waits until the machine answers pings from the lab.
-    pub fn expect_reachable(&self, lab: &Lab, address: IpAddr) -> anyhow::Result<()> {
+    pub fn wait_until_reachable(&self, lab: &Lab, address: IpAddr) -> anyhow::Result<()> {
         let what = format!("an echo reply from {address}");
         poll::until(&what, Duration::from_secs(60), || {
             Ok(host::ping(lab, address, 56, PING_INTERVAL).ok())

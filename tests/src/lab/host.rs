@@ -19,7 +19,7 @@ const IO_TIMEOUT: Duration = Duration::from_secs(120);
 const BUFFER_BYTES: usize = 64 * 1024;
 
 pub fn connect(lab: &Lab, address: IpAddr, port: u16) -> anyhow::Result<TcpStream> {
-    lab.within(|| {
+    lab.in_namespace(|| {
         let stream = TcpStream::connect_timeout(&SocketAddr::new(address, port), CONNECT_WITHIN)
             .with_context(|| format!("{address} port {port}"))?;
         stream.set_read_timeout(Some(IO_TIMEOUT))?;
@@ -41,7 +41,7 @@ pub fn connect_from(source: Ipv4Addr, port: u16) -> anyhow::Result<TcpStream> {
 
 /// Sends a SYN to the machine and returns without waiting. `peer_addr` succeeds once the connection is established.
 pub fn start_connect(lab: &Lab, source: Ipv4Addr, port: u16) -> anyhow::Result<TcpStream> {
-    lab.within(|| {
+    lab.in_namespace(|| {
         let socket = rustix::net::socket(AddressFamily::INET, SocketType::STREAM, None)?;
         let stream = TcpStream::from(socket);
         stream.set_nonblocking(true)?;
@@ -65,7 +65,7 @@ pub fn ping(lab: &Lab, address: IpAddr, size: usize, timeout: Duration) -> anyho
     // Linux overwrites the checksum of ICMPv6.
     let sum = checksum(&request);
     request[2..4].copy_from_slice(&sum.to_be_bytes());
-    let socket = lab.within(|| {
+    let socket = lab.in_namespace(|| {
         Ok(rustix::net::socket(
             family,
             SocketType::RAW,
@@ -88,7 +88,7 @@ pub fn ping(lab: &Lab, address: IpAddr, size: usize, timeout: Duration) -> anyho
 }
 
 /// Sends `bytes` bytes of the pattern to the discard service; returns their checksum once the machine has read them.
-pub fn send(lab: &Lab, address: IpAddr, bytes: u64) -> anyhow::Result<u64> {
+pub fn send_pattern(lab: &Lab, address: IpAddr, bytes: u64) -> anyhow::Result<u64> {
     let mut stream = connect(lab, address, TestService::Discard.port())?;
     let pattern = Pattern::new();
     let mut sum = StreamSum::new();
@@ -110,7 +110,7 @@ pub fn send(lab: &Lab, address: IpAddr, bytes: u64) -> anyhow::Result<u64> {
 }
 
 /// Reads and verifies `bytes` bytes from the chargen service.
-pub fn receive(lab: &Lab, address: IpAddr, bytes: u64) -> anyhow::Result<()> {
+pub fn receive_pattern(lab: &Lab, address: IpAddr, bytes: u64) -> anyhow::Result<()> {
     let mut stream = connect(lab, address, TestService::Chargen.port())?;
     let pattern = Pattern::new();
     let mut buffer = vec![0; BUFFER_BYTES];
@@ -136,7 +136,7 @@ pub fn receive(lab: &Lab, address: IpAddr, bytes: u64) -> anyhow::Result<()> {
 }
 
 /// Sends `bytes` to the echo service and verifies the reply.
-pub fn echo(lab: &Lab, address: IpAddr, bytes: &[u8]) -> anyhow::Result<()> {
+pub fn check_echo(lab: &Lab, address: IpAddr, bytes: &[u8]) -> anyhow::Result<()> {
     let mut stream = connect(lab, address, TestService::Echo.port())?;
     stream.write_all(bytes)?;
     let mut received = vec![0; bytes.len()];

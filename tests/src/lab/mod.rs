@@ -21,9 +21,9 @@ use anyhow::Context;
 use xtask::deadline::Deadline;
 use xtask::namespace::Namespace;
 use xtask::process::{self, CommandOutput};
-use xtask::qemu::devices::{Backend, Device, HARDWARE_ADDRESS};
-use xtask::qemu::{Boot, Shape};
-use xtask::workspace::Scratch;
+use xtask::qemu::devices::{Device, HARDWARE_ADDRESS, NetBackend};
+use xtask::qemu::{Boot, QemuConfig};
+use xtask::workspace::TempDir;
 
 use wire::{Impairments, Wire};
 
@@ -43,7 +43,7 @@ const TOOL_WITHIN: Duration = Duration::from_secs(300);
 #[derive(Debug)]
 pub struct Lab {
     namespace: Namespace,
-    scratch: Scratch,
+    scratch: TempDir,
 }
 
 impl Lab {
@@ -69,7 +69,7 @@ impl Lab {
             "addr add {HOST_V6}/{PREFIX_LEN_V6} dev {BRIDGE} nodad"
         ))?;
         namespace.ip(&format!("link set {BRIDGE} up"))?;
-        let scratch = Scratch::new().context("cannot create a temporary directory")?;
+        let scratch = TempDir::new().context("cannot create a temporary directory")?;
         Ok(Lab { namespace, scratch })
     }
 
@@ -77,30 +77,33 @@ impl Lab {
         &self.namespace
     }
 
-    pub fn scratch(&self) -> &Scratch {
+    pub fn scratch(&self) -> &TempDir {
         &self.scratch
     }
 
     /// A machine attached directly to the tap, with checksums and segmentation offloaded to the host.
-    pub fn shape(&self) -> Shape {
-        self.shape_with(self.network_device())
+    pub fn machine(&self) -> QemuConfig {
+        self.machine_with(self.network_device())
     }
 
     /// The network device of `shape`, for tests that change its features.
     pub fn network_device(&self) -> Device {
-        Device::network("net0", Backend::Tap(TAP.to_string()), HARDWARE_ADDRESS)
+        Device::network("net0", NetBackend::Tap(TAP.to_string()), HARDWARE_ADDRESS)
     }
 
-    pub fn shape_with(&self, network: Device) -> Shape {
-        Shape::new(Boot::Pvh)
+    pub fn machine_with(&self, network: Device) -> QemuConfig {
+        QemuConfig::new(Boot::Pvh)
             .in_namespace(self.namespace.file())
-            .virtio(network)
+            .with_device(network)
     }
 
     /// A machine attached through an impaired wire, and that wire.
-    pub fn shape_behind_wire(&self, impairments: Impairments) -> anyhow::Result<(Shape, Wire)> {
+    pub fn machine_behind_wire(
+        &self,
+        impairments: Impairments,
+    ) -> anyhow::Result<(QemuConfig, Wire)> {
         let wire = Wire::new(self.scratch.path(), impairments)?;
-        let mut shape = self.shape_with(wire.network_device());
+        let mut shape = self.machine_with(wire.network_device());
         shape.devices.extend(wire.tap_arguments(TAP));
         Ok((shape, wire))
     }
@@ -128,11 +131,11 @@ impl Lab {
     }
 
     /// Runs `work` in the namespace; sockets that it creates stay there.
-    pub fn within<T: Send>(
+    pub fn in_namespace<T: Send>(
         &self,
         work: impl FnOnce() -> anyhow::Result<T> + Send,
     ) -> anyhow::Result<T> {
-        self.namespace.within(work)?
+        self.namespace.run_inside(work)?
     }
 }
 
@@ -149,7 +152,7 @@ pub fn shell(lab: &Lab, line: &str) -> anyhow::Result<String> {
 }
 
 /// Creates a sparse disk image.
-pub fn blank_image(scratch: &Scratch, mebibytes: u64) -> anyhow::Result<PathBuf> {
+pub fn blank_image(scratch: &TempDir, mebibytes: u64) -> anyhow::Result<PathBuf> {
     let path = scratch.path().join("disk.img");
     File::create(&path)?.set_len(mebibytes << 20)?;
     Ok(path)

@@ -34,7 +34,7 @@ impl Server {
             .stdin(Stdio::null())
             .stdout(output.try_clone()?)
             .stderr(output);
-        let child = process::spawn_from_lasting_thread(command)
+        let child = process::spawn_long_lived(command)
             .with_context(|| format!("{program} cannot be started"))?;
         Ok(Server {
             name: name.to_string(),
@@ -60,17 +60,17 @@ impl Server {
     }
 
     /// Number of occurrences of `text` in the log.
-    pub fn count(&self, text: &str) -> usize {
+    pub fn count_in_log(&self, text: &str) -> usize {
         self.log().matches(text).count()
     }
 
     /// Waits until `text` appears in the log.
-    pub fn expect(&mut self, text: &str, within: Duration) -> anyhow::Result<()> {
-        self.expect_count(text, 1, within)
+    pub fn wait_for_log(&mut self, text: &str, within: Duration) -> anyhow::Result<()> {
+        self.wait_for_log_count(text, 1, within)
     }
 
     /// Waits until `text` appears `count` times in the log.
-    pub fn expect_count(
+    pub fn wait_for_log_count(
         &mut self,
         text: &str,
         count: usize,
@@ -78,14 +78,14 @@ impl Server {
     ) -> anyhow::Result<()> {
         let what = format!("{count} times {text:?} in the log of {}", self.name);
         poll::until(&what, within, || {
-            if self.count(text) >= count {
+            if self.count_in_log(text) >= count {
                 return Ok(Some(()));
             }
             if let Some(status) = self.child.0.try_wait()? {
                 bail!(
                     "{} ended with {}: {}",
                     self.name,
-                    process::describe(status),
+                    process::describe_exit(status),
                     self.log()
                 );
             }
@@ -96,6 +96,6 @@ impl Server {
 
     /// Stops the server and keeps its log.
     pub fn stop(&mut self) {
-        process::stop(&mut self.child.0);
+        process::kill_and_reap(&mut self.child.0);
     }
 }

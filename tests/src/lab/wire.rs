@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use rayos_base::prng::Prng;
-use xtask::qemu::devices::{Backend, Device, HARDWARE_ADDRESS};
+use xtask::qemu::devices::{Device, HARDWARE_ADDRESS, NetBackend};
 
 /// The largest frame that either side makes.
 const FRAME_BYTES_MAX: usize = 1 << 16;
@@ -99,7 +99,7 @@ impl Wire {
 
     /// The machine's device at this end of the wire.
     pub fn network_device(&self) -> Device {
-        let backend = Backend::Datagrams {
+        let backend = NetBackend::Datagrams {
             local: self.directory.join("qemu-guest"),
             remote: self.directory.join("wire-guest"),
         };
@@ -226,13 +226,13 @@ impl Forwarder {
 mod tests {
     use super::*;
     use xtask::deadline::Deadline;
-    use xtask::workspace::Scratch;
+    use xtask::workspace::TempDir;
 
     const FRAMES: usize = 400;
 
     /// Sends numbered frames from the host's end and returns those that reach the machine's end.
     fn arrivals(impairments: Impairments) -> (Vec<u16>, Arc<Counters>) {
-        let scratch = Scratch::new().unwrap();
+        let scratch = TempDir::new().unwrap();
         let wire = Wire::new(scratch.path(), impairments).unwrap();
         let host = UnixDatagram::bind(scratch.path().join("qemu-host")).unwrap();
         let guest = UnixDatagram::bind(scratch.path().join("qemu-guest")).unwrap();

@@ -14,7 +14,7 @@ use anyhow::{Context, ensure};
 use xtask::deadline::Deadline;
 use xtask::process::{self, CommandOutput};
 use xtask::qemu::Swtpm;
-use xtask::workspace::Scratch;
+use xtask::workspace::TempDir;
 use xtask_attest::bank::hex;
 
 const TOOL_WITHIN: Duration = Duration::from_secs(60);
@@ -45,17 +45,17 @@ fn execute(swtpm: &Swtpm, tag: u16, code: u32, body: &[u8]) -> anyhow::Result<()
 }
 
 /// Runs tpm2-tools on a TPM that no machine is using.
-pub struct Tools {
+pub struct Tpm2Tools {
     swtpm: Swtpm,
-    scratch: Scratch,
+    scratch: TempDir,
 }
 
-impl Tools {
+impl Tpm2Tools {
     /// Starts the TPM with this state.
-    pub fn on(state: &Path, command_log: Option<&Path>) -> anyhow::Result<Tools> {
-        Ok(Tools {
+    pub fn start(state: &Path, command_log: Option<&Path>) -> anyhow::Result<Tpm2Tools> {
+        Ok(Tpm2Tools {
             swtpm: Swtpm::for_tools(state, command_log)?,
-            scratch: Scratch::new()?,
+            scratch: TempDir::new()?,
         })
     }
 

@@ -6,9 +6,9 @@ use anyhow::{Context, ensure};
 use xtask_attest::bank::{Bank, hex};
 use xtask_attest::event_log::{EV_IPL, EV_NO_ACTION, EV_SEPARATOR};
 use xtask_attest::evidence::Evidence;
-use xtask_attest::golden::{Expected, Golden, Measured};
+use xtask_attest::golden::{ExpectedMeasurement, GoldenValues, MeasuredValue};
 
-use super::Tools;
+use super::Tpm2Tools;
 
 const QUOTED: &str = "sha256:0,1,2,3,4,5,6,7,8,9,10,11,12,13,14,15";
 const KEY: &str = "tpm2_createprimary -Q -C o -G ecc256:ecdsa-sha256:null -c ak.ctx -a fixedtpm|fixedparent|sensitivedataorigin|userwithauth|restricted|sign";
@@ -19,17 +19,17 @@ const TEXTS: [(usize, &str, &str); 3] = [
 ];
 
 /// The expected measurements of the stand-in.
-pub fn golden() -> Golden {
-    let expected = TEXTS.map(|(pcr, name, text)| Expected {
+pub fn golden() -> GoldenValues {
+    let expected = TEXTS.map(|(pcr, name, text)| ExpectedMeasurement {
         name,
         pcr,
-        measured: Measured::Text(text.to_string()),
+        measured: MeasuredValue::Text(text.to_string()),
     });
-    Golden(expected.to_vec())
+    GoldenValues(expected.to_vec())
 }
 
 /// Reads the PCRs of a bank from the TPM.
-pub fn registers(tools: &Tools, bank: Bank) -> anyhow::Result<Vec<Vec<u8>>> {
+pub fn registers(tools: &Tpm2Tools, bank: Bank) -> anyhow::Result<Vec<Vec<u8>>> {
     let numbers: Vec<String> = (0..24).map(|number: u32| number.to_string()).collect();
     let line = format!(
         "tpm2_pcrread -Q -o registers {}:{}",
@@ -53,8 +53,8 @@ pub fn evidence(
     state: &Path,
     command_log: Option<&Path>,
     nonce: &[u8],
-) -> anyhow::Result<(Evidence, Tools)> {
-    let tools = Tools::on(state, command_log)?;
+) -> anyhow::Result<(Evidence, Tpm2Tools)> {
+    let tools = Tpm2Tools::start(state, command_log)?;
     let mut log = header();
     for register in 0..8 {
         measure(&tools, &mut log, register, EV_SEPARATOR, &[0; 4])?;
@@ -87,7 +87,7 @@ pub fn evidence(
 }
 
 fn measure(
-    tools: &Tools,
+    tools: &Tpm2Tools,
     log: &mut Vec<u8>,
     register: usize,
     kind: u32,

@@ -1,7 +1,7 @@
 //! Corrupts each byte of the evidence in turn; a third-party verifier must reject every variant.
 
 use anyhow::{Context, ensure};
-use xtask::workspace::Scratch;
+use xtask::workspace::TempDir;
 use xtask_attest::bank::hex;
 use xtask_attest::evidence::Evidence;
 use xtask_attest::tools;
@@ -23,7 +23,7 @@ const PARTS: [Part; 4] = [
 
 /// Checks that the evidence is accepted and every corruption is rejected; returns the number of corruptions.
 pub fn every_changed_byte_is_refused(evidence: &Evidence) -> anyhow::Result<usize> {
-    let scratch = Scratch::new()?;
+    let scratch = TempDir::new()?;
     let is_accepted = |evidence: &Evidence| -> anyhow::Result<bool> {
         let files = evidence.write(scratch.path())?;
         Ok(tools::check_quote(&files, &evidence.nonce)?.success)

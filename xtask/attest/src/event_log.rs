@@ -93,7 +93,7 @@ impl<'a> EventLog<'a> {
 
 impl Event<'_> {
     /// The event's text, if RayOS logged it.
-    pub fn own_text(&self) -> Option<&str> {
+    pub fn rayos_text(&self) -> Option<&str> {
         let text = std::str::from_utf8(self.data).ok()?;
         text.strip_prefix("rayos ")
     }

@@ -33,9 +33,9 @@ pub struct Evidence {
 
 /// The files of an attestation in one directory.
 #[derive(Clone, Debug)]
-pub struct Files(pub PathBuf);
+pub struct EvidenceFiles(pub PathBuf);
 
-impl Files {
+impl EvidenceFiles {
     pub fn message(&self) -> PathBuf {
         self.0.join("quote.msg")
     }
@@ -99,10 +99,10 @@ impl Evidence {
     }
 
     /// Writes the evidence in the formats of tpm2-tools.
-    pub fn write(&self, directory: &Path) -> anyhow::Result<Files> {
+    pub fn write(&self, directory: &Path) -> anyhow::Result<EvidenceFiles> {
         fs::create_dir_all(directory)
             .with_context(|| format!("cannot create {}", directory.display()))?;
-        let files = Files(directory.to_path_buf());
+        let files = EvidenceFiles(directory.to_path_buf());
         let pem = Key::parse(&self.public).map(|key| key.pem());
         for (path, bytes) in [
             (files.message(), self.message.as_slice()),

@@ -38,7 +38,7 @@ pub struct Inputs {
 
 /// The form of a measurement in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Measured {
+pub enum MeasuredValue {
     /// A kernel event: the text after its name.
     Text(String),
     /// A firmware event: the digests of the measured data.
@@ -47,25 +47,25 @@ pub enum Measured {
 
 /// A measurement that the log must contain.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Expected {
+pub struct ExpectedMeasurement {
     pub name: &'static str,
     pub pcr: usize,
-    pub measured: Measured,
+    pub measured: MeasuredValue,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Golden(pub Vec<Expected>);
+pub struct GoldenValues(pub Vec<ExpectedMeasurement>);
 
 /// Names of the UEFI measurements of the kernel file and of the loader.
 pub const KERNEL_FILE: &str = "kernel-file";
 pub const BOOT_APPLICATION: &str = "boot-application";
 
-impl Golden {
-    pub fn of(inputs: &Inputs) -> anyhow::Result<Golden> {
+impl GoldenValues {
+    pub fn of(inputs: &Inputs) -> anyhow::Result<GoldenValues> {
         let mut expected = Vec::new();
         let mut add = |name, pcr, text| {
-            let measured = Measured::Text(text);
-            expected.push(Expected {
+            let measured = MeasuredValue::Text(text);
+            expected.push(ExpectedMeasurement {
                 name,
                 pcr,
                 measured,
@@ -113,14 +113,16 @@ impl Golden {
         if inputs.boot == Boot::Uefi {
             expected.extend(of_uefi_image(inputs)?);
         }
-        Ok(Golden(expected))
+        Ok(GoldenValues(expected))
     }
 
     pub fn to_json(&self) -> Value {
         let items = self.0.iter().map(|item| {
             let measured = match &item.measured {
-                Measured::Text(text) => json!({ "text": format!("rayos {} {text}", item.name) }),
-                Measured::Digests(digests) => {
+                MeasuredValue::Text(text) => {
+                    json!({ "text": format!("rayos {} {text}", item.name) })
+                }
+                MeasuredValue::Digests(digests) => {
                     let digests = digests
                         .iter()
                         .map(|(bank, digest)| (bank.name().to_string(), Value::from(hex(digest))));
@@ -134,22 +136,22 @@ impl Golden {
 }
 
 /// The firmware's measurements: the boot loader and, at its request, the kernel file.
-fn of_uefi_image(inputs: &Inputs) -> anyhow::Result<[Expected; 2]> {
+fn of_uefi_image(inputs: &Inputs) -> anyhow::Result<[ExpectedMeasurement; 2]> {
     let image = image::for_boot(&inputs.kernel, &inputs.settings)?.uefi;
     let kernel = files::read(&image, files::KERNEL)?;
     let loader = files::read(&image, files::UEFI_LOADER)?;
     let parts = authenticode::hashed_parts(&loader).context("the image's boot loader")?;
     let of = |parts: &[&[u8]]| {
         let digests = Bank::ALL.iter().map(|bank| (*bank, bank.hash(parts)));
-        Measured::Digests(digests.collect())
+        MeasuredValue::Digests(digests.collect())
     };
     Ok([
-        Expected {
+        ExpectedMeasurement {
             name: KERNEL_FILE,
             pcr: 8,
             measured: of(&[&kernel]),
         },
-        Expected {
+        ExpectedMeasurement {
             name: BOOT_APPLICATION,
             pcr: 4,
             measured: of(&parts),
@@ -206,7 +208,7 @@ fn token(settings: &str) -> String {
 }
 
 /// Saves the golden values next to the evidence.
-pub fn write(golden: &Golden, directory: &Path) -> anyhow::Result<()> {
+pub fn write(golden: &GoldenValues, directory: &Path) -> anyhow::Result<()> {
     let text = serde_json::to_string_pretty(&golden.to_json())? + "\n";
     fs::write(directory.join("golden.json"), text).context("golden.json cannot be written")
 }

@@ -6,8 +6,10 @@ use super::bank::{Bank, hex};
 use super::event_log::{
     EV_EFI_BOOT_SERVICES_APPLICATION, EV_IPL, EV_SEPARATOR, Event, EventLog, PCR_COUNT,
 };
-use super::evidence::{Evidence, Files};
-use super::golden::{BOOT_APPLICATION, Expected, Golden, KERNEL_FILE, Measured};
+use super::evidence::{Evidence, EvidenceFiles};
+use super::golden::{
+    BOOT_APPLICATION, ExpectedMeasurement, GoldenValues, KERNEL_FILE, MeasuredValue,
+};
 use super::quote::{Key, Quote};
 use super::tools;
 
@@ -37,7 +39,7 @@ pub struct Item {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Judgement {
+pub struct Appraisal {
     pub checks: Vec<Check>,
     pub items: Vec<Item>,
 }
@@ -47,8 +49,12 @@ const RUNTIME_EVENTS: [&str; 4] = ["loader", "policy", "launch", "audit"];
 /// PCRs that may hold only measurements of the build.
 const BUILD_PCRS: std::ops::RangeInclusive<usize> = 8..=9;
 
-impl Judgement {
-    pub fn of(evidence: &Evidence, files: &Files, golden: &Golden) -> anyhow::Result<Judgement> {
+impl Appraisal {
+    pub fn of(
+        evidence: &Evidence,
+        files: &EvidenceFiles,
+        golden: &GoldenValues,
+    ) -> anyhow::Result<Appraisal> {
         let mut checks = Vec::new();
         let mut check = |name, problem| checks.push(Check { name, problem });
         check("signature", signature_problem(evidence, files)?);
@@ -62,10 +68,10 @@ impl Judgement {
             check("tpm2_eventlog", reader_problem(log, files));
         }
         let items = items(&log.unwrap_or_default(), golden);
-        Ok(Judgement { checks, items })
+        Ok(Appraisal { checks, items })
     }
 
-    pub fn holds(&self) -> bool {
+    pub fn is_ok(&self) -> bool {
         self.checks.iter().all(|check| check.problem.is_none())
             && self
                 .items
@@ -82,7 +88,7 @@ impl Judgement {
                 "verdict": item.verdict.to_string() })
         });
         json!({
-            "ok": self.holds(),
+            "ok": self.is_ok(),
             "checks": checks.collect::<Vec<_>>(),
             "items": items.collect::<Vec<_>>(),
         })
@@ -111,7 +117,7 @@ impl std::fmt::Display for Verdict {
 }
 
 /// Verifies the signature with an independent tool.
-fn signature_problem(evidence: &Evidence, files: &Files) -> anyhow::Result<Option<String>> {
+fn signature_problem(evidence: &Evidence, files: &EvidenceFiles) -> anyhow::Result<Option<String>> {
     let output = tools::check_quote(files, &evidence.nonce)?;
     Ok((!output.success).then(|| {
         let reason = output.stderr.lines().next().unwrap_or("it says nothing");
@@ -131,14 +137,14 @@ fn key_problem(evidence: &Evidence) -> Option<String> {
 
 fn quote_problem(evidence: &Evidence) -> Option<String> {
     match Quote::parse(&evidence.message) {
-        Ok(quote) => quote.problem(&evidence.nonce, &evidence.registers),
+        Ok(quote) => quote.find_mismatch(&evidence.nonce, &evidence.registers),
         Err(error) => Some(format!("{error:#}")),
     }
 }
 
 /// Checks that each event's data matches its digests. Data that does not match misrepresents the PCR.
 fn text_problem(log: &EventLog<'_>) -> Option<String> {
-    let is_hashed = |event: &&Event<'_>| match event.own_text() {
+    let is_hashed = |event: &&Event<'_>| match event.rayos_text() {
         Some(text) => text != KERNEL_FILE,
         None => event.kind == EV_SEPARATOR,
     };
@@ -180,7 +186,7 @@ fn register_problem(log: &EventLog<'_>, evidence: &Evidence) -> Option<String> {
 }
 
 /// Checks that our replay agrees with `tpm2_eventlog` in every bank.
-fn reader_problem(log: &EventLog<'_>, files: &Files) -> Option<String> {
+fn reader_problem(log: &EventLog<'_>, files: &EvidenceFiles) -> Option<String> {
     let computed = match tools::replay(files) {
         Ok(computed) => computed,
         Err(error) => return Some(format!("{error:#}")),
@@ -203,7 +209,7 @@ fn reader_problem(log: &EventLog<'_>, files: &Files) -> Option<String> {
 }
 
 /// Verdicts for all expected measurements, followed by the unexpected events.
-pub fn items(log: &EventLog<'_>, golden: &Golden) -> Vec<Item> {
+pub fn items(log: &EventLog<'_>, golden: &GoldenValues) -> Vec<Item> {
     let mut items: Vec<Item> = golden
         .0
         .iter()
@@ -222,7 +228,7 @@ pub fn items(log: &EventLog<'_>, golden: &Golden) -> Vec<Item> {
     items
 }
 
-fn compare(log: &EventLog<'_>, expected: &Expected) -> Item {
+fn compare(log: &EventLog<'_>, expected: &ExpectedMeasurement) -> Item {
     let events: Vec<_> = log
         .events
         .iter()
@@ -232,8 +238,8 @@ fn compare(log: &EventLog<'_>, expected: &Expected) -> Item {
         ([], _) => Verdict::Missing {
             expected: expected_text(expected),
         },
-        ([event], Measured::Text(text)) => {
-            let measured = event.own_text().and_then(|text| text.split_once(' '));
+        ([event], MeasuredValue::Text(text)) => {
+            let measured = event.rayos_text().and_then(|text| text.split_once(' '));
             let measured = measured.map_or("", |(_, text)| text);
             if measured == text {
                 Verdict::AsBuilt
@@ -242,7 +248,7 @@ fn compare(log: &EventLog<'_>, expected: &Expected) -> Item {
                 Verdict::Changed { expected, measured }
             }
         }
-        ([event], Measured::Digests(digests)) => {
+        ([event], MeasuredValue::Digests(digests)) => {
             // Check every bank in the log; otherwise a machine could lie in an unchecked one.
             let is_built = |digest: &(Bank, &[u8])| {
                 digests
@@ -273,29 +279,29 @@ fn compare(log: &EventLog<'_>, expected: &Expected) -> Item {
 }
 
 /// Whether `event` is the measurement of `expected`, regardless of its value.
-fn is_about(event: &Event<'_>, expected: &Expected) -> bool {
+fn is_about(event: &Event<'_>, expected: &ExpectedMeasurement) -> bool {
     if event.pcr != expected.pcr {
         return false;
     }
     if expected.name == BOOT_APPLICATION {
         return event.kind == EV_EFI_BOOT_SERVICES_APPLICATION;
     }
-    let name = event.own_text().and_then(|text| text.split(' ').next());
+    let name = event.rayos_text().and_then(|text| text.split(' ').next());
     event.kind == EV_IPL && name == Some(expected.name)
 }
 
 /// Whether to report an unexpected event. Firmware events outside the build PCRs are ignored.
 fn is_of_interest(event: &Event<'_>) -> bool {
-    match event.own_text() {
+    match event.rayos_text() {
         Some(text) => !RUNTIME_EVENTS.contains(&text.split(' ').next().unwrap_or_default()),
         None => BUILD_PCRS.contains(&event.pcr),
     }
 }
 
-fn expected_text(expected: &Expected) -> String {
+fn expected_text(expected: &ExpectedMeasurement) -> String {
     match &expected.measured {
-        Measured::Text(text) => text.clone(),
-        Measured::Digests(digests) => {
+        MeasuredValue::Text(text) => text.clone(),
+        MeasuredValue::Digests(digests) => {
             let digest = digests.iter().find(|(bank, _)| *bank == Bank::Sha256);
             digest.map_or_else(String::new, |(_, digest)| format!("sha256={}", hex(digest)))
         }

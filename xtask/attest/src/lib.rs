@@ -19,16 +19,16 @@ use serde_json::json;
 use xtask::deadline::Deadline;
 use xtask::kernel::{self, Build};
 use xtask::outcome::{Outcome, UserError};
-use xtask::qemu::{Boot, Machine, Payload, Platform, Shape, TpmInterface};
-use xtask::session::{Failure, SerialLine, Session};
+use xtask::qemu::{Boot, BootSource, Machine, Platform, QemuConfig, TpmInterface};
+use xtask::session::{SerialLine, Session, SessionError};
 use xtask::shape_options;
 use xtask::table::Table;
 use xtask::workspace;
 
 use self::bank::parse_hex;
-use self::evidence::{Evidence, Files};
-use self::golden::{Golden, Inputs};
-use self::judgement::{Judgement, Verdict};
+use self::evidence::{Evidence, EvidenceFiles};
+use self::golden::{GoldenValues, Inputs};
+use self::judgement::{Appraisal, Verdict};
 
 const NONCE_BYTES: usize = 32;
 /// Maximum qualifying data: the largest TPM name minus its algorithm ID.
@@ -95,22 +95,22 @@ pub struct Options {
 #[derive(Debug)]
 pub struct Attestation {
     pub evidence: Evidence,
-    pub files: Files,
-    pub judgement: Judgement,
+    pub files: EvidenceFiles,
+    pub judgement: Appraisal,
 }
 
 pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     let attestation = match attest(options) {
         Ok(attestation) => attestation,
         Err(error) => {
-            let Some(failure) = error.downcast_ref::<Failure>() else {
+            let Some(failure) = error.downcast_ref::<SessionError>() else {
                 return Err(error);
             };
             eprintln!("error: {error:#}");
             return Ok(failure.outcome().into());
         }
     };
-    let holds = attestation.judgement.holds();
+    let holds = attestation.judgement.is_ok();
     if options.json {
         println!("{}", to_json(options, &attestation));
     } else {
@@ -126,27 +126,27 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
 
 /// Boots a machine, fetches the evidence and verifies it.
 pub fn attest(options: &Options) -> anyhow::Result<Attestation> {
-    attest_shaped(options, |shape| shape)
+    attest_with(options, |shape| shape)
 }
 
 /// Like `attest`, but `change` adjusts the machine first.
-pub fn attest_shaped(
+pub fn attest_with(
     options: &Options,
-    change: impl FnOnce(Shape) -> Shape,
+    change: impl FnOnce(QemuConfig) -> QemuConfig,
 ) -> anyhow::Result<Attestation> {
-    tools::require()?;
+    tools::require_installed()?;
     let nonce = nonce(options)?;
     let settings = options.boot_cmdline.as_ref().unwrap_or(&options.cmdline);
     let initrd = options.boot_initrd.as_ref().or(options.initrd.as_ref());
     let machine = shape(options, settings, initrd.map(PathBuf::as_path));
     let machine = shape_options::with_tpm(machine, options.tpm, options.tpm_state.as_deref())?;
     // Fail before building anything.
-    if let Some(problem) = machine.problem() {
+    if let Some(problem) = machine.validation_error() {
         bail!(UserError(problem));
     }
     let machine = change(machine);
     let built = kernel::ensure(Build::Release)?;
-    let golden = Golden::of(&Inputs {
+    let golden = GoldenValues::of(&Inputs {
         boot: options.boot,
         kernel: built.clone(),
         settings: shape(options, &options.cmdline, None).command_line,
@@ -163,7 +163,7 @@ pub fn attest_shaped(
     drop(session);
     let files = evidence.write(&out)?;
     golden::write(&golden, &out)?;
-    let judgement = Judgement::of(&evidence, &files, &golden)?;
+    let judgement = Appraisal::of(&evidence, &files, &golden)?;
     Ok(Attestation {
         evidence,
         files,
@@ -171,8 +171,8 @@ pub fn attest_shaped(
     })
 }
 
-fn shape(options: &Options, settings: &str, initrd: Option<&Path>) -> Shape {
-    let mut shape = Shape::new(options.boot).platform(options.machine);
+fn shape(options: &Options, settings: &str, initrd: Option<&Path>) -> QemuConfig {
+    let mut shape = QemuConfig::new(options.boot).platform(options.machine);
     if !settings.is_empty() {
         shape = shape.setting(settings);
     }
@@ -182,11 +182,11 @@ fn shape(options: &Options, settings: &str, initrd: Option<&Path>) -> Shape {
     shape.setting("shell=framed-json")
 }
 
-fn boot(shape: &Shape, kernel: &Path, deadline: Deadline) -> anyhow::Result<Session> {
+fn boot(shape: &QemuConfig, kernel: &Path, deadline: Deadline) -> anyhow::Result<Session> {
     if !kernel.is_file() {
         bail!(UserError(format!("{} does not exist", kernel.display())));
     }
-    let payload = Payload::prepare(shape, kernel)?;
+    let payload = BootSource::prepare(shape, kernel)?;
     let machine = Machine::start(shape, &payload, deadline)?;
     let mut session = Session::over(SerialLine::to_machine(machine)?);
     session.wait_until_ready(deadline.remaining().unwrap_or_default())?;
@@ -238,7 +238,7 @@ fn print_text(attestation: &Attestation) {
         .iter()
         .filter(|item| item.verdict != Verdict::AsBuilt)
         .count();
-    match (judgement.holds(), count) {
+    match (judgement.is_ok(), count) {
         (true, _) => println!("the machine runs what was built"),
         (false, 0) => println!("the evidence is not valid"),
         (false, count) => println!("the machine does not run what was built: {count} differ"),

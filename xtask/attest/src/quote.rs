@@ -85,7 +85,7 @@ impl<'a> Quote<'a> {
     }
 
     /// Describes any mismatch with this nonce or these SHA-256 PCRs.
-    pub fn problem(&self, nonce: &[u8], registers: &Registers) -> Option<String> {
+    pub fn find_mismatch(&self, nonce: &[u8], registers: &Registers) -> Option<String> {
         if self.nonce != nonce {
             return Some("it answers another nonce".to_string());
         }

@@ -11,7 +11,7 @@ use xtask::outcome::UserError;
 use xtask::process::{self, CommandOutput};
 
 use super::bank::{Bank, hex, parse_hex};
-use super::evidence::Files;
+use super::evidence::EvidenceFiles;
 
 pub const CHECK_QUOTE: &str = "tpm2_checkquote";
 pub const EVENT_LOG: &str = "tpm2_eventlog";
@@ -21,7 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 pub type ReplayedPcrs = BTreeMap<Bank, BTreeMap<usize, Vec<u8>>>;
 
 /// Fails if a required tool is missing.
-pub fn require() -> anyhow::Result<()> {
+pub fn require_installed() -> anyhow::Result<()> {
     for program in [CHECK_QUOTE, EVENT_LOG, xtask::qemu::tpm::PROGRAM] {
         find(program)?;
     }
@@ -38,7 +38,7 @@ fn find(program: &str) -> anyhow::Result<PathBuf> {
 }
 
 /// Verifies the quote's signature, nonce and PCRs.
-pub fn check_quote(files: &Files, nonce: &[u8]) -> anyhow::Result<CommandOutput> {
+pub fn check_quote(files: &EvidenceFiles, nonce: &[u8]) -> anyhow::Result<CommandOutput> {
     let mut command = Command::new(find(CHECK_QUOTE)?);
     command
         .arg("--public")
@@ -54,7 +54,7 @@ pub fn check_quote(files: &Files, nonce: &[u8]) -> anyhow::Result<CommandOutput>
 }
 
 /// Computes the PCRs of every bank from the log.
-pub fn replay(files: &Files) -> anyhow::Result<ReplayedPcrs> {
+pub fn replay(files: &EvidenceFiles) -> anyhow::Result<ReplayedPcrs> {
     let mut command = Command::new(find(EVENT_LOG)?);
     command.arg(files.log());
     let output = process::output(&mut command, Deadline::after(TIMEOUT))?;

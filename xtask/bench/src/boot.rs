@@ -7,7 +7,7 @@ use anyhow::{Context, anyhow};
 use xtask::deadline::Deadline;
 use xtask::kernel::{self, Build};
 use xtask::linux;
-use xtask::qemu::{Boot, Machine, Payload, Platform, Shape};
+use xtask::qemu::{Boot, BootSource, Machine, Platform, QemuConfig};
 use xtask::session::{PROMPT, SerialLine, Session, Terminal};
 
 use super::comparison::{Bench, Comparison, Contender, Sample};
@@ -41,7 +41,7 @@ pub fn bench() -> anyhow::Result<Bench> {
             &format!("Linux {}, to its first process", guest.version),
             linux_shape(*platform, &guest.initramfs, clock_khz),
             guest.kernel.clone(),
-            linux::MARKER,
+            linux::INIT_MARKER,
         ),
         unit: Unit::Time,
         promise: RatioTarget::AtMost(*ratio_max),
@@ -49,22 +49,22 @@ pub fn bench() -> anyhow::Result<Bench> {
     Ok(Bench {
         name: "boot",
         notes: vec![
-            format!("Times run from the start of QEMU's process to the bytes {PROMPT:?} or {:?} on the serial line.", linux::MARKER),
+            format!("Times run from the start of QEMU's process to the bytes {PROMPT:?} or {:?} on the serial line.", linux::INIT_MARKER),
             "QEMU's flags differ only in kernel, initrd and append. Linux has busybox in an uncompressed initramfs, is told to be quiet, and is told the rate of its clock instead of having to measure it.".to_string(),
         ],
         comparisons: comparisons.collect(),
     })
 }
 
-fn shape(platform: Platform) -> Shape {
-    Shape::new(Boot::Pvh).platform(platform).cores(1)
+fn shape(platform: Platform) -> QemuConfig {
+    QemuConfig::new(Boot::Pvh).platform(platform).cores(1)
 }
 
-fn linux_shape(platform: Platform, initramfs: &Path, clock_khz: u64) -> Shape {
+fn linux_shape(platform: Platform, initramfs: &Path, clock_khz: u64) -> QemuConfig {
     shape(platform)
         .setting(LINUX_COMMAND_LINE)
         .setting(&format!("tsc_early_khz={clock_khz}"))
-        .device(&["-initrd", &initramfs.to_string_lossy()])
+        .qemu_args(&["-initrd", &initramfs.to_string_lossy()])
 }
 
 /// The guest's TSC frequency, as measured by RayOS. It is passed to Linux, whose own calibration often fails and hangs
@@ -84,11 +84,11 @@ fn measure_clock_khz() -> anyhow::Result<u64> {
 }
 
 /// A contender that boots this kernel and waits for this text on its serial line.
-fn until(name: &str, shape: Shape, kernel: PathBuf, text: &'static str) -> Contender {
+fn until(name: &str, shape: QemuConfig, kernel: PathBuf, text: &'static str) -> Contender {
     let measure = move || {
         let machine = Machine::start(
             &shape,
-            &Payload::Kernel(kernel.clone()),
+            &BootSource::Kernel(kernel.clone()),
             Deadline::after(START_TIMEOUT),
         )?;
         let (started, command_line) = (machine.started_at(), machine.command_line().to_string());

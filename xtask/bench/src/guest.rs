@@ -9,7 +9,7 @@ use serde_json::Value;
 use xtask::cluster;
 use xtask::deadline::Deadline;
 use xtask::kernel::{self, Build};
-use xtask::qemu::{Machine, Payload, Shape};
+use xtask::qemu::{BootSource, Machine, QemuConfig};
 use xtask::session::{SerialLine, Session, Terminal};
 
 const START_TIMEOUT: Duration = Duration::from_secs(30);
@@ -33,14 +33,14 @@ pub struct Guest {
 }
 
 impl Guest {
-    pub fn boot_rayos(shape: Shape) -> anyhow::Result<Guest> {
+    pub fn boot_rayos(shape: QemuConfig) -> anyhow::Result<Guest> {
         Self::boot_kernel(shape, &kernel::ensure(Build::Release)?)
     }
 
     /// Like `boot_rayos`, with the given kernel.
-    pub fn boot_kernel(shape: Shape, kernel: &Path) -> anyhow::Result<Guest> {
+    pub fn boot_kernel(shape: QemuConfig, kernel: &Path) -> anyhow::Result<Guest> {
         let shape = shape.setting("shell=framed-json");
-        let payload = Payload::prepare(&shape, kernel)?;
+        let payload = BootSource::prepare(&shape, kernel)?;
         let machine = Machine::start(&shape, &payload, Deadline::after(START_TIMEOUT))?;
         let command_line = machine.command_line().to_string();
         let mut session = Session::over(SerialLine::to_machine(machine)?);
@@ -53,15 +53,15 @@ impl Guest {
 
     /// Boots Linux and waits until init prints `marker`.
     pub fn boot_linux(
-        shape: Shape,
+        shape: QemuConfig,
         kernel: &Path,
         initramfs: &Path,
         marker: &str,
     ) -> anyhow::Result<Guest> {
         let shape = shape
             .setting(LINUX_SETTINGS)
-            .device(&["-initrd", &initramfs.to_string_lossy()]);
-        let payload = Payload::Kernel(kernel.to_path_buf());
+            .qemu_args(&["-initrd", &initramfs.to_string_lossy()]);
+        let payload = BootSource::Kernel(kernel.to_path_buf());
         let machine = Machine::start(&shape, &payload, Deadline::after(START_TIMEOUT))?;
         let command_line = machine.command_line().to_string();
         let mut terminal = Terminal::over(SerialLine::to_machine(machine)?);

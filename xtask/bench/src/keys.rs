@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use serde_json::Value;
-use xtask::qemu::devices::{Device, Role};
-use xtask::qemu::{Boot, Shape};
+use xtask::qemu::devices::{Device, DeviceKind};
+use xtask::qemu::{Boot, QemuConfig};
 use xtask::session::{PROMPT, Terminal};
 
 use super::comparison::{Bench, Comparison, Contender, Sample};
@@ -62,9 +62,9 @@ pub fn bench() -> anyhow::Result<Bench> {
 
 impl Consoles {
     fn boot() -> anyhow::Result<Consoles> {
-        let shape = Shape::new(Boot::Pvh)
+        let shape = QemuConfig::new(Boot::Pvh)
             .cores(2)
-            .virtio(Device::new("console0", Role::Console));
+            .with_device(Device::new("console0", DeviceKind::Console));
         let mut serial = Terminal::boot(&shape, BOOT_TIMEOUT)?;
         serial.expect(PROMPT, BOOT_TIMEOUT)?;
         let machine = serial.machine().context("there is no machine")?;

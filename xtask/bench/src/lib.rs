@@ -22,7 +22,7 @@ mod work;
 use std::process::ExitCode;
 
 pub use memory::{PAGES_SOURCE, pages_checked};
-pub use net::linux_guest::with_servers;
+pub use net::linux_guest::linux_with_servers;
 
 use xtask::doctor::{self, Purpose};
 use xtask::outcome::Outcome;

@@ -10,11 +10,11 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use xtask::guest::{self, DISK_BYTES, System};
+use xtask::guest::{self, DISK_BYTES, GuestOs};
 use xtask::kernel::Build;
 use xtask::namespace::Namespace;
 use xtask::qemu::devices::Device;
-use xtask::workspace::Scratch;
+use xtask::workspace::TempDir;
 use xtask::{linux, process, qemu};
 
 use super::comparison::{Bench, Comparison, Contender, Sample};
@@ -61,7 +61,7 @@ struct Host {
     machine: Guest,
     listener: TcpListener,
     shell: Option<BufReader<TcpStream>>,
-    _guards: (Namespace, Scratch),
+    _guards: (Namespace, TempDir),
 }
 
 pub fn bench() -> anyhow::Result<Bench> {
@@ -107,12 +107,12 @@ pub fn bench() -> anyhow::Result<Bench> {
 
 impl Host {
     fn boot(is_rayos: bool) -> anyhow::Result<Self> {
-        let (namespace, scratch) = (network()?, Scratch::new()?);
+        let (namespace, scratch) = (network()?, TempDir::new()?);
         let (image, root) = (scratch.path().join("disk.img"), scratch.path().join("root"));
-        guest::make(System::Debian, &root)?;
+        guest::write_files(GuestOs::Debian, &root)?;
         let shape = shape(&namespace)
             .memory_mib(768)
-            .virtio(Device::disk(image.clone()));
+            .with_device(Device::disk(image.clone()));
         let mut machine = if is_rayos {
             let commands = [
                 "storage create data block 128M",
@@ -134,7 +134,7 @@ impl Host {
         machine.pause()?;
         // Only `TcpStream` has timeout setters; the timeouts also apply to `accept` and to accepted sockets.
         let socket = TcpStream::from(OwnedFd::from(
-            namespace.within(|| TcpListener::bind((HOST, PORT)))??,
+            namespace.run_inside(|| TcpListener::bind((HOST, PORT)))??,
         ));
         socket.set_read_timeout(Some(TIMEOUT))?;
         socket.set_write_timeout(Some(TIMEOUT))?;
@@ -233,7 +233,7 @@ fn kvm(root: &Path) -> anyhow::Result<linux::Guest> {
             .replace("MODULES", &modules.join(" "))
             .replace("QEMU", &monitor.to_string_lossy())
             .replace("SETTINGS", SETTINGS);
-        linux::write_program(&root.join("init"), &init)?;
-        linux::pack(root, "initramfs-kvm")
+        linux::write_executable(&root.join("init"), &init)?;
+        linux::pack_initramfs(root, "initramfs-kvm")
     })
 }

@@ -9,8 +9,8 @@ use std::time::Duration;
 use anyhow::Context;
 use xtask::namespace::Namespace;
 use xtask::process;
-use xtask::qemu::Shape;
-use xtask::workspace::Scratch;
+use xtask::qemu::QemuConfig;
+use xtask::workspace::TempDir;
 
 use super::comparison::Bench;
 use super::disk::image::Image;
@@ -19,7 +19,7 @@ use super::net::guest::{GUEST, HOST, PREFIX_LEN, TapGuest};
 use super::net::linux_guest::{self, MARKER, NGINX};
 use super::net::load::{HTTP_CONNECTIONS, measure_handshakes, measure_http, measure_url};
 use super::quantity::RatioTarget;
-use super::runs::{Metric, NO_WORSE, NamedSystem, Report, SystemUnderTest, compare};
+use super::runs::{Metric, NamedSystem, PARITY_METRICS, Report, SystemUnderTest, compare};
 
 const HAPROXY: &str = "/usr/sbin/haproxy";
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
@@ -117,7 +117,7 @@ struct Proxy {
 /// The proxy's backend server.
 struct Backend {
     server: Child,
-    _files: Scratch,
+    _files: TempDir,
 }
 
 pub fn bench() -> anyhow::Result<Bench> {
@@ -144,7 +144,7 @@ pub fn bench() -> anyhow::Result<Bench> {
         let ours: NamedSystem<Scenario> = (own.to_string(), rayos.clone());
         let values = match load {
             Load::Handshakes => CONNECTION_RATE,
-            _ => NO_WORSE,
+            _ => PARITY_METRICS,
         };
         for (name, peer_port) in peers {
             let peer: NamedSystem<Scenario> = (name.to_string(), linux.clone());
@@ -165,7 +165,7 @@ pub fn bench() -> anyhow::Result<Bench> {
     })
 }
 
-fn boot_rayos(shape: Shape) -> anyhow::Result<Guest> {
+fn boot_rayos(shape: QemuConfig) -> anyhow::Result<Guest> {
     let mut guest = Guest::boot_rayos(shape.setting(&format!("ip={GUEST}/{PREFIX_LEN}")))?;
     guest.format_disk()?;
     for line in [
@@ -180,8 +180,8 @@ fn boot_rayos(shape: Shape) -> anyhow::Result<Guest> {
     Ok(guest)
 }
 
-fn boot_linux(shape: Shape) -> anyhow::Result<Guest> {
-    let linux = linux_guest::with_servers("proxies", &[HAPROXY, NGINX], SERVERS, |root| {
+fn boot_linux(shape: QemuConfig) -> anyhow::Result<Guest> {
+    let linux = linux_guest::linux_with_servers("proxies", &[HAPROXY, NGINX], SERVERS, |root| {
         let host = HOST.to_string();
         fs::write(
             root.join("haproxy.cfg"),
@@ -208,7 +208,7 @@ impl Proxy {
     /// Starts the backend first, so that the guest's health checks find it.
     fn boot(
         image: Option<Image>,
-        boot: fn(Shape) -> anyhow::Result<Guest>,
+        boot: fn(QemuConfig) -> anyhow::Result<Guest>,
     ) -> anyhow::Result<Self> {
         let mut _backend = None;
         let tap = TapGuest::boot(image, |shape, namespace| {
@@ -221,7 +221,7 @@ impl Proxy {
 
 impl Backend {
     fn start(namespace: &Namespace) -> anyhow::Result<Backend> {
-        let files = Scratch::new().context("cannot create a temporary directory")?;
+        let files = TempDir::new().context("cannot create a temporary directory")?;
         let configuration = BACKEND_CONF.replace("HOST", &HOST.to_string());
         fs::write(files.path().join("nginx.conf"), configuration)?;
         let mut server = namespace.command("nginx")?;
@@ -261,6 +261,6 @@ impl SystemUnderTest<Scenario> for Proxy {
 
 impl Drop for Backend {
     fn drop(&mut self) {
-        process::stop_with_descendants(&mut self.server);
+        process::kill_tree(&mut self.server);
     }
 }

@@ -58,7 +58,7 @@ impl Metric {
 }
 
 /// Throughput and latency at least as good as the peer's.
-pub const NO_WORSE: &[Metric] = &[
+pub const PARITY_METRICS: &[Metric] = &[
     Metric::rate("requests", RatioTarget::AtLeast(1.0)),
     Metric::latency("P50", |it| it.p50, RatioTarget::AtMost(1.0)),
     Metric::latency("P99", |it| it.p99, RatioTarget::AtMost(1.0)),

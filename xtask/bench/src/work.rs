@@ -21,7 +21,7 @@ use super::net::guest::{GUEST, PREFIX_LEN, TapGuest};
 use super::net::load::{self, HTTP_SECONDS, ROUND_TRIPS, TRANSFER_BYTES, WARM_UP_TRIPS};
 use super::quantity::{RatioTarget, Unit};
 use super::raft::single;
-use super::raft::writers::{self, Dialect};
+use super::raft::writers::{self, WriteProtocol};
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 /// 256 MiB for the load, plus 1 MiB at each end.
@@ -83,7 +83,9 @@ const LOADS: &[Load] = &[
         machine.transfer(load::receive_stream)
     }),
     Kind::Plain.load("TCP round trip of a byte", "round trip", |machine| {
-        machine.namespace.within(|| load::round_trips(GUEST))??;
+        machine
+            .namespace
+            .run_inside(|| load::round_trips(GUEST))??;
         Ok((WARM_UP_TRIPS + ROUND_TRIPS) as f64)
     }),
     Kind::Plain.load("HTTP, 16 connections", "request", |machine| {
@@ -159,10 +161,10 @@ fn boot(kind: Kind, kernel: &Path, settings: &str, name: &str) -> anyhow::Result
     TapGuest::boot(Some(Image::in_cache(&name, mib)?), |shape, _| {
         let shape = shape
             .setting(&format!("ip={GUEST}/{PREFIX_LEN} {offers} {settings}"))
-            .device(&COUNT_INSTRUCTIONS);
+            .qemu_args(&COUNT_INSTRUCTIONS);
         let mut guest = Guest::boot_kernel(shape, kernel)?;
         match kind {
-            Kind::Plain => disk_load::check_rayos(&mut guest)?,
+            Kind::Plain => disk_load::check_disk_is_blank(&mut guest)?,
             Kind::Store => guest.format_disk()?,
         }
         wait_until_measured(&mut guest)?;
@@ -185,7 +187,7 @@ impl TapGuest {
 
     /// Runs a transfer from `bench net`, and returns the number of KiB transferred.
     fn transfer(&self, work: fn(Ipv4Addr) -> anyhow::Result<f64>) -> anyhow::Result<f64> {
-        self.namespace.within(|| work(GUEST))??;
+        self.namespace.run_inside(|| work(GUEST))??;
         Ok((TRANSFER_BYTES / 1024) as f64)
     }
 
@@ -198,8 +200,8 @@ impl TapGuest {
 
     fn use_store(&self, command: &str, requests: u32) -> anyhow::Result<f64> {
         let address = (GUEST, single::PORT).into();
-        let served = || writers::wait_until_served(Dialect::Redis, address);
-        self.namespace.within(served)??;
+        let served = || writers::wait_until_served(WriteProtocol::Redis, address);
+        self.namespace.run_inside(served)??;
         single::redis_benchmark(&self.namespace, command, 1, requests)?;
         Ok(requests.into())
     }

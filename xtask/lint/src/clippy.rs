@@ -64,7 +64,8 @@ fn bare_metal() -> anyhow::Result<Command> {
 fn run(label: &str, mut command: Command) -> anyhow::Result<Vec<Finding>> {
     // Warnings are not denied, so that clippy continues with the next crate; each still counts as a finding.
     command.args(["--message-format=short", "--keep-going"]);
-    let (is_success, output) = progress::capture(label, &mut command, Deadline::after(TIMEOUT))?;
+    let (is_success, output) =
+        progress::run_with_output(label, &mut command, Deadline::after(TIMEOUT))?;
     let findings = output.lines().filter_map(read).collect::<Vec<_>>();
     if !is_success && findings.is_empty() {
         bail!("clippy failed: {}", output.trim());
@@ -91,10 +92,10 @@ fn read(line: &str) -> Option<Finding> {
 mod interop {
     use super::*;
     use std::fs;
-    use xtask::workspace::Scratch;
+    use xtask::workspace::TempDir;
 
     fn found(program: &str) -> Vec<String> {
-        let scratch = Scratch::new().unwrap();
+        let scratch = TempDir::new().unwrap();
         let manifest = "[package]\nname = \"a\"\nedition = \"2024\"\n[workspace]\n";
         fs::create_dir(scratch.path().join("src")).unwrap();
         fs::write(scratch.path().join("Cargo.toml"), manifest).unwrap();

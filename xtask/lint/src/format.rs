@@ -74,10 +74,10 @@ mod interop {
     use crate::source::Source;
     use crate::tests::findings;
     use std::fs;
-    use xtask::workspace::Scratch;
+    use xtask::workspace::TempDir;
 
     fn found(program: &str) -> Vec<String> {
-        let scratch = Scratch::new().unwrap();
+        let scratch = TempDir::new().unwrap();
         let manifest = "[package]\nname = \"a\"\nedition = \"2024\"\n[workspace]\n";
         fs::create_dir(scratch.path().join("src")).unwrap();
         fs::write(scratch.path().join("Cargo.toml"), manifest).unwrap();

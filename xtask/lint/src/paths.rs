@@ -146,7 +146,7 @@ mod tests {
 
     fn read(text: &str) -> Vec<String> {
         let module = module_of("net/dhcp/lease.rs");
-        let found = used_paths(&tokens::read(text, false), &module);
+        let found = used_paths(&tokens::tokenize(text, false), &module);
         found.iter().map(|path| path.segments.join("::")).collect()
     }
 

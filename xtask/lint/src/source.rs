@@ -70,7 +70,7 @@ impl Source {
     pub fn new(path: &str, text: impl Into<String>) -> Self {
         let text = text.into();
         let tokens = match path.ends_with(".rs") {
-            true => tokens::read(&text, is_test_path(path)),
+            true => tokens::tokenize(&text, is_test_path(path)),
             false => Vec::new(),
         };
         Self {

@@ -24,7 +24,7 @@ pub enum Kind {
 }
 
 /// Splits a file into tokens. Returns no tokens if the text is not Rust.
-pub fn read(text: &str, is_test: bool) -> Vec<Token> {
+pub fn tokenize(text: &str, is_test: bool) -> Vec<Token> {
     let mut tokens = Vec::new();
     if let Ok(stream) = text.parse() {
         flatten(stream, is_test, &mut tokens);
@@ -153,7 +153,7 @@ mod tests {
 
     /// The words of `text`, with test-only words marked by `*`.
     fn words(text: &str) -> String {
-        let tokens = read(text, false);
+        let tokens = tokenize(text, false);
         let words = tokens.iter().filter(|token| token.kind == Kind::Word);
         words
             .map(|token| format!("{}{} ", token.text, if token.is_test { "*" } else { "" }))
@@ -178,12 +178,16 @@ mod tests {
             "cfg* all* test* unix* use* a* b* use c "
         );
         assert_eq!(words("#[test] fn a() {} fn b() {}"), "test* fn* a* fn b ");
-        assert!(read("fn a() {}", true).iter().all(|token| token.is_test));
+        assert!(
+            tokenize("fn a() {}", true)
+                .iter()
+                .all(|token| token.is_test)
+        );
     }
 
     #[test]
     fn tokens_know_their_line() {
-        let tokens = read("fn a() {\n    b\n}\n", false);
+        let tokens = tokenize("fn a() {\n    b\n}\n", false);
         let lines = Vec::from_iter(tokens.iter().map(|it| format!("{}{}", it.text, it.line)));
         assert_eq!(lines, ["fn1", "a1", "(1", ")1", "{1", "b2", "}3"]);
         assert!(matches_at(&tokens, 1, &["a", "(", ")"]));

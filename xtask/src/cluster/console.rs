@@ -32,7 +32,7 @@ pub struct Console {
 
 /// The result of a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum LineOutcome {
     Succeeded,
     Failed,
     Quit,
@@ -62,10 +62,14 @@ impl Console {
     }
 
     /// Executes a line and shows its output.
-    pub fn execute(&mut self, line: &str, show: &mut dyn FnMut(&str)) -> anyhow::Result<Verdict> {
+    pub fn execute(
+        &mut self,
+        line: &str,
+        show: &mut dyn FnMut(&str),
+    ) -> anyhow::Result<LineOutcome> {
         let line = line.trim();
         if line.is_empty() || line.starts_with('#') {
-            return Ok(Verdict::Succeeded);
+            return Ok(LineOutcome::Succeeded);
         }
         match parse(line)? {
             None => self.run(self.at, line, show),
@@ -73,16 +77,25 @@ impl Console {
         }
     }
 
-    fn run(&mut self, node: u8, line: &str, show: &mut dyn FnMut(&str)) -> anyhow::Result<Verdict> {
+    fn run(
+        &mut self,
+        node: u8,
+        line: &str,
+        show: &mut dyn FnMut(&str),
+    ) -> anyhow::Result<LineOutcome> {
         let answer = self.cluster.run(node, line)?;
         show(&answer.output);
         Ok(match answer.ok {
-            true => Verdict::Succeeded,
-            false => Verdict::Failed,
+            true => LineOutcome::Succeeded,
+            false => LineOutcome::Failed,
         })
     }
 
-    fn act(&mut self, act: Directive<'_>, show: &mut dyn FnMut(&str)) -> anyhow::Result<Verdict> {
+    fn act(
+        &mut self,
+        act: Directive<'_>,
+        show: &mut dyn FnMut(&str),
+    ) -> anyhow::Result<LineOutcome> {
         let switch = self.cluster.switch();
         let mut faults = switch.faults();
         match act {
@@ -91,14 +104,14 @@ impl Console {
                 self.at = node;
             }
             Directive::All(line) => {
-                let mut verdict = Verdict::Succeeded;
+                let mut verdict = LineOutcome::Succeeded;
                 for node in self.cluster.node_numbers() {
                     show(&format!("node {node}:\n"));
                     let result = self.run(node, line, show).unwrap_or_else(|error| {
                         show(&format!("error: {error:#}\n"));
-                        Verdict::Failed
+                        LineOutcome::Failed
                     });
-                    if result == Verdict::Failed {
+                    if result == LineOutcome::Failed {
                         verdict = result;
                     }
                 }
@@ -107,7 +120,7 @@ impl Console {
             Directive::Nodes => show(&self.cluster.to_string()),
             Directive::Cut(links) => {
                 for (from, to) in links {
-                    self.cluster.cut(from, to)?;
+                    self.cluster.cut_link(from, to)?;
                 }
             }
             Directive::CutOff(node) => self.cluster.isolate(node)?,
@@ -124,9 +137,9 @@ impl Console {
             Directive::Restart(node) => self.cluster.start(&[node])?,
             Directive::Wait(span) => std::thread::sleep(span),
             Directive::Help => show(HELP),
-            Directive::Quit => return Ok(Verdict::Quit),
+            Directive::Quit => return Ok(LineOutcome::Quit),
         }
-        Ok(Verdict::Succeeded)
+        Ok(LineOutcome::Succeeded)
     }
 }
 
@@ -192,7 +205,8 @@ mod tests {
 
     #[test]
     fn an_isolated_node_is_not_cut_from_itself() {
-        let mut console = Console::new(Cluster::new(&crate::cluster::Plan::new(2)).unwrap());
+        let mut console =
+            Console::new(Cluster::new(&crate::cluster::ClusterConfig::new(2)).unwrap());
         console.execute("! cut 1", &mut |_| {}).unwrap();
         assert_eq!(console.cluster.switch().cuts(), [(0, 1), (1, 0)]);
     }

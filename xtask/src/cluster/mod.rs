@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use anyhow::Context;
 
-pub use console::{Console, Verdict};
-pub use nodes::{Cluster, Plan, format_disk};
+pub use console::{Console, LineOutcome};
+pub use nodes::{Cluster, ClusterConfig, format_disk};
 pub use switch::{Counters, NetworkFaults, Switch};
 
 use crate::doctor::{self, Purpose};
@@ -90,8 +90,8 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
 }
 
 impl Options {
-    fn plan(&self) -> Plan {
-        let mut plan = Plan::new(self.nodes);
+    fn plan(&self) -> ClusterConfig {
+        let mut plan = ClusterConfig::new(self.nodes);
         plan.machine = plan.machine.cores(self.smp).memory_mib(self.mem);
         if !self.release {
             plan.machine.build = Build::Quick;
@@ -135,12 +135,12 @@ fn run_console(
         }
         let verdict = console.execute(&line, &mut show).unwrap_or_else(|error| {
             show(&format!("error: {error:#}\n"));
-            Verdict::Failed
+            LineOutcome::Failed
         });
         match verdict {
-            Verdict::Quit => break,
-            Verdict::Failed if !is_interactive => outcome = Outcome::Failure,
-            Verdict::Failed | Verdict::Succeeded => {}
+            LineOutcome::Quit => break,
+            LineOutcome::Failed if !is_interactive => outcome = Outcome::Failure,
+            LineOutcome::Failed | LineOutcome::Succeeded => {}
         }
         if is_interactive {
             show(&format!("node {}> ", console.at));

@@ -9,11 +9,11 @@ use anyhow::{Context, bail};
 
 use super::switch::{NetworkFaults, Switch};
 use crate::deadline::Deadline;
-use crate::qemu::devices::{Backend, Device, Role};
-use crate::qemu::forward::{self, Forward};
-use crate::qemu::{Boot, Shape, TpmInterface, persistent_disk};
+use crate::qemu::devices::{Device, DeviceKind, NetBackend};
+use crate::qemu::forward::{self, PortForward};
+use crate::qemu::{Boot, QemuConfig, TpmInterface, persistent_disk};
 use crate::session::{Answer, Session};
-use crate::workspace::Scratch;
+use crate::workspace::TempDir;
 
 /// (host, guest) port pairs of the first node; later nodes use the following host ports.
 const PORTS: [(u16, u16); 5] = [
@@ -30,10 +30,10 @@ const DISK_BYTES: u64 = 4 << 30;
 
 /// The configuration of a cluster.
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub struct ClusterConfig {
     pub nodes: u8,
     /// Template for every machine, without network and disk.
-    pub machine: Shape,
+    pub machine: QemuConfig,
     /// Settings that only one node has.
     pub own_settings: Vec<(u8, String)>,
     /// A node that does not get the cluster key.
@@ -49,11 +49,11 @@ pub struct Plan {
     pub has_usual_ports: bool,
 }
 
-impl Plan {
-    pub fn new(nodes: u8) -> Plan {
-        Plan {
+impl ClusterConfig {
+    pub fn new(nodes: u8) -> ClusterConfig {
+        ClusterConfig {
             nodes,
-            machine: Shape::new(Boot::Pvh).cores(1).memory_mib(128),
+            machine: QemuConfig::new(Boot::Pvh).cores(1).memory_mib(128),
             own_settings: Vec::new(),
             keyless_node: None,
             faults: NetworkFaults::default(),
@@ -65,8 +65,8 @@ impl Plan {
     }
 
     /// Plans a cluster that all its nodes bootstrap together. `settings` applies to each node.
-    pub fn of_founders(nodes: u8, settings: &str) -> Plan {
-        let mut plan = Plan::new(nodes);
+    pub fn bootstrapped(nodes: u8, settings: &str) -> ClusterConfig {
+        let mut plan = ClusterConfig::new(nodes);
         plan.machine = plan
             .machine
             .setting(format!("founders={nodes} {settings}").trim_end());
@@ -74,7 +74,7 @@ impl Plan {
     }
 
     /// Adds settings to the command line of one node.
-    pub fn setting(mut self, node: u8, setting: &str) -> Plan {
+    pub fn setting(mut self, node: u8, setting: &str) -> ClusterConfig {
         self.own_settings.push((node, setting.to_string()));
         self
     }
@@ -82,16 +82,16 @@ impl Plan {
     /// Creates a powered-off node with its switch port and disk.
     pub fn node(&self, node: u8, switch: &Switch, disks: &Path) -> anyhow::Result<Node> {
         // Each node has a directory, so that it finds its own disk again.
-        let disk = persistent_disk::take(&disks.join(format!("node{node}")))?;
+        let disk = persistent_disk::lock_free_image(&disks.join(format!("node{node}")))?;
         let address = |port: u8| format!("52:54:00:52:{port:02x}:{node:02x}");
         let lan = switch.backend(usize::from(node - 1));
         let mut shape = self
             .machine
             .clone()
-            .virtio(Device::network("net0", Backend::User, &address(0)))
-            .virtio(Device::network("net1", lan, &address(1)))
-            .virtio(Device::disk(disk.image.clone()))
-            .virtio(Device::new("entropy0", Role::Entropy))
+            .with_device(Device::network("net0", NetBackend::User, &address(0)))
+            .with_device(Device::network("net1", lan, &address(1)))
+            .with_device(Device::disk(disk.image.clone()))
+            .with_device(Device::new("entropy0", DeviceKind::Entropy))
             .setting(&format!("node={node}"));
         shape.held.push(disk.lock);
         if self.has_tpm {
@@ -116,10 +116,10 @@ impl Plan {
 /// One machine of the cluster. It may be powered off.
 #[derive(Debug)]
 pub struct Node {
-    pub shape: Shape,
+    pub shape: QemuConfig,
     image: PathBuf,
     session: Option<Session>,
-    forwards: Vec<Forward>,
+    forwards: Vec<PortForward>,
 }
 
 /// A running cluster, stopped on drop. Nodes are numbered from 1.
@@ -129,13 +129,13 @@ pub struct Cluster {
     nodes: Vec<Node>,
     switch: Switch,
     has_usual_ports: bool,
-    _scratch: Scratch,
+    _scratch: TempDir,
 }
 
 impl Cluster {
     /// Creates the switch and the nodes, which are powered off.
-    pub(super) fn new(plan: &Plan) -> anyhow::Result<Cluster> {
-        let scratch = Scratch::new().context("cannot create a temporary directory")?;
+    pub(super) fn new(plan: &ClusterConfig) -> anyhow::Result<Cluster> {
+        let scratch = TempDir::new().context("cannot create a temporary directory")?;
         let switch = Switch::new(
             scratch.path(),
             usize::from(plan.nodes),
@@ -153,7 +153,7 @@ impl Cluster {
     }
 
     /// Boots all nodes and waits until their shells are ready.
-    pub fn boot(plan: &Plan) -> anyhow::Result<Cluster> {
+    pub fn boot(plan: &ClusterConfig) -> anyhow::Result<Cluster> {
         let mut cluster = Cluster::new(plan)?;
         let all: Vec<u8> = cluster.node_numbers().collect();
         cluster.start(&all)?;
@@ -217,7 +217,7 @@ impl Cluster {
     }
 
     /// The host loopback port forwarded to `guest_port`, which must be in `PORTS`.
-    pub fn port(&self, number: u8, guest_port: u16) -> Option<u16> {
+    pub fn host_port(&self, number: u8, guest_port: u16) -> Option<u16> {
         let node = &self.nodes[self.index(number).ok()?];
         let mut forwards = node.forwards.iter();
         let forward = forwards.find(|forward| forward.guest_port == guest_port)?;
@@ -250,7 +250,7 @@ impl Cluster {
     }
 
     /// Blocks traffic from `from` to `to`, in that direction only.
-    pub fn cut(&self, from: u8, to: u8) -> anyhow::Result<()> {
+    pub fn cut_link(&self, from: u8, to: u8) -> anyhow::Result<()> {
         self.switch.cut(self.index(from)?, self.index(to)?);
         Ok(())
     }
@@ -258,7 +258,7 @@ impl Cluster {
     /// Blocks all traffic between a node and the others.
     pub fn isolate(&self, node: u8) -> anyhow::Result<()> {
         let mut others = self.node_numbers().filter(|other| *other != node);
-        others.try_for_each(|other| self.cut(node, other).and(self.cut(other, node)))
+        others.try_for_each(|other| self.cut_link(node, other).and(self.cut_link(other, node)))
     }
 
     fn node(&mut self, number: u8) -> anyhow::Result<&mut Node> {
@@ -289,7 +289,7 @@ impl Node {
                 return forward::open_free(machine, &self.shape, *guest_port);
             }
             let usual = first + u16::from(number) - 1;
-            forward::open_near(machine, &self.shape, usual, *guest_port)
+            forward::open_preferred(machine, &self.shape, usual, *guest_port)
         });
         self.forwards = forwards.collect::<anyhow::Result<_>>()?;
         Ok(())

@@ -14,7 +14,7 @@ use anyhow::Context;
 use fastrand::Rng;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use crate::qemu::devices::Backend;
+use crate::qemu::devices::NetBackend;
 
 const FRAME_BYTES_MAX: usize = 1 << 16;
 /// Frames queued per machine; further frames are dropped.
@@ -90,8 +90,8 @@ impl Switch {
     }
 
     /// The backend for a machine's network device.
-    pub fn backend(&self, index: usize) -> Backend {
-        Backend::Datagrams {
+    pub fn backend(&self, index: usize) -> NetBackend {
+        NetBackend::Datagrams {
             local: machine_socket(&self.directory, index),
             remote: switch_socket(&self.directory, index),
         }
@@ -278,11 +278,11 @@ impl Forwarder {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workspace::Scratch;
+    use crate::workspace::TempDir;
 
     /// A switch and the sockets that QEMU would have.
-    fn network(faults: NetworkFaults) -> (Switch, Vec<UnixDatagram>, Scratch) {
-        let scratch = Scratch::new().unwrap();
+    fn network(faults: NetworkFaults) -> (Switch, Vec<UnixDatagram>, TempDir) {
+        let scratch = TempDir::new().unwrap();
         let switch = Switch::new(scratch.path(), 3, faults, 1).unwrap();
         let machine = |index| {
             let socket = UnixDatagram::bind(machine_socket(scratch.path(), index)).unwrap();

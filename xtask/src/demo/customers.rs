@@ -14,12 +14,12 @@ use crate::serve_once::request_once;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Default)]
-pub struct Tally {
+pub struct RequestStats {
     answered: usize,
     pub failures: Vec<String>,
 }
 
-impl fmt::Display for Tally {
+impl fmt::Display for RequestStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
@@ -30,7 +30,7 @@ impl fmt::Display for Tally {
     }
 }
 
-impl Tally {
+impl RequestStats {
     fn add_wrk(&mut self, wrk: Child) -> anyhow::Result<()> {
         // wrk prints its summary on SIGINT.
         Command::new("sh")
@@ -61,7 +61,7 @@ impl Tally {
 }
 
 fn start_wrk(port: u16) -> Option<std::io::Result<Child>> {
-    let mut wrk = process::dying_with_parent(&process::find_program("wrk")?);
+    let mut wrk = process::bound_command(&process::find_program("wrk")?);
     wrk.args([
         "-t1",
         "-c2",
@@ -79,10 +79,10 @@ fn start_wrk(port: u16) -> Option<std::io::Result<Child>> {
 }
 
 /// Runs one client at each port for as long as `work` takes.
-pub fn during<T>(
+pub fn with_load<T>(
     ports: &[u16],
     work: impl FnOnce() -> anyhow::Result<T>,
-) -> anyhow::Result<(T, Tally)> {
+) -> anyhow::Result<(T, RequestStats)> {
     let wrks = ports
         .iter()
         .filter_map(|port| start_wrk(*port))
@@ -104,7 +104,7 @@ pub fn during<T>(
             .collect();
         let result = work();
         is_over.store(true, Ordering::Relaxed);
-        let mut tally = Tally::default();
+        let mut tally = RequestStats::default();
         for wrk in wrks {
             tally.add_wrk(wrk)?;
         }

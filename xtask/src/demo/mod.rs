@@ -9,13 +9,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use serde_json::{Map, Value};
 
-use crate::cluster::{Cluster, Plan};
+use crate::cluster::{Cluster, ClusterConfig};
 use crate::doctor::{self, Purpose};
 use crate::examples;
 use crate::kernel::{self, Build};
 use crate::outcome::Outcome;
 use crate::serve_once::serve_once;
-use crate::workspace::Scratch;
+use crate::workspace::TempDir;
 
 const SERVICES: [&str; 4] = ["shop", "cart", "stock", "search"];
 const REPLICAS: usize = 3;
@@ -29,10 +29,10 @@ pub struct Options {}
 
 pub fn command(_: &Options) -> anyhow::Result<ExitCode> {
     doctor::ensure_installed(&[Purpose::Build, Purpose::Run, Purpose::Programs])?;
-    let scratch = Scratch::new()?;
+    let scratch = TempDir::new()?;
     let program = examples::build("examples/web.rs", scratch.path())?;
     kernel::ensure(Build::Release)?;
-    let _cluster = show(std::fs::read(program)?)?;
+    let _cluster = run_demo(std::fs::read(program)?)?;
     if io::stdin().is_terminal() {
         println!("the cluster keeps running; press Enter to stop it");
         io::stdin().read_line(&mut String::new())?;
@@ -41,7 +41,7 @@ pub fn command(_: &Options) -> anyhow::Result<ExitCode> {
 }
 
 /// Runs the demo with `program` as the HTTP handler, timing each step. Requests may fail only when a node is killed.
-pub fn show(program: Vec<u8>) -> anyhow::Result<Cluster> {
+pub fn run_demo(program: Vec<u8>) -> anyhow::Result<Cluster> {
     let began = Instant::now();
     let mut demo = Demo::boot("")?;
     let leader = demo.leader()?;
@@ -85,7 +85,7 @@ pub struct Demo {
 impl Demo {
     /// Boots the cluster and waits for a leader.
     pub fn boot(settings: &str) -> anyhow::Result<Self> {
-        let mut plan = Plan::new(3);
+        let mut plan = ClusterConfig::new(3);
         plan.has_usual_ports = true;
         plan.machine = plan
             .machine
@@ -102,7 +102,7 @@ impl Demo {
 
     pub fn pull(&mut self, image: &str, program: Vec<u8>) -> anyhow::Result<()> {
         let (port, _) = serve_once(program)?;
-        self.ask(&format!("containers pull http://10.0.2.2:{port}/ {image}"))
+        self.run(&format!("containers pull http://10.0.2.2:{port}/ {image}"))
             .map(drop)
     }
 
@@ -110,10 +110,10 @@ impl Demo {
         let began = Instant::now();
         self.pull("web", program)?;
         for service in SERVICES {
-            self.ask(&run_line(service))?;
+            self.run(&run_line(service))?;
         }
-        self.ask("mesh route all --path / --host localhost --to shop")?;
-        self.until("all services run", Self::is_converged)?;
+        self.run("mesh route all --path / --host localhost --to shop")?;
+        self.wait_until("all services run", Self::is_converged)?;
         println!(
             "started {} containers of {} services in {:.1?}",
             SERVICES.len() * REPLICAS,
@@ -123,7 +123,7 @@ impl Demo {
         for (name, port) in [("shop", MESH_PORT), ("dashboard", 80)] {
             let port = self
                 .cluster
-                .port(1, port)
+                .host_port(1, port)
                 .context("the port is not forwarded")?;
             customers::get(port, "localhost")?;
             println!("the {name} answers at http://localhost:{port}/");
@@ -132,9 +132,9 @@ impl Demo {
     }
 
     fn change(&mut self, done: &str, line: &str) -> anyhow::Result<()> {
-        let (took, tally) = customers::during(&self.mesh_ports(None), || {
-            self.ask(line)?;
-            self.until(line, Self::is_converged)
+        let (took, tally) = customers::with_load(&self.mesh_ports(None), || {
+            self.run(line)?;
+            self.wait_until(line, Self::is_converged)
         })?;
         println!("{done} in {took:.1?}: {tally}");
         ensure!(tally.failures.is_empty(), "{}", tally.failures[0]);
@@ -150,8 +150,8 @@ impl Demo {
         let name = names
             .find(|it| it.starts_with("shop"))
             .context("no container to migrate")?;
-        let (answer, tally) = customers::during(&self.mesh_ports(None), || {
-            self.ask(&format!("schedule migrate {name} 2"))
+        let (answer, tally) = customers::with_load(&self.mesh_ports(None), || {
+            self.run(&format!("schedule migrate {name} 2"))
         })?;
         println!("{}: {tally}", answer.trim());
         ensure!(tally.failures.is_empty(), "{}", tally.failures[0]);
@@ -161,30 +161,30 @@ impl Demo {
     fn kill_leader(&mut self) -> anyhow::Result<()> {
         let leader = self.leader()?;
         self.at = leader % 3 + 1;
-        self.ask("monitor add node-down cluster_nodes_gone > 0 quiet 1s")?;
+        self.run("monitor add node-down cluster_nodes_gone > 0 quiet 1s")?;
         let killed = Instant::now();
-        let (took, tally) = customers::during(&self.mesh_ports(Some(leader)), || {
+        let (took, tally) = customers::with_load(&self.mesh_ports(Some(leader)), || {
             self.cluster.crash(leader)?;
-            self.until("the containers are replaced", |demo| {
+            self.wait_until("the containers are replaced", |demo| {
                 demo.is_complete_without(leader)
             })
         })?;
         println!(
             "killed node {leader}, the leader; its containers ran elsewhere after {took:.1?}: {tally}"
         );
-        self.until("the alert fires", Self::is_alerting)?;
+        self.wait_until("the alert fires", Self::is_alerting)?;
         println!(
             "the alert node-down was firing after {:.1?}",
             killed.elapsed()
         );
         let restarted = Instant::now();
         self.cluster.start(&[leader])?;
-        self.until("the alert resolves", |demo| Ok(!demo.is_alerting()?))?;
+        self.wait_until("the alert resolves", |demo| Ok(!demo.is_alerting()?))?;
         println!(
             "restarted node {leader}; the alert resolved after {:.1?}",
             restarted.elapsed()
         );
-        self.until("all nodes report", |demo| {
+        self.wait_until("all nodes report", |demo| {
             Ok(demo
                 .rows("schedule nodes")?
                 .iter()
@@ -199,13 +199,13 @@ impl Demo {
             .node_numbers()
             .filter(|node| Some(*node) != except);
         nodes
-            .filter_map(|node| self.cluster.port(node, MESH_PORT))
+            .filter_map(|node| self.cluster.host_port(node, MESH_PORT))
             .collect()
     }
 
     fn leader(&mut self) -> anyhow::Result<u8> {
         let mut leader = 0;
-        self.until("a node leads", |demo| {
+        self.wait_until("a node leads", |demo| {
             leader = leader % 3 + 1;
             Ok(demo
                 .cluster
@@ -239,7 +239,7 @@ impl Demo {
             .any(|it| it["alert"] == "node-down" && it["state"] == "firing"))
     }
 
-    pub fn until(
+    pub fn wait_until(
         &mut self,
         what: &str,
         mut holds: impl FnMut(&mut Self) -> anyhow::Result<bool>,
@@ -249,14 +249,14 @@ impl Demo {
             ensure!(
                 began.elapsed() < STEP_TIMEOUT,
                 "timed out: {what}\n{}",
-                self.ask("schedule containers; schedule nodes; schedule migration")?
+                self.run("schedule containers; schedule nodes; schedule migration")?
             );
             std::thread::sleep(POLL_INTERVAL);
         }
         Ok(began.elapsed())
     }
 
-    pub fn ask(&mut self, line: &str) -> anyhow::Result<String> {
+    pub fn run(&mut self, line: &str) -> anyhow::Result<String> {
         let answer = self.cluster.run(self.at, line)?;
         ensure!(answer.ok, "{line}: {}", answer.output.trim());
         Ok(answer.output)
@@ -264,7 +264,7 @@ impl Demo {
 
     /// Runs a command and returns the rows of its first table, keyed by column name.
     pub fn rows(&mut self, command: &str) -> anyhow::Result<Vec<Map<String, Value>>> {
-        let answer: Value = serde_json::from_str(&self.ask(&format!("{command} | json"))?)?;
+        let answer: Value = serde_json::from_str(&self.run(&format!("{command} | json"))?)?;
         let items = |value: &Value| value.as_array().cloned().unwrap_or_default();
         let table = &answer["report"][0];
         let columns = items(&table["columns"]);

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use anyhow::{bail, ensure};
 
-use super::needs::Finding;
-use super::remedy::{Privilege, Remedy, System};
+use super::needs::ProbeResult;
+use super::remedy::{HostSystem, InstallMethod, Privilege};
 use crate::deadline::Deadline;
 use crate::outcome::UserError;
 use crate::{linux, process, progress, workspace};
@@ -22,26 +22,26 @@ pub type Confirm = dyn Fn(&str) -> anyhow::Result<()>;
 
 /// Installation steps, in order.
 #[derive(Debug, Default)]
-pub struct Plan {
+pub struct InstallPlan {
     rustup: Vec<(String, Vec<&'static str>)>,
     packages: Vec<&'static str>,
     crates: Vec<&'static str>,
     wants_linux_kernel: bool,
 }
 
-impl Plan {
+impl InstallPlan {
     /// Groups the remedies; fails if one needs manual action.
-    pub fn new(missing: &[&Finding], system: &System) -> anyhow::Result<Plan> {
-        let mut plan = Plan::default();
+    pub fn new(missing: &[&ProbeResult], system: &HostSystem) -> anyhow::Result<InstallPlan> {
+        let mut plan = InstallPlan::default();
         for finding in missing {
             match finding.need.remedy(system) {
-                Remedy::Packages(names) => plan.add_packages(&names),
-                Remedy::Rustup(arguments, or_packages) => {
+                InstallMethod::Packages(names) => plan.add_packages(&names),
+                InstallMethod::Rustup(arguments, or_packages) => {
                     plan.rustup.push((arguments, or_packages))
                 }
-                Remedy::Crate(name) => plan.crates.push(name),
-                Remedy::LinuxKernel => plan.wants_linux_kernel = true,
-                Remedy::Advice(text) => {
+                InstallMethod::Crate(name) => plan.crates.push(name),
+                InstallMethod::LinuxKernel => plan.wants_linux_kernel = true,
+                InstallMethod::Advice(text) => {
                     bail!(UserError(format!("missing: {}; {text}", finding.need.name)))
                 }
             }
@@ -50,7 +50,7 @@ impl Plan {
     }
 
     /// Installs everything. `confirm` is asked before each step, and may refuse it with an error.
-    pub fn execute(mut self, system: &System, confirm: &Confirm) -> anyhow::Result<()> {
+    pub fn execute(mut self, system: &HostSystem, confirm: &Confirm) -> anyhow::Result<()> {
         for (arguments, or_packages) in std::mem::take(&mut self.rustup) {
             let line = format!("rustup {arguments}");
             confirm(&format!("Run `{line}`?"))?;
@@ -129,7 +129,7 @@ fn matching_utilities(qemu_policy: &str, utilities_policy: &str) -> Option<Strin
         .then(|| format!("{QEMU_UTILITIES}={wanted}"))
 }
 
-fn apt_get(arguments: &[&str], system: &System) -> anyhow::Result<()> {
+fn apt_get(arguments: &[&str], system: &HostSystem) -> anyhow::Result<()> {
     let mut command = match system.privilege {
         Privilege::Root => Command::new("apt-get"),
         Privilege::Sudo | Privilege::SudoWithPassword => {
@@ -156,12 +156,15 @@ fn apt_get(arguments: &[&str], system: &System) -> anyhow::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::needs::NEEDS;
+    use super::super::needs::REQUIRED_TOOLS;
     use super::*;
 
-    fn missing(name: &str) -> Finding {
-        Finding {
-            need: NEEDS.iter().find(|need| need.name == name).unwrap(),
+    fn missing(name: &str) -> ProbeResult {
+        ProbeResult {
+            need: REQUIRED_TOOLS
+                .iter()
+                .find(|need| need.name == name)
+                .unwrap(),
             version: None,
         }
     }
@@ -174,9 +177,9 @@ mod tests {
             missing("boot loader's compiler"),
             missing("QEMU"),
         ];
-        let plan = Plan::new(
+        let plan = InstallPlan::new(
             &findings.each_ref(),
-            &System::for_tests("debian", "12", false),
+            &HostSystem::for_tests("debian", "12", false),
         )
         .unwrap();
         assert_eq!(plan.packages[..2], ["qemu-system-x86", "ovmf"]);
@@ -186,13 +189,13 @@ mod tests {
 
     #[test]
     fn nothing_is_installed_if_the_user_declines() {
-        let system = System::for_tests("debian", "12", true);
+        let system = HostSystem::for_tests("debian", "12", true);
         for (need, word) in [
             ("QEMU", QEMU),
             ("clippy", "rustup"),
             ("cargo-nextest", "cargo"),
         ] {
-            let plan = Plan::new(&[&missing(need)], &system).unwrap();
+            let plan = InstallPlan::new(&[&missing(need)], &system).unwrap();
             let error = plan.execute(&system, &|question| bail!("no: {question}"));
             let error = error.unwrap_err().to_string();
             assert!(error.starts_with("no: ") && error.contains(word), "{error}");
@@ -220,9 +223,9 @@ mod tests {
     #[test]
     fn manual_steps_are_reported_before_anything_is_installed() {
         let findings = [missing("QEMU"), missing("boot loader's compiler")];
-        let error = Plan::new(
+        let error = InstallPlan::new(
             &findings.each_ref(),
-            &System::for_tests("ubuntu", "24.04", false),
+            &HostSystem::for_tests("ubuntu", "24.04", false),
         )
         .unwrap_err();
         assert!(error.to_string().contains("rustup.rs"), "{error}");

@@ -16,9 +16,9 @@ pub use needs::postgres_home;
 
 use crate::outcome::{Outcome, UserError};
 use crate::table::Table;
-use install::{Confirm, Plan};
-use needs::Finding;
-use remedy::System;
+use install::{Confirm, InstallPlan};
+use needs::ProbeResult;
+use remedy::HostSystem;
 
 /// Check for required tools and show how to install missing ones
 #[derive(clap::Args, Debug)]
@@ -47,7 +47,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         &options.purposes
     };
     let mut findings = needs::probe_all(purposes);
-    let system = System::inspect();
+    let system = HostSystem::inspect();
     if options.install {
         let confirm: &Confirm = if options.yes { &|_| Ok(()) } else { &confirm };
         findings = install(purposes, findings, &system, confirm)?;
@@ -70,7 +70,7 @@ pub fn require(purposes: &[Purpose]) -> anyhow::Result<()> {
     if missing.is_empty() {
         return Ok(());
     }
-    bail!(UserError(explain(&missing, &System::inspect())))
+    bail!(UserError(explain(&missing, &HostSystem::inspect())))
 }
 
 /// Like `require`, but installs missing tools. On a terminal, it asks first. Without a terminal, it installs only if no
@@ -81,7 +81,7 @@ pub fn ensure_installed(purposes: &[Purpose]) -> anyhow::Result<()> {
     if missing.is_empty() {
         return Ok(());
     }
-    let system = System::inspect();
+    let system = HostSystem::inspect();
     if !is_interactive() && !system.can_install_unattended() {
         bail!(UserError(explain(&missing, &system)));
     }
@@ -113,10 +113,10 @@ fn confirm(question: &str) -> anyhow::Result<()> {
 /// compiler needs another clippy).
 fn install(
     purposes: &[Purpose],
-    mut findings: Vec<Finding>,
-    system: &System,
+    mut findings: Vec<ProbeResult>,
+    system: &HostSystem,
     confirm: &Confirm,
-) -> anyhow::Result<Vec<Finding>> {
+) -> anyhow::Result<Vec<ProbeResult>> {
     let mut tried = Vec::new();
     loop {
         let missing = missing(&findings);
@@ -125,20 +125,20 @@ fn install(
             return Ok(findings);
         }
         eprintln!("missing: {}", names.join(", "));
-        Plan::new(&missing, system)?.execute(system, confirm)?;
+        InstallPlan::new(&missing, system)?.execute(system, confirm)?;
         tried = names;
         findings = needs::probe_all(purposes);
     }
 }
 
-fn missing(findings: &[Finding]) -> Vec<&Finding> {
+fn missing(findings: &[ProbeResult]) -> Vec<&ProbeResult> {
     findings
         .iter()
         .filter(|finding| finding.version.is_none() && finding.need.is_required())
         .collect()
 }
 
-fn explain(missing: &[&Finding], system: &System) -> String {
+fn explain(missing: &[&ProbeResult], system: &HostSystem) -> String {
     let mut text = String::new();
     for finding in missing {
         let need = finding.need;
@@ -153,7 +153,7 @@ fn explain(missing: &[&Finding], system: &System) -> String {
     text
 }
 
-fn as_table(findings: &[Finding], system: &System) -> String {
+fn as_table(findings: &[ProbeResult], system: &HostSystem) -> String {
     let mut table = Table::new(["tool", "serves", "what for", "found", "install"]);
     for finding in findings {
         let need = finding.need;
@@ -168,7 +168,7 @@ fn as_table(findings: &[Finding], system: &System) -> String {
     table.to_string()
 }
 
-fn as_json(findings: &[Finding], system: &System) -> Value {
+fn as_json(findings: &[ProbeResult], system: &HostSystem) -> Value {
     let needs: Vec<Value> = findings
         .iter()
         .map(|finding| {
@@ -190,9 +190,12 @@ fn as_json(findings: &[Finding], system: &System) -> Value {
 mod tests {
     use super::*;
 
-    fn finding(name: &str, version: Option<&str>) -> Finding {
-        let need = needs::NEEDS.iter().find(|need| need.name == name).unwrap();
-        Finding {
+    fn finding(name: &str, version: Option<&str>) -> ProbeResult {
+        let need = needs::REQUIRED_TOOLS
+            .iter()
+            .find(|need| need.name == name)
+            .unwrap();
+        ProbeResult {
             need,
             version: version.map(str::to_string),
         }
@@ -201,7 +204,7 @@ mod tests {
     #[test]
     fn what_is_missing_comes_with_the_command_that_installs_it() {
         let findings = [finding("QEMU", None), finding("mtools", Some("4.0.33"))];
-        let system = System::for_tests("debian", "12", true);
+        let system = HostSystem::for_tests("debian", "12", true);
         let table = as_table(&findings, &system);
         let qemu = table.lines().find(|line| line.starts_with("QEMU")).unwrap();
         assert!(
@@ -224,7 +227,7 @@ mod tests {
     #[test]
     fn the_document_says_the_same_as_the_table() {
         let findings = [finding("QEMU", None), finding("mtools", Some("4.0.33"))];
-        let document = as_json(&findings, &System::for_tests("debian", "12", true));
+        let document = as_json(&findings, &HostSystem::for_tests("debian", "12", true));
         assert_eq!(document["complete"], false);
         assert_eq!(document["needs"][0]["found"], Value::Null);
         assert_eq!(document["needs"][1]["install"], Value::Null);

@@ -1,6 +1,6 @@
 //! The table of required tools, and how to detect each.
 
-use super::remedy::{Remedy, System};
+use super::remedy::{HostSystem, InstallMethod};
 use crate::toolchain::{self, CoreOrigin, SearchOutcome};
 use crate::{image, linux, process, qemu};
 use clap::ValueEnum;
@@ -39,7 +39,7 @@ pub struct RequiredTool {
     pub serves: &'static str,
     /// Returns the installed version, or a path or `present` if there is no version to query.
     probe: fn() -> Option<String>,
-    remedy: fn(&System) -> Remedy,
+    remedy: fn(&HostSystem) -> InstallMethod,
 }
 
 impl RequiredTool {
@@ -48,7 +48,7 @@ impl RequiredTool {
         self.purposes != [Purpose::Debugging]
     }
 
-    pub fn remedy(&self, system: &System) -> Remedy {
+    pub fn remedy(&self, system: &HostSystem) -> InstallMethod {
         (self.remedy)(system)
     }
 
@@ -58,27 +58,27 @@ impl RequiredTool {
 }
 
 /// A required tool, and the version found, if it is installed.
-pub struct Finding {
+pub struct ProbeResult {
     pub need: &'static RequiredTool,
     pub version: Option<String>,
 }
 
-impl Finding {
+impl ProbeResult {
     /// The command that installs the tool, if it is missing.
-    pub fn install_command(&self, system: &System) -> Option<String> {
+    pub fn install_command(&self, system: &HostSystem) -> Option<String> {
         let command = || self.need.remedy(system).command_line(system);
         self.version.is_none().then(command)
     }
 }
 
 /// Probes all tools needed for these purposes, in parallel.
-pub fn probe_all(purposes: &[Purpose]) -> Vec<Finding> {
+pub fn probe_all(purposes: &[Purpose]) -> Vec<ProbeResult> {
     let wanted = |need: &&RequiredTool| {
         need.purposes
             .iter()
             .any(|purpose| purposes.contains(purpose))
     };
-    let needs: Vec<&'static RequiredTool> = NEEDS.iter().filter(wanted).collect();
+    let needs: Vec<&'static RequiredTool> = REQUIRED_TOOLS.iter().filter(wanted).collect();
     std::thread::scope(|scope| {
         let probes: Vec<_> = needs.iter().map(|need| scope.spawn(need.probe)).collect();
         // A probe that panicked found nothing.
@@ -88,7 +88,7 @@ pub fn probe_all(purposes: &[Purpose]) -> Vec<Finding> {
         needs
             .iter()
             .zip(versions)
-            .map(|(need, version)| Finding { need, version })
+            .map(|(need, version)| ProbeResult { need, version })
             .collect()
     })
 }
@@ -126,7 +126,7 @@ macro_rules! python {
     };
 }
 
-pub static NEEDS: &[RequiredTool] = &[
+pub static REQUIRED_TOOLS: &[RequiredTool] = &[
     RequiredTool {
         name: "Rust for bare metal",
         purposes: &[
@@ -150,14 +150,14 @@ pub static NEEDS: &[RequiredTool] = &[
         purposes: &[Purpose::HostTests, Purpose::Tests],
         serves: "runs the tests",
         probe: || cargo_component("nextest", "cargo-nextest "),
-        remedy: |_| Remedy::Crate("cargo-nextest"),
+        remedy: |_| InstallMethod::Crate("cargo-nextest"),
     },
     RequiredTool {
         name: "Rust for WASI",
         purposes: &[Purpose::Programs],
         serves: "compiles the demo's shop and the nodes' compiler",
         probe: toolchain::wasi::available,
-        remedy: System::wasi_toolchain,
+        remedy: HostSystem::wasi_toolchain,
     },
     program! {
         "QEMU" from "qemu-system-x86", Run | Tests | Benchmarks: "runs the kernel",
@@ -172,7 +172,7 @@ pub static NEEDS: &[RequiredTool] = &[
         purposes: &[Purpose::Images, Purpose::Interop],
         serves: "compiles the boot loader of the images",
         probe: image::boot_loader_compiler,
-        remedy: System::boot_loader_compiler,
+        remedy: HostSystem::boot_loader_compiler,
     },
     program! {
         "mtools" from "mtools", Images | Interop: "looks into images",
@@ -324,7 +324,7 @@ pub static NEEDS: &[RequiredTool] = &[
         purposes: &[Purpose::Interop, Purpose::Benchmarks],
         serves: "runs in virtual machines, and is what RayOS is compared with",
         probe: linux::kernel_version,
-        remedy: |_| Remedy::LinuxKernel,
+        remedy: |_| InstallMethod::LinuxKernel,
     },
     program! {
         "gdb" from "gdb", Debugging: "looks into a running kernel (run --gdb)",
@@ -385,14 +385,16 @@ mod tests {
     fn every_purpose_has_a_need_and_every_need_a_name_of_its_own() {
         for purpose in Purpose::value_variants() {
             assert!(
-                NEEDS.iter().any(|need| need.purposes.contains(purpose)),
+                REQUIRED_TOOLS
+                    .iter()
+                    .any(|need| need.purposes.contains(purpose)),
                 "{purpose:?}"
             );
         }
-        let mut names: Vec<&str> = NEEDS.iter().map(|need| need.name).collect();
+        let mut names: Vec<&str> = REQUIRED_TOOLS.iter().map(|need| need.name).collect();
         names.sort_unstable();
         names.dedup();
-        assert_eq!(names.len(), NEEDS.len());
+        assert_eq!(names.len(), REQUIRED_TOOLS.len());
     }
 
     #[test]

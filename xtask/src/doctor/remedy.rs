@@ -23,7 +23,7 @@ const INSTALL_RUSTUP: &str =
 
 /// A way to install a tool.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Remedy {
+pub enum InstallMethod {
     /// Packages of the distribution.
     Packages(Vec<&'static str>),
     /// Arguments for rustup, with packages as a fallback (e.g. without a network).
@@ -38,7 +38,7 @@ pub enum Remedy {
 
 /// Host properties that determine how tools are installed.
 #[derive(Clone, Debug)]
-pub struct System {
+pub struct HostSystem {
     /// Whether this is Debian 12, whose versioned package names are known.
     is_debian_12: bool,
     has_apt: bool,
@@ -58,21 +58,21 @@ pub enum Privilege {
     None,
 }
 
-impl System {
-    pub fn inspect() -> System {
+impl HostSystem {
+    pub fn inspect() -> HostSystem {
         let release = fs::read_to_string("/etc/os-release").unwrap_or_default();
-        System {
+        HostSystem {
             is_debian_12: is_debian_12(&release),
             has_apt: process::find_program("apt-get").is_some(),
             has_rustup: process::find_program("rustup").is_some(),
-            is_active_rustups: toolchain::active_is_rustups(),
+            is_active_rustups: toolchain::is_managed_by_rustup(),
             privilege: privilege(),
         }
     }
 
     #[cfg(test)]
-    pub fn for_tests(id: &str, version: &str, is_active_rustups: bool) -> System {
-        System {
+    pub fn for_tests(id: &str, version: &str, is_active_rustups: bool) -> HostSystem {
+        HostSystem {
             is_debian_12: is_debian_12(&format!("ID={id}\nVERSION_ID=\"{version}\"\n")),
             has_apt: true,
             has_rustup: is_active_rustups,
@@ -86,11 +86,11 @@ impl System {
         matches!(self.privilege, Privilege::Root | Privilege::Sudo)
     }
 
-    pub fn packages(&self, names: &[&'static str]) -> Remedy {
+    pub fn packages(&self, names: &[&'static str]) -> InstallMethod {
         if self.has_apt {
-            Remedy::Packages(names.to_vec())
+            InstallMethod::Packages(names.to_vec())
         } else {
-            Remedy::Advice("install it with this system's package manager")
+            InstallMethod::Advice("install it with this system's package manager")
         }
     }
 
@@ -98,43 +98,43 @@ impl System {
         if self.is_debian_12 { "lld-22" } else { "lld" }
     }
 
-    pub fn bare_metal_toolchain(&self) -> Remedy {
+    pub fn bare_metal_toolchain(&self) -> InstallMethod {
         self.target(toolchain::TARGET, DEBIAN_TOOLCHAIN)
     }
 
-    pub fn wasi_toolchain(&self) -> Remedy {
+    pub fn wasi_toolchain(&self) -> InstallMethod {
         let packages = [DEBIAN_TOOLCHAIN, &["wasi-libc"]].concat();
         self.target(toolchain::wasi::TARGET, &packages)
     }
 
     /// How to add a compilation target: with rustup, or with `packages` if Debian's compiler is used.
-    fn target(&self, name: &str, packages: &[&'static str]) -> Remedy {
+    fn target(&self, name: &str, packages: &[&'static str]) -> InstallMethod {
         let packages = if self.is_debian_12 { packages } else { &[] };
         if self.is_active_rustups {
-            Remedy::Rustup(format!("target add {name}"), packages.to_vec())
+            InstallMethod::Rustup(format!("target add {name}"), packages.to_vec())
         } else if self.is_debian_12 {
             self.packages(packages)
         } else {
-            Remedy::Advice(INSTALL_RUSTUP)
+            InstallMethod::Advice(INSTALL_RUSTUP)
         }
     }
 
-    pub fn boot_loader_compiler(&self) -> Remedy {
+    pub fn boot_loader_compiler(&self) -> InstallMethod {
         if self.is_debian_12 {
             return self.packages(&[DEBIAN_TOOLCHAIN, &["llvm-22"]].concat());
         }
         if !self.has_rustup {
-            return Remedy::Advice(INSTALL_RUSTUP);
+            return InstallMethod::Advice(INSTALL_RUSTUP);
         }
         let version = toolchain::BOOT_LOADER_RUST;
         let options = "--profile minimal --component rust-src,llvm-tools";
-        Remedy::Rustup(format!("toolchain install {version} {options}"), Vec::new())
+        InstallMethod::Rustup(format!("toolchain install {version} {options}"), Vec::new())
     }
 
     /// How to add a component to the active toolchain.
-    pub fn component(&self, name: &'static str) -> Remedy {
+    pub fn component(&self, name: &'static str) -> InstallMethod {
         if self.is_active_rustups {
-            return Remedy::Rustup(format!("component add {name}"), Vec::new());
+            return InstallMethod::Rustup(format!("component add {name}"), Vec::new());
         }
         match (name, self.is_debian_12) {
             ("rustfmt", true) => self.packages(&["rustfmt-web"]),
@@ -145,19 +145,19 @@ impl System {
     }
 }
 
-impl Remedy {
+impl InstallMethod {
     /// The command to type.
-    pub fn command_line(&self, system: &System) -> String {
+    pub fn command_line(&self, system: &HostSystem) -> String {
         match self {
-            Remedy::Packages(names) => {
+            InstallMethod::Packages(names) => {
                 let is_root = system.privilege == Privilege::Root;
                 let sudo = if is_root { "" } else { "sudo " };
                 format!("{sudo}apt-get install -y {}", names.join(" "))
             }
-            Remedy::Rustup(arguments, _) => format!("rustup {arguments}"),
-            Remedy::Crate(name) => format!("cargo install --locked {name}"),
-            Remedy::LinuxKernel => "cargo xtask doctor --install".to_string(),
-            Remedy::Advice(text) => text.to_string(),
+            InstallMethod::Rustup(arguments, _) => format!("rustup {arguments}"),
+            InstallMethod::Crate(name) => format!("cargo install --locked {name}"),
+            InstallMethod::LinuxKernel => "cargo xtask doctor --install".to_string(),
+            InstallMethod::Advice(text) => text.to_string(),
         }
     }
 }
@@ -189,14 +189,17 @@ mod tests {
 
     #[test]
     fn rustup_is_tried_first_and_debian_serves_where_it_cannot() {
-        let remedy = System::for_tests("debian", "12", true).bare_metal_toolchain();
+        let remedy = HostSystem::for_tests("debian", "12", true).bare_metal_toolchain();
         let arguments = "target add x86_64-unknown-none".into();
-        assert_eq!(remedy, Remedy::Rustup(arguments, DEBIAN_TOOLCHAIN.into()));
+        assert_eq!(
+            remedy,
+            InstallMethod::Rustup(arguments, DEBIAN_TOOLCHAIN.into())
+        );
     }
 
     #[test]
     fn debian_without_rustup_uses_its_own_packages() {
-        let system = System::for_tests("debian", "12", false);
+        let system = HostSystem::for_tests("debian", "12", false);
         let shown = system.bare_metal_toolchain().command_line(&system);
         assert_eq!(
             shown,
@@ -207,7 +210,7 @@ mod tests {
     #[test]
     fn ubuntu_is_never_told_to_install_packages_that_only_debian_12_has() {
         for is_active_rustups in [true, false] {
-            let system = System::for_tests("ubuntu", "24.04", is_active_rustups);
+            let system = HostSystem::for_tests("ubuntu", "24.04", is_active_rustups);
             for remedy in [
                 system.bare_metal_toolchain(),
                 system.boot_loader_compiler(),

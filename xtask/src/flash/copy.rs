@@ -162,12 +162,12 @@ fn read_full(file: &mut File, buffer: &mut [u8]) -> io::Result<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workspace::Scratch;
+    use crate::workspace::TempDir;
     use std::fs;
 
     #[test]
     fn what_was_written_is_read_back_and_a_changed_byte_is_found() {
-        let scratch = Scratch::new().unwrap();
+        let scratch = TempDir::new().unwrap();
         let (image, device) = (scratch.path().join("image"), scratch.path().join("device"));
         let bytes: Vec<u8> = (0..3 * CHUNK_BYTES / 2)
             .map(|index| (index % 251) as u8)
@@ -198,7 +198,7 @@ mod tests {
 
     #[test]
     fn a_device_that_ends_early_is_a_difference() {
-        let scratch = Scratch::new().unwrap();
+        let scratch = TempDir::new().unwrap();
         let (image, device) = (scratch.path().join("image"), scratch.path().join("device"));
         fs::write(&image, vec![1; 4096]).unwrap();
         fs::write(&device, vec![1; 1024]).unwrap();

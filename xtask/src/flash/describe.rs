@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
-use super::device::{Device, Kind, Use};
+use super::device::{BlockDeviceKind, Device, DeviceUse};
 use crate::outcome::UserError;
 
 /// Unit of the sizes in `/sys`, regardless of the device's sector size.
@@ -50,13 +50,13 @@ fn from_entry(path: &Path, entry: &Path, mounts: &str, swaps: &str) -> anyhow::R
     };
     let is_partition = entry.join("partition").exists();
     let kind = if is_partition {
-        Kind::Partition {
+        BlockDeviceKind::Partition {
             disk: entry.parent().map(name_of).unwrap_or_default(),
         }
     } else if entry.join("loop").exists() || name_of(entry).starts_with("loop") {
-        Kind::Loop
+        BlockDeviceKind::Loop
     } else {
-        Kind::Disk
+        BlockDeviceKind::Disk
     };
     Ok(Device {
         path: path.to_path_buf(),
@@ -87,7 +87,7 @@ fn model(entry: &Path) -> Option<String> {
 }
 
 /// Everything that uses the device or one of its partitions.
-fn uses(entry: &Path, mounts: &str, swaps: &str) -> anyhow::Result<Vec<Use>> {
+fn uses(entry: &Path, mounts: &str, swaps: &str) -> anyhow::Result<Vec<DeviceUse>> {
     let mut parts = vec![entry.to_path_buf()];
     for child in fs::read_dir(entry).with_context(|| format!("cannot list {}", entry.display()))? {
         let child = child?.path();
@@ -104,7 +104,7 @@ fn uses(entry: &Path, mounts: &str, swaps: &str) -> anyhow::Result<Vec<Use>> {
             .lines()
             .filter_map(|line| mount_point_of(line, &number, &name))
         {
-            uses.push(Use::Mounted {
+            uses.push(DeviceUse::Mounted {
                 part: name.clone(),
                 on,
             });
@@ -114,14 +114,14 @@ fn uses(entry: &Path, mounts: &str, swaps: &str) -> anyhow::Result<Vec<Use>> {
             .skip(1)
             .any(|line| names_device(line.split_whitespace().next(), &name))
         {
-            uses.push(Use::Swap { part: name.clone() });
+            uses.push(DeviceUse::Swap { part: name.clone() });
         }
         for holder in fs::read_dir(part.join("holders"))
             .into_iter()
             .flatten()
             .flatten()
         {
-            uses.push(Use::Held {
+            uses.push(DeviceUse::Held {
                 part: name.clone(),
                 by: name_of(&holder.path()),
             });
@@ -166,12 +166,12 @@ fn name_of(path: &Path) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workspace::Scratch;
+    use crate::workspace::TempDir;
 
     const NO_SWAPS: &str = "Filename Type Size Used Priority\n";
 
     /// Creates a fake `/sys` directory for a USB stick with one partition.
-    fn stick(scratch: &Scratch) -> PathBuf {
+    fn stick(scratch: &TempDir) -> PathBuf {
         let entry = scratch.path().join("sdq");
         for (file, text) in [
             ("dev", "8:256\n"),
@@ -196,11 +196,11 @@ mod tests {
 
     #[test]
     fn a_stick_is_described() {
-        let scratch = Scratch::new().unwrap();
+        let scratch = TempDir::new().unwrap();
         let device = from_entry(Path::new("/dev/sdq"), &stick(&scratch), "", NO_SWAPS).unwrap();
         let expected = Device {
             path: PathBuf::from("/dev/sdq"),
-            kind: Kind::Disk,
+            kind: BlockDeviceKind::Disk,
             model: Some("Kingston DataTraveler 3.0".to_string()),
             size_bytes: 1 << 20,
             sector_bytes: 512,
@@ -213,12 +213,12 @@ mod tests {
 
     #[test]
     fn a_partition_knows_its_disk() {
-        let scratch = Scratch::new().unwrap();
+        let scratch = TempDir::new().unwrap();
         let partition = stick(&scratch).join("sdq1");
         let device = from_entry(Path::new("/dev/sdq1"), &partition, "", NO_SWAPS).unwrap();
         assert_eq!(
             device.kind,
-            Kind::Partition {
+            BlockDeviceKind::Partition {
                 disk: "sdq".to_string()
             }
         );
@@ -226,7 +226,7 @@ mod tests {
 
     #[test]
     fn mounts_swap_spaces_and_holders_of_partitions_are_found() {
-        let scratch = Scratch::new().unwrap();
+        let scratch = TempDir::new().unwrap();
         let entry = stick(&scratch);
         fs::create_dir_all(entry.join("sdq1/holders/dm-7")).unwrap();
         let mounts = "22 1 8:2 / / rw - ext4 /dev/sda2 rw\n\
@@ -235,12 +235,12 @@ mod tests {
         let device = from_entry(Path::new("/dev/sdq"), &entry, mounts, swaps).unwrap();
         let part = || "sdq1".to_string();
         let expected = [
-            Use::Mounted {
+            DeviceUse::Mounted {
                 part: part(),
                 on: "/media/my stick".to_string(),
             },
-            Use::Swap { part: part() },
-            Use::Held {
+            DeviceUse::Swap { part: part() },
+            DeviceUse::Held {
                 part: part(),
                 by: "dm-7".to_string(),
             },
@@ -260,7 +260,7 @@ mod tests {
 
     #[test]
     fn what_is_no_device_is_refused() {
-        let scratch = Scratch::new().unwrap();
+        let scratch = TempDir::new().unwrap();
         let file = scratch.path().join("file");
         let message = |path: &Path| describe(path).unwrap_err().to_string();
         assert!(message(&file).contains("does not exist"));

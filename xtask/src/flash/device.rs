@@ -7,7 +7,7 @@ use std::path::PathBuf;
 pub struct Device {
     /// The device node, with symbolic links resolved.
     pub path: PathBuf,
-    pub kind: Kind,
+    pub kind: BlockDeviceKind,
     /// Reported vendor and model, or the backing file of a loop device.
     pub model: Option<String>,
     pub size_bytes: u64,
@@ -15,11 +15,11 @@ pub struct Device {
     pub is_removable: bool,
     pub is_read_only: bool,
     /// Current uses of the device and its partitions.
-    pub uses: Vec<Use>,
+    pub uses: Vec<DeviceUse>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum BlockDeviceKind {
     Disk,
     Loop,
     /// The device is a partition of a disk.
@@ -30,7 +30,7 @@ pub enum Kind {
 
 /// A current use of a device, which forbids overwriting it. `part` names the affected device or partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Use {
+pub enum DeviceUse {
     Mounted { part: String, on: String },
     Swap { part: String },
     Held { part: String, by: String },
@@ -46,25 +46,25 @@ impl Device {
     }
 
     /// The reason why this device must not be overwritten with an image of `needed_bytes`, or `None` if it may be.
-    pub fn rejection(&self, needed_bytes: u64, loop_is_allowed: bool) -> Option<String> {
+    pub fn rejection_reason(&self, needed_bytes: u64, loop_is_allowed: bool) -> Option<String> {
         let (name, size_bytes, sector_bytes) = (self.name(), self.size_bytes, self.sector_bytes);
         Some(match (&self.kind, self.uses.first()) {
-            (Kind::Partition { disk }, _) => {
+            (BlockDeviceKind::Partition { disk }, _) => {
                 format!("{name} is a partition; the image needs the whole device, {disk}")
             }
-            (Kind::Loop, _) if !loop_is_allowed => {
+            (BlockDeviceKind::Loop, _) if !loop_is_allowed => {
                 format!("{name} is a loop device; use --allow-loop to allow that")
             }
-            (Kind::Disk, _) if !self.is_removable => format!(
+            (BlockDeviceKind::Disk, _) if !self.is_removable => format!(
                 "{name} is not removable; choose a USB stick, `lsblk -o NAME,RM,SIZE,MODEL` lists them"
             ),
-            (_, Some(Use::Mounted { part, on })) => {
+            (_, Some(DeviceUse::Mounted { part, on })) => {
                 format!("{part} is mounted on {on}; unmount it with `umount /dev/{part}`")
             }
-            (_, Some(Use::Swap { part })) => {
+            (_, Some(DeviceUse::Swap { part })) => {
                 format!("{part} is in use as swap; run `swapoff /dev/{part}`")
             }
-            (_, Some(Use::Held { part, by })) => {
+            (_, Some(DeviceUse::Held { part, by })) => {
                 format!("{part} is part of {by}; remove that first (dmsetup, mdadm)")
             }
             _ if self.is_read_only => {
@@ -76,7 +76,7 @@ impl Device {
             _ if size_bytes < needed_bytes => {
                 format!("{name} is too small: {size_bytes} bytes, and the image has {needed_bytes}")
             }
-            (Kind::Disk | Kind::Loop, None) => return None,
+            (BlockDeviceKind::Disk | BlockDeviceKind::Loop, None) => return None,
         })
     }
 }
@@ -88,7 +88,7 @@ pub(super) mod tests {
     pub fn stick() -> Device {
         Device {
             path: PathBuf::from("/dev/sdb"),
-            kind: Kind::Disk,
+            kind: BlockDeviceKind::Disk,
             model: Some("Kingston DataTraveler".to_string()),
             size_bytes: 1 << 30,
             sector_bytes: 512,
@@ -102,18 +102,18 @@ pub(super) mod tests {
     fn assert_refused(reason: &str, change: impl FnOnce(&mut Device)) {
         let mut device = stick();
         change(&mut device);
-        let message = device.rejection(1 << 30, true).unwrap();
+        let message = device.rejection_reason(1 << 30, true).unwrap();
         assert!(message.contains(reason), "{message}");
     }
 
     #[test]
     fn only_a_whole_writable_stick_that_is_large_enough_may_be_overwritten() {
-        assert_eq!(stick().rejection(1 << 30, false), None);
+        assert_eq!(stick().rejection_reason(1 << 30, false), None);
         assert_refused("sdb is not removable", |it| it.is_removable = false);
         assert_refused("sdb is write-protected", |it| it.is_read_only = true);
         assert_refused("sectors of 4096 bytes", |it| it.sector_bytes = 4096);
         assert_refused("is too small", |it| it.size_bytes -= 1);
-        let partition = Kind::Partition { disk: "sda".into() };
+        let partition = BlockDeviceKind::Partition { disk: "sda".into() };
         assert_refused("needs the whole device, sda", |it| it.kind = partition);
     }
 
@@ -121,9 +121,9 @@ pub(super) mod tests {
     fn every_use_of_a_device_or_of_its_partitions_is_refused() {
         let (part, on, by) = (|| "sdb1".into(), "/media".into(), "dm-0".into());
         for (used, reason) in [
-            (Use::Mounted { part: part(), on }, "mounted on /media"),
-            (Use::Swap { part: part() }, "in use as swap"),
-            (Use::Held { part: part(), by }, "part of dm-0"),
+            (DeviceUse::Mounted { part: part(), on }, "mounted on /media"),
+            (DeviceUse::Swap { part: part() }, "in use as swap"),
+            (DeviceUse::Held { part: part(), by }, "part of dm-0"),
         ] {
             assert_refused(&format!("sdb1 is {reason}"), |it| it.uses.push(used));
         }
@@ -132,13 +132,18 @@ pub(super) mod tests {
     #[test]
     fn a_loop_device_wants_to_be_allowed_and_is_then_checked_like_a_stick() {
         let mut device = stick();
-        (device.kind, device.is_removable) = (Kind::Loop, false);
-        assert!(device.rejection(0, false).unwrap().contains("loop device"));
-        assert_eq!(device.rejection(0, true), None);
-        device.uses.push(Use::Swap { part: "sdb".into() });
+        (device.kind, device.is_removable) = (BlockDeviceKind::Loop, false);
         assert!(
             device
-                .rejection(0, true)
+                .rejection_reason(0, false)
+                .unwrap()
+                .contains("loop device")
+        );
+        assert_eq!(device.rejection_reason(0, true), None);
+        device.uses.push(DeviceUse::Swap { part: "sdb".into() });
+        assert!(
+            device
+                .rejection_reason(0, true)
                 .unwrap()
                 .contains("in use as swap")
         );

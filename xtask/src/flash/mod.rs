@@ -11,7 +11,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, bail};
 
-pub use self::device::{Device, Kind, Use};
+pub use self::device::{BlockDeviceKind, Device, DeviceUse};
 use crate::kernel::{self, Build};
 use crate::outcome::{Outcome, UserError};
 use crate::{image, workspace};
@@ -101,7 +101,7 @@ pub fn flash(
 /// Returns the device if it may be overwritten.
 fn check(path: &Path, needed_bytes: u64, loop_is_allowed: bool) -> anyhow::Result<Device> {
     let device = describe::describe(path)?;
-    match device.rejection(needed_bytes, loop_is_allowed) {
+    match device.rejection_reason(needed_bytes, loop_is_allowed) {
         Some(rejection) => Err(UserError(rejection).into()),
         None => Ok(device),
     }

@@ -198,11 +198,11 @@ fn link(to: &Path, from: &Path) -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workspace::Scratch;
+    use crate::workspace::TempDir;
 
     #[test]
     fn the_newest_complete_llvm_is_taken() {
-        let scratch = Scratch::new().unwrap();
+        let scratch = TempDir::new().unwrap();
         let with_tools = |version: &str, tools: &[&str]| {
             let bin = scratch.path().join(version).join("bin");
             fs::create_dir_all(&bin).unwrap();
@@ -223,7 +223,7 @@ mod tests {
 
     #[test]
     fn a_sysroot_of_links_is_made_once_and_corrected_when_the_tools_move() {
-        let scratch = Scratch::new().unwrap();
+        let scratch = TempDir::new().unwrap();
         let tool = scratch
             .path()
             .join("sysroot/lib/rustlib")

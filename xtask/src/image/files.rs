@@ -10,7 +10,7 @@ use anyhow::{Context, ensure};
 use crate::deadline::Deadline;
 use crate::outcome::UserError;
 use crate::process;
-use crate::workspace::Scratch;
+use crate::workspace::TempDir;
 
 pub const KERNEL: &str = "kernel-x86_64";
 pub const UEFI_LOADER: &str = "efi/boot/bootx64.efi";
@@ -23,7 +23,7 @@ pub fn read(image: &Path, name: &str) -> anyhow::Result<Vec<u8>> {
     let program = process::find_program("mcopy").ok_or_else(|| {
         UserError("mtools is not installed; `cargo xtask doctor --install` installs it".to_string())
     })?;
-    let scratch = Scratch::new().context("cannot create a temporary directory")?;
+    let scratch = TempDir::new().context("cannot create a temporary directory")?;
     let copy = scratch.path().join("copy");
     let start = partition_start(image)?;
     let mut command = Command::new(program);

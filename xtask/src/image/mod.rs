@@ -26,7 +26,7 @@ use self::builder::Builder;
 use crate::deadline::Deadline;
 use crate::kernel::{self, Build};
 use crate::outcome::Outcome;
-use crate::workspace::Scratch;
+use crate::workspace::TempDir;
 use crate::{process, workspace};
 
 /// Timeout for stripping a kernel or writing two images of a few megabytes.
@@ -145,7 +145,7 @@ fn write_images(
     config: &str,
     images: &Images,
 ) -> anyhow::Result<()> {
-    let scratch = Scratch::new().context("cannot create a temporary directory")?;
+    let scratch = TempDir::new().context("cannot create a temporary directory")?;
     let stripped = scratch.path().join(LABEL);
     strip(builder, kernel, &stripped)?;
 
@@ -221,7 +221,7 @@ mod tests {
 
     #[test]
     fn an_image_that_somebody_wrote_to_is_made_anew() {
-        let scratch = Scratch::new().unwrap();
+        let scratch = TempDir::new().unwrap();
         let images = Images {
             bios: scratch.path().join("bios"),
             uefi: scratch.path().join("uefi"),
@@ -237,7 +237,7 @@ mod tests {
 
     #[test]
     fn the_staging_directory_is_removed_on_drop() {
-        let scratch = Scratch::new().unwrap();
+        let scratch = TempDir::new().unwrap();
         let staging = StagingDir::beside(scratch.path()).unwrap();
         let path = staging.0.clone();
         fs::write(path.join("bios"), "half").unwrap();

@@ -15,7 +15,7 @@ use sha2::{Digest, Sha256};
 use crate::kernel::{self, Build};
 use crate::kernel_digests;
 use crate::outcome::Outcome;
-use crate::workspace::{self, Scratch};
+use crate::workspace::{self, TempDir};
 
 const NAME_BYTES: usize = 32;
 
@@ -32,8 +32,8 @@ pub struct Options {
 
 pub fn command(options: &Options) -> Result<ExitCode> {
     let key = secret(&options.key)?;
-    let package = package(
-        &stripped(&kernel::ensure(Build::Release)?)?,
+    let package = sign_package(
+        &stripped_kernel(&kernel::ensure(Build::Release)?)?,
         &options.name,
         &key,
     )?;
@@ -42,7 +42,7 @@ pub fn command(options: &Options) -> Result<ExitCode> {
     println!(
         "{}\nnodes accept it with the setting {}",
         file.display(),
-        setting(&key)
+        key_setting(&key)
     );
     Ok(Outcome::Success.into())
 }
@@ -67,7 +67,7 @@ fn secret(file: &Path) -> Result<[u8; 32]> {
         .map_err(|_| anyhow!("{} is not a 32-byte key", file.display()))
 }
 
-pub fn setting(secret: &[u8; 32]) -> String {
+pub fn key_setting(secret: &[u8; 32]) -> String {
     let public = SigningKey::from_bytes(secret).verifying_key().to_bytes();
     public.iter().fold("update-key=".to_string(), |text, byte| {
         format!("{text}{byte:02x}")
@@ -75,14 +75,14 @@ pub fn setting(secret: &[u8; 32]) -> String {
 }
 
 /// Returns the kernel executable without its symbols and debug information.
-pub fn stripped(kernel: &Path) -> Result<Vec<u8>> {
-    let scratch = Scratch::new()?;
+pub fn stripped_kernel(kernel: &Path) -> Result<Vec<u8>> {
+    let scratch = TempDir::new()?;
     let file = scratch.path().join("kernel");
     super::strip(&super::builder::ensure()?, kernel, &file)?;
     Ok(fs::read(file)?)
 }
 
-pub fn package(kernel: &[u8], name: &str, secret: &[u8; 32]) -> Result<Vec<u8>> {
+pub fn sign_package(kernel: &[u8], name: &str, secret: &[u8; 32]) -> Result<Vec<u8>> {
     ensure!(
         (1..=NAME_BYTES).contains(&name.len()) && name.bytes().all(|it| it.is_ascii_graphic()),
         "the name must have 1 to {NAME_BYTES} ASCII characters without spaces"

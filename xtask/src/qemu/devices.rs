@@ -17,7 +17,7 @@ const CARD_VARIABLE: &str = "RAYOS_CARD";
 
 /// The host side of a network device.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Backend {
+pub enum NetBackend {
     /// QEMU's own network: DHCP, DNS, and nothing that needs root.
     User,
     /// An existing tap. Frames carry a virtio header, so checksums and segmentation can be offloaded to the host.
@@ -32,10 +32,10 @@ pub enum Backend {
 
 /// The kind of a device, with its specific settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Role {
+pub enum DeviceKind {
     Display,
     Network {
-        backend: Backend,
+        backend: NetBackend,
         hardware_address: String,
     },
     /// A raw image; writes are persistent.
@@ -51,27 +51,27 @@ pub enum Role {
 pub struct Device {
     /// The device's `id` in QEMU, such as `net0`. It is used to unplug the device.
     pub name: String,
-    pub role: Role,
-    pub model: Option<Model>,
+    pub role: DeviceKind,
+    pub model: Option<HardwareModel>,
     /// Additional QEMU properties, including feature bits such as `mrg_rxbuf=off`.
     pub properties: Vec<String>,
 }
 
 impl Device {
-    pub fn new(name: &str, role: Role) -> Self {
+    pub fn new(name: &str, role: DeviceKind) -> Self {
         Device {
             name: name.to_string(),
-            model: Model::chosen_for(&role),
+            model: HardwareModel::from_env(&role),
             role,
             properties: Vec::new(),
         }
     }
 
-    pub fn network(name: &str, backend: Backend, hardware_address: &str) -> Self {
+    pub fn network(name: &str, backend: NetBackend, hardware_address: &str) -> Self {
         let hardware_address = hardware_address.to_string();
         Device::new(
             name,
-            Role::Network {
+            DeviceKind::Network {
                 backend,
                 hardware_address,
             },
@@ -80,15 +80,15 @@ impl Device {
 
     /// A machine's first disk.
     pub fn disk(image: impl Into<PathBuf>) -> Self {
-        Device::new("disk0", Role::Disk(image.into()))
+        Device::new("disk0", DeviceKind::Disk(image.into()))
     }
 
     /// A machine's first card, on QEMU's user network.
     pub fn user_network() -> Self {
-        Device::network("net0", Backend::User, HARDWARE_ADDRESS)
+        Device::network("net0", NetBackend::User, HARDWARE_ADDRESS)
     }
 
-    pub fn model(mut self, model: Model) -> Self {
+    pub fn model(mut self, model: HardwareModel) -> Self {
         self.model = Some(model);
         self
     }
@@ -127,12 +127,12 @@ impl Device {
             return model.device;
         }
         match self.role {
-            Role::Display => "virtio-gpu-pci",
-            Role::Network { .. } => "virtio-net-pci",
-            Role::Disk(_) => "virtio-blk-pci",
-            Role::Keyboard => "virtio-keyboard-pci",
-            Role::Console => "virtio-serial-pci",
-            Role::Entropy => "virtio-rng-pci",
+            DeviceKind::Display => "virtio-gpu-pci",
+            DeviceKind::Network { .. } => "virtio-net-pci",
+            DeviceKind::Disk(_) => "virtio-blk-pci",
+            DeviceKind::Keyboard => "virtio-keyboard-pci",
+            DeviceKind::Console => "virtio-serial-pci",
+            DeviceKind::Entropy => "virtio-rng-pci",
         }
     }
 
@@ -140,7 +140,7 @@ impl Device {
     fn all_properties(&self, platform: Platform) -> Vec<(&str, String)> {
         let backend = self.backend_name();
         let own: Vec<(&str, String)> = match &self.role {
-            Role::Network {
+            DeviceKind::Network {
                 hardware_address, ..
             } => vec![
                 ("netdev", backend),
@@ -148,12 +148,12 @@ impl Device {
                 // Network boot is unused, and loading its ROM slows every start.
                 ("romfile", String::new()),
             ],
-            Role::Disk(_) if self.model.is_some() => {
+            DeviceKind::Disk(_) if self.model.is_some() => {
                 vec![("drive", backend), ("serial", self.name.clone())]
             }
-            Role::Disk(_) => vec![("drive", backend)],
-            Role::Entropy => vec![("rng", backend)],
-            Role::Display | Role::Keyboard | Role::Console => Vec::new(),
+            DeviceKind::Disk(_) => vec![("drive", backend)],
+            DeviceKind::Entropy => vec![("rng", backend)],
+            DeviceKind::Display | DeviceKind::Keyboard | DeviceKind::Console => Vec::new(),
         };
         let bus = match self.controller() {
             Some(_) => format!("{}-controller.0", self.name),
@@ -185,8 +185,8 @@ impl Device {
     }
 
     /// `device_add` arguments for the child device, if there is one.
-    pub fn plug_part_arguments(&self) -> Option<Value> {
-        (self.role == Role::Console).then(|| {
+    pub fn child_plug_arguments(&self) -> Option<Value> {
+        (self.role == DeviceKind::Console).then(|| {
             serde_json::json!({
                 "driver": "virtconsole",
                 "id": format!("{}-line", self.name),
@@ -218,7 +218,7 @@ impl Device {
             device.push_str(&format!(",{key}={value}"));
         }
         arguments.add(["-device", &device]);
-        if self.role == Role::Console {
+        if self.role == DeviceKind::Console {
             let line = format!(
                 "virtconsole,id={0}-line,bus={0}.0,chardev={1}",
                 self.name,
@@ -232,40 +232,40 @@ impl Device {
     fn add_backend(&self, scratch: &Path, arguments: &mut Arguments) {
         let name = self.backend_name();
         match &self.role {
-            Role::Network { backend, .. } => {
+            DeviceKind::Network { backend, .. } => {
                 arguments.add(["-netdev", &backend.argument(&name)]);
             }
-            Role::Disk(path) => {
+            DeviceKind::Disk(path) => {
                 let options = format!(
                     "driver=raw,node-name={name},discard=unmap,file.driver=file,file.discard=unmap"
                 );
                 arguments.add(["-blockdev", &with_file(&options, "file.filename", path)]);
             }
-            Role::Console => {
+            DeviceKind::Console => {
                 let socket = format!("socket,id={name},server=on,wait=off");
                 arguments.add([
                     "-chardev",
                     &with_file(&socket, "path", &scratch.join(&self.name)),
                 ]);
             }
-            Role::Entropy => arguments.add(["-object", &format!("rng-builtin,id={name}")]),
-            Role::Display | Role::Keyboard => {}
+            DeviceKind::Entropy => arguments.add(["-object", &format!("rng-builtin,id={name}")]),
+            DeviceKind::Display | DeviceKind::Keyboard => {}
         }
     }
 }
 
-impl Backend {
+impl NetBackend {
     fn argument(&self, name: &str) -> String {
         let tap = |tap| format!("tap,id={name},ifname={tap},script=no,downscript=no");
         match self {
-            Backend::User => format!("user,id={name}"),
-            Backend::Tap(interface) => tap(interface),
-            Backend::QueuedTap(interface, pairs) => format!("{},queues={pairs}", tap(interface)),
-            Backend::Stream(path) => {
+            NetBackend::User => format!("user,id={name}"),
+            NetBackend::Tap(interface) => tap(interface),
+            NetBackend::QueuedTap(interface, pairs) => format!("{},queues={pairs}", tap(interface)),
+            NetBackend::Stream(path) => {
                 let options = format!("stream,id={name},server=off,addr.type=unix");
                 with_file(&options, "addr.path", path)
             }
-            Backend::Datagrams { local, remote } => {
+            NetBackend::Datagrams { local, remote } => {
                 let options = format!("dgram,id={name},local.type=unix");
                 let options = with_file(&options, "local.path", local) + ",remote.type=unix";
                 with_file(&options, "remote.path", remote)
@@ -275,27 +275,27 @@ impl Backend {
 }
 
 /// The default set of devices.
-pub fn defaults(backend: Option<Backend>, hardware_address: &str, disk: &Path) -> Vec<Device> {
+pub fn defaults(backend: Option<NetBackend>, hardware_address: &str, disk: &Path) -> Vec<Device> {
     let network = backend.map(|backend| Device::network("net0", backend, hardware_address));
     let others = [
-        Device::new("gpu0", Role::Display),
-        Device::new("disk0", Role::Disk(disk.to_path_buf())),
-        Device::new("keyboard0", Role::Keyboard),
-        Device::new("console0", Role::Console),
-        Device::new("entropy0", Role::Entropy),
+        Device::new("gpu0", DeviceKind::Display),
+        Device::new("disk0", DeviceKind::Disk(disk.to_path_buf())),
+        Device::new("keyboard0", DeviceKind::Keyboard),
+        Device::new("console0", DeviceKind::Console),
+        Device::new("entropy0", DeviceKind::Entropy),
     ];
     network.into_iter().chain(others).collect()
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Model {
+pub struct HardwareModel {
     pub name: &'static str,
     /// QEMU's names of the device, and of the controller that it needs.
     pub device: &'static str,
     pub controller: Option<&'static str>,
 }
 
-impl Model {
+impl HardwareModel {
     pub const NVME: Self = Self::new("nvme", "nvme", None);
     pub const SATA: Self = Self::new("sata", "ide-hd", Some("ich9-ahci"));
     pub const SCSI: Self = Self::new("scsi", "scsi-hd", Some("virtio-scsi-pci"));
@@ -330,24 +330,24 @@ impl Model {
             .is_ok_and(|it| it.contains(&format!("name \"{}\"", self.device)))
     }
 
-    pub fn chosen_disk() -> Option<Self> {
+    pub fn disk_from_env() -> Option<Self> {
         Self::chosen(DISK_VARIABLE, &Self::DISKS).ok()?
     }
 
-    pub fn chosen_card() -> Option<Self> {
+    pub fn nic_from_env() -> Option<Self> {
         Self::chosen(CARD_VARIABLE, &Self::CARDS).ok()?
     }
 
-    pub fn chosen_for(role: &Role) -> Option<Self> {
+    pub fn from_env(role: &DeviceKind) -> Option<Self> {
         match role {
-            Role::Disk(_) => Self::chosen_disk(),
-            Role::Network { .. } => Self::chosen_card(),
+            DeviceKind::Disk(_) => Self::disk_from_env(),
+            DeviceKind::Network { .. } => Self::nic_from_env(),
             _ => None,
         }
     }
 
     /// An error message if either environment variable is invalid.
-    pub fn problem() -> Option<String> {
+    pub fn env_error() -> Option<String> {
         Self::chosen(DISK_VARIABLE, &Self::DISKS)
             .and(Self::chosen(CARD_VARIABLE, &Self::CARDS))
             .err()
@@ -374,7 +374,11 @@ mod tests {
     }
 
     fn tap() -> Device {
-        Device::network("net0", Backend::Tap("tap3".to_string()), HARDWARE_ADDRESS)
+        Device::network(
+            "net0",
+            NetBackend::Tap("tap3".to_string()),
+            HARDWARE_ADDRESS,
+        )
     }
 
     #[test]
@@ -411,17 +415,17 @@ mod tests {
 
     #[test]
     fn a_path_with_a_comma_stays_one_path() {
-        let disk = Device::new("disk0", Role::Disk(PathBuf::from("/a,b.img")));
+        let disk = Device::new("disk0", DeviceKind::Disk(PathBuf::from("/a,b.img")));
         assert!(line(&disk, Platform::Q35).contains("file.filename=/a,,b.img"));
     }
 
     #[test]
     fn a_console_comes_back_with_its_line() {
-        let console = Device::new("console0", Role::Console);
+        let console = Device::new("console0", DeviceKind::Console);
         let text = line(&console, Platform::Q35);
         assert!(text.contains("path=/scratch/console0"), "{text}");
-        let part = console.plug_part_arguments().unwrap();
+        let part = console.child_plug_arguments().unwrap();
         assert_eq!(part["chardev"], "console0-backend");
-        assert_eq!(tap().plug_part_arguments(), None);
+        assert_eq!(tap().child_plug_arguments(), None);
     }
 }

@@ -9,8 +9,8 @@ use std::net::{Ipv4Addr, TcpListener};
 use anyhow::{Context, bail};
 
 use super::Machine;
-use super::devices::{Backend, Role};
-use super::shape::Shape;
+use super::devices::{DeviceKind, NetBackend};
+use super::shape::QemuConfig;
 
 /// Default (host, guest) ports: the dashboard, without and with TLS.
 pub const DEFAULT_PORTS: &[(u16, u16)] = &[(8080, 80), (4443, 443)];
@@ -23,12 +23,12 @@ const ATTEMPTS_MAX: usize = 8;
 
 /// A host loopback port forwarded to a guest port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Forward {
+pub struct PortForward {
     pub host_port: u16,
     pub guest_port: u16,
 }
 
-impl fmt::Display for Forward {
+impl fmt::Display for PortForward {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "127.0.0.1:{} -> {}", self.host_port, self.guest_port)
     }
@@ -36,23 +36,23 @@ impl fmt::Display for Forward {
 
 /// Forwards the default ports, or free ones if those are taken. Forwards nothing if the machine is not on QEMU's user
 /// network.
-pub fn open(machine: &mut Machine, shape: &Shape) -> anyhow::Result<Vec<Forward>> {
+pub fn open(machine: &mut Machine, shape: &QemuConfig) -> anyhow::Result<Vec<PortForward>> {
     if user_network(shape).is_none() {
         return Ok(Vec::new());
     }
     DEFAULT_PORTS
         .iter()
-        .map(|&(host, guest)| open_near(machine, shape, host, guest))
+        .map(|&(host, guest)| open_preferred(machine, shape, host, guest))
         .collect()
 }
 
 /// Forwards `host_port`, or a free port if it is taken, to `guest_port`.
-pub fn open_near(
+pub fn open_preferred(
     machine: &mut Machine,
-    shape: &Shape,
+    shape: &QemuConfig,
     mut host_port: u16,
     guest_port: u16,
-) -> anyhow::Result<Forward> {
+) -> anyhow::Result<PortForward> {
     let backend =
         user_network(shape).context("the machine is not connected to QEMU's user network")?;
     let mut maybe_add = |protocol: &str, host_port: u16| {
@@ -66,7 +66,7 @@ pub fn open_near(
             if HTTP3_PORTS.contains(&guest_port) {
                 maybe_add("udp", host_port)?;
             }
-            return Ok(Forward {
+            return Ok(PortForward {
                 host_port,
                 guest_port,
             });
@@ -77,18 +77,22 @@ pub fn open_near(
 }
 
 /// Forwards a free host port to `guest_port`.
-pub fn open_free(machine: &mut Machine, shape: &Shape, guest_port: u16) -> anyhow::Result<Forward> {
-    open_near(machine, shape, free_port()?, guest_port)
+pub fn open_free(
+    machine: &mut Machine,
+    shape: &QemuConfig,
+    guest_port: u16,
+) -> anyhow::Result<PortForward> {
+    open_preferred(machine, shape, free_port()?, guest_port)
 }
 
 /// The backend name of the device on QEMU's user network.
-pub fn user_network(shape: &Shape) -> Option<String> {
+pub fn user_network(shape: &QemuConfig) -> Option<String> {
     let mut devices = shape.virtio.iter();
     let network = devices.find(|device| {
         matches!(
             device.role,
-            Role::Network {
-                backend: Backend::User,
+            DeviceKind::Network {
+                backend: NetBackend::User,
                 ..
             }
         )

@@ -12,15 +12,15 @@ use anyhow::{Context, bail};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::PROGRAM;
-use super::media::Payload;
+use super::media::BootSource;
 use super::qmp::Qmp;
-use super::shape::Shape;
+use super::shape::QemuConfig;
 use super::tpm::Swtpm;
 use crate::deadline::Deadline;
 use crate::doctor::{self, Purpose};
 use crate::outcome::UserError;
 use crate::process;
-use crate::workspace::Scratch;
+use crate::workspace::TempDir;
 
 const QUIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to read QEMU's remaining output after it exits. It is short, as that output is already in the socket.
@@ -41,7 +41,7 @@ pub enum Exit {
 
 /// How a machine stopped, as reported by QEMU.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Ending {
+pub struct MachineExit {
     pub exit: Exit,
     /// QEMU's shutdown reason, such as `guest-shutdown`, `guest-reset` or `host-qmp-quit`.
     pub reason: Option<String>,
@@ -52,10 +52,10 @@ pub struct Machine {
     child: process::KillOnDrop,
     qmp: Qmp,
     serial: Option<UnixStream>,
-    scratch: Scratch,
+    scratch: TempDir,
     command_line: String,
     started: Instant,
-    ending: Option<Ending>,
+    ending: Option<MachineExit>,
     tpm: Option<Swtpm>,
     /// File locks, released on drop.
     _held: Vec<Arc<File>>,
@@ -65,8 +65,12 @@ impl Machine {
     /// Starts QEMU and waits until its serial line and its control connection are there.
     ///
     /// Both sockets listen before QEMU starts and QEMU connects to them, so not a byte of the serial line is lost.
-    pub fn start(shape: &Shape, payload: &Payload, deadline: Deadline) -> anyhow::Result<Machine> {
-        if let Some(problem) = shape.problem() {
+    pub fn start(
+        shape: &QemuConfig,
+        payload: &BootSource,
+        deadline: Deadline,
+    ) -> anyhow::Result<Machine> {
+        if let Some(problem) = shape.validation_error() {
             bail!(UserError(problem));
         }
         let Some(program) = process::find_program(PROGRAM) else {
@@ -78,7 +82,7 @@ impl Machine {
             Some(device) => Some((device, Swtpm::for_machine(device)?)),
             None => None,
         };
-        let scratch = Scratch::new().context("cannot create a temporary directory")?;
+        let scratch = TempDir::new().context("cannot create a temporary directory")?;
         let serial_path = scratch.path().join("serial");
         let control_path = scratch.path().join("control");
         let serial_listener =
@@ -107,8 +111,8 @@ impl Machine {
         let stderr =
             File::create(scratch.path().join("stderr")).context("cannot store QEMU's messages")?;
         let mut command = match &shape.namespace {
-            Some(namespace) => process::dying_in_namespace(&program, namespace),
-            None => process::dying_with_parent(&program),
+            Some(namespace) => process::bound_command_in(&program, namespace),
+            None => process::bound_command(&program),
         };
         command
             .args(&arguments)
@@ -116,7 +120,7 @@ impl Machine {
             .stdout(Stdio::null())
             .stderr(stderr);
         let started = Instant::now();
-        let mut child = process::spawn_from_lasting_thread(command).context("cannot start QEMU")?;
+        let mut child = process::spawn_long_lived(command).context("cannot start QEMU")?;
         let mut accept = |listener| {
             accept(listener, &mut child.0, deadline)
                 .with_context(|| format!("QEMU failed to start: {}", read_stderr(&scratch)))
@@ -173,12 +177,12 @@ impl Machine {
     }
 
     /// Waits for QEMU to exit by itself. Returns `None` if it is still running at the deadline.
-    pub fn wait(&mut self, deadline: Deadline) -> io::Result<Option<Ending>> {
+    pub fn wait(&mut self, deadline: Deadline) -> io::Result<Option<MachineExit>> {
         if self.ending.is_none()
             && let Some(status) = process::wait(&mut self.child.0, deadline)?
         {
             let reason = self.qmp.shutdown_reason(Deadline::after(DRAIN_TIMEOUT));
-            self.ending = Some(Ending {
+            self.ending = Some(MachineExit {
                 exit: exit_of(status, &read_stderr(&self.scratch)),
                 reason,
             });
@@ -193,7 +197,7 @@ impl Machine {
             self.qmp.quit(deadline);
         }
         if !matches!(self.wait(deadline), Ok(Some(_))) {
-            process::stop(&mut self.child.0);
+            process::kill_and_reap(&mut self.child.0);
         }
     }
 }
@@ -216,7 +220,7 @@ fn accept(
             Err(error) => return Err(error.into()),
         }
         if let Some(status) = child.try_wait()? {
-            bail!("exited with {}", process::describe(status));
+            bail!("exited with {}", process::describe_exit(status));
         }
         if deadline.is_expired() {
             bail!("did not connect in time");
@@ -230,11 +234,11 @@ fn exit_of(status: ExitStatus, stderr: &str) -> Exit {
     match status.code() {
         Some(0 | SUCCESS) => Exit::Success,
         Some(FAILURE) => Exit::Failed,
-        _ => Exit::Unknown(format!("{}: {stderr}", process::describe(status))),
+        _ => Exit::Unknown(format!("{}: {stderr}", process::describe_exit(status))),
     }
 }
 
-fn read_stderr(scratch: &Scratch) -> String {
+fn read_stderr(scratch: &TempDir) -> String {
     let text = fs::read_to_string(scratch.path().join("stderr")).unwrap_or_default();
     let text = text.trim();
     if text.is_empty() {

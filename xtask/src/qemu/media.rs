@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
-use super::shape::{Boot, Shape};
+use super::shape::{Boot, QemuConfig};
 use crate::image;
 use crate::outcome::UserError;
 
@@ -32,7 +32,7 @@ pub fn firmware() -> Option<(&'static Path, &'static Path)> {
 
 /// The boot source of a machine.
 #[derive(Clone, Debug)]
-pub enum Payload {
+pub enum BootSource {
     Kernel(PathBuf),
     /// A whole disk with boot loader, kernel and settings.
     Image(PathBuf),
@@ -40,23 +40,23 @@ pub enum Payload {
     Installed,
 }
 
-impl Payload {
+impl BootSource {
     /// Prepares the payload that boots `kernel` on `shape`.
-    pub fn prepare(shape: &Shape, kernel: &Path) -> anyhow::Result<Payload> {
+    pub fn prepare(shape: &QemuConfig, kernel: &Path) -> anyhow::Result<BootSource> {
         let images = || image::for_boot(kernel, &shape.command_line);
         Ok(match shape.boot {
-            Boot::Pvh => Payload::Kernel(kernel.to_path_buf()),
-            Boot::Bios => Payload::Image(images()?.bios),
-            Boot::Uefi => Payload::Image(images()?.uefi),
+            Boot::Pvh => BootSource::Kernel(kernel.to_path_buf()),
+            Boot::Bios => BootSource::Image(images()?.bios),
+            Boot::Uefi => BootSource::Image(images()?.uefi),
         })
     }
 
     /// QEMU arguments that boot this payload. Firmware variables are stored in `scratch`.
-    pub fn arguments(&self, shape: &Shape, scratch: &Path) -> anyhow::Result<Vec<OsString>> {
+    pub fn arguments(&self, shape: &QemuConfig, scratch: &Path) -> anyhow::Result<Vec<OsString>> {
         let mut arguments = match self {
-            Payload::Kernel(kernel) => return Ok(shape.direct_boot_arguments(kernel)),
-            Payload::Image(image) => shape.image_arguments(image),
-            Payload::Installed => Vec::new(),
+            BootSource::Kernel(kernel) => return Ok(shape.direct_boot_arguments(kernel)),
+            BootSource::Image(image) => shape.image_arguments(image),
+            BootSource::Installed => Vec::new(),
         };
         if shape.boot == Boot::Uefi {
             let (code, template) = firmware().ok_or_else(|| {
@@ -67,7 +67,7 @@ impl Payload {
             })?;
             let variables = scratch.join("variables.fd");
             fs::copy(template, &variables).context("cannot copy the firmware's variables")?;
-            arguments.extend(Shape::firmware_arguments(code, &variables));
+            arguments.extend(QemuConfig::firmware_arguments(code, &variables));
         }
         Ok(arguments)
     }

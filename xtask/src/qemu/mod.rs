@@ -9,11 +9,11 @@ mod qmp;
 mod shape;
 pub mod tpm;
 
-pub use machine::{Ending, Exit, Machine};
-pub use media::{Payload, firmware};
+pub use machine::{Exit, Machine, MachineExit};
+pub use media::{BootSource, firmware};
 pub use qmp::Qmp;
 pub(crate) use qmp::is_retryable;
-pub use shape::{Boot, Display, Medium, Platform, Shape, UEFI_MIN_MIB, can_use_kvm};
+pub use shape::{Boot, Display, Medium, Platform, QemuConfig, UEFI_MIN_MIB, can_use_kvm};
 pub use tpm::{Swtpm, TpmInterface};
 
 /// The program that is started.

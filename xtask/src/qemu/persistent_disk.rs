@@ -21,7 +21,7 @@ pub struct PersistentDisk {
 }
 
 /// Locks the first free image in `directory`, creating it if necessary.
-pub fn take(directory: &Path) -> anyhow::Result<PersistentDisk> {
+pub fn lock_free_image(directory: &Path) -> anyhow::Result<PersistentDisk> {
     let Some((number, lock)) = take_number(directory, "disk")? else {
         bail!(
             "all {IMAGES_MAX} disk images in {} are in use; name one with --disk FILE",
@@ -61,26 +61,26 @@ pub(crate) fn make(image: &Path, bytes: u64) -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workspace::Scratch;
+    use crate::workspace::TempDir;
 
     #[test]
     fn two_machines_get_two_images_and_a_later_one_the_first_again() {
-        let scratch = Scratch::new().unwrap();
-        let first = take(scratch.path()).unwrap();
-        let second = take(scratch.path()).unwrap();
+        let scratch = TempDir::new().unwrap();
+        let first = lock_free_image(scratch.path()).unwrap();
+        let second = lock_free_image(scratch.path()).unwrap();
         assert_ne!(first.image, second.image);
         assert_eq!(fs::metadata(&first.image).unwrap().len(), IMAGE_BYTES);
         let image = first.image.clone();
         drop(first);
-        assert_eq!(take(scratch.path()).unwrap().image, image);
+        assert_eq!(lock_free_image(scratch.path()).unwrap().image, image);
     }
 
     #[test]
     fn what_was_written_is_still_there() {
-        let scratch = Scratch::new().unwrap();
-        let image = take(scratch.path()).unwrap().image;
+        let scratch = TempDir::new().unwrap();
+        let image = lock_free_image(scratch.path()).unwrap().image;
         fs::write(&image, b"kept").unwrap();
-        let image = take(scratch.path()).unwrap().image;
+        let image = lock_free_image(scratch.path()).unwrap().image;
         assert_eq!(&fs::read(&image).unwrap()[..4], b"kept");
     }
 }

@@ -119,7 +119,7 @@ impl Qmp {
     /// Hot-plugs a device, whose backend must exist.
     pub fn plug(&mut self, device: &Device, platform: Platform) -> anyhow::Result<()> {
         self.execute("device_add", device.plug_arguments(platform))?;
-        if let Some(part) = device.plug_part_arguments() {
+        if let Some(part) = device.child_plug_arguments() {
             self.execute("device_add", part)?;
         }
         Ok(())

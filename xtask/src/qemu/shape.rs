@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::devices::{Device, Role};
+use super::devices::{Device, DeviceKind};
 use super::tpm::{TpmDevice, TpmInterface};
 use crate::kernel::Build;
 
@@ -52,7 +52,7 @@ pub enum Display {
 
 /// The configuration of a machine.
 #[derive(Clone, Debug)]
-pub struct Shape {
+pub struct QemuConfig {
     pub build: Build,
     pub platform: Platform,
     pub boot: Boot,
@@ -80,10 +80,10 @@ pub struct Shape {
     pub devices: Vec<String>,
 }
 
-impl Shape {
+impl QemuConfig {
     /// The default machine, with two cores and 256 MiB. It has a screen if the boot path needs one.
     pub fn new(boot: Boot) -> Self {
-        Shape {
+        QemuConfig {
             build: Build::Release,
             platform: Platform::Q35,
             boot,
@@ -158,12 +158,12 @@ impl Shape {
         }
     }
 
-    pub fn restarts(mut self) -> Self {
+    pub fn allow_reboot(mut self) -> Self {
         self.restarts = true;
         self
     }
 
-    pub fn virtio(mut self, device: Device) -> Self {
+    pub fn with_device(mut self, device: Device) -> Self {
         self.virtio.push(device);
         self
     }
@@ -191,7 +191,7 @@ impl Shape {
     }
 
     /// Adds arguments for QEMU: `["-device", "virtio-rng-pci"]`.
-    pub fn device(mut self, arguments: &[&str]) -> Self {
+    pub fn qemu_args(mut self, arguments: &[&str]) -> Self {
         self.devices
             .extend(arguments.iter().map(|argument| argument.to_string()));
         self
@@ -205,7 +205,7 @@ impl Shape {
     }
 
     /// Returns an error message if QEMU cannot start a machine with this configuration.
-    pub fn problem(&self) -> Option<String> {
+    pub fn validation_error(&self) -> Option<String> {
         if self.platform == Platform::Microvm && self.boot != Boot::Pvh {
             return Some("microvm cannot boot disk images; use --boot pvh or --machine q35".into());
         }
@@ -226,7 +226,7 @@ impl Shape {
         if self.cores == 0 {
             return Some("a machine needs at least one core".into());
         }
-        super::devices::Model::problem()
+        super::devices::HardwareModel::env_error()
     }
 
     /// The processor, memory and board arguments, which benchmarks use for both RayOS and its peer.
@@ -267,7 +267,7 @@ impl Shape {
     fn has_virtual_display(&self) -> bool {
         self.virtio
             .iter()
-            .any(|device| device.role == Role::Display)
+            .any(|device| device.role == DeviceKind::Display)
     }
 
     /// The arguments for the virtio devices, whose sockets are placed in `scratch`.
@@ -383,7 +383,7 @@ mod tests {
 
     #[test]
     fn cores_memory_and_processor_reach_qemu() {
-        let shape = Shape::new(Boot::Pvh)
+        let shape = QemuConfig::new(Boot::Pvh)
             .cores(4)
             .memory_mib(64)
             .processor("Nehalem")
@@ -404,12 +404,15 @@ mod tests {
 
     #[test]
     fn a_machine_that_restarts_may_reset() {
-        assert!(!line(&Shape::new(Boot::Pvh).restarts().board_arguments()).contains("-no-reboot"));
+        assert!(
+            !line(&QemuConfig::new(Boot::Pvh).allow_reboot().board_arguments())
+                .contains("-no-reboot")
+        );
     }
 
     #[test]
     fn an_image_can_be_a_stick_and_is_never_written() {
-        let shape = Shape::new(Boot::Uefi).medium(Medium::UsbStorage);
+        let shape = QemuConfig::new(Boot::Uefi).medium(Medium::UsbStorage);
         let line = line(&shape.image_arguments(Path::new("/a,b.img")));
         assert!(line.contains("snapshot=on,file=/a,,b.img"), "{line}");
         assert!(
@@ -420,35 +423,42 @@ mod tests {
 
     #[test]
     fn a_machine_that_cannot_exist_is_refused_with_a_way_out() {
-        let problem = Shape::new(Boot::Bios)
+        let problem = QemuConfig::new(Boot::Bios)
             .platform(Platform::Microvm)
-            .problem()
+            .validation_error()
             .unwrap();
         assert!(problem.contains("--boot pvh"), "{problem}");
         assert_eq!(
-            Shape::new(Boot::Pvh).platform(Platform::Microvm).problem(),
+            QemuConfig::new(Boot::Pvh)
+                .platform(Platform::Microvm)
+                .validation_error(),
             None
         );
     }
 
     #[test]
     fn a_tpm_or_a_file_that_the_machine_cannot_take_is_refused() {
-        let microvm = Shape::new(Boot::Pvh)
+        let microvm = QemuConfig::new(Boot::Pvh)
             .platform(Platform::Microvm)
             .tpm(TpmInterface::Tis, Path::new("/state"));
-        assert!(microvm.problem().unwrap().contains("q35 or pc"));
-        let shape = |boot| Shape::new(boot).initrd(Path::new("/file"));
-        assert!(shape(Boot::Uefi).problem().unwrap().contains("--boot pvh"));
-        assert_eq!(shape(Boot::Pvh).problem(), None);
-        let small = Shape::new(Boot::Uefi).memory_mib(64);
-        assert!(small.problem().unwrap().contains("80 MiB"));
+        assert!(microvm.validation_error().unwrap().contains("q35 or pc"));
+        let shape = |boot| QemuConfig::new(boot).initrd(Path::new("/file"));
+        assert!(
+            shape(Boot::Uefi)
+                .validation_error()
+                .unwrap()
+                .contains("--boot pvh")
+        );
+        assert_eq!(shape(Boot::Pvh).validation_error(), None);
+        let small = QemuConfig::new(Boot::Uefi).memory_mib(64);
+        assert!(small.validation_error().unwrap().contains("80 MiB"));
         let line = line(&shape(Boot::Pvh).direct_boot_arguments(Path::new("/kernel")));
         assert!(line.ends_with("-initrd /file"), "{line}");
     }
 
     #[test]
     fn settings_are_found_by_their_whole_key() {
-        let shape = Shape::new(Boot::Pvh)
+        let shape = QemuConfig::new(Boot::Pvh)
             .setting("debug=1")
             .setting("shell=framed");
         assert_eq!(shape.command_line, "debug=1 shell=framed");

@@ -13,7 +13,7 @@ use super::shape::{Arguments, with_file};
 use crate::deadline::Deadline;
 use crate::outcome::UserError;
 use crate::process;
-use crate::workspace::Scratch;
+use crate::workspace::TempDir;
 
 pub const PROGRAM: &str = "swtpm";
 
@@ -73,7 +73,7 @@ pub struct Swtpm {
     control: PathBuf,
     commands: Option<PathBuf>,
     /// Holds the sockets.
-    _scratch: Scratch,
+    _scratch: TempDir,
 }
 
 impl Swtpm {
@@ -94,7 +94,7 @@ impl Swtpm {
             )));
         };
         fs::create_dir_all(state).with_context(|| format!("cannot create {}", state.display()))?;
-        let scratch = Scratch::new().context("cannot create a temporary directory")?;
+        let scratch = TempDir::new().context("cannot create a temporary directory")?;
         let commands = scratch.path().join("tpm");
         // tpm2-tools expects the control socket at the command socket's path plus `.ctrl`.
         let control = scratch.path().join("tpm.ctrl");
@@ -113,13 +113,13 @@ impl Swtpm {
             arguments.add(["--server", &option("type=unixio,path=", &commands)?]);
             arguments.add(["--flags", "not-need-init,startup-clear"]);
         }
-        let mut command = process::dying_with_parent(&program);
+        let mut command = process::bound_command(&program);
         command
             .args(&arguments.0)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(stderr);
-        let child = process::spawn_from_lasting_thread(command).context("cannot start swtpm")?;
+        let child = process::spawn_long_lived(command).context("cannot start swtpm")?;
         let mut swtpm = Swtpm {
             child,
             control,
@@ -140,7 +140,7 @@ impl Swtpm {
                 let output = fs::read_to_string(ready.with_file_name("stderr")).unwrap_or_default();
                 bail!(
                     "swtpm ended with {}: {}",
-                    process::describe(status),
+                    process::describe_exit(status),
                     output.trim()
                 );
             }
@@ -169,7 +169,7 @@ impl Swtpm {
 
     /// Kills the TPM while its machine keeps running.
     pub fn kill(&mut self) {
-        process::stop(&mut self.child.0);
+        process::kill_and_reap(&mut self.child.0);
     }
 
     pub fn pid(&self) -> u32 {
@@ -189,7 +189,7 @@ fn option(before: &str, path: &Path) -> anyhow::Result<String> {
 }
 
 /// Locks the first TPM state in `directory` that no running machine uses.
-pub fn take_state(directory: &Path) -> anyhow::Result<(PathBuf, std::sync::Arc<File>)> {
+pub fn lock_free_state(directory: &Path) -> anyhow::Result<(PathBuf, std::sync::Arc<File>)> {
     match persistent_disk::take_number(directory, "tpm")? {
         Some((number, lock)) => Ok((directory.join(number.to_string()), lock)),
         None => bail!(
@@ -238,12 +238,12 @@ mod tests {
 
     #[test]
     fn a_state_belongs_to_one_machine_at_a_time() {
-        let scratch = Scratch::new().unwrap();
-        let first = take_state(scratch.path()).unwrap();
-        let second = take_state(scratch.path()).unwrap();
+        let scratch = TempDir::new().unwrap();
+        let first = lock_free_state(scratch.path()).unwrap();
+        let second = lock_free_state(scratch.path()).unwrap();
         assert_ne!(first.0, second.0);
         let path = first.0.clone();
         drop(first);
-        assert_eq!(take_state(scratch.path()).unwrap().0, path);
+        assert_eq!(lock_free_state(scratch.path()).unwrap().0, path);
     }
 }

@@ -16,7 +16,7 @@ use crate::outcome::{Outcome, UserError};
 use crate::qemu::{forward, persistent_disk};
 use crate::serve_once::serve_once;
 use crate::session::Session;
-use crate::shape_options::ShapeOptions;
+use crate::shape_options::MachineOptions;
 use crate::workspace;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -30,7 +30,7 @@ const NAME: &str = "app";
 
 /// Runs a program to completion, forwarding `ports` to it from this host.
 pub fn run(
-    options: &ShapeOptions,
+    options: &MachineOptions,
     program: &Path,
     ports: &[u16],
     arguments: &[String],
@@ -46,9 +46,9 @@ pub fn run(
     options.disk = options
         .disk
         .or(blank.as_ref().map(|disk| disk.image.clone()));
-    let mut shape = options.equipped_shape()?;
+    let mut shape = options.machine_with_devices()?;
     if bytes.starts_with(NATIVE) {
-        shape = shape.setting(&compile::setting("native", &bytes));
+        shape = shape.setting(&compile::trust_setting("native", &bytes));
     }
     if kernel::is_stale(shape.build) {
         doctor::ensure_installed(&[Purpose::Build])?;
@@ -56,7 +56,7 @@ pub fn run(
     let mut session = Session::boot(&shape)?;
     let machine = session.machine().context("there is no machine")?;
     for port in ports {
-        let near = forward::open_near(machine, &shape, *port, *port)?;
+        let near = forward::open_preferred(machine, &shape, *port, *port)?;
         eprintln!("port: {near}");
     }
     prepare_disk(&mut session)?;
@@ -108,7 +108,7 @@ fn command_line(ports: &[u16], arguments: &[String]) -> anyhow::Result<String> {
 }
 
 fn blank_disk() -> anyhow::Result<persistent_disk::PersistentDisk> {
-    let disk = persistent_disk::take(&workspace::cache().join("app-disks"))?;
+    let disk = persistent_disk::lock_free_image(&workspace::cache().join("app-disks"))?;
     File::create(&disk.image)?.set_len(DISK_BYTES)?;
     Ok(disk)
 }

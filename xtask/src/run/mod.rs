@@ -15,9 +15,11 @@ use crate::deadline::Deadline;
 use crate::doctor::{self, Purpose};
 use crate::kernel::{self, Build};
 use crate::outcome::UserError;
-use crate::qemu::devices::Role;
-use crate::qemu::{self, Display, Machine, Payload, Platform, Shape, forward, persistent_disk};
-use crate::shape_options::ShapeOptions;
+use crate::qemu::devices::DeviceKind;
+use crate::qemu::{
+    self, BootSource, Display, Machine, Platform, QemuConfig, forward, persistent_disk,
+};
+use crate::shape_options::MachineOptions;
 use crate::{guest, process, workspace};
 
 const START_TIMEOUT: Duration = Duration::from_secs(30);
@@ -28,7 +30,7 @@ const DEBUGGER_PORT: u16 = 1234;
 #[derive(clap::Args, Debug)]
 pub struct Options {
     #[command(flatten)]
-    shape: ShapeOptions,
+    shape: MachineOptions,
 
     /// Wait for a debugger before the first instruction
     #[arg(long)]
@@ -67,9 +69,9 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     }
     let mut shape = match &options.guest {
         Some(directory) => with_guest(options.shape.clone(), directory)?,
-        None => options.shape.equipped_shape()?,
+        None => options.shape.machine_with_devices()?,
     }
-    .restarts();
+    .allow_reboot();
     if forward::user_network(&shape).is_some() {
         shape = shape.with_open_api();
     }
@@ -95,17 +97,17 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
             kernel.display()
         );
     }
-    let payload = Payload::prepare(&shape, &kernel)?;
+    let payload = BootSource::prepare(&shape, &kernel)?;
     let mut machine = Machine::start(&shape, &payload, Deadline::after(START_TIMEOUT))?;
     let mut forwards = forward::open(&mut machine, &shape)?;
     for port in &options.forward {
-        let forward = forward::open_near(&mut machine, &shape, *port, *port)?;
+        let forward = forward::open_preferred(&mut machine, &shape, *port, *port)?;
         forwards.push(forward);
     }
     if options.ssh.is_some() {
         let (host, guest) = ssh::PORTS;
-        let forward = forward::open_near(&mut machine, &shape, host, guest)?;
-        eprintln!("{}", ssh::hint(forward.host_port));
+        let forward = forward::open_preferred(&mut machine, &shape, host, guest)?;
+        eprintln!("{}", ssh::login_hint(forward.host_port));
         forwards.push(forward);
     }
     if !forwards.is_empty() {
@@ -113,52 +115,52 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         eprintln!("ports: {}", forwards.join(", "));
     }
     if options.shape.verbose {
-        explain(&machine, &shape);
+        print_machine_details(&machine, &shape);
     }
     if std::io::stdin().is_terminal() {
         eprintln!("press Ctrl-A x to quit, Ctrl-A a to send Ctrl-A");
     }
     let waits_for_prompt = !shape.has_setting("shell") && !options.gdb;
-    Ok(proxy::join_terminal(machine, waits_for_prompt)?.into())
+    Ok(proxy::attach_terminal(machine, waits_for_prompt)?.into())
 }
 
-fn with_guest(mut options: ShapeOptions, directory: &Path) -> anyhow::Result<Shape> {
+fn with_guest(mut options: MachineOptions, directory: &Path) -> anyhow::Result<QemuConfig> {
     let commands = [
         "storage create guest block 256M",
         "vm create guest kernel=vmlinuz initrd=initrd mem=192 disk=guest net=eth0 display=1024x768",
     ];
-    let disk = persistent_disk::take(&workspace::cache().join("guest-disks"))?;
+    let disk = persistent_disk::lock_free_image(&workspace::cache().join("guest-disks"))?;
     guest::make_disk(
         &disk.image,
         guest::DISK_BYTES,
         directory,
-        options.shape().build,
+        options.bare_machine().build,
         &commands,
     )?;
     (options.disk, options.mem) = (Some(disk.image), options.mem.max(512));
-    let mut shape = options.equipped_shape()?;
+    let mut shape = options.machine_with_devices()?;
     shape.held.push(disk.lock);
     eprintln!("try: vm start guest; vm console guest");
     Ok(shape)
 }
 
 /// Prints QEMU's command line, and the paths of consoles and disks.
-pub fn explain(machine: &Machine, shape: &Shape) {
+pub fn print_machine_details(machine: &Machine, shape: &QemuConfig) {
     eprintln!("+ {}", machine.command_line());
     for device in &shape.virtio {
         match &device.role {
-            Role::Console => {
+            DeviceKind::Console => {
                 let socket = machine.scratch().join(&device.name);
                 eprintln!("{}: unix socket {}", device.name, socket.display());
             }
-            Role::Disk(path) => eprintln!("{}: {}", device.name, path.display()),
+            DeviceKind::Disk(path) => eprintln!("{}: {}", device.name, path.display()),
             _ => {}
         }
     }
 }
 
 /// Fails if this QEMU or this desktop cannot show a window.
-fn check_window(shape: &Shape) -> anyhow::Result<()> {
+fn check_window(shape: &QemuConfig) -> anyhow::Result<()> {
     if shape.platform == Platform::Microvm {
         bail!(UserError(
             "microvm does not support a display; use --machine q35 or pc".to_string()

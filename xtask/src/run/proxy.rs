@@ -166,7 +166,7 @@ impl Shutdown {
     }
 }
 
-pub fn join_terminal(mut machine: Machine, waits_for_prompt: bool) -> anyhow::Result<Outcome> {
+pub fn attach_terminal(mut machine: Machine, waits_for_prompt: bool) -> anyhow::Result<Outcome> {
     let serial = machine
         .take_serial()
         .context("the machine's serial line is in use")?;

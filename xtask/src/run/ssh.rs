@@ -29,7 +29,7 @@ pub fn setting(file: Option<&Path>) -> anyhow::Result<String> {
 }
 
 /// Tells the user how to log in. `ssh` must not remember the host key, as an unformatted disk does not keep it.
-pub fn hint(host_port: u16) -> String {
+pub fn login_hint(host_port: u16) -> String {
     format!("log in with: ssh -p {host_port} -o NoHostAuthenticationForLocalhost=yes 127.0.0.1")
 }
 

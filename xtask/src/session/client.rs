@@ -4,7 +4,7 @@ use super::framing::{Decoder, Event};
 use super::line::{Received, SerialLine};
 use crate::deadline::Deadline;
 use crate::outcome::{Outcome, UserError};
-use crate::qemu::{Boot, Ending, Exit, Machine, Shape};
+use crate::qemu::{Boot, Exit, Machine, MachineExit, QemuConfig};
 use std::collections::VecDeque;
 use std::fmt;
 use std::path::Path;
@@ -33,12 +33,12 @@ pub struct Session {
     events: VecDeque<Event>,
     is_ready: bool,
     /// The failure that ended the session; later calls return it again.
-    failure: Option<Failure>,
+    failure: Option<SessionError>,
 }
 
 impl Session {
     /// Boots a machine and waits until its shell is ready for a command.
-    pub fn boot(shape: &Shape) -> Result<Session, Failure> {
+    pub fn boot(shape: &QemuConfig) -> Result<Session, SessionError> {
         let timeout = if shape.boot == Boot::Pvh {
             DIRECT_BOOT_TIMEOUT
         } else {
@@ -47,7 +47,7 @@ impl Session {
         Session::boot_within(shape, timeout)
     }
 
-    pub fn boot_within(shape: &Shape, timeout: Duration) -> Result<Session, Failure> {
+    pub fn boot_within(shape: &QemuConfig, timeout: Duration) -> Result<Session, SessionError> {
         let mut session = Session::start(shape, timeout)?;
         // Count from the machine's start, since building the kernel may have taken minutes.
         let elapsed = session
@@ -59,7 +59,7 @@ impl Session {
 
     /// Starts a machine without waiting for its shell, so that callers can get the serial log even if the boot fails.
     /// Uses the framed shell unless `shape` sets `shell=`.
-    pub fn start(shape: &Shape, timeout: Duration) -> Result<Session, Failure> {
+    pub fn start(shape: &QemuConfig, timeout: Duration) -> Result<Session, SessionError> {
         let shape = if shape.has_setting("shell") {
             shape.clone()
         } else {
@@ -80,16 +80,16 @@ impl Session {
     }
 
     /// Waits until the shell is ready for a command.
-    pub fn wait_until_ready(&mut self, timeout: Duration) -> Result<(), Failure> {
+    pub fn wait_until_ready(&mut self, timeout: Duration) -> Result<(), SessionError> {
         self.expect_ready(Deadline::after(timeout), timeout)
     }
 
     /// Sends one line and waits for its answer.
-    pub fn run(&mut self, line: &str) -> Result<Answer, Failure> {
+    pub fn run(&mut self, line: &str) -> Result<Answer, SessionError> {
         self.run_within(line, RESPONSE_TIMEOUT)
     }
 
-    pub fn run_within(&mut self, line: &str, timeout: Duration) -> Result<Answer, Failure> {
+    pub fn run_within(&mut self, line: &str, timeout: Duration) -> Result<Answer, SessionError> {
         self.run_with(line, timeout, &mut |_| ())
     }
 
@@ -98,7 +98,7 @@ impl Session {
         &mut self,
         line: &str,
         show: &mut dyn FnMut(&[u8]),
-    ) -> Result<bool, Failure> {
+    ) -> Result<bool, SessionError> {
         let answer = self.run_with(line, FOR_EVER, &mut |decoder| show(&decoder.take_output()))?;
         show(answer.output.as_bytes());
         Ok(answer.ok)
@@ -110,9 +110,9 @@ impl Session {
         line: &str,
         timeout: Duration,
         on_data: &mut dyn FnMut(&mut Decoder),
-    ) -> Result<Answer, Failure> {
+    ) -> Result<Answer, SessionError> {
         if line.contains(['\n', '\r']) {
-            return Err(Failure::Unusable(
+            return Err(SessionError::Unusable(
                 "a line for the shell cannot contain a line break".to_string(),
             ));
         }
@@ -128,7 +128,9 @@ impl Session {
                 Event::Answer(answer) => return Ok(answer),
                 // `Ready` instead of a response means that the kernel lost the line.
                 Event::Ready => {
-                    return Err(self.end(Failure::Garbled("a prompt instead of an answer".into())));
+                    return Err(self.end(SessionError::Garbled(
+                        "a prompt instead of an answer".into(),
+                    )));
                 }
                 Event::Panic(_) | Event::Violation(_) => {}
             }
@@ -136,12 +138,12 @@ impl Session {
     }
 
     /// Waits for the machine to stop, and returns how it stopped. Fails if the kernel panics.
-    pub fn wait_for_end(&mut self, timeout: Duration) -> Result<Ending, Failure> {
+    pub fn wait_for_exit(&mut self, timeout: Duration) -> Result<MachineExit, SessionError> {
         let deadline = Deadline::after(timeout);
         loop {
             match self.next_event(deadline, "end of the machine", timeout, &mut |_| ()) {
                 Ok(_) => {}
-                Err(Failure::Ended(ending)) => return Ok(ending),
+                Err(SessionError::Ended(ending)) => return Ok(ending),
                 Err(failure) => return Err(failure),
             }
         }
@@ -162,12 +164,14 @@ impl Session {
         self.line.machine()
     }
 
-    fn expect_ready(&mut self, deadline: Deadline, timeout: Duration) -> Result<(), Failure> {
+    fn expect_ready(&mut self, deadline: Deadline, timeout: Duration) -> Result<(), SessionError> {
         while !self.is_ready {
             match self.next_event(deadline, "prompt", timeout, &mut |_| ())? {
                 Event::Ready => self.is_ready = true,
                 Event::Answer(_) => {
-                    return Err(self.end(Failure::Garbled("an answer without a question".into())));
+                    return Err(
+                        self.end(SessionError::Garbled("an answer without a question".into()))
+                    );
                 }
                 Event::Panic(_) | Event::Violation(_) => {}
             }
@@ -182,19 +186,19 @@ impl Session {
         waiting_for: &str,
         timeout: Duration,
         on_data: &mut dyn FnMut(&mut Decoder),
-    ) -> Result<Event, Failure> {
+    ) -> Result<Event, SessionError> {
         if let Some(failure) = &self.failure {
             return Err(failure.clone());
         }
         loop {
             match self.events.pop_front() {
                 Some(Event::Panic(report)) => {
-                    return Err(self.end(Failure::Panicked {
+                    return Err(self.end(SessionError::Panicked {
                         report,
                         is_complete: true,
                     }));
                 }
-                Some(Event::Violation(what)) => return Err(self.end(Failure::Garbled(what))),
+                Some(Event::Violation(what)) => return Err(self.end(SessionError::Garbled(what))),
                 Some(event) => return Ok(event),
                 None => {}
             }
@@ -206,11 +210,11 @@ impl Session {
                 }
                 received => {
                     let failure = match (self.decoder.unfinished_report(), received) {
-                        (Some(report), _) => Failure::Panicked {
+                        (Some(report), _) => SessionError::Panicked {
                             report,
                             is_complete: false,
                         },
-                        (None, Received::End) => Failure::Ended(self.line.ending()),
+                        (None, Received::End) => SessionError::Ended(self.line.wait_for_exit()),
                         (None, _) => timed_out(waiting_for, timeout),
                     };
                     return Err(self.end(failure));
@@ -221,13 +225,13 @@ impl Session {
 
     /// Records the failure that ends the session. A timeout ends it too, because a late response would be mistaken for
     /// the next one.
-    fn end(&mut self, failure: Failure) -> Failure {
+    fn end(&mut self, failure: SessionError) -> SessionError {
         self.failure.get_or_insert(failure).clone()
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Failure {
+pub enum SessionError {
     /// The request is invalid, or a prerequisite is missing.
     Unusable(String),
     /// The kernel does not build or QEMU does not start.
@@ -235,7 +239,7 @@ pub enum Failure {
     /// The kernel panicked. The report is incomplete if the machine stopped or the wait timed out.
     Panicked { report: String, is_complete: bool },
     /// The machine powered off, reset, or was lost.
-    Ended(Ending),
+    Ended(MachineExit),
     TimedOut {
         waiting_for: String,
         after: Duration,
@@ -246,42 +250,46 @@ pub enum Failure {
     Broken(String),
 }
 
-pub(super) fn timed_out(waiting_for: &str, after: Duration) -> Failure {
+pub(super) fn timed_out(waiting_for: &str, after: Duration) -> SessionError {
     let waiting_for = waiting_for.to_string();
-    Failure::TimedOut { waiting_for, after }
+    SessionError::TimedOut { waiting_for, after }
 }
 
-impl Failure {
+impl SessionError {
     /// The exit code that scripts see.
     pub fn outcome(&self) -> Outcome {
         match self {
-            Failure::Unusable(_) => Outcome::Unusable,
-            Failure::NotStarted(_) | Failure::Garbled(_) | Failure::Broken(_) => Outcome::Failure,
-            Failure::Panicked { .. } | Failure::Ended(_) => Outcome::Crashed,
-            Failure::TimedOut { .. } => Outcome::TimedOut,
+            SessionError::Unusable(_) => Outcome::Unusable,
+            SessionError::NotStarted(_) | SessionError::Garbled(_) | SessionError::Broken(_) => {
+                Outcome::Failure
+            }
+            SessionError::Panicked { .. } | SessionError::Ended(_) => Outcome::Crashed,
+            SessionError::TimedOut { .. } => Outcome::TimedOut,
         }
     }
 
     /// Classifies an error from building or starting a machine.
-    pub fn of_start(error: &anyhow::Error) -> Failure {
+    pub fn from_start_error(error: &anyhow::Error) -> SessionError {
         let reason = format!("{error:#}");
         if error.is::<UserError>() {
-            Failure::Unusable(reason)
+            SessionError::Unusable(reason)
         } else {
-            Failure::NotStarted(reason)
+            SessionError::NotStarted(reason)
         }
     }
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for SessionError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Failure::Unusable(reason) | Failure::NotStarted(reason) => f.write_str(reason),
-            Failure::Panicked {
+            SessionError::Unusable(reason) | SessionError::NotStarted(reason) => {
+                f.write_str(reason)
+            }
+            SessionError::Panicked {
                 report,
                 is_complete: true,
             } => write!(f, "the kernel panicked\n{report}"),
-            Failure::Panicked {
+            SessionError::Panicked {
                 report,
                 is_complete: false,
             } => {
@@ -290,25 +298,25 @@ impl fmt::Display for Failure {
                     "the kernel panicked and did not finish its report\n{report}"
                 )
             }
-            Failure::Ended(Ending { exit, reason }) => match (reason.as_deref(), exit) {
+            SessionError::Ended(MachineExit { exit, reason }) => match (reason.as_deref(), exit) {
                 (Some("guest-reset"), _) => f.write_str("the kernel reset the machine"),
                 (Some("guest-shutdown"), _) => f.write_str("the machine powered off"),
                 (_, Exit::Success) => f.write_str("QEMU ended"),
                 (_, Exit::Failed) => f.write_str("the kernel ended QEMU with its failure code"),
                 (_, Exit::Unknown(status)) => write!(f, "QEMU ended with {status}"),
             },
-            Failure::TimedOut { waiting_for, after } => {
+            SessionError::TimedOut { waiting_for, after } => {
                 write!(f, "no {waiting_for} within {:.1} s", after.as_secs_f64())
             }
-            Failure::Garbled(what) => {
+            SessionError::Garbled(what) => {
                 write!(f, "the kernel broke the serial protocol: {what}")
             }
-            Failure::Broken(what) => write!(f, "the serial line failed: {what}"),
+            SessionError::Broken(what) => write!(f, "the serial line failed: {what}"),
         }
     }
 }
 
-impl std::error::Error for Failure {}
+impl std::error::Error for SessionError {}
 
 #[cfg(test)]
 mod tests {
@@ -388,7 +396,7 @@ mod tests {
             let failure = session.run("debug panic").unwrap_err();
             assert_eq!(
                 failure,
-                Failure::Panicked {
+                SessionError::Panicked {
                     report: "panic: why\n".to_string(),
                     is_complete: true
                 }
@@ -407,7 +415,7 @@ mod tests {
         let failure = session.run("debug panic").unwrap_err();
         assert_eq!(
             failure,
-            Failure::Panicked {
+            SessionError::Panicked {
                 report: "panic: wh".to_string(),
                 is_complete: false
             }
@@ -418,13 +426,19 @@ mod tests {
     #[test]
     fn a_peer_that_dies_is_an_end_and_not_a_time_out() {
         let (mut session, _thread) = peer(b"\x05", &[b"\x02half an ans"], 1000);
-        assert!(matches!(session.run("version"), Err(Failure::Ended(_))));
+        assert!(matches!(
+            session.run("version"),
+            Err(SessionError::Ended(_))
+        ));
     }
 
     #[test]
     fn a_peer_that_was_never_ready_is_an_end_too() {
         let (mut session, _thread) = peer(b"boot", &[], 1000);
-        assert!(matches!(session.run("version"), Err(Failure::Ended(_))));
+        assert!(matches!(
+            session.run("version"),
+            Err(SessionError::Ended(_))
+        ));
     }
 
     #[test]
@@ -443,12 +457,12 @@ mod tests {
         theirs.write_all(b"\x05").unwrap();
         assert!(matches!(
             session.run_within("slow", SHORT_TIMEOUT),
-            Err(Failure::TimedOut { .. })
+            Err(SessionError::TimedOut { .. })
         ));
         theirs.write_all(b"\x02late\n\x030\x05").unwrap();
         assert!(matches!(
             session.run("version"),
-            Err(Failure::TimedOut { .. })
+            Err(SessionError::TimedOut { .. })
         ));
     }
 
@@ -457,16 +471,22 @@ mod tests {
         let (mut session, _thread) = peer(b"\x05", &[], 1000);
         assert!(matches!(
             session.run("version\nreboot"),
-            Err(Failure::Unusable(_))
+            Err(SessionError::Unusable(_))
         ));
     }
 
     #[test]
     fn a_broken_protocol_is_named() {
         let (mut session, _thread) = peer(b"\x05", &[b"\x05"], 1000);
-        assert!(matches!(session.run("version"), Err(Failure::Garbled(_))));
+        assert!(matches!(
+            session.run("version"),
+            Err(SessionError::Garbled(_))
+        ));
         let (mut session, _thread) = peer(b"\x02\x037", &[], 1000);
-        assert!(matches!(session.run("version"), Err(Failure::Garbled(_))));
+        assert!(matches!(
+            session.run("version"),
+            Err(SessionError::Garbled(_))
+        ));
     }
 
     #[test]
@@ -484,7 +504,7 @@ mod tests {
         let (mut session, thread) = peer(b"\x05", &[b"\x02\x030", b"bye\n"], 1000);
         assert!(session.run("poweroff").unwrap().ok);
         session.line.send(b"\n", Deadline::after(TIMEOUT)).unwrap();
-        assert!(session.wait_for_end(TIMEOUT).is_ok());
+        assert!(session.wait_for_exit(TIMEOUT).is_ok());
         assert_eq!(session.boot_log(), "bye\n");
         thread.join().unwrap();
     }

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use anyhow::Context;
 
-use super::client::Failure;
+use super::client::SessionError;
 use super::client::timed_out;
 use crate::deadline::Deadline;
-use crate::qemu::{Ending, Exit, Machine, Payload, Shape, is_retryable};
+use crate::qemu::{BootSource, Exit, Machine, MachineExit, QemuConfig, is_retryable};
 use crate::{kernel, workspace};
 
 /// Time allowed for QEMU to exit after the serial line closes.
@@ -39,17 +39,17 @@ pub struct SerialLine {
 
 impl SerialLine {
     /// Builds what is needed, starts the machine and takes its serial line. The timeout excludes the build.
-    pub fn boot(shape: &Shape, timeout: Duration) -> Result<SerialLine, Failure> {
+    pub fn boot(shape: &QemuConfig, timeout: Duration) -> Result<SerialLine, SessionError> {
         // Fail before building anything.
-        if let Some(problem) = shape.problem() {
-            return Err(Failure::Unusable(problem));
+        if let Some(problem) = shape.validation_error() {
+            return Err(SessionError::Unusable(problem));
         }
         let start = || {
             let kernel = kernel::ensure(shape.build)?;
-            let payload = Payload::prepare(shape, &kernel)?;
+            let payload = BootSource::prepare(shape, &kernel)?;
             SerialLine::to_machine(Machine::start(shape, &payload, Deadline::after(timeout))?)
         };
-        start().map_err(|error: anyhow::Error| Failure::of_start(&error))
+        start().map_err(|error: anyhow::Error| SessionError::from_start_error(&error))
     }
 
     pub fn to_machine(mut machine: Machine) -> anyhow::Result<SerialLine> {
@@ -84,7 +84,7 @@ impl SerialLine {
     }
 
     /// The next bytes, as soon as there are any.
-    pub fn receive(&mut self, deadline: Deadline) -> Result<Received, Failure> {
+    pub fn receive(&mut self, deadline: Deadline) -> Result<Received, SessionError> {
         let mut buffer = [0; 4096];
         loop {
             let Some(left) = deadline.remaining() else {
@@ -107,7 +107,7 @@ impl SerialLine {
     }
 
     /// Sends all bytes. A closed peer is reported by `receive` instead, after its remaining output.
-    pub fn send(&mut self, mut bytes: &[u8], deadline: Deadline) -> Result<(), Failure> {
+    pub fn send(&mut self, mut bytes: &[u8], deadline: Deadline) -> Result<(), SessionError> {
         while !bytes.is_empty() {
             bytes = &bytes[self.send_some(bytes, deadline)?..];
         }
@@ -115,7 +115,7 @@ impl SerialLine {
     }
 
     /// Returns the number of bytes sent; 0 if the peer accepted none within a short time.
-    pub fn send_some(&mut self, bytes: &[u8], deadline: Deadline) -> Result<usize, Failure> {
+    pub fn send_some(&mut self, bytes: &[u8], deadline: Deadline) -> Result<usize, SessionError> {
         let Some(left) = deadline.remaining() else {
             return Err(timed_out("room on the serial line", Duration::ZERO));
         };
@@ -131,8 +131,8 @@ impl SerialLine {
     }
 
     /// Returns how the peer terminated, after the line has closed.
-    pub fn ending(&mut self) -> Ending {
-        let unknown = |what: &str| Ending {
+    pub fn wait_for_exit(&mut self) -> MachineExit {
+        let unknown = |what: &str| MachineExit {
             exit: Exit::Unknown(what.to_string()),
             reason: None,
         };
@@ -147,8 +147,8 @@ impl SerialLine {
     }
 }
 
-fn broken(error: io::Error) -> Failure {
-    Failure::Broken(error.to_string())
+fn broken(error: io::Error) -> SessionError {
+    SessionError::Broken(error.to_string())
 }
 
 fn is_peer_gone(error: &io::Error) -> bool {

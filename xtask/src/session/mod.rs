@@ -5,7 +5,7 @@ mod framing;
 mod line;
 mod terminal;
 
-pub use client::Failure;
+pub use client::SessionError;
 pub use client::{Answer, Session};
 pub use line::SerialLine;
 pub use terminal::{PROMPT, Terminal};

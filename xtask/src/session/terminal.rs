@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::time::Duration;
 
-use super::client::Failure;
+use super::client::SessionError;
 use super::client::timed_out;
 use super::line::{Received, SerialLine};
 use crate::deadline::Deadline;
-use crate::qemu::{Ending, Machine, Shape};
+use crate::qemu::{Machine, MachineExit, QemuConfig};
 
 /// The interactive shell's prompt.
 pub const PROMPT: &str = "rayos> ";
@@ -24,7 +24,7 @@ pub struct Terminal {
 
 impl Terminal {
     /// Starts a machine with an interactive shell, without waiting for its prompt.
-    pub fn boot(shape: &Shape, timeout: Duration) -> Result<Terminal, Failure> {
+    pub fn boot(shape: &QemuConfig, timeout: Duration) -> Result<Terminal, SessionError> {
         SerialLine::boot(shape, timeout).map(Terminal::over)
     }
 
@@ -36,7 +36,7 @@ impl Terminal {
     }
 
     /// Types these bytes, reading output meanwhile, because the kernel accepts no commands while its output is blocked.
-    pub fn send(&mut self, mut bytes: &[u8], timeout: Duration) -> Result<(), Failure> {
+    pub fn send(&mut self, mut bytes: &[u8], timeout: Duration) -> Result<(), SessionError> {
         let deadline = Deadline::after(timeout);
         while !bytes.is_empty() {
             let count = self.line.send_some(bytes, deadline)?;
@@ -52,7 +52,7 @@ impl Terminal {
     }
 
     /// Waits for `text`, and returns the output between the previous wait and `text`.
-    pub fn expect(&mut self, text: &str, timeout: Duration) -> Result<String, Failure> {
+    pub fn expect(&mut self, text: &str, timeout: Duration) -> Result<String, SessionError> {
         let deadline = Deadline::after(timeout);
         let wanted = text.as_bytes();
         let mut searched = 0;
@@ -66,7 +66,7 @@ impl Terminal {
             searched = (self.unread.len() + 1).saturating_sub(wanted.len());
             match self.line.receive(deadline)? {
                 Received::Bytes(bytes) => self.unread.extend(bytes),
-                Received::End => return Err(Failure::Ended(self.line.ending())),
+                Received::End => return Err(SessionError::Ended(self.line.wait_for_exit())),
                 Received::Nothing => {
                     return Err(timed_out(&format!("{text:?} on the serial line"), timeout));
                 }
@@ -75,19 +75,19 @@ impl Terminal {
     }
 
     /// Waits until the machine stops, buffering any further output.
-    pub fn wait_for_end(&mut self, timeout: Duration) -> Result<Ending, Failure> {
+    pub fn wait_for_exit(&mut self, timeout: Duration) -> Result<MachineExit, SessionError> {
         let deadline = Deadline::after(timeout);
         loop {
             match self.line.receive(deadline)? {
                 Received::Bytes(bytes) => self.unread.extend(bytes),
-                Received::End => return Ok(self.line.ending()),
+                Received::End => return Ok(self.line.wait_for_exit()),
                 Received::Nothing => return Err(timed_out("end of the machine", timeout)),
             }
         }
     }
 
     /// The output not yet consumed by `expect`.
-    pub fn unread(&self) -> String {
+    pub fn unread_output(&self) -> String {
         String::from_utf8_lossy(&self.unread).into_owned()
     }
 
@@ -131,9 +131,9 @@ mod tests {
         thread.join().unwrap();
         assert!(matches!(
             terminal.expect(PROMPT, TIMEOUT),
-            Err(Failure::Ended(_))
+            Err(SessionError::Ended(_))
         ));
-        assert_eq!(terminal.unread(), "rest");
+        assert_eq!(terminal.unread_output(), "rest");
     }
 
     #[test]
@@ -155,11 +155,11 @@ mod tests {
     fn waiting_for_the_end_buffers_the_final_output() {
         let (ours, mut theirs) = UnixStream::pair().unwrap();
         let mut terminal = Terminal::over(SerialLine::over(ours).unwrap());
-        assert!(terminal.wait_for_end(Duration::from_millis(50)).is_err());
+        assert!(terminal.wait_for_exit(Duration::from_millis(50)).is_err());
         theirs.write_all(b"bye").unwrap();
         drop(theirs);
-        assert!(terminal.wait_for_end(TIMEOUT).is_ok());
-        assert_eq!(terminal.unread(), "bye");
+        assert!(terminal.wait_for_exit(TIMEOUT).is_ok());
+        assert_eq!(terminal.unread_output(), "bye");
     }
 
     #[test]

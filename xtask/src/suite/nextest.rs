@@ -66,7 +66,8 @@ impl<'a> Nextest<'a> {
         progress::run("building the tests", &mut build, deadline)?;
         let mut list = self.cargo(&["nextest", "list", "--filterset", &self.selection.filterset]);
         list.args(["--message-format", "json"]);
-        let (is_success, output) = progress::capture("listing the tests", &mut list, deadline)?;
+        let (is_success, output) =
+            progress::run_with_output("listing the tests", &mut list, deadline)?;
         ensure!(is_success, "cannot list the tests:\n{}", output.trim_end());
         let mut documents = output.lines().filter(|line| line.starts_with('{'));
         parse_list(documents.next_back().unwrap_or_default())
@@ -82,7 +83,7 @@ impl<'a> Nextest<'a> {
             .args(["--profile", profile(is_long), "--cargo-quiet"])
             .args(["--color", "never", "--show-progress", "none"])
             .envs(self.variables.iter().cloned());
-        let (mut child, lines) = progress::spawn(&mut namespace::privileged(command))?;
+        let (mut child, lines) = progress::spawn(&mut namespace::in_user_namespace(command))?;
         let mut task = Task::start("testing");
         // No deadline is needed here, because nextest has a timeout for each test.
         loop {

@@ -116,7 +116,7 @@ fn typical_seconds(test: &Test) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workspace::Scratch;
+    use crate::workspace::TempDir;
 
     fn tests(count: u64) -> Vec<Test> {
         let test = |index| Test {
@@ -145,7 +145,7 @@ mod tests {
 
     #[test]
     fn the_estimate_uses_the_times_of_the_last_run() {
-        let scratch = Scratch::new().unwrap();
+        let scratch = TempDir::new().unwrap();
         let (tests, history) = (tests(1), scratch.path().join("times"));
         let mut first = Results::new(&tests, &history);
         assert_eq!(first.status(Duration::ZERO), "0/1, about 0:00 left");

@@ -6,7 +6,7 @@ use std::process::Command;
 use object::ObjectSymbol;
 
 use super::*;
-use crate::workspace::Scratch;
+use crate::workspace::TempDir;
 
 /// Lines count from 1 and the text begins with a line break: `outer` calls `inner` on line 8.
 const PROGRAM: &str = r#"
@@ -38,13 +38,13 @@ fn main() {
 "#;
 
 struct Fixture {
-    _scratch: Scratch,
+    _scratch: TempDir,
     elf: PathBuf,
 }
 
 impl Fixture {
     fn compiled(capacity: usize) -> Self {
-        let scratch = Scratch::new().unwrap();
+        let scratch = TempDir::new().unwrap();
         let source = scratch.path().join("fixture.rs");
         let elf = scratch.path().join("fixture");
         fs::write(&source, PROGRAM.replace("CAPACITY", &capacity.to_string())).unwrap();

@@ -1,11 +1,11 @@
 //! Which toolchain is chosen, from what is installed.
 
 use super::*;
-use crate::workspace::Scratch;
+use crate::workspace::TempDir;
 use std::fs;
 
 /// A compiler whose sysroot has these files.
-fn compiler_with(scratch: &Scratch, name: &str, files: &[&str]) -> Compiler {
+fn compiler_with(scratch: &TempDir, name: &str, files: &[&str]) -> Compiler {
     let sysroot = scratch.path().join(name);
     for file in files {
         let path = sysroot.join("lib/rustlib").join(file);
@@ -33,7 +33,7 @@ fn found(search: SearchOutcome) -> Toolchain {
 
 #[test]
 fn an_installed_target_wins_over_every_source() {
-    let scratch = Scratch::new().unwrap();
+    let scratch = TempDir::new().unwrap();
     let active = compiler_with(&scratch, "active", &[LINKER, CORE, SOURCE]);
     let debian = compiler_with(&scratch, "debian", &[SOURCE]);
     let toolchain = found(choose(
@@ -47,7 +47,7 @@ fn an_installed_target_wins_over_every_source() {
 
 #[test]
 fn debian_serves_when_the_active_toolchain_has_neither_target_nor_source() {
-    let scratch = Scratch::new().unwrap();
+    let scratch = TempDir::new().unwrap();
     let active = compiler_with(&scratch, "active", &[LINKER]);
     let debian = compiler_with(&scratch, "debian", &[SOURCE]);
     let linker = PathBuf::from("/usr/bin/ld.lld-22");
@@ -63,7 +63,7 @@ fn debian_serves_when_the_active_toolchain_has_neither_target_nor_source() {
 
 #[test]
 fn a_missing_linker_is_distinguished_from_a_missing_core() {
-    let scratch = Scratch::new().unwrap();
+    let scratch = TempDir::new().unwrap();
     let source_only = compiler_with(&scratch, "source", &[SOURCE]);
     let bare = compiler_with(&scratch, "bare", &[LINKER]);
     assert!(matches!(

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::examples::run_checked;
 use crate::outcome::UserError;
-use crate::workspace::{self, Scratch};
+use crate::workspace::{self, TempDir};
 
 pub const TARGET: &str = "wasm32-wasip1";
 const LIBC: &str = "/usr/lib/wasm32-wasi";
@@ -67,7 +67,7 @@ impl WasiToolchain {
             environment: Environment::Debian,
             options: Vec::new(),
         };
-        let sysroot = workspace::cached(&name, |sysroot| wasi.build_library(sysroot))?;
+        let sysroot = workspace::cached_dir(&name, |sysroot| wasi.build_library(sysroot))?;
         wasi.options = vec![
             format!("--sysroot={}", sysroot.display()),
             format!("-Clinker={}", linker.display()),
@@ -99,7 +99,7 @@ impl WasiToolchain {
 
     fn build_library(&self, sysroot: &Path) -> anyhow::Result<()> {
         eprintln!("building Rust's standard library for {TARGET}; this takes a minute, once");
-        let scratch = Scratch::new()?;
+        let scratch = TempDir::new()?;
         let manifest =
             "[package]\nname = 'empty'\nedition = '2024'\n[lib]\npath = 'lib.rs'\n[workspace]\n";
         fs::write(scratch.path().join("Cargo.toml"), manifest)?;

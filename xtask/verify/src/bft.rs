@@ -11,7 +11,7 @@ use rayos_kernel::cluster::notary::NotaryDocument;
 
 use xtask::outcome::{Outcome, UserError};
 use xtask_attest::bank::{hex, parse_hex};
-use xtask_attest::evidence::Files;
+use xtask_attest::evidence::EvidenceFiles;
 use xtask_attest::quote::{Key, Quote};
 
 /// Check certificates of the notary
@@ -48,7 +48,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         quote,
     } = &options.action;
     let text = read(file)?;
-    let document = NotaryDocument::find(&text)
+    let document = NotaryDocument::from_output(&text)
         .map_err(|error| UserError(format!("{}: no certificate: {error}", file.display())))?;
     match verify_certificate(&document, ledger.as_deref()) {
         Ok(summary) => {
@@ -67,7 +67,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
 
 fn verify_certificate(document: &NotaryDocument, ledger: Option<&str>) -> Result<String, String> {
     document.verify().map_err(|error| error.to_string())?;
-    let name = document.ledger().to_string();
+    let name = document.ledger_name().to_string();
     if ledger.is_some_and(|ledger| !ledger.eq_ignore_ascii_case(&name)) {
         return Err(format!("it belongs to another ledger: {name}"));
     }
@@ -93,7 +93,7 @@ fn write_quote(text: &[u8], directory: &Path) -> anyhow::Result<()> {
     let nonce = Quote::parse(&message)?.nonce;
     let nonce = format!("{}\n", hex(nonce));
     let key = Key::parse(&public)?.pem();
-    let files = Files(directory.to_path_buf());
+    let files = EvidenceFiles(directory.to_path_buf());
     fs::create_dir_all(directory)
         .and_then(|()| fs::write(files.message(), &message))
         .and_then(|()| fs::write(files.signature(), signature))

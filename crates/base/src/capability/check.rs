@@ -5,7 +5,7 @@
 //! check is one load, one mask and one compare.
 //!
 //! The cache is never stale. There is one copy, which only `Grants` writes, and every call that changes rights updates
-//! it before returning. `Grants::on_time` removes expired rights. It runs at the start of each tick and in every check
+//! it before returning. `Grants::expire_rights` removes expired rights. It runs at the start of each tick and in every check
 //! that is given the time, and `next_deadline` schedules a tick for the next expiry. Only the first eight capabilities
 //! are cached; ADMIN always needs a full check.
 
@@ -74,14 +74,14 @@ impl Grants {
     ///
     /// This always returns false for ADMIN. After a false result, call `check` for the definitive answer.
     #[inline]
-    pub fn allows(&self, subject: Subject, needed: CapabilitySet) -> bool {
+    pub fn allows_unconstrained(&self, subject: Subject, needed: CapabilitySet) -> bool {
         self.cache.allows(subject, needed)
     }
 
     /// Ends expired rights, then runs the fast check for one capability. A check that passes is counted.
     #[inline]
     pub fn check_fast(&mut self, now: Instant, subject: Subject, capability: Capability) -> bool {
-        self.on_time(now);
+        self.expire_rights(now);
         let has_passed = self.cache.allows(subject, capability.into());
         if has_passed && let Some(count) = self.passes[subject.index()].get_mut(capability.index())
         {
@@ -109,7 +109,7 @@ impl Grants {
                 ticket: None,
             });
         }
-        let found = self.explain(now, request);
+        let found = self.access_basis(now, request);
         let right = match found {
             Ok(AccessBasis::Right(number)) => Some(number),
             _ => None,
@@ -124,16 +124,16 @@ impl Grants {
     }
 
     /// Returns the right that allows the operation, or why none does. Has no side effects.
-    pub fn explain(
+    pub fn access_basis(
         &self,
         now: Instant,
         request: &CapabilityRequest,
     ) -> Result<AccessBasis, CapabilityDenial> {
         let (subject, capability) = (request.subject, request.capability);
-        if !self.mandatory(subject).contains(capability) {
+        if !self.policy_limit(subject).contains(capability) {
             return Err(CapabilityDenial::Policy);
         }
-        if self.standing(subject).contains(capability) {
+        if self.standing_capabilities(subject).contains(capability) {
             return Ok(AccessBasis::Standing);
         }
         if !self.cache.may_hold(subject, capability) {
@@ -151,7 +151,7 @@ impl Grants {
         for right in rights() {
             match self.check_chain(now, right, request) {
                 Ok(()) => return Ok(AccessBasis::Right(right.number)),
-                Err(denial) => nearest = nearest.nearer(denial),
+                Err(denial) => nearest = nearest.least_severe(denial),
             }
         }
         Err(nearest)
@@ -161,10 +161,10 @@ impl Grants {
     /// constraints.
     pub fn held_capabilities(&self, subject: Subject) -> CapabilitySet {
         let rights = self.rights.iter().filter(|right| right.to == subject);
-        let held = rights.fold(self.standing(subject), |held, right| {
+        let held = rights.fold(self.standing_capabilities(subject), |held, right| {
             held | right.capabilities
         });
-        held.intersection(self.mandatory(subject))
+        held.intersection(self.policy_limit(subject))
     }
 
     /// Releases the concurrency slots of a finished operation.
@@ -239,7 +239,7 @@ pub enum CapabilityDenial {
 
 impl CapabilityDenial {
     /// Returns the denial that came closer to success.
-    pub(crate) fn nearer(self, other: Self) -> Self {
+    pub(crate) fn least_severe(self, other: Self) -> Self {
         match (self, other) {
             (Self::Bandwidth { ready_at: own }, Self::Bandwidth { ready_at: others }) => {
                 let ready_at = own.into_iter().chain(others).min();

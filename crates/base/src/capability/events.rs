@@ -112,6 +112,6 @@ impl CapabilityEventLog {
     }
 
     pub(crate) fn usage(&self) -> Usage {
-        usage!(CAPABILITY_EVENTS_MAX, used: self.ring.len()).ring()
+        usage!(CAPABILITY_EVENTS_MAX, used: self.ring.len()).evicting()
     }
 }

@@ -106,7 +106,7 @@ impl Grants {
         by: Subject,
         request: &GrantRequest,
     ) -> Result<u64, GrantError> {
-        self.on_time(now);
+        self.expire_rights(now);
         let checked = check_request(request);
         let created = checked.and_then(|()| self.create(now, by, request, None));
         self.count_if_refused(created)
@@ -120,7 +120,7 @@ impl Grants {
         source: u64,
         request: &GrantRequest,
     ) -> Result<u64, GrantError> {
-        self.on_time(now);
+        self.expire_rights(now);
         let checked =
             check_request(request).and_then(|()| self.check_source(now, by, source, request));
         let created = checked.and_then(|()| self.create(now, by, request, Some(source)));
@@ -129,7 +129,7 @@ impl Grants {
 
     /// Revokes a right and every right delegated from it, with immediate effect.
     pub fn revoke(&mut self, now: Instant, by: Subject, number: u64) -> Result<(), GrantError> {
-        self.on_time(now);
+        self.expire_rights(now);
         let checked = match self.rights.find(number) {
             None => Err(GrantError::NoSuchRight),
             Some(right) if self.may_revoke(by, right) => Ok(()),
@@ -149,7 +149,7 @@ impl Grants {
         subject: Subject,
         capabilities: CapabilitySet,
     ) -> Result<(), GrantError> {
-        self.on_time(now);
+        self.expire_rights(now);
         let index = subject.index();
         let before = self.standing[index];
         let (added, removed) = (capabilities.without(before), before.without(capabilities));
@@ -181,7 +181,7 @@ impl Grants {
     }
 
     /// Sets the capabilities that the security policy allows the subject to use.
-    pub fn set_mandatory(&mut self, subject: Subject, allowed: CapabilitySet) {
+    pub fn set_policy_limit(&mut self, subject: Subject, allowed: CapabilitySet) {
         let before = core::mem::replace(&mut self.mandatory[subject.index()], allowed);
         if before != allowed {
             self.recompute();
@@ -189,7 +189,7 @@ impl Grants {
     }
 
     /// Ends expired rights. Costs one comparison if there are none.
-    pub fn on_time(&mut self, now: Instant) {
+    pub fn expire_rights(&mut self, now: Instant) {
         if self.next_due.is_none_or(|due| now < due) {
             return;
         }
@@ -214,11 +214,11 @@ impl Grants {
         self.next_number
     }
 
-    pub const fn standing(&self, subject: Subject) -> CapabilitySet {
+    pub const fn standing_capabilities(&self, subject: Subject) -> CapabilitySet {
         self.standing[subject.index()]
     }
 
-    pub const fn mandatory(&self, subject: Subject) -> CapabilitySet {
+    pub const fn policy_limit(&self, subject: Subject) -> CapabilitySet {
         self.mandatory[subject.index()]
     }
 
@@ -418,7 +418,10 @@ impl Grants {
     fn is_last_administrator(&self, subject: Subject) -> bool {
         let mut others =
             Subject::all().filter(|other| *other != subject && is_admin_interface(*other));
-        let is_held = |other: Subject| self.standing(other).contains(Capability::Administer);
+        let is_held = |other: Subject| {
+            self.standing_capabilities(other)
+                .contains(Capability::Administer)
+        };
         is_admin_interface(subject) && !others.any(is_held)
     }
 }

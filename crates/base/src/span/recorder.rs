@@ -124,7 +124,7 @@ impl SpanRecorder {
     }
 
     /// Reseeds the ID generator, so that trace IDs differ from those of other nodes.
-    pub fn seed(&mut self, seed: u64) {
+    pub fn reseed(&mut self, seed: u64) {
         self.prng = Prng::new(seed);
     }
 
@@ -294,14 +294,14 @@ impl SpanRecorder {
     }
 
     /// Returns the sequence number of the oldest stored ended span, and all stored ended spans, oldest first.
-    pub fn ended(&self) -> (u64, impl DoubleEndedIterator<Item = &Span>) {
+    pub fn ended_spans(&self) -> (u64, impl DoubleEndedIterator<Item = &Span>) {
         let ended = self.pool.ended();
         (self.written - ended.len() as u64, ended)
     }
 
     /// The ended spans from sequence number `number` on.
     pub fn ended_from(&self, number: u64) -> impl Iterator<Item = (u64, &Span)> {
-        let (first, ended) = self.ended();
+        let (first, ended) = self.ended_spans();
         (first..)
             .zip(ended)
             .skip(number.saturating_sub(first) as usize)
@@ -313,7 +313,7 @@ impl SpanRecorder {
     }
 
     /// Returns the spans that have not ended yet. Their `end` equals their `start`.
-    pub fn live(&self) -> impl Iterator<Item = &Span> {
+    pub fn live_spans(&self) -> impl Iterator<Item = &Span> {
         self.pool.live()
     }
 
@@ -335,13 +335,13 @@ impl SpanRecorder {
     }
 
     /// The trace ID for log records, if the current context is sampled.
-    pub fn log_trace(&self) -> Option<TraceId> {
+    pub fn sampled_trace_id(&self) -> Option<TraceId> {
         let sampled = self.current.filter(|context| context.is_sampled);
         sampled.map(|context| context.trace)
     }
 
     /// Begins a child span of `cause`, or a new trace if there is none.
-    pub fn begin_for(
+    pub fn begin_child_or_root(
         &mut self,
         now: Instant,
         name: &'static str,
@@ -354,7 +354,7 @@ impl SpanRecorder {
     }
 
     /// Stores the `tracestate` of an incoming trace for propagation.
-    pub fn store_state(&mut self, trace: TraceId, state: &[u8]) {
+    pub fn store_tracestate(&mut self, trace: TraceId, state: &[u8]) {
         let state = core::str::from_utf8(state).unwrap_or_default();
         if state.is_empty() || state.len() > TRACE_STATE_BYTES {
             return;
@@ -376,7 +376,7 @@ impl SpanRecorder {
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
         self.pool.visit_usages(visit);
-        visit(&usage!(TRACE_STATES_MAX, used: self.states.len()).ring());
+        visit(&usage!(TRACE_STATES_MAX, used: self.states.len()).evicting());
         visit(&usage!(SPAN_NAMES_MAX, used: self.latencies.len(), refused: self.untracked));
     }
 
@@ -542,7 +542,7 @@ impl SpanPool {
                 .high_water(self.high_water as u64)
                 .refused(self.refused),
         );
-        visit(&usage!(SPANS_KEPT_MAX, used: self.ended.len()).ring());
+        visit(&usage!(SPANS_KEPT_MAX, used: self.ended.len()).evicting());
     }
 }
 

@@ -14,7 +14,7 @@ fn sampling(percent: u8) -> SpanRecorder {
 }
 
 fn names(spans: &SpanRecorder) -> Vec<(&'static str, RetentionReason)> {
-    let ended = spans.ended().1;
+    let ended = spans.ended_spans().1;
     ended.map(|span| (span.name, span.retention)).collect()
 }
 
@@ -25,10 +25,10 @@ fn child_spans_share_the_trace_and_name_their_parent() {
     let forward = spans.begin(at(2), "forward", SpanKind::Client, set.context());
     spans.set_attribute(&forward, "node", 2);
     spans.add_event(at(3), &forward, "sent again");
-    assert_eq!(spans.live().count(), 2);
+    assert_eq!(spans.live_spans().count(), 2);
     spans.end(at(5), forward);
     spans.fail(at(6), set, format_args!("no leader"));
-    let ended: Vec<_> = spans.ended().1.collect();
+    let ended: Vec<_> = spans.ended_spans().1.collect();
     let [forward, set] = ended[..] else {
         panic!("{ended:?}")
     };
@@ -60,7 +60,7 @@ fn unsampled_requests_are_retained_only_if_failed_or_slow() {
     for number in 0..1000 {
         let open = spans.begin_request(at(number * 10), "GET", None);
         let part = spans.begin(at(number * 10), "read", SpanKind::Internal, open.context());
-        assert_eq!(spans.live().count(), 0);
+        assert_eq!(spans.live_spans().count(), 0);
         spans.end(at(number * 10 + 1), part);
         spans.end(at(number * 10 + 1), open);
     }
@@ -108,7 +108,7 @@ fn a_full_pool_rejects_spans_until_lost_ones_expire() {
     }
     let mut refused = None;
     spans.visit_usages(&mut |usage| refused = refused.or(usage.refused));
-    assert_eq!((spans.live().count(), refused), (SPANS_MAX, Some(5)));
+    assert_eq!((spans.live_spans().count(), refused), (SPANS_MAX, Some(5)));
     let later = Instant::ZERO + Duration::from_secs(61);
     let new = spans.begin(later, "new", SpanKind::Internal, first.context());
     spans.end(later, new);
@@ -127,7 +127,7 @@ fn the_newest_spans_are_read_by_number() {
         let open = spans.begin(at(number), "part", SpanKind::Internal, request.context());
         spans.end(at(number), open);
     }
-    let (first, _) = spans.ended();
+    let (first, _) = spans.ended_spans();
     assert_eq!((first, spans.ended_count()), (3, SPANS_KEPT_MAX as u64 + 3));
     let from = |number| spans.ended_from(number).map(|(number, _)| number);
     assert_eq!(from(0).next(), Some(3));
@@ -139,8 +139,8 @@ fn the_newest_spans_are_read_by_number() {
 fn tracestate_is_propagated() {
     let mut spans = sampling(100);
     let [one, other] = [0, 1].map(|number| spans.begin_request(at(number), "GET", None).context());
-    spans.store_state(one.trace, b"congo=t61rcWkgMzE");
-    spans.store_state(one.trace, &[b'x'; TRACE_STATE_BYTES + 1]);
+    spans.store_tracestate(one.trace, b"congo=t61rcWkgMzE");
+    spans.store_tracestate(one.trace, &[b'x'; TRACE_STATE_BYTES + 1]);
     let expected = std::format!("traceparent: {one}\r\ntracestate: congo=t61rcWkgMzE\r\n");
     assert_eq!(spans.headers(one), expected);
     assert!(!spans.headers(other).contains("tracestate"));
@@ -151,9 +151,9 @@ fn log_records_get_the_current_trace_if_it_is_sampled() {
     let mut spans = sampling(100);
     let open = spans.begin_request(at(0), "GET", None);
     spans.set_current(Some(open.context()));
-    assert_eq!(spans.log_trace(), Some(open.context().trace));
+    assert_eq!(spans.sampled_trace_id(), Some(open.context().trace));
     spans.sampler.set_percent(0);
     let other = spans.begin_request(at(0), "GET", None);
     spans.set_current(Some(other.context()));
-    assert_eq!(spans.log_trace(), None);
+    assert_eq!(spans.sampled_trace_id(), None);
 }

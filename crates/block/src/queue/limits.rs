@@ -18,7 +18,7 @@ pub struct IoThrottle {
 
 impl IoThrottle {
     /// Sets a tenant's bandwidth limit. `None` removes the limit.
-    pub fn set(&mut self, now: Instant, tenant: Tenant, bytes_per_s: Option<u64>) {
+    pub fn set_limit(&mut self, now: Instant, tenant: Tenant, bytes_per_s: Option<u64>) {
         // The burst is a tenth of a second's worth, and at least one request of the largest size.
         let burst = |rate: u64| (rate / 10).max(IO_MERGED_BYTES_MAX as u64);
         self.buckets[tenant.index()] = bytes_per_s.map(|rate| TokenBucket::new(rate, burst(rate)));

@@ -18,7 +18,7 @@ pub use limits::IoThrottle;
 
 use crate::limits::{IO_MERGES_MAX, IO_REQUESTS_MAX};
 use crate::schedulers::{DispatchState, FinishedIo, IoKind, IoScheduler, SlotIndex};
-use crate::{IoDone, IoError, IoPriority, IoRequest};
+use crate::{IoCompletion, IoError, IoPriority, IoRequest};
 use alloc::boxed::Box;
 use flush::WriterSet;
 use rayos_base::disk::{Disk, DiskCompletion, DiskError, DiskInfo, DiskOperation, SECTOR_BYTES};
@@ -109,7 +109,7 @@ impl BlockQueue {
         }
     }
 
-    pub fn space(&self) -> usize {
+    pub fn free_slots(&self) -> usize {
         self.slots.space()
     }
 
@@ -121,7 +121,7 @@ impl BlockQueue {
             return Err((IoError::Disk(error), request));
         }
         // Check for space before charging the tenant's bandwidth.
-        if self.space() == 0 {
+        if self.free_slots() == 0 {
             self.counts.refused += 1;
             return Err((IoError::Full, request));
         }
@@ -150,13 +150,13 @@ impl BlockQueue {
     }
 
     /// Returns the next completed request.
-    pub fn take_done(&mut self) -> Option<IoDone> {
+    pub fn take_completion(&mut self) -> Option<IoCompletion> {
         let slot = self.completed.pop()?;
         let queued = self.slots.remove(slot);
         let IoStage::Completed(result) = queued.stage else {
             unreachable!("only completed requests are listed as completed");
         };
-        Some(IoDone {
+        Some(IoCompletion {
             request: queued.request,
             result,
         })
@@ -202,7 +202,7 @@ impl BlockQueue {
             return;
         };
         self.in_flight -= 1;
-        transfer.unload(&mut self.slots, &mut self.spare, done.request.data);
+        transfer.return_payload(&mut self.slots, &mut self.spare, done.request.data);
         match transfer.operation {
             DiskOperation::Flush => self.on_flushed(done.result),
             operation => self.in_flight_by_kind[IoKind::of(operation) as usize] -= 1,
@@ -278,7 +278,7 @@ impl BlockQueue {
 
     /// Adds a request to the scheduler and the merge index.
     fn schedule(&mut self, now: Instant, slot: SlotIndex) {
-        self.slots.occupied(slot).stage = IoStage::Scheduled;
+        self.slots.occupied_mut(slot).stage = IoStage::Scheduled;
         let waiting = self.slots.waiting(slot);
         self.scheduler.add(now, waiting);
         self.slots.add_to_index(waiting.sector, slot);
@@ -301,7 +301,7 @@ impl BlockQueue {
             while self.limits.is_throttled(tenant)
                 && let Some(slot) = self.next_throttled(now, tenant)
             {
-                self.slots.occupied(slot).waits_since = now;
+                self.slots.occupied_mut(slot).waits_since = now;
                 self.schedule(now, slot);
             }
         }
@@ -360,7 +360,7 @@ impl BlockQueue {
     fn send(&mut self, now: Instant, mut transfer: BlockTransfer, disk: &mut dyn Disk) -> bool {
         let free = self.transfers.iter().position(Option::is_none);
         let loaded = free.and_then(|index| {
-            let payload = transfer.load(&mut self.slots, &mut self.spare)?;
+            let payload = transfer.take_payload(&mut self.slots, &mut self.spare)?;
             Some((index, payload))
         });
         let Some((index, payload)) = loaded else {
@@ -386,7 +386,7 @@ impl BlockQueue {
                 true
             }
             Err((error, request)) => {
-                transfer.unload(&mut self.slots, &mut self.spare, request.data);
+                transfer.return_payload(&mut self.slots, &mut self.spare, request.data);
                 self.on_rejected(now, transfer, error)
             }
         }
@@ -417,7 +417,7 @@ impl BlockQueue {
     ) {
         let mut next = Some(transfer.first);
         while let Some(slot) = next {
-            next = self.slots.occupied(slot).next.take();
+            next = self.slots.occupied_mut(slot).next.take();
             self.on_result(now, slot, transfer, result);
         }
     }
@@ -430,7 +430,7 @@ impl BlockQueue {
         transfer: &BlockTransfer,
         result: Result<(), DiskError>,
     ) {
-        let queued = self.slots.occupied(slot);
+        let queued = self.slots.occupied_mut(slot);
         let is_flush = transfer.operation == DiskOperation::Flush;
         let finished = finished(now, queued, transfer);
         // The scheduler never sees flushes.
@@ -473,7 +473,7 @@ impl BlockQueue {
     }
 
     fn complete(&mut self, slot: SlotIndex, result: Result<(), IoError>) {
-        self.slots.occupied(slot).stage = IoStage::Completed(result);
+        self.slots.occupied_mut(slot).stage = IoStage::Completed(result);
         match result {
             Ok(()) => self.counts.done += 1,
             Err(_) => self.counts.errors += 1,
@@ -486,7 +486,7 @@ impl BlockQueue {
     fn fail_waiting(&mut self, error: IoError) {
         let mut next = self.stalled.take().map(|transfer| transfer.first);
         while let Some(slot) = next {
-            next = self.slots.occupied(slot).next.take();
+            next = self.slots.occupied_mut(slot).next.take();
             self.complete(slot, Err(error));
         }
         for index in 0..IO_REQUESTS_MAX as u16 {

@@ -91,7 +91,7 @@ impl IoSlots {
     }
 
     /// Returns the request in a slot that must be occupied. A slot is freed only after its request has completed.
-    pub(crate) fn occupied(&mut self, slot: SlotIndex) -> &mut QueuedIo {
+    pub(crate) fn occupied_mut(&mut self, slot: SlotIndex) -> &mut QueuedIo {
         invariant!(some self.get_mut(slot), "the slot is in use")
     }
 

@@ -70,8 +70,8 @@ impl BlockTransfer {
             scheduler.take(now, slot);
             slots.remove_from_index(waiting.sector, slot);
             match waiting.sector < self.sector {
-                true => slots.occupied(slot).next = Some(replace(&mut self.first, slot)),
-                false => slots.occupied(replace(&mut self.last, slot)).next = Some(slot),
+                true => slots.occupied_mut(slot).next = Some(replace(&mut self.first, slot)),
+                false => slots.occupied_mut(replace(&mut self.last, slot)).next = Some(slot),
             }
             self.sector = self.sector.min(waiting.sector);
             self.sectors += waiting.sectors;
@@ -80,7 +80,11 @@ impl BlockTransfer {
     }
 
     /// Moves the requests' buffers into a payload; `None` if no scatter-gather list is free.
-    pub(crate) fn load(&self, slots: &mut IoSlots, spare: &mut SpareLists) -> Option<DiskPayload> {
+    pub(crate) fn take_payload(
+        &self,
+        slots: &mut IoSlots,
+        spare: &mut SpareLists,
+    ) -> Option<DiskPayload> {
         if self.members == 1 {
             let queued = slots.get_mut(self.first)?;
             return Some(queued.request.data.take().into());
@@ -97,7 +101,12 @@ impl BlockTransfer {
     }
 
     /// Returns each buffer to its request.
-    pub(crate) fn unload(&self, slots: &mut IoSlots, spare: &mut SpareLists, payload: DiskPayload) {
+    pub(crate) fn return_payload(
+        &self,
+        slots: &mut IoSlots,
+        spare: &mut SpareLists,
+        payload: DiskPayload,
+    ) {
         match payload {
             DiskPayload::Many(mut segments) => {
                 // The segments were pushed in chain order; reverse them so that `pop` returns them in that order.
@@ -109,7 +118,7 @@ impl BlockTransfer {
                 invariant!(pushed.is_ok(), "more lists of pieces than there were");
             }
             one => {
-                slots.occupied(self.first).request.data = one.into_single();
+                slots.occupied_mut(self.first).request.data = one.into_single();
             }
         }
     }

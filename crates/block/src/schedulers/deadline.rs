@@ -8,7 +8,7 @@
 //! and a batch starts with an expired request if there is one.
 //!
 //! MQ-Deadline serves the classes in order: urgent, real time, best effort, idle. A lower-class request that has waited
-//! for `AGING` goes first, unless the oldest real-time request has waited less than `FRESH`. Writes use only part of
+//! for `AGING` goes first, unless the oldest real-time request has waited less than `REAL_TIME_GRACE`. Writes use only part of
 //! the queue depth, so that a read can be dispatched at once.
 
 use super::sorted::SortedSlots;
@@ -32,7 +32,7 @@ pub(super) const WRITES_STARVED: u32 = 2;
 const AGING: Duration = Duration::from_secs(2);
 const _: () = assert!(AGING.as_nanos() < WAIT_MAX.as_nanos());
 /// A real-time request younger than this goes before aged requests, so that it stays fast under overload.
-const FRESH: Duration = Duration::from_millis(50);
+const REAL_TIME_GRACE: Duration = Duration::from_millis(50);
 const CLASSES: usize = IoPriority::CLASSES.len();
 
 #[derive(Default)]
@@ -223,7 +223,7 @@ impl MqDeadline {
         let oldest = self
             .by_arrival
             .first(IoPriority::REAL_TIME.class_index() as u16);
-        oldest.is_some_and(|(arrived, _)| now.since(Instant::from_nanos(arrived)) < FRESH)
+        oldest.is_some_and(|(arrived, _)| now.since(Instant::from_nanos(arrived)) < REAL_TIME_GRACE)
     }
 }
 

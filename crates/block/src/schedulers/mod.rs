@@ -173,7 +173,7 @@ impl IoPolicy {
 
     /// Creates an empty scheduler. This function is not inlined, because the scheduler is first built on the stack.
     #[inline(never)]
-    pub fn scheduler(self) -> Box<dyn IoScheduler> {
+    pub fn new_scheduler(self) -> Box<dyn IoScheduler> {
         match self {
             Self::Fcfs => Box::new(FirstCome::fcfs()),
             Self::Sstf => Box::new(Sstf::default()),

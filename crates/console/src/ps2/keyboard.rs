@@ -6,8 +6,8 @@
 //!
 //! Linux key codes equal scan codes up to F12; later keys are looked up in a table.
 
-use super::layout::{Layout, Shifts, compose};
-use super::lights::Lights;
+use super::layout::{Layout, LevelModifiers, compose};
+use super::lights::LedUpdater;
 use core::fmt;
 use pc_keyboard::{KeyCode, KeyState, ScancodeSet as Decode, ScancodeSet1, ScancodeSet2};
 use rayos_base::fixed::{self, Vec};
@@ -71,13 +71,13 @@ pub struct Keyboard {
     is_caps_lock: bool,
     is_num_lock: bool,
     dead: Option<char>,
-    lights: Lights,
+    lights: LedUpdater,
 }
 
 impl Keyboard {
     /// Creates a keyboard with Num Lock on, as PC firmware leaves it.
     pub(crate) fn new(set: ScancodeSet, keymap: Keymap) -> Self {
-        let mut lights = Lights::default();
+        let mut lights = LedUpdater::default();
         lights.set(false, true);
         Self {
             decoder: Decoder::new(set),
@@ -104,8 +104,8 @@ impl Keyboard {
     }
 
     /// Returns the LED state if it has changed. This is for keyboards whose LEDs are set in a single request.
-    pub(crate) fn take_lights(&mut self) -> Option<KeyboardLeds> {
-        self.lights.take_all()
+    pub(crate) fn take_leds(&mut self) -> Option<KeyboardLeds> {
+        self.lights.take_leds()
     }
 
     pub(crate) fn feed(&mut self, byte: u8) -> Option<Key> {
@@ -239,7 +239,7 @@ impl Keyboard {
     }
 
     fn on_printing(&mut self, key: KeyCode) -> Option<Key> {
-        let shifts = Shifts {
+        let shifts = LevelModifiers {
             is_shift: self.is_shift(),
             is_alt_gr: self.is_alt_gr(),
             is_caps_lock: self.is_caps_lock,

@@ -20,7 +20,7 @@ const ACCENTS: [(char, &str, &str); 4] = [
 
 /// The modifiers that choose a character.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub(crate) struct Shifts {
+pub(crate) struct LevelModifiers {
     pub is_shift: bool,
     pub is_alt_gr: bool,
     pub is_caps_lock: bool,
@@ -53,7 +53,7 @@ impl Layout {
     }
 
     /// The character of a key; `None` for keys that print nothing.
-    pub(crate) fn symbol(&self, key: KeyCode, shifts: Shifts) -> Option<KeySymbol> {
+    pub(crate) fn symbol(&self, key: KeyCode, shifts: LevelModifiers) -> Option<KeySymbol> {
         let position = position(key)?;
         // AltGr is ignored if the key has no character for it.
         if shifts.is_alt_gr
@@ -217,10 +217,10 @@ mod tests {
     #[test]
     fn caps_lock_makes_capitals_of_letters_only() {
         let symbol = |layout: &Layout, key, is_shift| {
-            let shifts = Shifts {
+            let shifts = LevelModifiers {
                 is_shift,
                 is_caps_lock: true,
-                ..Shifts::default()
+                ..LevelModifiers::default()
             };
             layout.symbol(key, shifts).map(|symbol| symbol.character)
         };

@@ -19,7 +19,7 @@ enum State {
 }
 
 #[derive(Default)]
-pub(crate) struct Lights {
+pub(crate) struct LedUpdater {
     state: State,
     wanted: u8,
     /// The LED state that the keyboard has acknowledged; `None` before the first time.
@@ -27,7 +27,7 @@ pub(crate) struct Lights {
     attempts: u8,
 }
 
-impl Lights {
+impl LedUpdater {
     pub(crate) fn set(&mut self, is_caps_lock: bool, is_num_lock: bool) {
         let caps = if is_caps_lock { CAPS_LOCK } else { 0 };
         let num = if is_num_lock { NUM_LOCK } else { 0 };
@@ -64,7 +64,7 @@ impl Lights {
     }
 
     /// Like `take_command`, for keyboards that set the LEDs in one request.
-    pub(crate) fn take_all(&mut self) -> Option<KeyboardLeds> {
+    pub(crate) fn take_leds(&mut self) -> Option<KeyboardLeds> {
         if self.lit == Some(self.wanted) {
             return None;
         }
@@ -97,7 +97,7 @@ mod tests {
 
     #[test]
     fn the_lights_follow_the_locks() {
-        let mut lights = Lights::default();
+        let mut lights = LedUpdater::default();
         lights.set(true, false);
         assert_eq!(lights.take_command(), Some(SET_LIGHTS));
         assert_eq!(lights.take_command(), None);
@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn a_keyboard_that_always_refuses_is_left_alone() {
-        let mut lights = Lights::default();
+        let mut lights = LedUpdater::default();
         let mut commands = 0;
         for _ in 0..100 {
             commands += usize::from(lights.take_command().is_some());
@@ -122,7 +122,7 @@ mod tests {
 
     #[test]
     fn a_lost_answer_delays_the_lights_only_until_the_next_change() {
-        let mut lights = Lights::default();
+        let mut lights = LedUpdater::default();
         assert_eq!(lights.take_command(), Some(SET_LIGHTS));
         assert_eq!(lights.take_command(), None);
         lights.set(true, true);

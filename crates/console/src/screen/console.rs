@@ -107,12 +107,12 @@ impl TextConsole {
 
     /// The keyboard LEDs, if they have changed.
     pub fn take_leds(&mut self) -> Option<KeyboardLeds> {
-        self.keyboard.take_lights()
+        self.keyboard.take_leds()
     }
 
     fn move_view(&mut self, pages: isize) {
         let page = self.terminal.grid().rows().div_ceil(2) as isize;
-        self.terminal.grid_mut().move_view(pages * page);
+        self.terminal.grid_mut().scroll_view(pages * page);
     }
 
     /// The next byte to send to a PS/2 keyboard, when the controller accepts one.

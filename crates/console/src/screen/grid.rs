@@ -70,7 +70,7 @@ impl Grid {
         if row < self.rows && column < self.columns {
             let line = self.line(row as isize);
             self.cells[line.start + column] = cell;
-            self.mark(row);
+            self.mark_changed(row);
         }
     }
 
@@ -80,7 +80,7 @@ impl Grid {
         if row < self.rows && columns.start < end {
             let line = self.line(row as isize).start;
             self.cells[line + columns.start..line + end].fill(blank);
-            self.mark(row);
+            self.mark_changed(row);
         }
     }
 
@@ -103,7 +103,7 @@ impl Grid {
     }
 
     /// Scrolls the view back; forward if negative.
-    pub(crate) fn move_view(&mut self, lines_back: isize) {
+    pub(crate) fn scroll_view(&mut self, lines_back: isize) {
         let view_back = self
             .view_back
             .saturating_add_signed(lines_back)
@@ -115,7 +115,7 @@ impl Grid {
     }
 
     pub(crate) fn view_to_bottom(&mut self) {
-        self.move_view(isize::MIN);
+        self.scroll_view(isize::MIN);
     }
 
     /// Returns the line that is `down` lines below the screen's top. A negative `down` selects scroll-back.
@@ -135,7 +135,7 @@ impl Grid {
     }
 
     /// Marks a row of the screen as changed.
-    pub(crate) fn mark(&mut self, row: usize) {
+    pub(crate) fn mark_changed(&mut self, row: usize) {
         if let Some(row) = self.view_row(row) {
             self.changed[row] = true;
         }
@@ -390,11 +390,11 @@ mod tests {
     fn lines_that_left_the_screen_can_be_seen_again() {
         let mut grid = numbered(5);
         assert_eq!(view(&grid), lines([3, 4]));
-        grid.move_view(2);
+        grid.scroll_view(2);
         assert_eq!(view(&grid), lines([1, 2]));
-        grid.move_view(100);
+        grid.scroll_view(100);
         assert_eq!(view(&grid), lines([0, 1]));
-        grid.move_view(-1);
+        grid.scroll_view(-1);
         assert_eq!(view(&grid), lines([1, 2]));
         grid.view_to_bottom();
         assert_eq!(view(&grid), lines([3, 4]));
@@ -404,7 +404,7 @@ mod tests {
     fn the_oldest_lines_are_dropped_for_new_ones() {
         let all = SCREEN_SCROLL_BACK_LINES * 2 + 7;
         let mut grid = numbered(all);
-        grid.move_view(isize::MAX);
+        grid.scroll_view(isize::MAX);
         let oldest = all - 2 - SCREEN_SCROLL_BACK_LINES;
         assert_eq!(view(&grid), lines([oldest, oldest + 1]));
     }
@@ -412,7 +412,7 @@ mod tests {
     #[test]
     fn old_lines_stay_in_view_while_new_ones_come() {
         let mut grid = numbered(10);
-        grid.move_view(4);
+        grid.scroll_view(4);
         let before = view(&grid);
         grid.scroll_up(cell(BLANK));
         grid.scroll_up(cell(BLANK));
@@ -423,7 +423,7 @@ mod tests {
     fn only_rows_in_view_are_marked() {
         let mut grid = numbered(10);
         (0..2).for_each(|row| grid.mark_painted(row));
-        grid.move_view(1);
+        grid.scroll_view(1);
         assert_eq!(grid.changed_rows(), 2);
         (0..2).for_each(|row| grid.mark_painted(row));
         grid.set(1, 0, cell('x'));
@@ -483,7 +483,7 @@ mod tests {
         terminal.resize(6, 3);
         assert_eq!(text(&terminal), "ab|prompt|> x");
         assert_eq!(terminal.cursor(), (2, 3));
-        terminal.grid_mut().move_view(9);
+        terminal.grid_mut().scroll_view(9);
         assert_eq!(text(&terminal), "012345|6789|ab");
         terminal.write(b"y");
         assert_eq!(text(&terminal), "012345|6789|ab");

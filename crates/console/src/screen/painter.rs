@@ -93,7 +93,7 @@ impl<M: AsMut<[u8]>> Painter<M> {
     }
 
     /// Makes the whole picture black.
-    pub fn blank(&mut self) {
+    pub fn fill_black(&mut self) {
         let size = *self.framebuffer.geometry();
         self.framebuffer
             .fill(0, 0, size.width, size.height, Rgb(0, 0, 0));

@@ -10,7 +10,7 @@ use super::grid::{Cell, Grid, Style, reflow};
 use super::painter::{BACKGROUND, FOREGROUND};
 use super::parser::{Action, Parser, Sequence};
 use core::ops::Range;
-use rayos_base::width::char_cells;
+use rayos_base::width::char_width;
 
 const TAB_COLUMNS: usize = 8;
 
@@ -110,7 +110,7 @@ impl Page {
     }
 
     fn print(&mut self, character: char) {
-        let width = char_cells(character);
+        let width = char_width(character);
         let columns = self.grid.columns();
         if width == 0 {
             return;
@@ -186,13 +186,13 @@ impl Page {
 
     /// Moves the cursor, limited to the grid.
     fn move_to(&mut self, row: usize, column: usize) {
-        self.grid.mark(self.cursor.row);
+        self.grid.mark_changed(self.cursor.row);
         self.cursor = Cursor {
             row: row.min(self.grid.rows() - 1),
             column: column.min(self.grid.columns() - 1),
             is_past_end: false,
         };
-        self.grid.mark(self.cursor.row);
+        self.grid.mark_changed(self.cursor.row);
     }
 
     fn line_feed(&mut self) {
@@ -221,7 +221,7 @@ impl Page {
 
     fn show_cursor(&mut self, is_shown: bool) {
         self.is_cursor_shown = is_shown;
-        self.grid.mark(self.cursor.row);
+        self.grid.mark_changed(self.cursor.row);
     }
 
     fn clear_rows(&mut self, rows: Range<usize>) {

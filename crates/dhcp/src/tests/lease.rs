@@ -15,7 +15,7 @@ fn ack(address: [u8; 4], mask: [u8; 4]) -> DhcpMessage {
 }
 
 fn accept(message: &DhcpMessage) -> Result<Lease, DhcpError> {
-    Lease::accept(message, Instant::ZERO, &mut DhcpErrorCounts::default())
+    Lease::from_reply(message, Instant::ZERO, &mut DhcpErrorCounts::default())
 }
 
 fn routed(lease: &Lease) -> Vec<(Ipv4Addr, u8, Ipv4Addr)> {
@@ -111,6 +111,6 @@ fn the_leased_address_is_not_accepted_as_a_router() {
         .push(message.your_address)
         .unwrap();
     let mut errors = DhcpErrorCounts::default();
-    let lease = Lease::accept(&message, Instant::ZERO, &mut errors).unwrap();
+    let lease = Lease::from_reply(&message, Instant::ZERO, &mut errors).unwrap();
     assert_eq!((lease.gateway(), errors.of(ServerAddress)), (None, 1));
 }

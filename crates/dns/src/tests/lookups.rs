@@ -259,7 +259,7 @@ fn localhost_needs_no_server() {
 #[test]
 fn tls_never_falls_back_to_plain_dns() {
     let mut rig = Rig::default();
-    rig.resolver.tls_mode = rayos_socket::stream::Protection::Tls("dns.test".into());
+    rig.resolver.tls_mode = rayos_socket::stream::TlsMode::Tls("dns.test".into());
     // The lookup fails because in-memory streams do not support TLS.
     let id = rig.resolve("example.com", DnsRecordType::A);
     assert!(rig.resolver.answer(id).is_some_and(Result::is_err));

@@ -108,7 +108,7 @@ impl Acpi {
     }
 
     /// Returns the interrupt line, polarity and trigger mode of the legacy interrupt `irq`.
-    pub fn line_of(&self, irq: u8) -> IrqOverride {
+    pub fn route_of_irq(&self, irq: u8) -> IrqOverride {
         let own = self.overrides.iter().find(|entry| entry.legacy == irq);
         own.copied().unwrap_or(IrqOverride {
             legacy: irq,

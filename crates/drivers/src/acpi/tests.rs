@@ -2,7 +2,7 @@
 
 use super::*;
 use rayos_base::prng::Prng;
-use rayos_base::tpm::{LogArea, TpmInterface, UnsupportedStartMethod};
+use rayos_base::tpm::{TpmInterface, TpmLogArea, UnsupportedStartMethod};
 
 /// Memory at `BASE`, built table by table.
 struct Memory(std::vec::Vec<u8>);
@@ -98,8 +98,8 @@ fn a_machine_is_read_from_its_tables() {
             first_line: 0
         }]
     );
-    assert!(acpi.line_of(9).is_level && !acpi.line_of(9).is_active_low);
-    assert_eq!(acpi.line_of(4).line, 4);
+    assert!(acpi.route_of_irq(9).is_level && !acpi.route_of_irq(9).is_active_low);
+    assert_eq!(acpi.route_of_irq(4).line, 4);
     let register = Register {
         space: AddressSpace::Port,
         address: 0xcf9,
@@ -121,7 +121,7 @@ fn a_machine_is_read_from_its_tables() {
     let tpm = TpmTable {
         interface: Ok(TpmInterface::Crb),
         control_address: 0xfed4_0040,
-        log: Some(LogArea {
+        log: Some(TpmLogArea {
             address: 0x7fff_0000,
             bytes: 0x1_0000,
         }),

@@ -1,7 +1,7 @@
 //! The `TPM2` table (TCG ACPI Specification 1.4, 8).
 
 use super::tables::Table;
-use rayos_base::tpm::{LogArea, TpmInterface, TpmTable, UnsupportedStartMethod};
+use rayos_base::tpm::{TpmInterface, TpmLogArea, TpmTable, UnsupportedStartMethod};
 
 /// The offset of the control area's address, which follows the platform class and two reserved bytes.
 const CONTROL_AT: usize = 40;
@@ -22,6 +22,6 @@ pub(crate) fn parse(table: &Table) -> Option<TpmTable> {
     Some(TpmTable {
         interface,
         control_address: table.u64_at(CONTROL_AT)?,
-        log: log.map(|(bytes, address)| LogArea { address, bytes }),
+        log: log.map(|(bytes, address)| TpmLogArea { address, bytes }),
     })
 }

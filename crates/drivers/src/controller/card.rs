@@ -145,7 +145,7 @@ impl Card {
             // More large send buffers would not fit into the ring.
             send_large: NETWORK_SEND_SEGMENTS_MAX / 2,
         };
-        let plan = plan.fit(memory::free_bytes().saturating_add(self.frames.bytes()));
+        let plan = plan.shrink_to_fit(memory::free_bytes().saturating_add(self.frames.bytes()));
         self.frames.prepare(&plan)?;
         self.facts.hardware_address = address;
         self.facts.has_checksum_offload = rings.has_offloads();
@@ -187,7 +187,7 @@ impl Card {
                 .sending
                 .into_iter()
                 .for_each(|it| release(&mut self.frames, it));
-            self.frames.set_wanted(0);
+            self.frames.reserve_for_rx(0);
         }
     }
 
@@ -224,7 +224,7 @@ impl Card {
         let wanted = session.buffers_wanted.saturating_sub(session.lent);
         let mut end = session.receive_at + session.buffers.len();
         while session.buffers.len() < wanted
-            && let Some(buffer) = self.frames.take_to_receive()
+            && let Some(buffer) = self.frames.take_rx_buffer()
         {
             session
                 .rings
@@ -233,7 +233,7 @@ impl Card {
             end += 1;
         }
         self.frames
-            .set_wanted(wanted.saturating_sub(session.buffers.len()));
+            .reserve_for_rx(wanted.saturating_sub(session.buffers.len()));
         // Register writes are slow, so batch them while the card has plenty of buffers.
         if end - session.buffers_published >= (session.buffers.len() / 4).clamp(1, BATCH) {
             session.buffers_published = end;
@@ -428,10 +428,10 @@ impl NetworkPort for Card {
     }
 
     fn take_frame(&mut self, bytes: usize) -> Option<Frame> {
-        self.frames.take_to_send(bytes).or_else(|| {
+        self.frames.take_tx_frame(bytes).or_else(|| {
             self.reclaim_sent();
             let session = self.session.as_mut()?;
-            let frame = self.frames.take_to_send(bytes);
+            let frame = self.frames.take_tx_frame(bytes);
             session.is_awaited |= frame.is_none() && !session.sending.is_empty();
             frame
         })

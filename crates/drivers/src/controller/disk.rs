@@ -113,14 +113,14 @@ impl DiskRequests {
     }
 
     /// The operation of the next request.
-    pub(crate) fn peek(&self) -> Option<DiskOperation> {
+    pub(crate) fn next_operation(&self) -> Option<DiskOperation> {
         let state = self.state.borrow();
         let slot = state.slots[*state.waiting.front()?].as_ref()?;
         Some(slot.request.operation)
     }
 
     /// The next command for the device.
-    pub(crate) fn take(&self, now: Instant, segments: &mut ScatterList) -> Option<Command> {
+    pub(crate) fn next_command(&self, now: Instant, segments: &mut ScatterList) -> Option<Command> {
         let mut state = self.state.borrow_mut();
         let index = state.waiting.pop_front()?;
         let slot = state.slots[index].as_mut()?;

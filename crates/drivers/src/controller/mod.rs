@@ -184,7 +184,7 @@ impl Host {
     }
 
     /// Runs `work` while holding `lock`.
-    pub(crate) async fn locked<T>(&self, lock: &Cell<bool>, work: impl AsyncFnOnce() -> T) -> T {
+    pub(crate) async fn with_lock<T>(&self, lock: &Cell<bool>, work: impl AsyncFnOnce() -> T) -> T {
         until(|| !lock.replace(true)).await;
         let result = work().await;
         lock.set(false);
@@ -225,7 +225,7 @@ pub(crate) async fn with_events(
 }
 
 /// Sanitises a string from a device: removes padding and unprintable characters.
-pub fn printable(bytes: impl Iterator<Item = u8>) -> String {
+pub fn sanitize_string(bytes: impl Iterator<Item = u8>) -> String {
     let letter = |byte: u8| if byte.is_ascii_graphic() { byte } else { b' ' };
     let text: String = bytes.map(letter).map(char::from).collect();
     text.split_whitespace().collect::<Vec<_>>().join(" ")

@@ -35,7 +35,7 @@ pub struct Unit {
 }
 
 impl Unit {
-    pub(crate) fn describe(&self, description: &'static str, model: String) {
+    pub(crate) fn set_description(&self, description: &'static str, model: String) {
         let mut info = self.info.borrow_mut();
         (info.description, info.model) = (description, model);
     }
@@ -72,7 +72,7 @@ impl Unit {
 
 impl Host {
     /// Finds or creates the unit at `path` and marks it as starting.
-    pub fn unit(&self, path: &[u32]) -> Rc<Unit> {
+    pub fn start_unit(&self, path: &[u32]) -> Rc<Unit> {
         let mut units = self.units.borrow_mut();
         let found = units.binary_search_by(|unit| unit.path[..].cmp(path));
         let index = found.unwrap_or_else(|index| {
@@ -82,7 +82,7 @@ impl Host {
             };
             let ports: Vec<_> = path.iter().map(u32::to_string).collect();
             unit.info.borrow_mut().port = ports.join(".");
-            unit.describe("device", String::new());
+            unit.set_description("device", String::new());
             units.insert(index, Rc::new(unit));
             index
         });

@@ -1,14 +1,14 @@
 //! The life cycle of controllers, and the names of their disks and cards.
 
 use super::entry::{DeviceState, DeviceView, UnitView, connect_line};
-use super::platform::{Signal, Signals};
+use super::platform::{PendingInterrupts, Signal};
 use super::{Devices, POLL_INTERVAL};
 use crate::controller::card::Card;
 use crate::controller::disk::SharedDisk;
 use crate::controller::{ControllerKind, Error, Host, Result, Task};
 use crate::pci::enumerate::BusRange;
 use crate::pci::function::{
-    COMMAND_INTX_DISABLE, COMMAND_MASTER, COMMAND_MEMORY, Capabilities, Header,
+    COMMAND_INTX_DISABLE, COMMAND_MASTER, COMMAND_MEMORY, Capabilities, HeaderType,
 };
 use crate::pci::msi::{MsiMessage, MsixTable, enable_msi};
 use crate::virtio::pci::{PciTransport, QUEUES_MESSAGE};
@@ -75,16 +75,16 @@ impl Devices {
         for bridge in self
             .entries
             .iter()
-            .filter(|it| it.function.header == Header::Bridge)
+            .filter(|it| it.function.header == HeaderType::Bridge)
         {
             let buses = BusRange::read(config, &bridge.function);
             if buses.is_some_and(|it| it.contains(function.address.bus())) {
                 bridge
                     .function
-                    .command(config, COMMAND_MEMORY | COMMAND_MASTER, 0);
+                    .update_command(config, COMMAND_MEMORY | COMMAND_MASTER, 0);
             }
         }
-        function.command(config, COMMAND_MEMORY | COMMAND_INTX_DISABLE, 0);
+        function.update_command(config, COMMAND_MEMORY | COMMAND_INTX_DISABLE, 0);
         let capabilities = Capabilities::read(config, function);
         let map = &mut |physical, bytes| platform.map(physical, bytes);
         let mut host = Host::default();
@@ -140,7 +140,7 @@ impl Devices {
         if is_present {
             let function = self.entries[controller.entry].function;
             (controller.kind.halt)(&controller.host);
-            function.command(config, 0, COMMAND_MASTER);
+            function.update_command(config, 0, COMMAND_MASTER);
             // A read flushes the device's posted writes.
             function.is_present(config);
         }
@@ -163,7 +163,12 @@ impl Devices {
         }
     }
 
-    pub(super) fn poll_controllers(&mut self, now: Instant, signals: &Signals, is_check_due: bool) {
+    pub(super) fn poll_controllers(
+        &mut self,
+        now: Instant,
+        signals: &PendingInterrupts,
+        is_check_due: bool,
+    ) {
         // Iterate backwards, because a failed controller is removed.
         for index in (0..self.controllers.len()).rev() {
             let Controller {
@@ -237,9 +242,11 @@ impl Devices {
             (controller.task, result) = (None, ended);
         }
         if host.wants_dma.take() {
-            self.entries[entry]
-                .function
-                .command(self.setup.config.as_ref(), COMMAND_MASTER, 0);
+            self.entries[entry].function.update_command(
+                self.setup.config.as_ref(),
+                COMMAND_MASTER,
+                0,
+            );
         }
         if host.is_probed() {
             host.remove_stale_units();
@@ -394,7 +401,7 @@ impl Devices {
         view.wear_percent = host.wear_percent.get();
         view.errors += host.unit_errors.get();
         if let ("", Some(error)) = (view.last_error, host.last_unit_error.get()) {
-            view.last_error = error.field();
+            view.last_error = error.field_name();
         }
         units.extend(host.units.borrow().iter().map(|unit| UnitView {
             controller: view.address.to_string(),

@@ -128,9 +128,9 @@ pub(crate) fn controller_for(function: &PciFunction) -> Option<&'static Controll
     CONTROLLERS.iter().find(|kind| (kind.matches)(function))
 }
 
-pub static KINDS: &[VirtioKind] = &kinds::<false>();
+pub static VIRTIO_KINDS: &[VirtioKind] = &kinds::<false>();
 /// The virtio device types used with `agent=on`.
-pub static KINDS_WITH_AGENT: &[VirtioKind] = &kinds::<true>();
+pub static VIRTIO_KINDS_WITH_AGENT: &[VirtioKind] = &kinds::<true>();
 
 const fn kinds<const HAS_AGENT: bool>() -> [VirtioKind; 6] {
     [

@@ -67,7 +67,7 @@ pub(crate) struct DeviceLink {
 pub(crate) struct Entry {
     pub function: PciFunction,
     pub state: DeviceState,
-    pub reason: Reason,
+    pub reason: StateReason,
     /// Whether the device would be useful if it had a driver.
     pub needs_driver: bool,
     pub since: Instant,
@@ -86,7 +86,7 @@ impl Entry {
         Self {
             function,
             state: DeviceState::Idle,
-            reason: Reason::new(),
+            reason: StateReason::new(),
             needs_driver: false,
             since: now,
             driver: None,
@@ -106,7 +106,7 @@ impl Entry {
     ) {
         self.state = state;
         self.since = now;
-        self.reason = Reason::format(reason);
+        self.reason = StateReason::format(reason);
     }
 
     /// Reads and sizes the device's BARs. The device must not be in use.
@@ -131,7 +131,7 @@ impl Entry {
     ) -> Result<(), StartError> {
         const WHOLE_BYTES_MAX: u64 = 64 << 10;
         let on = COMMAND_MEMORY | COMMAND_MASTER;
-        self.function.command(config, on, 0);
+        self.function.update_command(config, on, 0);
         for bar in &self.bars {
             if bar.bytes <= WHOLE_BYTES_MAX && bar.start != 0 {
                 // Map the whole BAR once, so that its parts need no mappings of their own. If
@@ -165,7 +165,8 @@ impl Entry {
     ) {
         if is_present && self.function.address.mmio_number().is_none() {
             let off = COMMAND_MASTER | COMMAND_MEMORY;
-            self.function.command(config, COMMAND_INTX_DISABLE, off);
+            self.function
+                .update_command(config, COMMAND_INTX_DISABLE, off);
         }
         let Some(link) = self.link.take() else {
             return;
@@ -218,7 +219,7 @@ pub(crate) fn connect_line(
     platform: &mut dyn Platform,
 ) -> Option<u8> {
     let line = platform.connect_line(function.interrupt_line(config)?)?;
-    function.command(config, 0, COMMAND_INTX_DISABLE);
+    function.update_command(config, 0, COMMAND_INTX_DISABLE);
     Some(line)
 }
 
@@ -245,7 +246,7 @@ pub struct DevicesView {
 
 impl DevicesView {
     /// Whether a device provides a feature that was reported missing at boot.
-    pub fn provides(&self, feature: &str) -> bool {
+    pub fn provides_feature(&self, feature: &str) -> bool {
         feature == "keyboard"
             && self
                 .units
@@ -254,7 +255,7 @@ impl DevicesView {
     }
 }
 
-pub type Reason = Text<DEVICE_REASON_BYTES>;
+pub type StateReason = Text<DEVICE_REASON_BYTES>;
 
 #[derive(Clone, Debug)]
 pub struct DeviceView {
@@ -272,7 +273,7 @@ pub struct DeviceView {
     /// The device's state: `driven`, `idle`, `starting`, `failed` or `gone`.
     pub state: &'static str,
     /// The reason for the state; may be empty.
-    pub reason: Reason,
+    pub reason: StateReason,
     /// Whether functionality is lost because no driver runs the device.
     pub needs_driver: bool,
     /// When the state last changed.

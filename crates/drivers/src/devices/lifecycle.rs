@@ -1,14 +1,14 @@
 //! The life cycle of a device: discovery, start, reset and removal.
 
 use super::entry::{DeviceLink, DeviceState, Entry, Interrupts};
-use super::platform::{Platform, Signal, Signals};
+use super::platform::{PendingInterrupts, Platform, Signal};
 use super::{Devices, DriverSlot, driver, undriven};
 use crate::devices::driver::DeviceEvent;
 use crate::limits::{DEVICE_ERRORS_MAX, DRIVERS_MAX, PCI_FUNCTIONS_MAX};
-use crate::pci::assign::{BridgeWindows, assign, windows_of};
+use crate::pci::assign::{BridgeWindows, assign_bars, bridge_windows};
 use crate::pci::config::ConfigSpace;
 use crate::pci::enumerate::{BusRange, visit_bus};
-use crate::pci::function::{COMMAND_MASTER, COMMAND_MEMORY, Capabilities, Header, PciFunction};
+use crate::pci::function::{COMMAND_MASTER, COMMAND_MEMORY, Capabilities, HeaderType, PciFunction};
 use crate::pci::hot_plug::{HotPlugSlot, SlotEvent};
 use crate::pci::msi::{MsiMessage, MsixTable, enable_msi};
 use crate::pci::{bars, class};
@@ -74,7 +74,7 @@ fn connect(
 ) -> bool {
     let bars = bars::read_assigned(config, function);
     let map = &mut |physical, bytes| platform.map(physical, bytes);
-    function.command(config, COMMAND_MEMORY | COMMAND_MASTER, 0);
+    function.update_command(config, COMMAND_MEMORY | COMMAND_MASTER, 0);
     if let Some(table) = MsixTable::find(function, capabilities, &bars, map) {
         table.set(0, message);
         table.set_enabled(config, true);
@@ -96,7 +96,7 @@ impl Devices {
         let config = self.setup.config.as_ref();
         let impact = undriven::impact(&function, config, self.setup.platform.as_ref());
         let entry = &mut self.entries[index];
-        if function.header == Header::Bridge {
+        if function.header == HeaderType::Bridge {
             match BusRange::read(config, &function) {
                 Some(_) => entry.set_state(DeviceState::Driven, now, format_args!("")),
                 None => entry.set_state(
@@ -256,7 +256,7 @@ impl Devices {
             let other = bars.find(|bar| bar.start != 0 && bar.start < end && start < bar.end());
             other.map(|bar| bar.end())
         };
-        if !assign(config, &function, &mut bars, &windows, &is_taken) {
+        if !assign_bars(config, &function, &mut bars, &windows, &is_taken) {
             return Err(StartError::Lacks("address space in the bridge's windows"));
         }
         self.entries[index].bars = bars;
@@ -266,12 +266,12 @@ impl Devices {
     fn windows_of_bus(&self, bus: u8) -> BridgeWindows {
         let config = self.setup.config.as_ref();
         let bridge = self.entries.iter().find(|entry| {
-            let is_bridge = entry.function.header == Header::Bridge;
+            let is_bridge = entry.function.header == HeaderType::Bridge;
             let buses = BusRange::read(config, &entry.function).filter(|_| is_bridge);
             buses.is_some_and(|buses| buses.first == bus)
         });
         match bridge {
-            Some(entry) => windows_of(config, &entry.function),
+            Some(entry) => bridge_windows(config, &entry.function),
             None => self.setup.windows.clone(),
         }
     }
@@ -416,7 +416,7 @@ impl Devices {
         &mut self,
         index: usize,
         now: Instant,
-        signals: &Signals,
+        signals: &PendingInterrupts,
         is_check_due: bool,
     ) {
         let entry = &mut self.entries[index];

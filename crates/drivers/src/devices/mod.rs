@@ -20,8 +20,8 @@ use crate::limits::{
 use crate::pci::assign::BridgeWindows;
 use crate::pci::class;
 use crate::pci::config::{ConfigSpace, PciAddress};
-use crate::pci::enumerate::visit_all;
-use crate::pci::function::{Header, PciFunction};
+use crate::pci::enumerate::visit_functions;
+use crate::pci::function::{HeaderType, PciFunction};
 use crate::virtio::{block, console, entropy, gpu, input, network};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -137,7 +137,7 @@ impl Devices {
     }
 
     /// Whether the initial scan is complete.
-    pub const fn are_started(&self) -> bool {
+    pub const fn is_scan_complete(&self) -> bool {
         matches!(self.start, ScanState::Done)
     }
 
@@ -148,7 +148,7 @@ impl Devices {
             ScanState::Waiting => self.start = ScanState::Searching,
             ScanState::Searching => {
                 let mut found = self.find_mmio(now);
-                visit_all(
+                visit_functions(
                     self.setup.config.as_ref(),
                     &mut |function| match found.len() < PCI_FUNCTIONS_MAX {
                         true => found.push(function),
@@ -182,11 +182,11 @@ impl Devices {
     /// Extends the timeouts of all devices by a pause of the machine.
     pub fn on_pause(&mut self, pause: Pause) {
         if let ScanState::Probing { until } = &mut self.start {
-            pause.postpone(until);
+            pause.extend_deadline(until);
         }
         for entry in self.entries.iter_mut() {
             if let DeviceState::Resetting { until } = &mut entry.state {
-                pause.postpone(until);
+                pause.extend_deadline(until);
             }
         }
         for slot in self.drivers.iter_mut() {
@@ -216,7 +216,7 @@ impl Devices {
         if self.can_finish_scan(now) {
             self.start = ScanState::Done;
         }
-        if self.has_changes && self.are_started() {
+        if self.has_changes && self.is_scan_complete() {
             self.assign_names(now);
         }
         for line in 0..DEVICE_LINES_MAX as u8 {
@@ -278,7 +278,7 @@ impl Devices {
     }
 
     /// Returns the driver with this device type and instance number, even if it has no device at present.
-    pub(crate) fn of_kind(
+    pub(crate) fn driver_mut(
         &mut self,
         kind: u16,
         instance: usize,
@@ -293,7 +293,7 @@ impl Devices {
         if self.cards.get(index)?.is_some() {
             return Some(self.cards[index].as_deref_mut()?);
         }
-        self.of_kind(network::KIND, index)?.network_port()
+        self.driver_mut(network::KIND, index)?.network_port()
     }
 
     /// Resets a device at the user's request.
@@ -301,7 +301,9 @@ impl Devices {
         let index = self.find(address).ok_or(ResetError::NoSuchDevice)?;
         match self.entries[index].state {
             DeviceState::Gone => Err(ResetError::Gone),
-            _ if self.entries[index].function.header == Header::Bridge => Err(ResetError::NoDriver),
+            _ if self.entries[index].function.header == HeaderType::Bridge => {
+                Err(ResetError::NoDriver)
+            }
             DeviceState::Idle
                 if driver::controller_for(&self.entries[index].function).is_none() =>
             {
@@ -373,7 +375,7 @@ impl Devices {
             },
             resets: entry.resets,
             errors: entry.errors,
-            last_error: entry.last_error.map_or("", |error| error.field()),
+            last_error: entry.last_error.map_or("", |error| error.field_name()),
             queues: fixed::Vec::new(),
             wear_percent: None,
         };
@@ -426,8 +428,8 @@ impl Devices {
 
     fn bridge_driver(&self, entry: &Entry) -> &'static str {
         match entry.function.header {
-            Header::Bridge if self.slot_of(entry).is_some() => "pcie-hot-plug",
-            Header::Bridge => "pci-bridge",
+            HeaderType::Bridge if self.slot_of(entry).is_some() => "pcie-hot-plug",
+            HeaderType::Bridge => "pci-bridge",
             _ => "",
         }
     }
@@ -437,28 +439,28 @@ impl Devices {
         if self.disks.get(index)?.is_some() {
             return Some(self.disks[index].as_mut()?);
         }
-        self.of_kind(block::KIND, index)?.disk()
+        self.driver_mut(block::KIND, index)?.disk()
     }
 
     /// The virtio console (port 0).
     pub fn console(&mut self) -> Option<&mut dyn Console> {
-        self.of_kind(console::KIND, 0)?.console()
+        self.driver_mut(console::KIND, 0)?.console()
     }
 
     /// The guest agent's port of the virtio console.
     pub fn agent_port(&mut self) -> Option<&mut dyn Console> {
-        self.of_kind(console::KIND, 0)?.agent_port()
+        self.driver_mut(console::KIND, 0)?.agent_port()
     }
 
     /// The virtual display, once it can show something.
     pub fn display(&mut self) -> Option<&mut dyn Display> {
-        self.of_kind(gpu::KIND, 0)?.display()
+        self.driver_mut(gpu::KIND, 0)?.display()
     }
 
     /// Fills `bytes` with random data; false if no device has enough ready.
     pub fn fill_entropy(&mut self, bytes: &mut [u8]) -> bool {
         (0..ENTROPY_SOURCES_MAX).any(|instance| {
-            let driver = self.of_kind(entropy::KIND, instance);
+            let driver = self.driver_mut(entropy::KIND, instance);
             let source = driver.and_then(|driver| driver.entropy());
             source.is_some_and(|source| source.take(bytes))
         })
@@ -484,7 +486,7 @@ impl Devices {
             return;
         };
         for instance in 0..INPUT_DEVICES_MAX {
-            let driver = self.of_kind(input::KIND, instance);
+            let driver = self.driver_mut(input::KIND, instance);
             if let Some(device) = driver.and_then(Driver::input) {
                 device.set_leds(leds);
             }
@@ -495,7 +497,10 @@ impl Devices {
     fn next_input(&mut self, instance: usize) -> Option<InputEvent> {
         match instance.checked_sub(INPUT_DEVICES_MAX) {
             Some(index) => self.controllers[index].host.keys.borrow_mut().pop(),
-            None => self.of_kind(input::KIND, instance)?.input()?.next_event(),
+            None => self
+                .driver_mut(input::KIND, instance)?
+                .input()?
+                .next_event(),
         }
     }
 }

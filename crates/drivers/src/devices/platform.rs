@@ -9,7 +9,7 @@ use rayos_platform::memory::MemoryError;
 
 /// Pending interrupts, one bit per table entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Signals {
+pub struct PendingInterrupts {
     /// Devices with configuration changes.
     pub configs: u64,
     /// Devices with used buffers.
@@ -20,7 +20,7 @@ pub struct Signals {
     pub lines: u64,
 }
 
-/// Identifies the bit in `Signals` that an interrupt sets.
+/// Identifies the bit in `PendingInterrupts` that an interrupt sets.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Signal {
     Config(usize),
@@ -46,6 +46,6 @@ pub trait Platform: Send {
     }
     fn release_edge(&mut self, _input: u32, _: MsiMessage) {}
     /// Takes the pending interrupts.
-    fn take_signals(&mut self) -> Signals;
+    fn take_signals(&mut self) -> PendingInterrupts;
     fn log(&self, now: Instant, level: Level, text: fmt::Arguments<'_>);
 }

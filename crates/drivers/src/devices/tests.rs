@@ -5,9 +5,9 @@ mod controllers;
 mod models;
 mod usb_model;
 
-use super::driver::KINDS;
+use super::driver::VIRTIO_KINDS;
 use super::entry::{DeviceView, DevicesView};
-use super::platform::{Platform, Signal, Signals};
+use super::platform::{PendingInterrupts, Platform, Signal};
 use super::{Devices, DevicesSetup, ResetError};
 use crate::pci::assign::BridgeWindows;
 use crate::pci::config::SharedRegisters;
@@ -164,11 +164,11 @@ impl Platform for FakePlatform {
 
     fn unmask_line(&mut self, _: u8) {}
 
-    fn take_signals(&mut self) -> Signals {
-        Signals {
+    fn take_signals(&mut self) -> PendingInterrupts {
+        PendingInterrupts {
             queues: self.shared.queues.swap(0, Relaxed),
             slots: self.shared.slots.swap(0, Relaxed),
-            ..Signals::default()
+            ..PendingInterrupts::default()
         }
     }
 
@@ -194,7 +194,7 @@ fn device_table(config: &FakeConfig, platform: Box<dyn Platform>) -> Devices {
         access: "test",
         platform,
         windows: BridgeWindows::new(),
-        kinds: KINDS,
+        kinds: VIRTIO_KINDS,
         mapped: Default::default(),
     };
     Devices::new(setup, NOW)
@@ -225,7 +225,7 @@ fn rig() -> Rig {
     let mut devices = device_table(&config, Box::new(platform));
     let steps = (0..20).take_while(|_| {
         devices.poll(NOW);
-        !devices.are_started()
+        !devices.is_scan_complete()
     });
     assert!(steps.count() < 19);
     Rig {

@@ -22,7 +22,7 @@ pub struct BridgeWindow {
 pub type BridgeWindows = Vec<BridgeWindow, 8>;
 
 /// The windows that the firmware has set up in a bridge (PCI-to-PCI bridge 1.2, 3.2.5).
-pub fn windows_of(config: &dyn ConfigSpace, bridge: &PciFunction) -> BridgeWindows {
+pub fn bridge_windows(config: &dyn ConfigSpace, bridge: &PciFunction) -> BridgeWindows {
     let read = |offset| config.read_u32(bridge.address, offset);
     let window = |low: u32, base_high: u32, limit_high: u32, is_prefetchable| {
         let base = u64::from(low & 0xfff0) << 16 | u64::from(base_high) << 32;
@@ -58,7 +58,7 @@ pub fn windows_of(config: &dyn ConfigSpace, bridge: &PciFunction) -> BridgeWindo
 ///
 /// `is_taken` says whether a range overlaps another function's BAR, and where that BAR ends. If any BAR does not fit,
 /// this returns false and changes nothing.
-pub fn assign(
+pub fn assign_bars(
     config: &dyn ConfigSpace,
     function: &PciFunction,
     bars: &mut Bars,
@@ -97,7 +97,7 @@ pub fn assign(
             None => return false,
         }
     }
-    function.command(config, 0, COMMAND_MEMORY);
+    function.update_command(config, 0, COMMAND_MEMORY);
     assigned.iter().for_each(|bar| write(config, function, bar));
     *bars = assigned;
     true

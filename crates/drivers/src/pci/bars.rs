@@ -1,7 +1,7 @@
 //! Base address registers (BARs): where a function's registers are.
 
 use super::config::ConfigSpace;
-use super::function::{COMMAND, COMMAND_MEMORY, Header, PciFunction};
+use super::function::{COMMAND, COMMAND_MEMORY, HeaderType, PciFunction};
 use rayos_base::fixed::Vec;
 
 pub const BAR_COUNT: usize = 6;
@@ -72,9 +72,9 @@ pub fn read_assigned(config: &dyn ConfigSpace, function: &PciFunction) -> Bars {
 
 const fn count_of(function: &PciFunction) -> u8 {
     match function.header {
-        Header::Device => BAR_COUNT as u8,
-        Header::Bridge => 2,
-        Header::Other(_) => 0,
+        HeaderType::Device => BAR_COUNT as u8,
+        HeaderType::Bridge => 2,
+        HeaderType::Other(_) => 0,
     }
 }
 

@@ -1,7 +1,7 @@
 //! Enumerates all functions, following bridges; each bus is visited once.
 
 use super::config::{ConfigSpace, PciAddress};
-use super::function::{Header, PciFunction};
+use super::function::{HeaderType, PciFunction};
 use super::hot_plug::is_point_to_point;
 use rayos_base::fixed::Queue;
 
@@ -34,7 +34,7 @@ impl BusRange {
 }
 
 /// Calls `found` for every function from bus 0 on.
-pub fn visit_all(config: &dyn ConfigSpace, found: &mut dyn FnMut(PciFunction)) {
+pub fn visit_functions(config: &dyn ConfigSpace, found: &mut dyn FnMut(PciFunction)) {
     visit_bus(config, 0, PciAddress::DEVICES, found);
 }
 
@@ -58,7 +58,7 @@ pub(crate) fn visit_bus(
         for device in 0..devices {
             visit_device(config, bus, device, &mut |function| {
                 found(function);
-                if function.header == Header::Bridge
+                if function.header == HeaderType::Bridge
                     && let Some(buses) = BusRange::read(config, &function)
                 {
                     let devices = match is_point_to_point(config, &function) {

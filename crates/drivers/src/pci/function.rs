@@ -29,7 +29,7 @@ const FIRST: u8 = 0x40;
 const CHAIN_MAX: usize = 48;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Header {
+pub enum HeaderType {
     Device,
     /// A bridge with a bus behind it.
     Bridge,
@@ -45,7 +45,7 @@ pub struct PciFunction {
     pub class: u8,
     pub subclass: u8,
     pub interface: u8,
-    pub header: Header,
+    pub header: HeaderType,
     pub is_multi_function: bool,
     /// The subsystem ID, which gives the type of a transitional virtio device.
     pub subsystem: u16,
@@ -63,12 +63,12 @@ impl PciFunction {
         let class = config.read_u32(address, CLASS);
         let header = config.read_u8(address, HEADER + 2);
         let kind = match header & 0x7f {
-            0 => Header::Device,
-            1 => Header::Bridge,
-            other => Header::Other(other),
+            0 => HeaderType::Device,
+            1 => HeaderType::Bridge,
+            other => HeaderType::Other(other),
         };
         let subsystem = match kind {
-            Header::Device => config.read_u16(address, SUBSYSTEM + 2),
+            HeaderType::Device => config.read_u16(address, SUBSYSTEM + 2),
             _ => 0,
         };
         Some(Self {
@@ -93,7 +93,7 @@ impl PciFunction {
             class: u8::MAX,
             subclass: 0,
             interface: 0,
-            header: Header::Device,
+            header: HeaderType::Device,
             is_multi_function: false,
             subsystem: 0,
         }
@@ -117,7 +117,7 @@ impl PciFunction {
 
     /// Sets and clears bits of the command register, but writes only if something changes:
     /// under virtualisation every write remaps memory.
-    pub(crate) fn command(&self, config: &dyn ConfigSpace, on: u16, off: u16) {
+    pub(crate) fn update_command(&self, config: &dyn ConfigSpace, on: u16, off: u16) {
         let before = config.read_u16(self.address, COMMAND);
         let command = before & !off | on;
         if command != before {
@@ -153,7 +153,7 @@ impl Capabilities {
         let address = function.address;
         let mut found = Self::default();
         let has_list = config.read_u16(address, STATUS) & HAS_LIST != 0;
-        if !has_list || matches!(function.header, Header::Other(_)) {
+        if !has_list || matches!(function.header, HeaderType::Other(_)) {
             return found;
         }
         let mut offset = config.read_u8(address, POINTER) & !3;

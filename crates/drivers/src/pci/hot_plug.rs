@@ -5,7 +5,7 @@
 
 use super::config::{ConfigSpace, PciAddress};
 use super::enumerate::BusRange;
-use super::function::{Capabilities, EXPRESS, Header, PciFunction};
+use super::function::{Capabilities, EXPRESS, HeaderType, PciFunction};
 use rayos_base::time::{Duration, Instant};
 
 const SLOT_CAPABILITIES: u8 = 0x14;
@@ -88,7 +88,7 @@ impl HotPlugSlot {
         bridge: &PciFunction,
         capabilities: &Capabilities,
     ) -> Option<Self> {
-        if bridge.header != Header::Bridge {
+        if bridge.header != HeaderType::Bridge {
             return None;
         }
         let (offset, flags) = port_kind(capabilities)?;

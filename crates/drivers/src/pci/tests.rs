@@ -1,11 +1,11 @@
 //! PCI tests with valid, malformed and random configuration spaces.
 
-use super::assign::{BridgeWindow, BridgeWindows, assign, windows_of};
+use super::assign::{BridgeWindow, BridgeWindows, assign_bars, bridge_windows};
 use super::bars;
 use super::config::ConfigSpace;
-use super::enumerate::visit_all;
+use super::enumerate::visit_functions;
 use super::fake::{FakeConfig, FakeFunction, at, hot_plug_port};
-use super::function::{Capabilities, Header, PciFunction, VENDOR};
+use super::function::{Capabilities, HeaderType, PciFunction, VENDOR};
 use super::hot_plug::{HotPlugSlot, SlotEvent};
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
@@ -13,7 +13,7 @@ use std::vec::Vec;
 
 fn found(config: &dyn ConfigSpace) -> Vec<PciFunction> {
     let mut found = Vec::new();
-    visit_all(config, &mut |function| found.push(function));
+    visit_functions(config, &mut |function| found.push(function));
     found
 }
 
@@ -114,7 +114,7 @@ fn a_function_without_addresses_is_placed_in_the_bridges_windows() {
     let card = device().bar(1, 0, 0x1000, false).bar(4, 0, 0x4000, true);
     let config = FakeConfig::with([(at(0, 2, 0), bridge), (at(1, 0, 0), card)]);
     let bridge = PciFunction::read(&config, at(0, 2, 0)).unwrap();
-    let windows = windows_of(&config, &bridge);
+    let windows = bridge_windows(&config, &bridge);
     let window = |start, end, is_prefetchable| BridgeWindow {
         start,
         end,
@@ -130,12 +130,14 @@ fn a_function_without_addresses_is_placed_in_the_bridges_windows() {
     let function = PciFunction::read(&config, at(1, 0, 0)).unwrap();
     let mut sized = bars::read_and_size(&config, &function);
     let is_taken = |start: u64, _: u64| (start == 0xfe00_0000).then_some(0xfe00_0800);
-    assert!(assign(&config, &function, &mut sized, &windows, &is_taken));
+    assert!(assign_bars(
+        &config, &function, &mut sized, &windows, &is_taken
+    ));
     let starts: Vec<_> = sized.iter().map(|bar| bar.start).collect();
     assert_eq!(starts, [0xfe00_1000, 0x8_0000_0000]);
     assert_eq!(bars::read_and_size(&config, &function), sized);
     let mut again = sized.clone();
-    assert!(!assign(
+    assert!(!assign_bars(
         &config,
         &function,
         &mut again,
@@ -222,9 +224,9 @@ fn scanning_random_configuration_spaces_terminates() {
             let _ = capabilities.find(VENDOR);
             let mut sized = bars::read_and_size(&config, &function);
             bars::read_assigned(&config, &function);
-            let windows = windows_of(&config, &function);
-            assign(&config, &function, &mut sized, &windows, &|_, _| None);
-            if function.header == Header::Bridge
+            let windows = bridge_windows(&config, &function);
+            assign_bars(&config, &function, &mut sized, &windows, &|_, _| None);
+            if function.header == HeaderType::Bridge
                 && let Some(mut slot) = HotPlugSlot::find(&config, &function, &capabilities)
             {
                 slot.poll(&config, Instant::ZERO);

@@ -1,7 +1,7 @@
 //! Reads and validates USB descriptors (USB 2.0, 9.6).
 
 use super::device::{Speed, UsbDevice, UsbRequest};
-use crate::controller::{Error, PAGE_BYTES, Result, invalid, printable};
+use crate::controller::{Error, PAGE_BYTES, Result, invalid, sanitize_string};
 use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
@@ -101,7 +101,7 @@ async fn read_string(device: &UsbDevice<'_>, index: u8) -> Result<String> {
             .await?;
     }
     let letters = bytes[..bytes[0].into()].chunks_exact(2).skip(1);
-    Ok(printable(
+    Ok(sanitize_string(
         letters.map(|it| if it[1] == 0 { it[0] } else { b'?' }),
     ))
 }

@@ -194,7 +194,7 @@ impl<'a> UsbDevice<'a> {
     }
 
     /// Initialises the slot and assigns the device an address (4.3.3).
-    pub(crate) async fn address(&mut self, speed: Speed) -> Result {
+    pub(crate) async fn assign_address(&mut self, speed: Speed) -> Result {
         self.speed = speed;
         let (path, at) = (self.port.path(), self.input(0));
         let route = path[1..].iter().rfold(0, |route, port| route << 4 | port);
@@ -222,7 +222,7 @@ impl<'a> UsbDevice<'a> {
             .await
     }
 
-    /// Marks the slot as a hub. Takes effect with `open` (6.2.2).
+    /// Marks the slot as a hub. Takes effect with `open_pipes` (6.2.2).
     pub(crate) fn set_hub(&self, ports: u8, think_time: u8) {
         let at = self.input(0);
         self.memory
@@ -234,7 +234,7 @@ impl<'a> UsbDevice<'a> {
     }
 
     /// Opens all pipes that the device's driver needs (4.3.5).
-    pub(crate) async fn open<const COUNT: usize>(
+    pub(crate) async fn open_pipes<const COUNT: usize>(
         &self,
         endpoints: [Endpoint; COUNT],
     ) -> Result<[Pipe; COUNT]> {
@@ -336,7 +336,7 @@ impl<'a> UsbDevice<'a> {
             self.memory.read_bytes(CONTROL_AT, data);
             Ok(completion.inspect_err(|error| self.fail(*error))?.is_some())
         };
-        self.host().locked(&self.control_lock, run).await
+        self.host().with_lock(&self.control_lock, run).await
     }
 
     /// Like `try_request`, but a stall is an error.

@@ -33,7 +33,7 @@ pub(crate) async fn run(hub: &UsbDevice<'_>, unit: &Unit, interface: &Interface)
     }
     hub.set_hub(count, features >> 5 & 3);
     let endpoint = interface.endpoint(Endpoint::INTERRUPT_IN)?;
-    let [pipe] = hub.open([endpoint]).await?;
+    let [pipe] = hub.open_pipes([endpoint]).await?;
     for number in 1..=count {
         hub.request(UsbRequest(SET, POWER, number.into()), &mut [])
             .await?;

@@ -33,7 +33,7 @@ struct Keyboard<'a> {
 
 pub(crate) async fn run(device: &UsbDevice<'_>, unit: &Unit, interface: &Interface) -> Result {
     let endpoint = interface.endpoint(Endpoint::INTERRUPT_IN)?;
-    let [pipe] = device.open([endpoint]).await?;
+    let [pipe] = device.open_pipes([endpoint]).await?;
     // Select the boot protocol and request reports only on change. A keyboard with no other mode may stall these
     // requests.
     for request in [0x0b, 0x0a] {

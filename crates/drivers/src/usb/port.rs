@@ -69,7 +69,7 @@ impl<'a> UsbPort<'a> {
     pub(crate) async fn run(&self) -> Result {
         let host = self.xhci.host;
         while !self.is_closed() {
-            let unit = host.unit(&self.path());
+            let unit = host.start_unit(&self.path());
             let mut result = Ok(());
             while self.is_connected().await
                 && result
@@ -96,13 +96,13 @@ impl<'a> UsbPort<'a> {
     async fn use_device(&self, unit: &Unit) -> Result {
         let (xhci, mut device) = (self.xhci, UsbDevice::new(self).await?);
         let address = async || {
-            let result = async { device.address(self.reset().await?).await }.await;
+            let result = async { device.assign_address(self.reset().await?).await }.await;
             if result.is_err() {
                 self.disable().await;
             }
             result
         };
-        let mut result = xhci.host.locked(&xhci.address_lock, address).await;
+        let mut result = xhci.host.with_lock(&xhci.address_lock, address).await;
         if result.is_ok() {
             result = drive(&device, unit).await;
             self.disable().await;
@@ -150,7 +150,7 @@ impl<'a> UsbPort<'a> {
 async fn drive(device: &UsbDevice<'_>, unit: &Unit) -> Result {
     let identity = descriptors::read_identity(device).await?;
     unit.info.borrow_mut().id = Some(identity.id);
-    unit.describe("USB device", identity.product);
+    unit.set_description("USB device", identity.product);
     let (configuration, interfaces) = descriptors::read_configuration(device).await?;
     let name = |it: &Interface| match it.class {
         [3, 1, 1] => Some("USB keyboard"),

@@ -39,7 +39,7 @@ pub(crate) async fn run(
         interface.endpoint(Endpoint::BULK_IN)?,
         interface.endpoint(Endpoint::BULK_OUT)?,
     ];
-    let [input, output] = device.open(endpoints).await?;
+    let [input, output] = device.open_pipes(endpoints).await?;
     let (host, mut transport) = (
         device.host(),
         Transport {
@@ -80,9 +80,9 @@ impl Transport<'_> {
     async fn serve(&mut self, disk: &DiskRequests) -> Result {
         let (device, mut segments) = (self.device, ScatterList::new());
         loop {
-            until(|| disk.peek().is_some() || device.is_gone()).await;
+            until(|| disk.next_operation().is_some() || device.is_gone()).await;
             let command = disk
-                .take(device.host().now.get(), &mut segments)
+                .next_command(device.host().now.get(), &mut segments)
                 .ok_or(Error::Gone)?;
             let is_read = command.operation == DiskOperation::Read;
             let missing = self
@@ -137,7 +137,7 @@ impl Transport<'_> {
         memory.write_u32(BUFFER_AT + 8, missing);
         memory.write_bytes(
             BUFFER_AT + 12,
-            &[u8::from(is_read) << 7, 0, scsi::length(&cdb)],
+            &[u8::from(is_read) << 7, 0, scsi::cdb_length(&cdb)],
         );
         memory.write_bytes(BUFFER_AT + 15, &cdb);
         if device

@@ -422,7 +422,7 @@ impl<'a> Xhci<'a> {
             .await;
             self.take_completion(&self.commands).ok_or(Error::Gone)
         };
-        self.host.locked(&self.command_lock, run).await
+        self.host.with_lock(&self.command_lock, run).await
     }
 
     /// If `result` is an error, requests a controller reset and never returns.

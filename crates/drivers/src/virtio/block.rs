@@ -283,7 +283,7 @@ impl Driver for BlockDriver {
         }
         // The segments must fit into the queue together with the header and the status.
         config.segments_max = config.segments_max.min(usize::from(queue.size()) - 2);
-        transport::finish(transport.as_mut());
+        transport::set_driver_ok(transport.as_mut());
         // The disk counts as replaced only if the device was absent, not if it was merely reset.
         self.replaced_at = (self.starts > 0 && self.was_absent).then_some(now);
         self.starts = self.starts.wrapping_add(1);
@@ -328,9 +328,9 @@ impl Driver for BlockDriver {
     }
 
     fn on_pause(&mut self, pause: Pause) {
-        pause.exclude(&mut self.now);
+        pause.exclude_from_wait(&mut self.now);
         for slot in self.slots.iter_mut() {
-            pause.exclude(&mut slot.since);
+            pause.exclude_from_wait(&mut slot.since);
         }
     }
 
@@ -377,7 +377,7 @@ impl Disk for BlockDriver {
         let config = self.session.as_ref().map(|session| session.config);
         config
             .unwrap_or_default()
-            .facts(self.name, self.requests_max(), self.starts)
+            .disk_info(self.name, self.requests_max(), self.starts)
     }
 
     fn submit(&mut self, request: DiskRequest) -> Result<(), (DiskError, DiskRequest)> {
@@ -481,7 +481,12 @@ impl Config {
         self.features & feature != 0
     }
 
-    pub(crate) fn facts(&self, name: &'static str, requests_max: usize, starts: u32) -> DiskInfo {
+    pub(crate) fn disk_info(
+        &self,
+        name: &'static str,
+        requests_max: usize,
+        starts: u32,
+    ) -> DiskInfo {
         DiskInfo {
             name,
             sectors: self.sectors,

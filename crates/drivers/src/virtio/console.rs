@@ -174,7 +174,7 @@ impl Driver for ConsoleDriver {
             .is_for_agent
             .then(|| ConsolePorts::new(transport.as_mut(), features));
         let ports = ports.transpose()?;
-        transport::finish(transport.as_mut());
+        transport::set_driver_ok(transport.as_mut());
         let mut session = Session {
             transport,
             ports,

@@ -99,7 +99,7 @@ impl Driver for EntropyDriver {
         let features = transport::negotiate(transport.as_mut(), EVENT_INDEX, &[])?;
         let memory = SharedMemory::allocate(ENTROPY_BYTES)?;
         let queue = Virtqueue::start(transport.as_mut(), 0, QUEUE_ENTRIES, features)?;
-        transport::finish(transport.as_mut());
+        transport::set_driver_ok(transport.as_mut());
         self.session = Some(Session {
             transport,
             queue,
@@ -196,7 +196,7 @@ mod tests {
             for (index, bytes) in responses.iter().enumerate() {
                 device.serve(0, bytes).unwrap();
                 match poll(&mut driver) {
-                    Err(error) => return (index, error.field()),
+                    Err(error) => return (index, error.field_name()),
                     Ok(()) => drop(driver.take(&mut [0; ENTROPY_BYTES])),
                 }
             }

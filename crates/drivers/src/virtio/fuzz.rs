@@ -1,7 +1,7 @@
 //! Fuzzes every virtio driver with devices that violate the protocol.
 
 use super::fake::FakeDevice;
-use crate::devices::driver::{DeviceEvent, Driver, KINDS};
+use crate::devices::driver::{DeviceEvent, Driver, VIRTIO_KINDS};
 use crate::virtio::network;
 use rayos_base::disk::{DiskOperation, DiskRequest};
 use rayos_base::input::KeyboardLeds;
@@ -102,7 +102,10 @@ fn act(device: &FakeDevice, prng: &mut Prng) {
 fn drivers_survive_arbitrary_device_behaviour() {
     let rounds = rayos_base::seeds::short_or_long(2_000, 100_000);
     // Network cards have a fuzz test of their own.
-    for kind in KINDS.iter().filter(|kind| kind.number != network::KIND) {
+    for kind in VIRTIO_KINDS
+        .iter()
+        .filter(|kind| kind.number != network::KIND)
+    {
         let mut prng = Prng::new(u64::from(kind.number));
         let (mut attached, mut errors) = (0u32, 0u32);
         let mut driver: Box<dyn Driver> = (kind.make)(0).unwrap();

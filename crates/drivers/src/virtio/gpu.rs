@@ -262,7 +262,7 @@ impl Display for GpuDriver {
     fn lend(&mut self, is_lent: bool) {
         self.is_lent = is_lent;
         match &mut self.picture {
-            Some(picture) if is_lent => picture.painter.blank(),
+            Some(picture) if is_lent => picture.painter.fill_black(),
             Some(picture) => picture.invalidate(&mut self.text),
             None => {}
         }

@@ -151,9 +151,9 @@ impl Driver for InputDriver {
         if transport.queues() > STATUS {
             let queue = Virtqueue::start(transport.as_mut(), STATUS, STATUS_ENTRIES, features)?;
             // QEMU reports the bytes it read as written. That is harmless, as the length is not used here.
-            status.insert(queue).tolerate_lengths();
+            status.insert(queue).ignore_used_lengths();
         }
-        transport::finish(transport.as_mut());
+        transport::set_driver_ok(transport.as_mut());
         let mut session = Session {
             transport,
             queue,

@@ -161,7 +161,7 @@ impl Virtqueue {
     }
 
     /// Stops checking used lengths. Some devices wrongly report the bytes that they read as written.
-    pub(crate) fn tolerate_lengths(&mut self) {
+    pub(crate) fn ignore_used_lengths(&mut self) {
         self.checks_lengths = false;
     }
 
@@ -288,11 +288,11 @@ impl Virtqueue {
 
     /// Publishes the added requests, and notifies the device unless it has suppressed notifications.
     pub(crate) fn flush(&mut self, transport: &mut dyn Transport) {
-        self.flush_as(transport, [self.index]);
+        self.flush_and_notify(transport, [self.index]);
     }
 
     /// Like `flush`, but notifies each of `queues`.
-    pub(crate) fn flush_as(
+    pub(crate) fn flush_and_notify(
         &mut self,
         transport: &mut dyn Transport,
         queues: impl IntoIterator<Item = u16>,

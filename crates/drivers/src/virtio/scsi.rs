@@ -8,7 +8,7 @@ use super::queue::{DmaRegion, Virtqueue};
 use super::transport;
 use super::transport::{EVENT_INDEX, Transport};
 use crate::controller::disk::{COMMAND_TIMEOUT_MILLIS, DiskRequests, Geometry, ScatterList};
-use crate::controller::{ControllerKind, Error, Host, Result, invalid, printable};
+use crate::controller::{ControllerKind, Error, Host, Result, invalid, sanitize_string};
 use crate::limits::VIRTIO_QUEUE_ENTRIES_MAX;
 use crate::scsi::{self, Cdb, SENSE_BYTES, ScsiStatus};
 use alloc::boxed::Box;
@@ -71,14 +71,14 @@ async fn run(host: &Host) -> Result {
     (0..REQUEST_QUEUE).try_for_each(|index| start(index, 4).map(drop))?;
     let mut queue = start(REQUEST_QUEUE, VIRTIO_QUEUE_ENTRIES_MAX)?;
     // QEMU includes the data of a write in the used length, which this driver ignores.
-    queue.tolerate_lengths();
+    queue.ignore_used_lengths();
     let (segments_max, sectors_max) = (transport.config_u32(4), transport.config_u32(8));
     if (segments_max as usize).min(queue.size().saturating_sub(2).into()) < IO_PIECES_MAX
         || sectors_max < 8
     {
         return Err(Error::Lacks("a queue of 256 entries"));
     }
-    transport::finish(&mut transport);
+    transport::set_driver_ok(&mut transport);
     let memory = host.allocate(DISKS_MAX * SLOTS * SLOT_BYTES)?;
     let mut adapter = Adapter {
         host,
@@ -116,7 +116,7 @@ impl Adapter<'_> {
         luns.sort_unstable();
         luns.dedup();
         for lun in luns {
-            let unit = host.unit(&[lun.0.into(), lun.1.into()]);
+            let unit = host.start_unit(&[lun.0.into(), lun.1.into()]);
             if disks.len() == DISKS_MAX {
                 host.on_unit_error(&unit, Error::TooMany("DISKS_MAX"));
                 continue;
@@ -127,7 +127,7 @@ impl Adapter<'_> {
                 let (mut inquiry, mut page) = (scsi::cdb6(0x12, 0x83, 64), [0; 64]);
                 inquiry[1] = 1;
                 self.execute(lun, inquiry, &mut page).await?;
-                let serial = printable(page.escape_ascii());
+                let serial = sanitize_string(page.escape_ascii());
                 let geometry = Geometry {
                     serial,
                     slots: SLOTS,
@@ -243,7 +243,7 @@ impl Adapter<'_> {
             let (lun, disk) = &disks[index];
             disk.check_timeouts(now)?;
             while usize::from(self.queue.space()) >= IO_PIECES_MAX + 2
-                && let Some(command) = disk.take(now, segments)
+                && let Some(command) = disk.next_command(now, segments)
             {
                 let is_write = command.operation == DiskOperation::Write;
                 self.add(

@@ -127,7 +127,7 @@ fn every_error_of_the_used_ring_is_named() {
         assert_eq!(rig.queue.in_flight(), 1);
         assert_eq!(rig.queue.drain(), Some(5));
         assert_eq!(rig.queue.drain(), None);
-        error.field()
+        error.field_name()
     };
     assert_eq!(error_of(&|device| device.push_used(0, 8, 0)), "used id");
     assert_eq!(

@@ -141,7 +141,7 @@ pub enum ProtocolError {
 
 impl ProtocolError {
     /// The name of the invalid field.
-    pub const fn field(&self) -> &'static str {
+    pub const fn field_name(&self) -> &'static str {
         match self {
             Self::UsedIndex { .. } => "used index",
             Self::UsedId { .. } | Self::UsedIdle { .. } => "used id",
@@ -163,7 +163,7 @@ pub(crate) fn invalid<T, E: From<ProtocolError>>(
 /// Negotiates the features of a device that has just been reset.
 ///
 /// Returns the agreed features: all of `required`, and those of `wanted` that the device supports. The caller then sets
-/// up the queues and calls `finish`.
+/// up the queues and calls `set_driver_ok`.
 pub(crate) fn negotiate(
     transport: &mut dyn Transport,
     wanted: u64,
@@ -199,7 +199,7 @@ pub(crate) fn negotiate(
 }
 
 /// Tells the device that the driver is ready, which completes its initialisation.
-pub(crate) fn finish(transport: &mut dyn Transport) {
+pub(crate) fn set_driver_ok(transport: &mut dyn Transport) {
     transport
         .set_status(STATUS_ACKNOWLEDGE | STATUS_DRIVER | STATUS_FEATURES_OK | STATUS_DRIVER_OK);
 }

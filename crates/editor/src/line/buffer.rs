@@ -6,7 +6,7 @@
 use core::ops::Range;
 use rayos_base::fixed::{Full, Text};
 use rayos_base::limits::LINE_MAX;
-use rayos_base::width::char_cells;
+use rayos_base::width::char_width;
 
 /// The size of the longest cluster that can be transposed.
 const SWAPPED_BYTES_MAX: usize = 64;
@@ -82,7 +82,7 @@ impl LineBuffer {
 
     /// Inserts text at the cursor. Fails if it does not fit or would start the line with a zero-width character.
     pub(crate) fn insert(&mut self, text: &str) -> Result<(), Full> {
-        let joins = text.chars().next().is_some_and(|c| char_cells(c) == 0);
+        let joins = text.chars().next().is_some_and(|c| char_width(c) == 0);
         if joins && self.cursor == 0 {
             return Err(Full);
         }
@@ -150,7 +150,7 @@ impl LineBuffer {
     }
 
     /// Transposes the clusters around the cursor, or the last two at the line's end. Returns true on success.
-    pub(crate) fn swap(&mut self) -> bool {
+    pub(crate) fn transpose(&mut self) -> bool {
         self.is_cutting = false;
         let second_start = match self.cursor == self.text.len() {
             true => self.previous_boundary(self.cursor),
@@ -219,14 +219,14 @@ impl LineBuffer {
     fn next_boundary(&self, at: usize) -> usize {
         let mut characters = self.text[at..].char_indices().skip(1);
         characters
-            .find(|(_, character)| char_cells(*character) > 0)
+            .find(|(_, character)| char_width(*character) > 0)
             .map_or(self.text.len(), |(offset, _)| at + offset)
     }
 
     fn previous_boundary(&self, at: usize) -> usize {
         let mut characters = self.text[..at].char_indices().rev();
         characters
-            .find(|(_, character)| char_cells(*character) > 0)
+            .find(|(_, character)| char_width(*character) > 0)
             .map_or(0, |(offset, _)| offset)
     }
 }
@@ -294,7 +294,7 @@ mod tests {
             (("", ""), None),
         ] {
             let mut buffer = buffer(line.0, line.1);
-            assert_eq!(buffer.swap(), expected.is_some(), "{line:?}");
+            assert_eq!(buffer.transpose(), expected.is_some(), "{line:?}");
             assert_eq!(state(&buffer), expected.unwrap_or(line));
         }
     }

@@ -10,7 +10,7 @@ use crate::limits::{CANDIDATES_BYTES, CANDIDATES_MAX, WORDS_MAX};
 use core::ops::Range;
 use rayos_base::fixed::{Text, Vec};
 use rayos_base::limits::LINE_MAX;
-use rayos_base::width::{char_cells, text_cells};
+use rayos_base::width::{char_width, display_width};
 
 /// The maximum width of a candidate listed in columns. Wider candidates are listed one per row.
 const LISTED_CELLS_MAX: usize = 30;
@@ -55,7 +55,7 @@ struct CompletionTarget<'s> {
 }
 
 /// Completes the word before the cursor as far as it is unambiguous.
-pub(crate) fn extend(buffer: &mut LineBuffer, complete: &dyn Complete) -> Completion {
+pub(crate) fn complete_word(buffer: &mut LineBuffer, complete: &dyn Complete) -> Completion {
     let mut scratch = TokenBuffer::default();
     let Some(target) = find_target(buffer.before_cursor(), &mut scratch) else {
         return Completion::Nothing;
@@ -211,7 +211,7 @@ impl<'p> Candidates<'p> {
     /// Adds a candidate, if it begins with the prefix.
     pub fn offer(&mut self, candidate: &str) {
         let has_valid_start = candidate.starts_with(self.prefix)
-            && candidate.chars().next().is_some_and(|c| char_cells(c) > 0);
+            && candidate.chars().next().is_some_and(|c| char_width(c) > 0);
         let is_typable = candidate.len() < LINE_MAX && !candidate.contains(char::is_control);
         if !has_valid_start || !is_typable || self.iter().any(|other| other == candidate) {
             return;
@@ -257,7 +257,7 @@ impl<'p> Candidates<'p> {
     pub(crate) fn list(&self, columns: usize, writer: &mut TerminalWriter<'_>) {
         let hidden = self.prefix.rfind('/').map_or(0, |end| end + 1);
         let listed = || self.iter().map(|candidate| &candidate[hidden..]);
-        let widest = listed().map(text_cells).max().unwrap_or(0);
+        let widest = listed().map(display_width).max().unwrap_or(0);
         let per_row = match widest {
             0..=LISTED_CELLS_MAX => ((columns - 1) / (widest + LIST_GAP)).max(1),
             _ => 1,
@@ -269,7 +269,7 @@ impl<'p> Candidates<'p> {
             if rest == 0 || (index + 1) % per_row == 0 {
                 writer.new_row();
             } else {
-                let padding = widest + LIST_GAP - text_cells(candidate);
+                let padding = widest + LIST_GAP - display_width(candidate);
                 writer.format(format_args!("{:padding$}", ""));
             }
         }
@@ -346,7 +346,11 @@ mod tests {
         for (line, completion, expected) in cases {
             let mut buffer = LineBuffer::default();
             buffer.set(line);
-            assert_eq!(extend(&mut buffer, &TestCompleter), completion, "{line}");
+            assert_eq!(
+                complete_word(&mut buffer, &TestCompleter),
+                completion,
+                "{line}"
+            );
             assert_eq!(buffer.before_cursor(), expected, "{line}");
         }
     }
@@ -356,7 +360,10 @@ mod tests {
         let mut buffer = LineBuffer::default();
         buffer.set("he mem");
         buffer.set_cursor(2);
-        assert_eq!(extend(&mut buffer, &TestCompleter), Completion::Extended);
+        assert_eq!(
+            complete_word(&mut buffer, &TestCompleter),
+            Completion::Extended
+        );
         assert_eq!(
             (buffer.before_cursor(), buffer.after_cursor()),
             ("help", " mem")
@@ -368,7 +375,10 @@ mod tests {
         let mut buffer = LineBuffer::default();
         let line = std::format!("{};h", "x".repeat(LINE_MAX - 3));
         buffer.set(&line);
-        assert_eq!(extend(&mut buffer, &TestCompleter), Completion::Nothing);
+        assert_eq!(
+            complete_word(&mut buffer, &TestCompleter),
+            Completion::Nothing
+        );
         assert_eq!(buffer.text(), line);
     }
 

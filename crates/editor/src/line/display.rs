@@ -9,7 +9,7 @@ use core::fmt::{self, Write};
 use core::ops::Range;
 use rayos_base::fixed::{Queue, Text};
 use rayos_base::limits::LINE_MAX;
-use rayos_base::width::{char_cells, text_cells};
+use rayos_base::width::{char_width, display_width};
 
 /// Width assumed for a terminal that does not report its size.
 pub(crate) const COLUMNS_ASSUMED: u16 = 80;
@@ -97,7 +97,7 @@ impl LineDisplay {
         if changed.is_empty() && old.text.len() == same {
             writer.move_cursor(old.cursor, row.cursor);
         } else {
-            writer.move_cursor(old.cursor, row.cells - text_cells(changed));
+            writer.move_cursor(old.cursor, row.cells - display_width(changed));
             writer.text(changed);
             if row.cells < old.cells {
                 writer.erase_rest_of_row();
@@ -110,7 +110,7 @@ impl LineDisplay {
     fn lay_out(&mut self, prompt: &str, line: &str, cursor: usize) -> Row {
         // The last column is left alone.
         let width = self.columns() - 1;
-        let mut prompt_cells = text_cells(prompt);
+        let mut prompt_cells = display_width(prompt);
         let mut text = Text::new();
         if prompt_cells + LINE_CELLS_MIN > width {
             prompt_cells = 0;
@@ -119,7 +119,7 @@ impl LineDisplay {
         }
         let (window, mut cells) = self.window(line, cursor, width - prompt_cells);
         cells += prompt_cells;
-        let mut cursor_cell = prompt_cells + text_cells(&line[window.start..cursor]);
+        let mut cursor_cell = prompt_cells + display_width(&line[window.start..cursor]);
         if window.start > 0 {
             add(&mut text, "<");
             cells += 1;
@@ -166,7 +166,7 @@ impl LineDisplay {
             && line[start..]
                 .chars()
                 .next()
-                .is_some_and(|c| char_cells(c) > 0);
+                .is_some_and(|c| char_width(c) > 0);
         is_edge && cursor - start <= fitting_prefix(&line[start..], cells - 2).0
     }
 }
@@ -188,7 +188,7 @@ fn fitting_prefix(text: &str, max_cells: usize) -> (usize, usize) {
     }
     let mut used = 0;
     for (at, character) in text.char_indices() {
-        let cells = char_cells(character);
+        let cells = char_width(character);
         if used + cells > max_cells {
             return (at, used);
         }
@@ -202,7 +202,7 @@ fn go_back(text: &str, from: usize, cells: usize) -> usize {
     let mut used = 0;
     let mut start = from;
     for (at, character) in text[..from].char_indices().rev() {
-        let width = char_cells(character);
+        let width = char_width(character);
         used += width;
         if used > cells {
             break;
@@ -223,7 +223,7 @@ fn common_prefix_len(old: &str, new: &str) -> usize {
             || text[at..]
                 .chars()
                 .next()
-                .is_some_and(|c| char_cells(c) == 0)
+                .is_some_and(|c| char_width(c) == 0)
     };
     while same > 0 && (joins(old, same) || joins(new, same)) {
         same -= 1;

@@ -203,7 +203,7 @@ impl LineEditor {
     }
 
     /// Returns the Escape key once a lone ESC has timed out. Used with `decode_keys`.
-    pub fn key_on_time(&mut self, now: Instant) -> Option<Key> {
+    pub fn key_on_timeout(&mut self, now: Instant) -> Option<Key> {
         self.decoder.on_time(now)
     }
 
@@ -306,7 +306,7 @@ impl LineEditor {
 
     /// The prompt as displayed, including any search or paste status.
     fn shown_prompt(&self) -> Text<PROMPT_MAX> {
-        match (&self.search, self.pasted.held()) {
+        match (&self.search, self.pasted.waiting_count()) {
             (Some(search), _) => search.prompt(),
             (None, 0) => self.prompt.clone(),
             (None, 1) => Text::format(format_args!("(1 line pasted) {}", self.prompt)),
@@ -370,7 +370,7 @@ impl LineEditor {
                 return Some(EditorEvent::EndOfInput);
             }
             Key::Control('l') => {
-                self.size.retry();
+                self.size.resume_queries();
                 self.size.query(writer);
                 return Some(EditorEvent::ClearScreen);
             }
@@ -405,7 +405,7 @@ impl LineEditor {
             Key::Alt('\x7f') => buffer.cut(Start, Word),
             Key::Alt('d') => buffer.cut(End, Word),
             Key::Control('y') => buffer.paste().is_ok(),
-            Key::Control('t') => buffer.swap(),
+            Key::Control('t') => buffer.transpose(),
             _ => return,
         };
         if has_changed {
@@ -479,7 +479,7 @@ impl LineEditor {
     }
 
     fn complete(&mut self, complete: &dyn Complete) {
-        match completion::extend(&mut self.buffer, complete) {
+        match completion::complete_word(&mut self.buffer, complete) {
             Completion::Extended => self.recall = None,
             Completion::Ambiguous => {
                 self.is_list_next = true;
@@ -523,9 +523,9 @@ impl LineEditor {
             self.buffer.set("");
             return EditorEvent::Rejected(line_error);
         }
-        if self.pasted.held() > 0 {
+        if self.pasted.waiting_count() > 0 {
             self.pasted.push(self.buffer.text(), true);
-            self.pasted.run();
+            self.pasted.confirm();
             return EditorEvent::Pasted;
         }
         self.history.add(self.buffer.text());
@@ -534,7 +534,7 @@ impl LineEditor {
 
     fn line_error(&self) -> Option<LineError> {
         let is_damaged = |text: &str| text.contains(char::REPLACEMENT_CHARACTER);
-        let is_paste = self.pasted.held() > 0;
+        let is_paste = self.pasted.waiting_count() > 0;
         if is_paste && (self.pasted.is_overlong || self.is_overlong) {
             Some(LineError::PasteTooLong)
         } else if self.is_overlong {
@@ -568,7 +568,7 @@ pub(crate) struct PasteQueue {
 
 impl PasteQueue {
     /// Number of lines waiting for Enter.
-    pub(crate) const fn held(&self) -> usize {
+    pub(crate) const fn waiting_count(&self) -> usize {
         if self.is_running { 0 } else { self.count }
     }
 
@@ -594,7 +594,7 @@ impl PasteQueue {
         }
     }
 
-    pub(crate) const fn run(&mut self) {
+    pub(crate) const fn confirm(&mut self) {
         self.is_running = true;
     }
 

@@ -70,7 +70,7 @@ impl SizeDetector {
     }
 
     /// Resumes querying after a redraw request, which may come from a different terminal.
-    pub(crate) const fn retry(&mut self) {
+    pub(crate) const fn resume_queries(&mut self) {
         self.unanswered = 0;
     }
 

@@ -11,7 +11,7 @@ pub use text::{EscapedText, HumanValue};
 
 use core::fmt;
 use rayos_base::report::{BlockKind, BlockView, Report};
-use rayos_base::width::text_cells;
+use rayos_base::width::display_width;
 use text::ColumnLayout;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -155,7 +155,7 @@ pub(crate) struct Width(pub usize);
 
 impl fmt::Write for Width {
     fn write_str(&mut self, text: &str) -> fmt::Result {
-        self.0 += text_cells(text);
+        self.0 += display_width(text);
         Ok(())
     }
 }

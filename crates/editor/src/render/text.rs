@@ -9,8 +9,8 @@ use rayos_base::fixed::Vec;
 use rayos_base::limits::REPORT_COLUMNS_MAX;
 use rayos_base::report::{BlockKind, BlockView, Report, Value};
 use rayos_base::time::{Duration, Instant};
-use rayos_base::unit::{SUFFIXES, Unit};
-use rayos_base::width::char_cells;
+use rayos_base::unit::{UNIT_SUFFIXES, Unit};
+use rayos_base::width::char_width;
 
 const GAP: usize = 2;
 /// Minimum width for wrapping text beside its key or in a table's last column.
@@ -375,7 +375,7 @@ fn fitting_prefix(text: &str, max_cells: usize) -> &str {
     for (at, character) in text.char_indices() {
         width += match character.is_control() {
             true => character.escape_default().len(),
-            false => char_cells(character),
+            false => char_width(character),
         };
         if width > max_cells && at > 0 {
             return &text[..at];
@@ -389,7 +389,7 @@ pub(crate) fn name_of_key(key: &str) -> &str {
     if let Some((_, heading)) = HEADINGS.iter().find(|(shipped, _)| *shipped == key) {
         return heading;
     }
-    let name = SUFFIXES
+    let name = UNIT_SUFFIXES
         .iter()
         .find_map(|(suffix, _)| key.strip_suffix(suffix));
     name.filter(|name| !name.is_empty()).unwrap_or(key)

@@ -12,7 +12,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::fixed::Text;
-use rayos_base::width::char_cells;
+use rayos_base::width::char_width;
 
 const TAB_CELLS: usize = 8;
 const KEYS: &str = "^S save  ^Q quit  ^K cut line  ^U paste";
@@ -72,7 +72,7 @@ fn next_cell(cell: usize, character: char) -> usize {
     match character {
         '\t' => (cell / TAB_CELLS + 1) * TAB_CELLS,
         '\r' => cell + 1,
-        _ => cell + char_cells(character),
+        _ => cell + char_width(character),
     }
 }
 

@@ -43,7 +43,7 @@ impl FileSink for Files {
     }
 
     fn outcome(&mut self, id: FileId) -> Option<Result<u64, SinkError>> {
-        let result = self.write_result(id)?;
+        let result = self.take_write_result(id)?;
         Some(result.map_err(|error| SinkError::format(format_args!("{error}"))))
     }
 }
@@ -56,7 +56,7 @@ impl Files {
             .any(Option::is_none)
     }
 
-    /// Starts an operation. `notifier`, if given, is signalled whenever `show` has output.
+    /// Starts an operation. `notifier`, if given, is signalled whenever `poll_output` has output.
     pub fn start(
         &mut self,
         request: FileRequest,
@@ -140,7 +140,7 @@ impl Files {
     }
 
     /// Appends the operation's new output to `out`. Returns whether the operation has finished.
-    pub fn show(&mut self, id: FileId, out: &mut Report) -> bool {
+    pub fn poll_output(&mut self, id: FileId, out: &mut Report) -> bool {
         let mut stats = self.stats();
         let Some(operation) = self.operation(id) else {
             return true;
@@ -172,7 +172,7 @@ impl Files {
     }
 
     /// Returns the file's size once it is durable, or the error; `None` while pending.
-    pub fn write_result(&mut self, id: FileId) -> Option<Result<u64, FileError>> {
+    pub fn take_write_result(&mut self, id: FileId) -> Option<Result<u64, FileError>> {
         let operation = self
             .operation(id)
             .filter(|operation| !operation.streams_output());
@@ -408,7 +408,7 @@ impl FileTask {
                 if *taken == bytes.len() {
                     files.end(self.id);
                 }
-                return Some(files.write_result(self.id)?.map(|_| Vec::new()));
+                return Some(files.take_write_result(self.id)?.map(|_| Vec::new()));
             }
         };
         files.cancel(self.id);

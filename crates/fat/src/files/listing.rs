@@ -7,7 +7,7 @@ use rayos_base::fixed::Text;
 const HEAD_BYTES: usize = 11;
 pub(crate) const COLUMNS: [&str; 4] = ["name", "size_bytes", "kind", "modified"];
 /// UTF-8 storage for a name of up to 255 UTF-16 code units.
-pub type NameText = Text<768>;
+pub type FileNameText = Text<768>;
 
 /// One entry as it is shown.
 pub struct ListingRow<'a> {
@@ -19,7 +19,7 @@ pub struct ListingRow<'a> {
 
 /// Appends an entry and returns the new length; `None` if it does not fit.
 pub(crate) fn push(buffer: &mut [u8], filled: usize, item: &FatEntry) -> Option<usize> {
-    let name = NameText::format(format_args!("{}", item.name));
+    let name = FileNameText::format(format_args!("{}", item.name));
     let length = u16::try_from(name.len()).ok()?;
     let mut head = [0; HEAD_BYTES];
     head[0] = u8::from(item.is_directory);
@@ -37,7 +37,7 @@ pub(crate) fn push(buffer: &mut [u8], filled: usize, item: &FatEntry) -> Option<
 }
 
 /// Decodes the directory entries in `bytes`.
-pub fn rows(mut bytes: &[u8]) -> impl Iterator<Item = ListingRow<'_>> {
+pub fn parse_rows(mut bytes: &[u8]) -> impl Iterator<Item = ListingRow<'_>> {
     core::iter::from_fn(move || {
         let (head, rest) = bytes.split_first_chunk::<HEAD_BYTES>()?;
         let [kind, s0, s1, s2, s3, d0, d1, t0, t1, n0, n1] = *head;

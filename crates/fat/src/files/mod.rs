@@ -39,12 +39,12 @@ use rayos_base::buffer::Buffer;
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::fixed::Vec;
 use rayos_base::limits::FILE_WORK_BYTES;
-use rayos_base::measurement::{Value, Visit, emit};
+use rayos_base::measurement::{MeasurementVisitor, Value, emit};
 use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::wall_clock::WallClock;
 use rayos_block::region::DiskRegion;
-use rayos_block::{IoDone, IoError, IoMemory, SubmitIo};
+use rayos_block::{IoCompletion, IoError, IoMemory, SubmitIo};
 
 /// The most steps that one call to `Files::step` runs across all operations.
 const STEP_BUDGET: usize = 8;
@@ -52,7 +52,7 @@ const STEP_BUDGET: usize = 8;
 const SLOTS: usize = FILE_WORKS_MAX + 1;
 
 /// The slot of the reclaim operation.
-pub(crate) const SLOT: usize = FILE_WORKS_MAX;
+pub(crate) const RECLAIM_SLOT: usize = FILE_WORKS_MAX;
 /// How long after a mount commands wait for lost clusters to be reclaimed.
 const PRIORITY_PERIOD: Duration = Duration::from_secs(1);
 
@@ -344,7 +344,7 @@ impl Files {
     }
 
     /// Handles a completed disk request.
-    pub fn on_done(&mut self, _now: Instant, done: IoDone) {
+    pub fn on_done(&mut self, _now: Instant, done: IoCompletion) {
         let Some((tag, mount)) = FileIoTag::parse(done.request.tag.number) else {
             self.counts.answers_ignored += 1;
             return;
@@ -430,7 +430,7 @@ impl Files {
             self.counts.failures += 1;
             self.cache.clear();
             mounted.free = None;
-            if operation != SLOT {
+            if operation != RECLAIM_SLOT {
                 mounted.reclaiming.reschedule();
             }
         }
@@ -439,7 +439,7 @@ impl Files {
 
     /// Steps one operation; returns whether there may be more to do.
     fn step_operations(&mut self, now: Instant, io: &mut dyn SubmitIo) -> bool {
-        let is_reclaiming = self.operations[SLOT].is_some();
+        let is_reclaiming = self.operations[RECLAIM_SLOT].is_some();
         for offset in 0..SLOTS {
             let State::Mounted(mounted) = &mut self.state else {
                 return false;
@@ -451,7 +451,8 @@ impl Files {
             let Some(operation) = &mut self.operations[index] else {
                 continue;
             };
-            let is_held = is_reclaiming && index != SLOT && !operation.request.is_read_only();
+            let is_held =
+                is_reclaiming && index != RECLAIM_SLOT && !operation.request.is_read_only();
             let is_loading = |sector| self.cache.is_loading_sector(sector);
             if is_held
                 || operation.is_ended()
@@ -466,7 +467,7 @@ impl Files {
                 timestamp: self
                     .clock
                     .at(now)
-                    .map_or(FatTimestamp::EPOCH, FatTimestamp::of),
+                    .map_or(FatTimestamp::EPOCH, FatTimestamp::from_wall_time),
             };
             let (sectors, geometry) = (&mut view, &mounted.geometry);
             let status = operation.step(&mut FatContext {
@@ -533,7 +534,7 @@ impl Files {
         })
     }
 
-    pub fn visit_measurements(&self, visit: &mut Visit<'_>) {
+    pub fn visit_measurements(&self, visit: &mut MeasurementVisitor<'_>) {
         self.counts.visit(&[], visit);
         let Some((total, free)) = self
             .stats()
@@ -563,15 +564,15 @@ impl Files {
             FILE_WORKS_MAX, used: operations, high_water: counts.works_high_water,
             refused: counts.works_refused
         ));
-        visit(&usage!(FILE_LINES_MAX, used: self.cache.used()).ring());
+        visit(&usage!(FILE_LINES_MAX, used: self.cache.used()).evicting());
         visit(&self.overlay.usage());
         // Large writes use every buffer, so being full is normal and not worth a warning.
-        visit(&usage!(FILE_WRITES_MAX, used: self.writes.in_use()).ring());
+        visit(&usage!(FILE_WRITES_MAX, used: self.writes.in_use()).evicting());
     }
 
     /// Whether a command that is not read-only is waiting or running.
     fn has_writers(&self) -> bool {
-        let mut commands = self.operations[..SLOT].iter().flatten();
+        let mut commands = self.operations[..RECLAIM_SLOT].iter().flatten();
         commands.any(|operation| !operation.request.is_read_only())
     }
 
@@ -584,7 +585,7 @@ impl Files {
             reclaiming, commit, ..
         } = &**mounted;
         let is_quiet = reclaiming.is_fresh || !self.has_writers();
-        reclaiming.is_due && is_quiet && commit.is_none() && self.operations[SLOT].is_none()
+        reclaiming.is_due && is_quiet && commit.is_none() && self.operations[RECLAIM_SLOT].is_none()
     }
 
     /// Starts reclaiming when it is due, or aborts it when commands have waited long enough.
@@ -602,8 +603,8 @@ impl Files {
                 action: FileAction::Reclaim,
             };
             let operation = FileOperation::new(None, request, buffer, mounted.generation);
-            self.operations[SLOT] = Some(Box::new(operation));
-        } else if let Some(operation) = &mut self.operations[SLOT]
+            self.operations[RECLAIM_SLOT] = Some(Box::new(operation));
+        } else if let Some(operation) = &mut self.operations[RECLAIM_SLOT]
             && has_writers
             && now >= reclaiming.priority_until
             && !operation.is_committing

@@ -44,7 +44,7 @@ impl FatPartition {
             return Err((IoError::Disk(DiskError::OutOfRange { sector }), data));
         };
         let mut request =
-            IoRequest::kernel(IoOwner::File, self.region.disk, operation, first, count);
+            IoRequest::for_kernel(IoOwner::File, self.region.disk, operation, first, count);
         request.tag.number = tag.number(self.mount);
         request.data = data;
         io.submit(now, request)

@@ -83,7 +83,7 @@ fn line(report: &mut Report, text: core::fmt::Arguments<'_>) {
 /// Adds the buffered directory entries to the report. Returns the number of bytes consumed, which is all of them.
 fn list(bytes: &[u8], report: &mut Report) -> Option<usize> {
     let mut table = report.continue_table("files", &listing::COLUMNS);
-    for row in listing::rows(bytes) {
+    for row in listing::parse_rows(bytes) {
         let (size, kind) = match row.is_directory {
             true => (Value::Unknown, "directory"),
             false => (u64::from(row.size).into(), "file"),

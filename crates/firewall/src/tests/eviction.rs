@@ -9,7 +9,7 @@ use core::net::{IpAddr, Ipv6Addr};
 use rayos_base::limits::TCP_CONNECTIONS_MAX;
 use rayos_base::tenant::Tenant;
 use rayos_socket::packet::Direction::{In, Out};
-use rayos_socket::packet::{PacketFacts, protocol};
+use rayos_socket::packet::{PacketInfo, protocol};
 
 const ATTACKER: u32 = 77;
 
@@ -84,7 +84,7 @@ fn the_least_recently_used_flow_is_evicted_first() {
 #[test]
 fn an_ipv6_network_counts_as_one_host() {
     let mut firewall = with_open_port(protocol::UDP, 9);
-    let query = |network: u128, host: u32| PacketFacts {
+    let query = |network: u128, host: u32| PacketInfo {
         source: IpAddr::V6(Ipv6Addr::from_bits(
             (0xfd00 << 112) + (network << 64) + u128::from(host),
         )),
@@ -98,7 +98,7 @@ fn an_ipv6_network_counts_as_one_host() {
     for host in 0..10 * FLOWS {
         assert!(firewall.passes(at(1), &query(0, host)));
     }
-    let networks = firewall.flows().remotes().count();
+    let networks = firewall.flows().flows_per_remote().count();
     assert_eq!(networks, 301);
 }
 
@@ -122,7 +122,7 @@ fn inbound_flows_do_not_evict_outbound_ones() {
 fn a_tenant_is_limited_to_its_flow_quota() {
     let mut firewall = firewall(1);
     let [tenant, next] = [1, 2].map(|number| Tenant::new(number).unwrap());
-    let query = |tenant, number| PacketFacts {
+    let query = |tenant, number| PacketInfo {
         tenant,
         ..with_remote(udp(Out, 53, 40_000), number)
     };
@@ -136,13 +136,13 @@ fn a_tenant_is_limited_to_its_flow_quota() {
     // Inbound flows do not count towards a tenant's quota.
     firewall.open_port(tenant, protocol::UDP, 9).unwrap();
     for number in 0..500 {
-        let inbound = PacketFacts {
+        let inbound = PacketInfo {
             tenant,
             ..with_remote(udp(In, 5, 9), number)
         };
         assert!(firewall.passes(at(1), &inbound));
     }
-    let reply = PacketFacts {
+    let reply = PacketInfo {
         tenant,
         ..with_remote(udp(In, 53, 40_000), 4_999)
     };
@@ -194,7 +194,7 @@ fn tenants_with_the_most_flows_are_evicted_first() {
     for tenant in Tenant::all() {
         for number in 0..if tenant == Tenant::KERNEL { 2 } else { 128 } {
             let query = with_remote(udp(Out, 53, 40_000), number);
-            assert!(firewall.passes(at(0), &PacketFacts { tenant, ..query }));
+            assert!(firewall.passes(at(0), &PacketInfo { tenant, ..query }));
         }
     }
     let flows = firewall.flows();

@@ -7,7 +7,7 @@ use rayos_base::prng::Prng;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::Direction::{In, Out};
-use rayos_socket::packet::{PacketFacts, QuotedPacket, protocol};
+use rayos_socket::packet::{PacketInfo, QuotedPacket, protocol};
 
 #[test]
 fn only_replies_to_outbound_traffic_pass() {
@@ -32,9 +32,9 @@ fn flows_are_scoped_to_their_tenant_and_interface() {
     assert!(firewall.passes(at(0), &query));
     let reply = udp(In, 53, 40_000);
     let tenant = Tenant::new(2).unwrap();
-    assert!(!firewall.passes(at(0), &PacketFacts { tenant, ..reply }));
+    assert!(!firewall.passes(at(0), &PacketInfo { tenant, ..reply }));
     let interface = 1;
-    assert!(!firewall.passes(at(0), &PacketFacts { interface, ..reply }));
+    assert!(!firewall.passes(at(0), &PacketInfo { interface, ..reply }));
     assert!(firewall.passes(at(0), &reply));
 }
 
@@ -114,7 +114,7 @@ fn related_icmp_errors_pass_and_forged_ones_do_not() {
         destination_port: 53,
     };
     // The error comes from a router on the path, not from the peer.
-    let error = |icmp_type, local| PacketFacts {
+    let error = |icmp_type, local| PacketInfo {
         source: "203.0.113.1".parse().unwrap(),
         quoted: Some(quoted(local)),
         ..icmp(In, icmp_type, 0)
@@ -151,7 +151,7 @@ fn a_flow_counts_towards_its_rule_and_ends_with_it() {
     add(&mut firewall, "deny udp at 1");
     assert!(firewall.passes(at(1), &tcp(In, 5, 22, ACK)));
     assert_eq!(firewall.rules()[1].hits.packets, 4);
-    assert!(firewall.remove(2).is_some());
+    assert!(firewall.remove_rule(2).is_some());
     assert!(!firewall.passes(at(2), &tcp(In, 5, 22, ACK)));
 }
 
@@ -179,8 +179,8 @@ fn random_traffic_keeps_the_tables_consistent() {
             if prng.one_in(500) {
                 let number = 1 + prng.below(20) as usize;
                 match prng.one_in(2) {
-                    true => drop(firewall.add(any_rule(&mut prng), Some(number))),
-                    false => drop(firewall.remove(number)),
+                    true => drop(firewall.add_rule(any_rule(&mut prng), Some(number))),
+                    false => drop(firewall.remove_rule(number)),
                 }
             }
             if prng.one_in(100) {
@@ -196,7 +196,7 @@ fn random_traffic_keeps_the_tables_consistent() {
                 destination_port: facts.source_port,
             };
             facts.quoted = prng.one_in(9).then_some(quoted);
-            let expected = firewall.explain(now, &facts);
+            let expected = firewall.dry_run(now, &facts);
             let verdict = check(&mut firewall, now, &facts);
             // Only rate and capacity limits make `check` differ from `explain`.
             if verdict != expected.verdict {
@@ -225,7 +225,7 @@ fn random_traffic_keeps_the_tables_consistent() {
 }
 
 /// Whether a segment passes, given that TCP has its connection.
-fn passes_connected(firewall: &mut Firewall, facts: &PacketFacts) -> bool {
+fn passes_connected(firewall: &mut Firewall, facts: &PacketInfo) -> bool {
     firewall.check(at(1_000), facts, || true) == Verdict::Allow
 }
 
@@ -300,7 +300,7 @@ fn a_deny_rule_ends_matching_flows_immediately() {
     assert_eq!(firewall.flows().used(), 4);
     // Other flows are unaffected.
     assert!(firewall.passes(at(1), &with_remote(tcp(In, 5, 80, ACK), 3)));
-    assert!(firewall.remove(1).is_some());
+    assert!(firewall.remove_rule(1).is_some());
     assert!(passes_connected(&mut firewall, &data));
 }
 
@@ -316,7 +316,7 @@ fn replies_pass_when_outbound_traffic_is_denied() {
     assert!(firewall.passes(at(0), &icmp(In, 8, 7)));
     assert!(firewall.passes(at(0), &pong));
     assert_eq!(
-        firewall.explain(at(0), &udp(Out, 53, 40_000)).reason,
+        firewall.dry_run(at(0), &udp(Out, 53, 40_000)).reason,
         VerdictReason::Rule(0)
     );
 }

@@ -14,7 +14,7 @@ use rayos_base::prng::Prng;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::Direction::{In, Out};
-use rayos_socket::packet::{Direction, PacketFacts, protocol};
+use rayos_socket::packet::{Direction, PacketInfo, protocol};
 
 pub(crate) const LOCAL: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 2, 15));
 pub(crate) const REMOTE: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 7));
@@ -27,7 +27,7 @@ pub(crate) fn firewall(seed: u64) -> Firewall {
 pub(crate) const FLOWS: u32 = 1_024;
 
 /// Checks a packet that belongs to no TCP connection.
-pub(crate) fn check(firewall: &mut Firewall, now: Instant, facts: &PacketFacts) -> Verdict {
+pub(crate) fn check(firewall: &mut Firewall, now: Instant, facts: &PacketInfo) -> Verdict {
     firewall.check(now, facts, || false)
 }
 
@@ -36,30 +36,30 @@ pub(crate) fn at(secs: u64) -> Instant {
 }
 
 /// A TCP segment between the ports `remote` and `local`.
-pub(crate) fn tcp(direction: Direction, remote: u16, local: u16, tcp_flags: u8) -> PacketFacts {
-    PacketFacts {
+pub(crate) fn tcp(direction: Direction, remote: u16, local: u16, tcp_flags: u8) -> PacketInfo {
+    PacketInfo {
         tcp_flags,
         ..packet(direction, protocol::TCP, remote, local)
     }
 }
 
-pub(crate) fn udp(direction: Direction, remote: u16, local: u16) -> PacketFacts {
+pub(crate) fn udp(direction: Direction, remote: u16, local: u16) -> PacketInfo {
     packet(direction, protocol::UDP, remote, local)
 }
 
-pub(crate) fn icmp(direction: Direction, icmp_type: u8, identifier: u16) -> PacketFacts {
-    PacketFacts {
+pub(crate) fn icmp(direction: Direction, icmp_type: u8, identifier: u16) -> PacketInfo {
+    PacketInfo {
         icmp_type,
         ..packet(direction, protocol::ICMP, identifier, identifier)
     }
 }
 
-pub(crate) fn packet(direction: Direction, protocol: u8, remote: u16, local: u16) -> PacketFacts {
+pub(crate) fn packet(direction: Direction, protocol: u8, remote: u16, local: u16) -> PacketInfo {
     let (source, destination) = match direction {
         In => ((REMOTE, remote), (LOCAL, local)),
         Out => ((LOCAL, local), (REMOTE, remote)),
     };
-    PacketFacts {
+    PacketInfo {
         direction,
         interface: 0,
         tenant: Tenant::KERNEL,
@@ -76,7 +76,7 @@ pub(crate) fn packet(direction: Direction, protocol: u8, remote: u16, local: u16
 }
 
 /// The same packet with the numbered test host as its remote address.
-pub(crate) fn with_remote(mut facts: PacketFacts, number: u32) -> PacketFacts {
+pub(crate) fn with_remote(mut facts: PacketInfo, number: u32) -> PacketInfo {
     let remote = IpAddr::V4(Ipv4Addr::from_bits(0xc633_0000 + number));
     match facts.direction {
         In => facts.source = remote,
@@ -88,7 +88,7 @@ pub(crate) fn with_remote(mut facts: PacketFacts, number: u32) -> PacketFacts {
 pub(crate) fn add(firewall: &mut Firewall, line: &str) {
     let args: std::vec::Vec<_> = line.split_whitespace().collect();
     let new = parse_rule(&args).unwrap_or_else(|error| panic!("{line}: {error}"));
-    firewall.add(new.rule, new.number).unwrap();
+    firewall.add_rule(new.rule, new.number).unwrap();
 }
 
 /// A random rule. Values come from small sets, so that packets often match.
@@ -166,9 +166,9 @@ fn any_port(prng: &mut Prng) -> u16 {
     any_of(prng, &[0, 22, 23, 53, 80, 1_000, 65_533, 65_535])
 }
 
-pub(crate) fn any_packet(prng: &mut Prng) -> PacketFacts {
+pub(crate) fn any_packet(prng: &mut Prng) -> PacketInfo {
     let is_ipv6 = prng.one_in(3);
-    PacketFacts {
+    PacketInfo {
         direction: any_of(prng, &[In, Out]),
         interface: any_of(prng, &[0, 1, 2, 18]),
         tenant: any_of(prng, &[Tenant::KERNEL, Tenant::new(3).unwrap()]),
@@ -190,7 +190,7 @@ pub(crate) fn any_of<T: Copy>(prng: &mut Prng, values: &[T]) -> T {
 
 impl Firewall {
     /// Whether a packet that belongs to no TCP connection is allowed.
-    fn passes(&mut self, now: Instant, facts: &PacketFacts) -> bool {
+    fn passes(&mut self, now: Instant, facts: &PacketInfo) -> bool {
         check(self, now, facts) == Verdict::Allow
     }
 }

@@ -5,14 +5,14 @@ use crate::conntrack::{ACK, SYN};
 use crate::limits::FIREWALL_RULES_MAX;
 use crate::rules::Rules;
 use crate::tuple::bits;
-use crate::{EndpointMatch, Firewall, Prefix, Rule, Tuple, Verdict, VerdictReason};
+use crate::{EndpointMatch, Firewall, PacketTuple, Prefix, Rule, Verdict, VerdictReason};
 use rayos_base::prng::Prng;
 use rayos_socket::packet::Direction::{self, In, Out};
-use rayos_socket::packet::{PacketFacts, QuotedPacket, protocol};
+use rayos_socket::packet::{PacketInfo, QuotedPacket, protocol};
 use std::vec::Vec;
 
 /// A simple reference implementation of rule matching.
-fn naive(rules: &[Rule], facts: &PacketFacts) -> Option<usize> {
+fn naive(rules: &[Rule], facts: &PacketInfo) -> Option<usize> {
     rules.iter().position(|rule| {
         let prefix_fits = |side: &EndpointMatch, address: IpAddr| {
             let top = if address.is_ipv4() { 31 } else { 127 };
@@ -67,12 +67,12 @@ fn lookups_agree_with_a_linear_scan_for_a_million_packets() {
                 false => any_packet(&mut prng),
             };
             let expected = naive(&list, &facts);
-            let found = rules.decide(&Tuple::of(&facts));
+            let found = rules.decide(&PacketTuple::of(&facts));
             assert_eq!(found, expected, "seed {seed}, round {round}: {facts:?}");
             checks += 1;
             decided[usize::from(found.is_some())] += 1;
         }
-        let own = rules.paths();
+        let own = rules.lookup_counts();
         for (sum, own) in paths.iter_mut().zip([own.deny_list, own.table, own.search]) {
             *sum += own;
         }
@@ -99,7 +99,7 @@ fn the_deny_list_respects_earlier_allow_rules() {
     assert_eq!(firewall.lookup_counts().deny_list, 0);
     let host = "198.51.100.9".parse().unwrap();
     for port in 0..10 {
-        let facts = PacketFacts {
+        let facts = PacketInfo {
             source: host,
             ..tcp(Direction::In, 5, port, 2)
         };
@@ -108,7 +108,7 @@ fn the_deny_list_respects_earlier_allow_rules() {
     assert_eq!(firewall.lookup_counts().deny_list, 10);
     assert_eq!(firewall.rules()[2].hits.packets, 10);
     // With the earlier rule removed, this host is on the deny list too.
-    assert!(firewall.remove(1).is_some());
+    assert!(firewall.remove_rule(1).is_some());
     assert_eq!(check(&mut firewall, at(0), &denied), Verdict::Deny);
     assert_eq!(firewall.lookup_counts().deny_list, 11);
 }
@@ -120,23 +120,27 @@ fn a_full_list_refuses_new_rules_and_stays_intact() {
         let source = core::net::Ipv4Addr::from_bits(number as u32).into();
         let mut rule = Rule::any(Verdict::Deny);
         rule.source.prefix = Some(Prefix::host(source));
-        assert_eq!(firewall.add(rule, None), Ok(number + 1));
+        assert_eq!(firewall.add_rule(rule, None), Ok(number + 1));
     }
-    assert!(firewall.add(Rule::any(Verdict::Deny), Some(1)).is_err());
+    assert!(
+        firewall
+            .add_rule(Rule::any(Verdict::Deny), Some(1))
+            .is_err()
+    );
     assert_eq!(firewall.rules().len(), FIREWALL_RULES_MAX);
     let mut facts = crate::workload::last_rule_packet(0);
     for index in [0, 255, 256, 1000, FIREWALL_RULES_MAX - 1] {
         facts.source = core::net::Ipv4Addr::from_bits(index as u32).into();
-        let reason = firewall.explain(at(0), &facts).reason;
+        let reason = firewall.dry_run(at(0), &facts).reason;
         assert_eq!(reason, crate::VerdictReason::Rule(index));
     }
-    assert!(firewall.remove(0).is_none());
-    assert!(firewall.remove(FIREWALL_RULES_MAX + 1).is_none());
-    assert!(firewall.remove(FIREWALL_RULES_MAX).is_some());
+    assert!(firewall.remove_rule(0).is_none());
+    assert!(firewall.remove_rule(FIREWALL_RULES_MAX + 1).is_none());
+    assert!(firewall.remove_rule(FIREWALL_RULES_MAX).is_some());
 }
 
-fn neighbour(direction: Direction, icmp_type: u8) -> PacketFacts {
-    PacketFacts {
+fn neighbour(direction: Direction, icmp_type: u8) -> PacketInfo {
+    PacketInfo {
         source: "fe80::1".parse().unwrap(),
         destination: "ff02::1".parse().unwrap(),
         protocol: protocol::ICMPV6,
@@ -176,7 +180,7 @@ fn dhcp_passes_unless_a_rule_names_its_ports() {
     firewall.set_dhcp_client(0, true);
     assert!(firewall.passes(at(0), &answer));
     let interface = 1;
-    let elsewhere = PacketFacts {
+    let elsewhere = PacketInfo {
         interface,
         ..answer
     };
@@ -190,7 +194,7 @@ fn dhcp_passes_unless_a_rule_names_its_ports() {
     assert!(!firewall.passes(at(200), &answer));
     firewall.set_dhcp_client(0, false);
     firewall.set_dhcp_client(1_000, true);
-    let reason = firewall.explain(at(200), &answer).reason;
+    let reason = firewall.dry_run(at(200), &answer).reason;
     assert_eq!(reason, VerdictReason::Rule(0));
 }
 
@@ -200,7 +204,7 @@ fn path_mtu_errors_pass_despite_deny_rules() {
     add(&mut firewall, "deny in any");
     connect_out(&mut firewall, at(0), 1, 50_000);
     let sent = with_remote(tcp(Out, 80, 50_000, ACK), 1);
-    let too_big = |port| PacketFacts {
+    let too_big = |port| PacketInfo {
         source: "203.0.113.1".parse().unwrap(),
         quoted: Some(QuotedPacket {
             source: sent.source,
@@ -224,7 +228,7 @@ fn the_machine_reaches_itself_unless_a_rule_names_the_loopback() {
         assert!(firewall.passes(at(0), &tcp(direction, 5, 80, SYN)));
         assert!(firewall.passes(at(0), &tcp(direction, 5, 80, SYN | ACK)));
     }
-    let outside = PacketFacts {
+    let outside = PacketInfo {
         interface: 1,
         ..tcp(In, 5, 80, SYN)
     };
@@ -242,19 +246,19 @@ fn the_first_matching_icmpv6_rule_decides_neighbour_discovery() {
         let mut firewall = firewall(seed);
         let rules: Vec<Rule> = (0..40).map(|_| any_rule(&mut prng)).collect();
         for rule in &rules {
-            firewall.add(*rule, None).unwrap();
+            firewall.add_rule(*rule, None).unwrap();
         }
         for _ in 0..200 {
-            let facts = PacketFacts {
+            let facts = PacketInfo {
                 protocol: protocol::ICMPV6,
                 icmp_type: any_of(&mut prng, &[133, 134, 135, 136, 143]),
                 ..any_packet(&mut prng)
             };
-            let tuple = Tuple::of(&facts);
+            let tuple = PacketTuple::of(&facts);
             let mut naming = rules.iter().filter(|rule| rule.protocol == Some(58));
             let first = naming.find(|rule| rule.matches(&tuple));
             let expected = first.map_or(Verdict::Allow, |rule| rule.verdict);
-            assert_eq!(firewall.explain(at(0), &facts).verdict, expected);
+            assert_eq!(firewall.dry_run(at(0), &facts).verdict, expected);
             denied += u32::from(expected != Verdict::Allow);
         }
     }

@@ -3,7 +3,7 @@
 use super::*;
 use crate::conntrack::{ACK, SYN};
 use crate::rules::Rules;
-use crate::{Tuple, Verdict, workload};
+use crate::{PacketTuple, Verdict, workload};
 use rayos_base::seeds::short_or_long;
 use rayos_base::time::Instant;
 use rayos_socket::packet::Direction::{In, Out};
@@ -46,9 +46,9 @@ fn the_time_of_a_decision_is_measured() {
             let facts = |number| with_remote(tcp(In, number as u16, port, SYN), number);
             let expected = (port >= 1_000).then(|| usize::from(port - 1_000));
             let search = nanos(|number| {
-                assert_eq!(rules.find(&Tuple::of(&facts(number))), expected);
+                assert_eq!(rules.find(&PacketTuple::of(&facts(number))), expected);
             });
-            let table = nanos(|_| assert_eq!(rules.decide(&Tuple::of(&facts(5))), expected));
+            let table = nanos(|_| assert_eq!(rules.decide(&PacketTuple::of(&facts(5))), expected));
             std::println!("{count:>5}  {name:<5}  {search:>9}  {table:>8}");
         }
     }

@@ -29,7 +29,7 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("pbft", pbft),
     ("database", |it| accepted(kv::message::KvMessage::parse(it))),
     ("shards", |mut it| {
-        accepted(kv::shards::ShardMessage::take(&mut it))
+        accepted(kv::shards::ShardMessage::decode_next(&mut it))
     }),
     ("diststore", diststore_peer),
     ("traces", |it| accepted(traces::TraceMessage::parse(2, it))),
@@ -158,11 +158,14 @@ fn mesh(input: &[u8]) -> Option<()> {
 
 fn diststore_catalog(input: &[u8]) -> Option<()> {
     let table = table(input, "");
-    for (_, record) in catalog::with_prefix(&table, "o/") {
-        accepted(catalog::decode::<rayos_objects::ObjectRecord>(record).map(|it| it.0.bytes()));
+    for (_, record) in catalog::records_with_prefix(&table, "o/") {
+        accepted(
+            catalog::decode::<rayos_objects::ObjectRecord>(record).map(|it| it.0.size_bytes()),
+        );
     }
     accepted(catalog::object_at(&table, 1));
-    let mut map: rayos_objects::PlacementMap = catalog::get(&table, catalog::MAP_FIELD).ok()??;
-    map.plan();
-    accepted(catalog::SpaceMap::of(&table))
+    let mut map: rayos_objects::PlacementMap =
+        catalog::get_record(&table, catalog::MAP_FIELD).ok()??;
+    map.plan_moves();
+    accepted(catalog::SpaceMap::from_catalog(&table))
 }

@@ -35,7 +35,10 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     }),
     ("volume-page", volume_page),
     ("volume-directory", |it| {
-        accepted(directory::entry(&padded::<BLOCK_BYTES>(it), directory::bucket_of("key"), 0).ok()?)
+        accepted(
+            directory::parse_entry(&padded::<BLOCK_BYTES>(it), directory::bucket_of("key"), 0)
+                .ok()?,
+        )
     }),
     ("update", update),
 ];
@@ -91,7 +94,7 @@ fn file_system(input: &[u8]) -> Option<()> {
     // The loop is bounded, because directories may form a cycle.
     for _ in 0..64 {
         let Some(walk) = walks.last_mut() else { break };
-        let Some(item) = walk.next(fat).ok()? else {
+        let Some(item) = walk.next_entry(fat).ok()? else {
             walks.pop();
             continue;
         };
@@ -103,7 +106,7 @@ fn file_system(input: &[u8]) -> Option<()> {
         let mut reading = rayos_fat::FatReader::new(item.first, item.size);
         for _ in 0..16 {
             if !reading.is_done() {
-                reading.next(fat, &mut |_| has_data = true).ok()?;
+                reading.read_chunk(fat, &mut |_| has_data = true).ok()?;
             }
         }
     }
@@ -112,7 +115,7 @@ fn file_system(input: &[u8]) -> Option<()> {
 
 fn cidata(input: &[u8]) -> Option<()> {
     let disk = Disk::new(input);
-    let files = cloud::volume::read(SECTORS, &mut |sector| Some(*disk.get(sector)))?;
+    let files = cloud::volume::read_files(SECTORS, &mut |sector| Some(*disk.get(sector)))?;
     accepted(files.ok()?.concat().bytes())
 }
 
@@ -139,7 +142,9 @@ fn with_checksum(bytes: &[u8]) -> Vec<u8> {
 fn log_batch(input: &[u8]) -> Option<()> {
     let (header, records) = input.split_at_checked(72)?;
     let batch = [&with_checksum(header), records].concat();
-    BatchHeader::parse(&batch)?.records(&batch, |_, _| {}).ok()
+    BatchHeader::parse(&batch)?
+        .visit_records(&batch, |_, _| {})
+        .ok()
 }
 
 fn volume_page(input: &[u8]) -> Option<()> {
@@ -150,13 +155,13 @@ fn volume_page(input: &[u8]) -> Option<()> {
         crc: crc32c(&bytes),
         birth: 9,
     };
-    page::check(&bytes, root, &pointer, 1000).ok()
+    page::verify_page(&bytes, root, &pointer, 1000).ok()
 }
 
 /// Parses the header of an update package, and the sector that says which kernel to boot.
 fn update(input: &[u8]) -> Option<()> {
     assert!(
-        UpdatePackage::open(&padded(input), &[1; 32]).is_err(),
+        UpdatePackage::verify_header(&padded(input), &[1; 32]).is_err(),
         "forged signature"
     );
     accepted(BootState::parse(&[0; 92], &padded::<512>(input)))

@@ -7,12 +7,14 @@ use crate::{Harness, accepted, messages};
 use rayos_drivers::acpi::Acpi;
 use rayos_drivers::usb::descriptors::parse_interfaces;
 use rayos_drivers::virtio::queue::{DmaRegion, Virtqueue};
-use rayos_kernel::boot::{firmware_log, hand_over::HandOver, pvh};
+use rayos_kernel::boot::{firmware_log, hand_over::UefiHandover, pvh};
 use rayos_tpm::codec::{attest, capability, nv, packet, pcr, session};
 
 pub const HARNESSES: &[(&str, Harness)] = &[
     ("acpi", acpi),
-    ("event-log", |it| accepted(firmware_log::of_area(it).bytes)),
+    ("event-log", |it| {
+        accepted(firmware_log::from_log_area(it).bytes)
+    }),
     ("tpm-response", tpm_response),
     ("tpm-parameters", tpm_parameters),
     ("usb", |it| accepted(parse_interfaces(it).ok()?)),
@@ -51,11 +53,11 @@ fn tpm_response(input: &[u8]) -> Option<()> {
 
 fn tpm_parameters(input: &[u8]) -> Option<()> {
     accepted(attest::SignedQuote::parse(input))
-        .or(accepted(attest::Attest::parse(input)))
+        .or(accepted(attest::QuoteInfo::parse(input)))
         .or(accepted(capability::TpmIdentity::parse(input)))
         .or(accepted(capability::ActiveBanks::parse(input)))
         .or(accepted(attest::QuoteKey::parse(Some(0x8000_0000), input)))
-        .or(accepted(nv::parse_public(input)))
+        .or(accepted(nv::parse_nv_public(input)))
         .or(accepted(pcr::PcrValues::parse(input)))
         .or(accepted(session::Session::parse(Some(0x0200_0000), input)))
 }
@@ -99,5 +101,5 @@ fn boot_loader(input: &[u8]) -> Option<()> {
         bytes: &|address, length| at(address)?.get(..length),
         text: &|address, length| crate::text(at(address)?.chunks(length).next()?),
     };
-    accepted(HandOver::parse(input)).or(accepted(pvh::describe(0, &reader)))
+    accepted(UefiHandover::parse(input)).or(accepted(pvh::parse_start_info(0, &reader)))
 }

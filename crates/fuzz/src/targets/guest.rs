@@ -93,7 +93,7 @@ fn vm_disk(input: &[u8]) -> Option<()> {
     let disk = GuestDisk::new(VolumeId { slot: 0, id: 0 }, 64);
     let mut buffer = vec![0; VOLUME_REQUEST_BLOCKS_MAX * BLOCK_BYTES];
     for _ in 0..8 {
-        let Some(message) = transport.take(0, &memory) else {
+        let Some(message) = transport.pop_available(0, &memory) else {
             break;
         };
         let (transfer, _) = disk.parse(&memory, &message)?;
@@ -143,7 +143,7 @@ fn chips(input: &[u8]) -> Option<()> {
             io_apic.read(register.into()),
             serial.read(register % 8),
         ));
-        if let Some(signal) = io_apic.signal(4) {
+        if let Some(signal) = io_apic.message_for(4) {
             apic.receive(signal);
         }
         apic.update_timer(value);
@@ -155,8 +155,8 @@ fn chips(input: &[u8]) -> Option<()> {
 fn saved_vm(input: &[u8]) -> Option<()> {
     let (mut records, mut has_record) = (VmRecordBuffer::default(), false);
     for message in messages(input) {
-        records.add(message);
-        while let Some((_, number, bytes)) = records.take().ok()? {
+        records.feed(message);
+        while let Some((_, number, bytes)) = records.next_record().ok()? {
             accepted(VmManifest::parse(number, bytes));
             has_record = true;
         }

@@ -2,7 +2,7 @@
 
 use crate::{Harness, accepted, messages, text};
 use rayos_base::span::TraceContext;
-use rayos_http::{ChunkedDecoder, Url, client, find_end, parse_head, websocket};
+use rayos_http::{ChunkedDecoder, Url, client, find_head_end, parse_head, websocket};
 use rayos_kernel::api::line;
 use rayos_kernel::workloads::containers::handler::cgi;
 use rayos_objects::s3;
@@ -27,7 +27,7 @@ pub const HARNESSES: &[(&str, Harness)] = &[
 ];
 
 fn request(input: &[u8]) -> Option<()> {
-    let (bytes, body) = input.split_at(find_end(input, 0).ok()??);
+    let (bytes, body) = input.split_at(find_head_end(input, 0).ok()??);
     let head = parse_head(bytes).ok()?;
     accepted(line::build(head.path.trim_start_matches('/'), body));
     accepted(cgi::variables(&head, bytes, None))
@@ -73,9 +73,9 @@ fn assert_crlf(head: &[u8]) {
 fn s3_request(input: &[u8]) -> Option<()> {
     const START_OF_2027: u64 = 1_798_761_600;
     let request = s3::exchange::S3Request::parse(input).ok()?;
-    std::hint::black_box((request.stored_headers(), request.limit("max-keys")));
-    accepted(request.matches("if-match", Some("tag")));
-    let signed = s3::signature::SigV4::of(&request, START_OF_2027).ok()?;
+    std::hint::black_box((request.stored_headers(), request.page_limit("max-keys")));
+    accepted(request.matches_etag("if-match", Some("tag")));
+    let signed = s3::signature::SigV4::from_request(&request, START_OF_2027).ok()?;
     assert!(
         signed.check(&request, "secret").is_err(),
         "forged signature"
@@ -85,5 +85,5 @@ fn s3_request(input: &[u8]) -> Option<()> {
 
 fn s3_xml(input: &[u8]) -> Option<()> {
     let objects = s3::xml::elements(text(input)?, "Object");
-    accepted(s3::xml::text_of(objects.first()?, "Key"))
+    accepted(s3::xml::element_text(objects.first()?, "Key"))
 }

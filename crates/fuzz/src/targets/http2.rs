@@ -4,7 +4,7 @@ use crate::{Harness, messages};
 use rayos_base::time::{Duration, Instant};
 use rayos_http::http2::Http2;
 use rayos_socket::packet::Endpoint;
-use rayos_socket::stream::Protection;
+use rayos_socket::stream::TlsMode;
 use rayos_socket::stream::memory::MemoryStreams;
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 use std::net::{IpAddr, Ipv4Addr};
@@ -70,7 +70,7 @@ fn run(input: &[u8], is_server: bool) -> Option<()> {
         for _ in 0..2 {
             let id = http2
                 .over(now, &mut tcp)
-                .connect_http2(SERVER, &Protection::None, None);
+                .connect_http2(SERVER, &TlsMode::None, None);
             application.request(id.ok()?);
         }
         tcp.accept(SERVER.port)?

@@ -91,7 +91,7 @@ fn frames(input: &[u8]) -> Option<()> {
     for message in [&[][..]; 6].into_iter().chain(messages(input).take(64)) {
         if let Some((ether_type, packet)) = message.split_at_checked(2) {
             let mut packet = packet.to_vec();
-            fix_up(&mut packet, initial_sequence);
+            fix_up_packet(&mut packet, initial_sequence);
             peer.send(&[addresses.as_flattened(), ether_type, &packet].concat());
         }
         let step = Duration::from_millis(if message.is_empty() { 1000 } else { 1 });
@@ -103,7 +103,7 @@ fn frames(input: &[u8]) -> Option<()> {
         now = now + step;
         peer.advance(now);
         has_replied = false;
-        while let Some(frame) = peer.fetch() {
+        while let Some(frame) = peer.receive_bytes() {
             let Some((protocol, start, _)) = transport(&frame[14..]) else {
                 continue;
             };
@@ -139,7 +139,7 @@ fn transport(packet: &[u8]) -> Option<(u8, usize, [IpAddr; 2])> {
 
 /// Fills in what a fuzzer cannot guess: the IP length and the checksums where they are zero. TCP's acknowledgment
 /// number becomes relative to the node's initial sequence number.
-pub fn fix_up(packet: &mut [u8], initial_sequence: u32) -> Option<()> {
+pub fn fix_up_packet(packet: &mut [u8], initial_sequence: u32) -> Option<()> {
     let fill = |bytes: &mut [u8], at: usize, value: u16| {
         if let Some(field @ [0, 0]) = bytes.get_mut(at..at + 2) {
             field.copy_from_slice(&value.to_be_bytes());

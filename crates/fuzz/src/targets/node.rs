@@ -3,7 +3,7 @@
 //! Booting takes far longer than running an input, so inputs share a node. A failure may therefore depend on earlier
 //! inputs.
 
-use super::net::fix_up;
+use super::net::fix_up_packet;
 use crate::{Harness, messages, text};
 use rayos_base::time::Duration;
 use rayos_sim::segment::{Segment, SegmentPort};
@@ -41,7 +41,7 @@ impl Node {
             "network peers add lan 192.0.2.99",
             "network nat add udp 8000 10.88.0.2:5",
         ] {
-            world.answer_of(0, line);
+            world.exec_ok(0, line);
         }
         world.run_for(Duration::from_secs(3));
         Self {
@@ -69,7 +69,7 @@ fn command(input: &[u8]) -> Option<()> {
     let line = text(input).filter(|it| !it.contains(char::is_control))?;
     with_node(&NODE, |Node { world, .. }| {
         let timeout = Duration::from_millis(5);
-        let answer = world.try_ask(0, line, timeout);
+        let answer = world.try_exec(0, line, timeout);
         if answer.is_none() {
             world.feed(0, b"\x03");
             world.read_answer(0, timeout);
@@ -85,12 +85,14 @@ fn switch(input: &[u8]) -> Option<()> {
         let mut counts = [0; 2];
         for (port, frame) in messages(input).filter_map(<[u8]>::split_first).take(8) {
             let mut frame = frame.to_vec();
-            frame.get_mut(14..).and_then(|packet| fix_up(packet, 0));
+            frame
+                .get_mut(14..)
+                .and_then(|packet| fix_up_packet(packet, 0));
             wires[usize::from(*port) % 2].send(&frame);
             world.run_for(Duration::from_millis(1));
             counts = wires
                 .each_mut()
-                .map(|it| std::iter::from_fn(|| it.fetch()).count());
+                .map(|it| std::iter::from_fn(|| it.receive_bytes()).count());
         }
         counts[1] > 0
     })

@@ -10,7 +10,7 @@ use rayos_http::quic::wire::OutgoingHeader;
 use rayos_http::quic::{Quic, QuicPath};
 use rayos_socket::stream::Streams;
 use rayos_socket::stream::memory::MemoryStreams;
-use rayos_socket::stream::{Alpn, Protection};
+use rayos_socket::stream::{Alpn, TlsMode};
 use rayos_tls::quic::{KeyPair, Level};
 
 pub const HARNESSES: &[(&str, Harness)] = &[
@@ -100,11 +100,8 @@ fn initial(input: &[u8]) -> Option<()> {
 /// Completes a handshake, then sends each message as the frames of a 1-RTT packet.
 fn established(input: &[u8], is_server: bool) -> Option<()> {
     let (mut client, mut server, mut flight) = (Peer::new(2), Peer::server(), Vec::new());
-    let id = streams(&mut client.http3).connect_with(
-        SERVER,
-        &Protection::Tls("node".into()),
-        Alpn::Http3,
-    );
+    let id =
+        streams(&mut client.http3).connect_with(SERVER, &TlsMode::Tls("node".into()), Alpn::Http3);
     for _ in 0..5 {
         flight = server.exchange(client.exchange(flight));
     }
@@ -116,7 +113,7 @@ fn established(input: &[u8], is_server: bool) -> Option<()> {
         (client, server)
     };
     for frames in messages(input).take(64) {
-        victim.exchange(vec![attacker.http3.quic.forge(frames)?]);
+        victim.exchange(vec![attacker.http3.quic.forge_packet(frames)?]);
     }
     // Run long enough for retransmissions to occur.
     for _ in 0..10 {

@@ -4,7 +4,7 @@ use crate::{Harness, accepted, messages};
 use rayos_base::crc32c::crc32c;
 use rayos_base::time::Instant;
 use rayos_redis::clients::RedisClients;
-use rayos_redis::commands::{GROUPS, find};
+use rayos_redis::commands::{COMMAND_GROUPS, find};
 use rayos_redis::entry::{EntryStamp, stamp};
 use rayos_redis::session::{RedisSession, SessionAction, SessionContext};
 use rayos_redis::state::{SnapshotLoader, StoreState};
@@ -97,7 +97,7 @@ impl Cluster {
         self.has_replied |= sent > 0;
         self.has_failed |= session.output().starts_with(b"-");
         session.on_sent(sent);
-        clients.deliver(&mut |id, event| self.sessions[id as usize - 1].on_event(event));
+        clients.deliver_events(&mut |id, event| self.sessions[id as usize - 1].on_event(event));
         is_busy || taken + sent > 0
     }
 
@@ -152,7 +152,7 @@ fn commands(input: &[u8]) -> Option<()> {
 fn request(line: &str, free_bytes: &mut usize) -> Option<Vec<u8>> {
     let mut words = line.split(' ');
     let name = words.next()?.as_bytes();
-    let table = || GROUPS.iter().flat_map(|group| group.commands);
+    let table = || COMMAND_GROUPS.iter().flat_map(|group| group.commands);
     let command = find(name).or_else(|| table().nth(crc32c(name) as usize % table().count()))?;
     let (mut body, mut count) = (String::new(), 0);
     let mut push = |word: &str| {

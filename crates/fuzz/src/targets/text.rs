@@ -17,7 +17,7 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("cloud-init", cloud_init),
     ("compose", |it| accepted(compose::parse(text(it)?))),
     ("compose-deploy", |it| {
-        accepted(compose::parse_deployed(text(it)?))
+        accepted(compose::parse_for_cluster(text(it)?))
     }),
     ("vm", |it| {
         accepted(vm::settings::VmSettings::parse("vm", &words(it)?))
@@ -51,7 +51,7 @@ fn words(input: &[u8]) -> Option<Vec<&str>> {
 fn cloud_init(input: &[u8]) -> Option<()> {
     let mut files = messages(input).map(String::from_utf8_lossy);
     let files = std::array::from_fn(|_| files.next().unwrap_or_default().into());
-    accepted(cloud::settings::translate(&files).ok()?)
+    accepted(cloud::settings::to_settings(&files).ok()?)
 }
 
 fn keys(input: &[u8]) -> Option<()> {

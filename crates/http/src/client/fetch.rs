@@ -92,7 +92,7 @@ impl Fetch {
     }
 
     /// Saves the response body to the given file.
-    pub fn into_file(self, file: FileId) -> Self {
+    pub fn saving_to(self, file: FileId) -> Self {
         Self {
             file: Some(file),
             ..self
@@ -109,7 +109,7 @@ impl Fetch {
         self.file_error.as_deref()
     }
 
-    pub const fn is_for_file(&self) -> bool {
+    pub const fn is_download(&self) -> bool {
         self.file.is_some()
     }
 

@@ -365,7 +365,7 @@ fn a_query_may_contain_a_url() {
 /// Starts a fetch into a file and queues the response.
 fn saving(response: &str) -> (Rig, StreamId) {
     let mut rig = Rig::new("http://10.0.0.1/x");
-    rig.fetch = rig.fetch.into_file(FileId(1));
+    rig.fetch = rig.fetch.saving_to(FileId(1));
     let (stream, _) = rig.accept(80);
     rig.streams.write(stream, response.as_bytes());
     (rig, stream)
@@ -430,7 +430,7 @@ fn file_error_is_reported_before_the_server_responds() {
     assert_eq!(rig.error(), NotSaved);
     // The fetch fails even before it connects.
     let mut rig = Rig::new("http://10.0.0.1/x");
-    rig.fetch = rig.fetch.into_file(FileId(1));
+    rig.fetch = rig.fetch.saving_to(FileId(1));
     rig.files.outcome = file_error();
     assert_eq!(rig.error(), NotSaved);
     assert!(rig.files.is_aborted);

@@ -6,7 +6,7 @@ use alloc::string::{String, ToString};
 use core::fmt;
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use rayos_dns::DomainName;
-use rayos_socket::stream::Protection;
+use rayos_socket::stream::TlsMode;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Host {
@@ -72,11 +72,11 @@ impl Url {
         }
     }
 
-    pub(crate) fn tls_mode(&self) -> Protection {
+    pub(crate) fn tls_mode(&self) -> TlsMode {
         match &self.host {
-            _ if !self.is_https => Protection::None,
-            Host::Address(address) => Protection::Tls(address.to_string().into()),
-            Host::Name(name) => Protection::Tls(name.to_string().into()),
+            _ if !self.is_https => TlsMode::None,
+            Host::Address(address) => TlsMode::Tls(address.to_string().into()),
+            Host::Name(name) => TlsMode::Tls(name.to_string().into()),
         }
     }
 

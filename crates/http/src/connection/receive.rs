@@ -286,7 +286,7 @@ fn read(
     spans: &mut SpanRecorder,
     exchange: &mut Exchange,
 ) -> HeadOutcome {
-    let end = match head::find_end(bytes, scanned) {
+    let end = match head::find_head_end(bytes, scanned) {
         Ok(Some(end)) => end,
         Ok(None) => return HeadOutcome::Partial,
         Err(error) => return HeadOutcome::Invalid(error),
@@ -344,7 +344,7 @@ impl Exchange {
             let open = spans.begin_request(now, head.method.name(), from);
             spans.set_attribute(&open, "path", &*self.path);
             if let (Some(from), Some(state)) = (from, head.trace_state) {
-                spans.store_state(from.trace, state);
+                spans.store_tracestate(from.trace, state);
             }
             self.echoes_trace = from.is_some();
             self.span = Some(open);

@@ -70,7 +70,7 @@ impl HttpMemory {
     }
 
     /// Caps the limit at the spare heap size, because reserved memory may not have been allocated yet.
-    pub fn set_spare(&mut self, bytes: usize) {
+    pub fn set_spare_bytes(&mut self, bytes: usize) {
         self.allowed = self.limit.min(bytes);
     }
 

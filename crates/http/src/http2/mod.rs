@@ -24,7 +24,7 @@ use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::fairness::ClientKey;
 use rayos_socket::packet::Endpoint;
-use rayos_socket::stream::{Alpn, ConnectError, Protection, StreamId, StreamState, Streams};
+use rayos_socket::stream::{Alpn, ConnectError, StreamId, StreamState, Streams, TlsMode};
 
 /// The range of connection serial numbers, which serve as the slot in a stream's id. No lower layer has slots in this
 /// range.
@@ -43,7 +43,7 @@ limits! {
 }
 
 /// The `failure` of a request that the server did not process because it was closing the connection.
-pub const UNPROCESSED: &str = "the server is closing the connection";
+pub const REQUEST_UNPROCESSED: &str = "the server is closing the connection";
 
 counters! {
     /// HTTP/2 traffic and error counters.
@@ -135,7 +135,7 @@ impl Http2 {
     }
 
     pub fn set_spare_bytes(&mut self, bytes: usize) {
-        self.shared.memory.set_spare(bytes);
+        self.shared.memory.set_spare_bytes(bytes);
     }
 
     pub fn connection_count(&self) -> usize {
@@ -300,7 +300,7 @@ impl<'a> Http2Streams<'a> {
     fn connection_to(
         &mut self,
         remote: Endpoint,
-        tls_mode: &Protection,
+        tls_mode: &TlsMode,
         account: PeerAccount,
     ) -> Result<u32, ConnectError> {
         let http2 = &*self.http2;
@@ -398,13 +398,13 @@ impl Streams for Http2Streams<'_> {
     fn connect_with(
         &mut self,
         remote: Endpoint,
-        tls_mode: &Protection,
+        tls_mode: &TlsMode,
         alpn: Alpn,
     ) -> Result<StreamId, ConnectError> {
         self.below.connect_with(remote, tls_mode, alpn)
     }
 
-    fn has_tls_mode(&self, id: StreamId, tls_mode: &Protection) -> bool {
+    fn has_tls_mode(&self, id: StreamId, tls_mode: &TlsMode) -> bool {
         self.below
             .has_tls_mode(self.transport(id).unwrap_or(id), tls_mode)
     }
@@ -412,7 +412,7 @@ impl Streams for Http2Streams<'_> {
     fn connect_http2(
         &mut self,
         remote: Endpoint,
-        tls_mode: &Protection,
+        tls_mode: &TlsMode,
         client: Option<IpAddr>,
     ) -> Result<StreamId, ConnectError> {
         const BYTES: usize = STREAM_BYTES + WINDOW_INITIAL;
@@ -430,7 +430,7 @@ impl Streams for Http2Streams<'_> {
         let (key, stream) = connection
             .ok_or(ConnectError::Full)?
             .add_stream(account, BYTES);
-        stream.request.is_https = matches!(tls_mode, Protection::Tls(_));
+        stream.request.is_https = matches!(tls_mode, TlsMode::Tls(_));
         Ok(StreamId::new(serial, key))
     }
 

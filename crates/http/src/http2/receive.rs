@@ -9,7 +9,7 @@ use super::frame::{
 use super::hpack::{HeaderFields, HpackDecoder};
 use super::memory::ReservePurpose;
 use super::message::IncomingMessage;
-use super::{HTTP2_HEADER_BYTES_MAX, HTTP2_STREAMS_MAX, Shared, UNPROCESSED, head};
+use super::{HTTP2_HEADER_BYTES_MAX, HTTP2_STREAMS_MAX, REQUEST_UNPROCESSED, Shared, head};
 use alloc::vec::Vec;
 use rayos_base::token_bucket::TokenBucket;
 use rayos_socket::stream::{StreamState, Streams};
@@ -511,7 +511,7 @@ impl Connection {
         let message = if last == 0 {
             "it refuses requests"
         } else {
-            UNPROCESSED
+            REQUEST_UNPROCESSED
         };
         let late = self
             .streams

@@ -17,7 +17,7 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_socket::packet::Endpoint;
 use rayos_socket::stream::{
-    Alpn, ConnectError, Protection, SocketOwner, StreamId, StreamState, Streams,
+    Alpn, ConnectError, SocketOwner, StreamId, StreamState, Streams, TlsMode,
 };
 
 limits! {
@@ -313,10 +313,10 @@ impl<Below: Streams> Streams for Http3Streams<'_, Below> {
     fn connect_with(
         &mut self,
         remote: Endpoint,
-        tls_mode: &Protection,
+        tls_mode: &TlsMode,
         alpn: Alpn,
     ) -> Result<StreamId, ConnectError> {
-        let (Protection::Tls(name), Alpn::Http3) = (tls_mode, alpn) else {
+        let (TlsMode::Tls(name), Alpn::Http3) = (tls_mode, alpn) else {
             return self.below.connect_with(remote, tls_mode, alpn);
         };
         let local = Endpoint {
@@ -351,7 +351,7 @@ impl<Below: Streams> Streams for Http3Streams<'_, Below> {
         }
     }
 
-    fn has_tls_mode(&self, id: StreamId, tls_mode: &Protection) -> bool {
+    fn has_tls_mode(&self, id: StreamId, tls_mode: &TlsMode) -> bool {
         is_plain(id) && self.below.has_tls_mode(id, tls_mode)
     }
 

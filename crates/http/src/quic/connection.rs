@@ -14,7 +14,7 @@ use alloc::vec::Vec;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::Endpoint;
 use rayos_tls::Config;
-use rayos_tls::quic::{Alert, Handshake, KeyPair, Level, Progress};
+use rayos_tls::quic::{Alert, Handshake, HandshakeOutput, KeyPair, Level};
 
 pub(crate) const LEVELS: [Level; 3] = [Level::Initial, Level::Handshake, Level::Application];
 /// Memory charged per connection. `HANDSHAKE_BYTES` is added until the handshake completes.
@@ -29,7 +29,7 @@ const UNUSED_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The next step of a handshake, to be run on a worker.
 pub struct QuicHandshakeJob(Box<Handshake>, Vec<u8>);
-pub type QuicHandshakeResult = Result<(Box<Handshake>, Progress), Alert>;
+pub type QuicHandshakeResult = Result<(Box<Handshake>, HandshakeOutput), Alert>;
 
 impl QuicHandshakeJob {
     pub fn run(mut self, config: &Config) -> QuicHandshakeResult {
@@ -198,7 +198,7 @@ impl QuicConnection {
 
     pub(super) fn on_job_done(
         &mut self,
-        result: Result<(Box<Handshake>, Progress), QuicError>,
+        result: Result<(Box<Handshake>, HandshakeOutput), QuicError>,
         shared: &mut QuicShared,
     ) {
         if self.closing.is_some() {
@@ -218,7 +218,7 @@ impl QuicConnection {
     fn on_progress(
         &mut self,
         handshake: Box<Handshake>,
-        progress: Progress,
+        progress: HandshakeOutput,
         shared: &mut QuicShared,
     ) -> Result<(), QuicError> {
         for (space, bytes) in self.spaces.iter_mut().zip(&progress.outgoing) {
@@ -237,13 +237,13 @@ impl QuicConnection {
         }
         let space = &mut self.spaces[Level::Application as usize];
         space.keys = self.pending_keys.take();
-        space.start_updates();
+        space.enable_key_updates();
         shared.counters.handshakes += 1;
         shared.memory.release(self.streams.account, HANDSHAKE_BYTES);
         self.charged -= HANDSHAKE_BYTES;
         if !self.is_client {
             self.streams.controls.insert(ControlFrame::HandshakeDone);
-            self.confirm();
+            self.confirm_handshake();
         }
         Ok(())
     }
@@ -259,12 +259,12 @@ impl QuicConnection {
         (self.peer.source_id == Some(first.id) && (has_our_ids || !self.is_client)).then_some(())
     }
 
-    pub(super) fn confirm(&mut self) {
+    pub(super) fn confirm_handshake(&mut self) {
         self.is_confirmed = true;
-        self.discard(Level::Handshake);
+        self.discard_space(Level::Handshake);
     }
 
-    pub(super) fn discard(&mut self, level: Level) {
+    pub(super) fn discard_space(&mut self, level: Level) {
         if self.spaces[level as usize].keys.is_some() {
             let space = core::mem::take(&mut self.spaces[level as usize]);
             self.in_flight -= space.sent.values().map(|it| it.bytes).sum::<usize>();

@@ -6,7 +6,7 @@ use rayos_tls::quic::Level;
 
 impl Quic {
     /// Seals arbitrary frames into a valid packet of the first connection.
-    pub fn forge(&mut self, payload: &[u8]) -> Option<Vec<u8>> {
+    pub fn forge_packet(&mut self, payload: &[u8]) -> Option<Vec<u8>> {
         let connection = &mut self.slots.values_mut().next()?.connection;
         let space = &mut connection.spaces[Level::Application as usize];
         let (keys, mut out) = (&space.keys.as_ref()?.local, Vec::new());

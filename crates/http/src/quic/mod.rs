@@ -392,7 +392,8 @@ impl Quic {
             let mut burst = DATAGRAMS_PER_BURST;
             while let Some(slot) = self.slots.get_mut(&serial).filter(|_| burst > 0) {
                 datagram.clear();
-                slot.connection.fill(&mut self.shared, &mut datagram);
+                slot.connection
+                    .fill_datagram(&mut self.shared, &mut datagram);
                 if datagram.is_empty() {
                     break;
                 }
@@ -519,7 +520,7 @@ impl Quic {
                 .shared
                 .token(self.shared.now, path, [&id, &destination]);
             self.shared.counters.retries += 1;
-            self.reply(path, wire::retry(header, &id, &token));
+            self.reply(path, wire::retry_packet(header, &id, &token));
             return None;
         }
         let own = TransportParameters {

@@ -144,9 +144,12 @@ impl QuicConnection {
                 .extend(is_buffered.then(|| Vec::from(packet)));
             return Ok(is_buffered);
         };
-        let Some(packet) =
-            UnmaskedPacket::new(packet, number_at, &keys.remote.header, space.expected())
-        else {
+        let Some(packet) = UnmaskedPacket::new(
+            packet,
+            number_at,
+            &keys.remote.header,
+            space.expected_number(),
+        ) else {
             return Ok(false);
         };
         let (number, has_reserved_bits) = (packet.number, packet.has_reserved_bits());
@@ -160,7 +163,7 @@ impl QuicConnection {
         if space.is_duplicate(number) {
             return Ok(false);
         }
-        let is_newest = number >= space.expected();
+        let is_newest = number >= space.expected_number();
         if self.peer_ids.is_empty() {
             self.peer_ids.insert(
                 0,
@@ -173,7 +176,7 @@ impl QuicConnection {
         QuicError::PROTOCOL.unless(!has_reserved_bits && !payload.is_empty())?;
         if level == Level::Handshake && !self.is_client {
             self.amplification_credit = None;
-            self.discard(Level::Initial);
+            self.discard_space(Level::Initial);
         }
         (self.received_at, self.has_pinged) = (shared.now, false);
         let (mut elicits_ack, mut is_probing) = (false, true);
@@ -281,7 +284,7 @@ impl QuicConnection {
                 };
                 self.stop(reason, None, shared);
             }
-            QuicFrame::HandshakeDone => self.confirm(),
+            QuicFrame::HandshakeDone => self.confirm_handshake(),
         }
         Ok(true)
     }
@@ -317,7 +320,7 @@ impl QuicConnection {
     }
 
     /// Appends the next datagram to the empty `out`, if there is one to send now.
-    pub(super) fn fill(&mut self, shared: &mut QuicShared, out: &mut Vec<u8>) {
+    pub(super) fn fill_datagram(&mut self, shared: &mut QuicShared, out: &mut Vec<u8>) {
         if self.closing.as_ref().is_some_and(|it| !it.owes_close) {
             return;
         }
@@ -351,7 +354,7 @@ impl QuicConnection {
         if let Some(closing) = &mut self.closing {
             closing.owes_close = false;
         } else if self.is_client && self.spaces[Level::Handshake as usize].next_number > 0 {
-            self.discard(Level::Initial);
+            self.discard_space(Level::Initial);
         }
     }
 

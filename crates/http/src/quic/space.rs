@@ -76,11 +76,11 @@ pub(crate) struct KeyUpdate {
 }
 
 impl PacketSpace {
-    pub(crate) fn start_updates(&mut self) {
+    pub(crate) fn enable_key_updates(&mut self) {
         self.update = self.keys.as_ref().map(|keys| KeyUpdate {
             phase: false,
             previous: None,
-            next: keys.remote.packet.next(),
+            next: keys.remote.packet.next_generation(),
             first_received: 0,
             first_sent: 0,
         });
@@ -88,8 +88,8 @@ impl PacketSpace {
 
     pub(crate) fn update_keys(&mut self) {
         if let (Some(keys), Some(update)) = (&mut self.keys, &mut self.update) {
-            keys.local.packet = keys.local.packet.next();
-            let after = update.next.next();
+            keys.local.packet = keys.local.packet.next_generation();
+            let after = update.next.next_generation();
             update.previous = Some(replace(
                 &mut keys.remote.packet,
                 replace(&mut update.next, after),
@@ -99,7 +99,7 @@ impl PacketSpace {
         }
     }
 
-    pub(crate) fn expected(&self) -> u64 {
+    pub(crate) fn expected_number(&self) -> u64 {
         self.received.end()
     }
 
@@ -130,10 +130,10 @@ impl PacketSpace {
         if elicits_ack {
             // An ACK may be delayed only for a single in-order packet after the handshake (13.2.1).
             let may_wait =
-                self.ack_at.is_none() && self.update.is_some() && number == self.expected();
+                self.ack_at.is_none() && self.update.is_some() && number == self.expected_number();
             self.ack_at = Some(if may_wait { now + ACK_DELAY } else { now });
         }
-        if number >= self.expected() {
+        if number >= self.expected_number() {
             self.largest_at = now;
         }
         self.received.insert(number..number + 1);

@@ -280,7 +280,7 @@ pub(crate) fn version_negotiation(received: &QuicHeader<'_>) -> Vec<u8> {
 }
 
 /// Builds a Retry packet with a new connection id and a token.
-pub(crate) fn retry(received: &QuicHeader<'_>, id: &[u8], token: &[u8]) -> Vec<u8> {
+pub(crate) fn retry_packet(received: &QuicHeader<'_>, id: &[u8], token: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     put_long(&mut out, 0x7f, VERSION, [received.source, id]);
     out.extend_from_slice(token);

@@ -350,7 +350,7 @@ fn request_records_omit_queries_and_secrets() {
     rig.round_trip(b"rubbish\r\n\r\n");
     let shown: std::vec::Vec<_> = rig
         .server
-        .records()
+        .recent_requests()
         .map(|it| (it.method.map(|it| it.name()), &*it.path, it.status.code()))
         .collect();
     assert_eq!(
@@ -401,7 +401,7 @@ fn request_continues_the_clients_trace() {
         [ask(""), ask("traceparent: 00-x\r\n"), ask(&two)],
         [None, None, None]
     );
-    let spans = rig.spans.ended().1;
+    let spans = rig.spans.ended_spans().1;
     let mut own = spans.filter(|span| span.context.trace.text().as_str() == TRACE);
     let span = own.next().unwrap();
     assert!(traceparent.contains(&format!("{}", span.context.span)));

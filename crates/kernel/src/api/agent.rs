@@ -16,7 +16,7 @@ use alloc::vec::Vec;
 use core::net::IpAddr;
 use rayos_base::log::Level;
 use rayos_base::machine::PowerAction;
-use rayos_base::measurement::Visit;
+use rayos_base::measurement::MeasurementVisitor;
 use rayos_base::time::Instant;
 use serde_json::{Deserializer, Value, json};
 
@@ -233,7 +233,7 @@ impl Subsystem for GuestAgent {
         true
     }
 
-    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
         if self.is_enabled {
             self.counters.visit(&[], visit);
         }

@@ -8,7 +8,7 @@ use rayos_base::report::Report;
 use rayos_base::report::Value;
 use rayos_http::limits::HTTP_CONNECTIONS_MAX;
 
-pub const COMMANDS: CommandTable = &[command(
+pub(super) const COMMANDS: CommandTable = &[command(
     Group::Network,
     "api",
     "show the HTTP server and its requests",
@@ -40,7 +40,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
 fn requests(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = columns![at_ns from method path status took_ns sent_bytes];
     let mut table = report.table("requests", columns);
-    for record in cx.get::<Web>().server.records() {
+    for record in cx.get::<Web>().server.recent_requests() {
         table.row(cells! {
             record.at, Value::Format(format_args!("{}", record.peer)),
             record.method.map(|method| method.name()),

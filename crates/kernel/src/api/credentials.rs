@@ -19,14 +19,14 @@ pub enum ApiAuthError {
 
 /// The access that a request needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ApiAccess {
+pub(super) enum ApiAccess {
     Read,
     Write,
 }
 
 /// Checks the tokens of requests and throttles guessing.
 #[derive(Default)]
-pub struct Credentials {
+pub(super) struct Credentials {
     token: Option<Token>,
     /// Whether read access is allowed without a token (`api=open`).
     is_open: bool,
@@ -34,7 +34,7 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    pub fn new(token: Option<Token>, is_open: bool) -> Self {
+    pub(super) fn new(token: Option<Token>, is_open: bool) -> Self {
         Self {
             token,
             is_open,
@@ -42,7 +42,7 @@ impl Credentials {
         }
     }
 
-    pub fn authenticate(
+    pub(super) fn authenticate(
         &mut self,
         now: Instant,
         peer: IpAddr,
@@ -72,16 +72,16 @@ impl Credentials {
     }
 
     /// The earliest time at which the request's token may be checked; `None` means now.
-    pub fn next_try(
+    pub(super) fn throttled_until(
         &self,
         now: Instant,
         peer: IpAddr,
         presented: Option<&[u8]>,
     ) -> Option<Instant> {
-        presented.and_then(|_| self.offenders.next_try(peer, now))
+        presented.and_then(|_| self.offenders.next_attempt_at(peer, now))
     }
 
-    pub const fn has_token(&self) -> bool {
+    pub(super) const fn has_token(&self) -> bool {
         self.token.is_some()
     }
 }
@@ -151,12 +151,17 @@ mod tests {
             let result = credentials.authenticate(now, OTHER, Some(BAD), Write);
             let expected = if count < 5 { Wrong } else { RateLimited };
             assert_eq!(result, Err(expected));
-            now = credentials.next_try(now, OTHER, Some(GOOD)).unwrap_or(now);
+            now = credentials
+                .throttled_until(now, OTHER, Some(GOOD))
+                .unwrap_or(now);
         }
         assert_eq!(now, Instant::ZERO + Duration::from_millis(1600));
         let result = credentials.authenticate(now, OTHER, Some(GOOD), Write);
         assert_eq!(result, Ok(Subject::Api));
         // Requests without a token are not throttled.
-        assert_eq!(credentials.next_try(Instant::ZERO, OTHER, None), None);
+        assert_eq!(
+            credentials.throttled_until(Instant::ZERO, OTHER, None),
+            None
+        );
     }
 }

@@ -33,7 +33,7 @@ pub fn build(path: &str, body: &[u8]) -> Result<ApiLine, ApiLineError> {
     let path = path.strip_suffix('/').unwrap_or(path);
     for part in path.split('/') {
         let mut bytes = [0; LINE_MAX];
-        let length = decode(part, &mut bytes)?;
+        let length = percent_decode(part, &mut bytes)?;
         let word = core::str::from_utf8(&bytes[..length]).map_err(|_| ApiLineError::NotText)?;
         add_word(&mut line, word)?;
     }
@@ -45,7 +45,7 @@ pub fn build(path: &str, body: &[u8]) -> Result<ApiLine, ApiLineError> {
 }
 
 /// Percent-decodes `part` (RFC 3986, 2.1) and returns the decoded length.
-pub(super) fn decode(part: &str, out: &mut [u8; LINE_MAX]) -> Result<usize, ApiLineError> {
+pub(super) fn percent_decode(part: &str, out: &mut [u8; LINE_MAX]) -> Result<usize, ApiLineError> {
     let mut bytes = part.bytes();
     let mut length = 0;
     while let Some(byte) = bytes.next() {

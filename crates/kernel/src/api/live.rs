@@ -8,7 +8,7 @@ use rayos_base::fixed::{Text, Vec};
 use rayos_base::metric::Usage;
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
-use rayos_socket::fairness::{ClientKey, greediest};
+use rayos_socket::fairness::{ClientKey, client_to_evict};
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 
 limits! {
@@ -74,7 +74,7 @@ pub struct LiveViews {
 
 impl LiveViews {
     /// Reserves a slot for a client whose response is starting.
-    pub fn reserve(&mut self, subject: Subject, client: ClientKey) -> Option<usize> {
+    pub fn reserve_slot(&mut self, subject: Subject, client: ClientKey) -> Option<usize> {
         let free = self.watchers.iter().position(Option::is_none);
         let Some(slot) = free.or_else(|| self.displace(client)) else {
             self.refused += 1;
@@ -98,7 +98,7 @@ impl LiveViews {
     /// Evicts a watcher of the client with the most slots, if that client exceeds its fair share.
     fn displace(&mut self, new_client: ClientKey) -> Option<usize> {
         let watchers = self.watchers.iter().flatten();
-        let greedy = greediest(watchers.map(|watcher| watcher.client), new_client)?;
+        let greedy = client_to_evict(watchers.map(|watcher| watcher.client), new_client)?;
         let all = self.watchers.iter().enumerate();
         let candidates = all.filter_map(|(slot, watcher)| {
             let watcher = watcher.as_ref().filter(|it| it.client == greedy)?;
@@ -111,14 +111,14 @@ impl LiveViews {
         Some(slot)
     }
 
-    pub fn open(&mut self, now: Instant, slot: usize, stream: StreamId) {
+    pub fn attach_stream(&mut self, now: Instant, slot: usize, stream: StreamId) {
         if let Some(Some(watcher)) = self.watchers.get_mut(slot) {
             (watcher.stream, watcher.last_progress) = (Some(stream), now);
         }
     }
 
     /// Frees the slot of a client that left before its response started.
-    pub fn release(&mut self, slot: usize) {
+    pub fn release_slot(&mut self, slot: usize) {
         if let Some(watcher) = self.watchers.get_mut(slot) {
             *watcher = None;
         }
@@ -133,7 +133,7 @@ impl LiveViews {
         })
     }
 
-    pub fn admit(&mut self, slot: usize, is_allowed: bool) {
+    pub fn set_authorized(&mut self, slot: usize, is_allowed: bool) {
         if let Some(Some(watcher)) = self.watchers.get_mut(slot) {
             watcher.authorization = if is_allowed {
                 Authorization::Granted

@@ -13,11 +13,11 @@ mod origin;
 mod page;
 mod route;
 mod service;
-pub mod ssh;
+pub(crate) mod ssh;
 mod terminal;
 #[cfg(test)]
 mod tests;
-pub mod web;
+pub(crate) mod web;
 mod worker;
 
 pub use credentials::ApiAuthError;

@@ -8,7 +8,7 @@ use core::net::IpAddr;
 use rayos_http::HttpRequest;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum OriginError {
+pub(super) enum OriginError {
     /// The request is for a host name that is not ours.
     Host,
     /// The request comes from another site's page.
@@ -16,7 +16,7 @@ pub enum OriginError {
 }
 
 /// Rejects cross-site requests. Accepts our own host names, our mDNS name and those of `trusted` proxies.
-pub fn check(
+pub(super) fn check(
     request: &HttpRequest<'_>,
     trusted: &HostNames,
     local_name: Option<&str>,

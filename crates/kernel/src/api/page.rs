@@ -11,7 +11,7 @@ const HEADERS: &str = concat!(
     "X-Content-Type-Options: nosniff\r\nReferrer-Policy: no-referrer\r\n",
 );
 
-pub struct Asset {
+pub(super) struct Asset {
     path: &'static str,
     content_type: &'static str,
     bytes: &'static [u8],
@@ -51,13 +51,13 @@ static ASSETS: [Asset; 14] = assets! {
     "/traces.js" SCRIPT "traces.js",
 };
 
-pub fn find(path: &str) -> Option<&'static Asset> {
+pub(super) fn find(path: &str) -> Option<&'static Asset> {
     ASSETS.iter().find(|asset| asset.path == path)
 }
 
 impl Asset {
     /// The asset, or 304 Not Modified if the browser has it cached.
-    pub fn response(&self, if_none_match: Option<&[u8]>) -> HttpResponse {
+    pub(super) fn response(&self, if_none_match: Option<&[u8]>) -> HttpResponse {
         let etag = core::str::from_utf8(self.etag).unwrap_or_default();
         let is_cached = if_none_match.is_some_and(|etags| is_listed(self.etag, etags));
         let mut response = HttpResponse {

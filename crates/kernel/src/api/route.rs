@@ -4,12 +4,12 @@ use super::page::{self, Asset};
 use crate::subsystem;
 use rayos_http::Method;
 
-pub const COMMANDS_PATH: &str = "/api/v1";
+pub(super) const COMMANDS_PATH: &str = "/api/v1";
 const IMAGES: &str = "/images/";
 const SECRETS: &str = "/secrets/";
 const REGISTRY: &str = "/v2/";
 
-pub enum ApiRoute<'a> {
+pub(super) enum ApiRoute<'a> {
     Asset(&'static Asset),
     /// The raw output of a command.
     Page(&'static subsystem::CommandRoute),
@@ -30,7 +30,7 @@ pub enum ApiRoute<'a> {
     NotFound,
 }
 
-pub fn find<'a>(
+pub(super) fn find<'a>(
     path: &'a str,
     accept: Option<&[u8]>,
     pages: &[&'static subsystem::CommandRoute],
@@ -79,7 +79,7 @@ fn media_type(text: &[u8]) -> &[u8] {
 
 impl ApiRoute<'_> {
     /// The `Allow` header line for this route.
-    pub const fn allow_header(&self) -> &'static str {
+    pub(super) const fn allow_header(&self) -> &'static str {
         match self {
             Self::Command(_) => "Allow: GET, HEAD, POST, OPTIONS\r\n",
             Self::Image(_) | Self::Secret(_) => "Allow: PUT, OPTIONS\r\n",
@@ -88,7 +88,7 @@ impl ApiRoute<'_> {
     }
 
     /// The error message for a method that is not allowed.
-    pub const fn method_error(&self) -> &'static str {
+    pub(super) const fn method_error(&self) -> &'static str {
         match self {
             Self::Command(_) => "method not allowed; commands accept only GET, HEAD and POST",
             Self::Image(_) | Self::Secret(_) => "method not allowed; this path accepts only PUT",
@@ -96,7 +96,7 @@ impl ApiRoute<'_> {
         }
     }
 
-    pub const fn allows(&self, method: Method) -> bool {
+    pub(super) const fn allows(&self, method: Method) -> bool {
         match method {
             Method::Options => true,
             Method::Put => matches!(self, Self::Image(_) | Self::Secret(_)),

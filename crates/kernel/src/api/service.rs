@@ -75,7 +75,7 @@ impl From<line::ApiLineError> for HttpAction {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum UploadKind {
+pub(super) enum UploadKind {
     Image,
     Secret,
 }
@@ -140,7 +140,7 @@ impl Api {
     }
 
     /// Called once the worker's session has reset.
-    pub fn on_session_left(&mut self, worker: usize) {
+    pub fn on_session_reset(&mut self, worker: usize) {
         if let Some(worker) = self.workers.get_mut(worker)
             && worker.is_resetting()
         {
@@ -220,7 +220,10 @@ impl Api {
         access: ApiAccess,
     ) -> Result<Subject, HttpAction> {
         let presented = request.head.authorization;
-        if let Some(at) = self.credentials.next_try(now, request.peer, presented) {
+        if let Some(at) = self
+            .credentials
+            .throttled_until(now, request.peer, presented)
+        {
             self.retry_at = Some(self.retry_at.map_or(at, |other| other.min(at)));
             return Err(HttpAction::Wait);
         }
@@ -296,7 +299,7 @@ impl Api {
         let caller = self.caller_of(now, request)?;
         // The body of a GET is ignored (RFC 9110, 9.3.1).
         let body = if caller.may_change { request.body } else { &[] };
-        Ok(self.begin(now, &line::build(path, body)?, caller, JSON))
+        Ok(self.start_command(now, &line::build(path, body)?, caller, JSON))
     }
 
     fn watch(&mut self, now: Instant, request: &HttpRequest<'_>) -> ApiResult {
@@ -306,7 +309,7 @@ impl Api {
             return Ok(HttpAction::Response(response));
         }
         let client = ClientKey::of(request.peer);
-        Ok(match self.live.reserve(caller.subject, client) {
+        Ok(match self.live.reserve_slot(caller.subject, client) {
             Some(slot) => HttpAction::Stream(FIRST_WATCHER + slot, EVENTS),
             None => HttpAction::Response(HttpResponse {
                 retry_after_secs: Some(10),
@@ -315,7 +318,7 @@ impl Api {
         })
     }
 
-    pub(super) fn begin(
+    pub(super) fn start_command(
         &mut self,
         now: Instant,
         line: &ApiLine,
@@ -325,7 +328,7 @@ impl Api {
         let Some(index) = self.workers.iter().position(ApiWorker::is_free) else {
             return HttpAction::Wait;
         };
-        self.workers[index].begin(now, line, caller, content_type);
+        self.workers[index].start_command(now, line, caller, content_type);
         self.counters.started += 1;
         self.high_water = self.high_water.max(self.workers_busy());
         HttpAction::Job(index)
@@ -356,11 +359,15 @@ impl Api {
             ApiRoute::Page(page) => {
                 let caller = self.caller_of(now, request)?;
                 let line = ApiLine::truncated(page.line);
-                return Ok(self.begin(now, &line, caller, page.content_type));
+                return Ok(self.start_command(now, &line, caller, page.content_type));
             }
             ApiRoute::Command(path) => return self.command(now, path, request),
-            ApiRoute::Image(name) => return self.store(now, UploadKind::Image, name, request),
-            ApiRoute::Secret(name) => return self.store(now, UploadKind::Secret, name, request),
+            ApiRoute::Image(name) => {
+                return self.start_upload(now, UploadKind::Image, name, request);
+            }
+            ApiRoute::Secret(name) => {
+                return self.start_upload(now, UploadKind::Secret, name, request);
+            }
             ApiRoute::Registry(path) => return self.serve_image(now, path, request),
             ApiRoute::Live => return self.watch(now, request),
             ApiRoute::Terminal => return self.start_terminal(now, request),
@@ -372,7 +379,7 @@ impl Api {
     }
 
     /// Assigns a worker to receive the file and then run the command that stores it.
-    pub(super) fn store(
+    pub(super) fn start_upload(
         &mut self,
         now: Instant,
         upload: UploadKind,
@@ -405,10 +412,10 @@ impl Api {
         // Do not buffer an unauthorised upload. The command still runs, so that the gate denies and records the
         // attempt.
         let is_buffered = upload == UploadKind::Secret || self.may_store_images;
-        if !self.workers[index].expect_file(length, is_buffered) {
+        if !self.workers[index].start_upload(length, is_buffered) {
             return Err(reject(StatusCode::UNAVAILABLE, NO_MEMORY));
         }
-        Ok(self.begin(now, &line, caller, JSON))
+        Ok(self.start_command(now, &line, caller, JSON))
     }
 
     /// Serves the part of the OCI distribution protocol that `containers pull` needs.
@@ -428,7 +435,7 @@ impl Api {
             return Err(HttpAction::Wait);
         }
         let line = line::build("containers/serve", path.as_bytes())?;
-        let reply = self.begin(now, &line, caller, JSON);
+        let reply = self.start_command(now, &line, caller, JSON);
         if let HttpAction::Job(index) = reply {
             self.workers[index].awaited_path = Some(path.into());
         }
@@ -436,7 +443,7 @@ impl Api {
     }
 
     /// Passes the file read by `containers serve` to the request for `path`, if it is still waiting.
-    pub fn on_served(&mut self, path: &str, bytes: Vec<u8>) {
+    pub fn on_file_read(&mut self, path: &str, bytes: Vec<u8>) {
         let content_type = if path.contains("/manifests/") {
             MANIFEST_TYPE
         } else {
@@ -444,12 +451,12 @@ impl Api {
         };
         let mut workers = self.workers.iter_mut();
         if let Some(worker) = workers.find(|it| it.awaited_path.as_deref() == Some(path)) {
-            worker.attach(content_type, bytes);
+            worker.attach_file(content_type, bytes);
         }
     }
 
     /// Takes the fully received files, each with its worker's index.
-    pub fn take_files(&mut self) -> impl Iterator<Item = (usize, Vec<u8>)> {
+    pub fn take_uploads(&mut self) -> impl Iterator<Item = (usize, Vec<u8>)> {
         let workers = self.workers.iter_mut().enumerate();
         workers.filter_map(|(index, worker)| Some((index, worker.take_file()?)))
     }
@@ -498,22 +505,22 @@ impl HttpService for Api {
 
     fn receive(&mut self, now: Instant, job: HttpJobId, bytes: &[u8]) {
         if let Some(worker) = self.workers.get_mut(job) {
-            worker.receive(now, bytes);
+            worker.receive_upload(now, bytes);
         }
     }
 
     fn open(&mut self, now: Instant, job: HttpJobId, stream: StreamId) {
         match job {
-            FIRST_TERMINAL_JOB.. => self.terminals.open(job, stream),
-            _ => self.live.open(now, job - FIRST_WATCHER, stream),
+            FIRST_TERMINAL_JOB.. => self.terminals.attach_stream(job, stream),
+            _ => self.live.attach_stream(now, job - FIRST_WATCHER, stream),
         }
     }
 
     fn release(&mut self, now: Instant, job: HttpJobId) {
         match self.workers.get_mut(job) {
-            Some(worker) => self.counters.abandoned += u64::from(worker.release(now)),
-            None if job >= FIRST_TERMINAL_JOB => self.terminals.release(job),
-            None => self.live.release(job - FIRST_WATCHER),
+            Some(worker) => self.counters.abandoned += u64::from(worker.end_request(now)),
+            None if job >= FIRST_TERMINAL_JOB => self.terminals.release_slot(job),
+            None => self.live.release_slot(job - FIRST_WATCHER),
         }
     }
 }

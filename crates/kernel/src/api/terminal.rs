@@ -27,7 +27,7 @@ limits! {
 }
 
 /// Job numbers of terminals follow those of workers and live views.
-pub const FIRST_TERMINAL_JOB: HttpJobId = API_WORKERS_MAX + LIVE_WATCHERS_MAX;
+pub(super) const FIRST_TERMINAL_JOB: HttpJobId = API_WORKERS_MAX + LIVE_WATCHERS_MAX;
 const PROTOCOL: &str = "rayos";
 /// The maximum size of a message. It allows for every byte of a command to be percent-encoded.
 const MESSAGE_BYTES_MAX: usize = 3 * LINE_MAX;
@@ -38,7 +38,7 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 const _: () = assert!(API_ANSWER_BYTES < 1 << 16);
 
 #[derive(Default)]
-pub struct WebTerminals {
+pub(super) struct WebTerminals {
     slots: [Option<Box<Terminal>>; TERMINALS_MAX],
     has_more: bool,
     refused: u64,
@@ -61,24 +61,24 @@ struct Terminal {
 }
 
 impl WebTerminals {
-    pub fn open(&mut self, job: HttpJobId, stream: StreamId) {
+    pub(super) fn attach_stream(&mut self, job: HttpJobId, stream: StreamId) {
         if let Some(terminal) = &mut self.slots[job - FIRST_TERMINAL_JOB] {
             terminal.stream = Some(stream);
             self.has_more = true;
         }
     }
 
-    /// Frees the slot of a client that disconnected before `open` was called.
-    pub fn release(&mut self, job: HttpJobId) {
+    /// Frees the slot of a client that disconnected before `attach_stream` was called.
+    pub(super) fn release_slot(&mut self, job: HttpJobId) {
         self.slots[job - FIRST_TERMINAL_JOB] = None;
     }
 
-    pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
+    pub(super) fn next_deadline(&self, now: Instant) -> Option<Instant> {
         let deadlines = self.slots.iter().flatten().map(|it| it.deadline());
         deadlines.chain(self.has_more.then_some(now)).min()
     }
 
-    pub fn usage(&self) -> Usage {
+    pub(super) fn usage(&self) -> Usage {
         usage!(TERMINALS_MAX, used: self.slots.iter().flatten().count(), refused: self.refused)
     }
 }
@@ -89,14 +89,15 @@ fn offered_authorization(handshake: &WebSocketHandshake<'_>) -> Option<Vec<u8>> 
         .offered_protocols()
         .find_map(|it| it.strip_prefix(b"bearer."))?;
     let mut token = [0; LINE_MAX];
-    let length = line::decode(core::str::from_utf8(encoded).ok()?, &mut token).ok()?;
+    let length = line::percent_decode(core::str::from_utf8(encoded).ok()?, &mut token).ok()?;
     Some([b"Bearer ", &token[..length]].concat())
 }
 
 impl Api {
     pub(super) fn start_terminal(&mut self, now: Instant, request: &HttpRequest<'_>) -> ApiResult {
         let mut head = *request.head;
-        let (Method::Get, Some(response)) = (head.method, head.websocket.accept(PROTOCOL)) else {
+        let (Method::Get, Some(response)) = (head.method, head.websocket.accept_response(PROTOCOL))
+        else {
             return Err(HttpAction::Response(HttpResponse {
                 headers: "Sec-WebSocket-Version: 13\r\n",
                 ..HttpResponse::error(StatusCode::BAD_REQUEST, "expected a WebSocket handshake")
@@ -196,7 +197,7 @@ impl Terminal {
     /// Starts the queued command and forwards any available output.
     fn maybe_respond(&mut self, now: Instant, api: &mut Api) -> Result<bool, CloseCode> {
         if let Some(line) = &self.line
-            && let HttpAction::Job(worker) = api.begin(now, line, self.caller, JSON)
+            && let HttpAction::Job(worker) = api.start_command(now, line, self.caller, JSON)
         {
             (self.line, self.worker) = (None, Some(worker));
         }

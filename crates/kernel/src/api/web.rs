@@ -13,7 +13,7 @@ use alloc::boxed::Box;
 use rayos_base::caller::Caller;
 use rayos_base::console::Console;
 use rayos_base::log::Level;
-use rayos_base::measurement::Visit;
+use rayos_base::measurement::MeasurementVisitor;
 use rayos_base::metric::Usage;
 use rayos_base::subject::Subject;
 use rayos_base::time::Instant;
@@ -22,7 +22,7 @@ use rayos_http::{HttpServer, HttpServerView, IDLE_TIME};
 use rayos_socket::stream::Alpn;
 use rayos_tcp::ServicePorts;
 
-pub const ENTRY: SubsystemEntry = SubsystemEntry {
+pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Security", "Network", "Containers", "History"],
     commands: &[super::commands::COMMANDS],
     limits: &[
@@ -36,15 +36,15 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     ..SubsystemEntry::of(|cx| Box::new(Web::new(cx)))
 };
 
-pub const HTTP_PORT: u16 = 80;
-pub const HTTPS_PORT: u16 = 443;
+pub(crate) const HTTP_PORT: u16 = 80;
+pub(crate) const HTTPS_PORT: u16 = 443;
 /// Serves only `/metrics`, so that a firewall can expose monitoring alone.
-pub const METRICS_PORT: u16 = 9100;
-pub const PORTS: [u16; 2] = [HTTP_PORT, METRICS_PORT];
+pub(crate) const METRICS_PORT: u16 = 9100;
+pub(crate) const PORTS: [u16; 2] = [HTTP_PORT, METRICS_PORT];
 /// Concurrent requests per HTTP/3 connection; leaves slots for other clients.
 const HTTP3_REQUESTS: usize = HTTP_CONNECTIONS_MAX / 4;
 
-pub struct Web {
+pub(crate) struct Web {
     pub(super) server: HttpServer,
     pub(super) api: Api,
     ports: ServicePorts,
@@ -92,7 +92,7 @@ impl Web {
             let from = format_args!("{peer}");
             let event = match denied {
                 ApiAuthError::Wrong => TrailEvent::login_denied(from, "wrong token"),
-                ApiAuthError::RateLimited => TrailEvent::blocked(from),
+                ApiAuthError::RateLimited => TrailEvent::address_blocked(from),
                 ApiAuthError::NoToken | ApiAuthError::Missing => {
                     TrailEvent::login_denied(from, "no token")
                 }
@@ -112,11 +112,11 @@ impl Web {
                 action: &command.actions[0],
                 line: "observe history",
             });
-            self.api.live.admit(slot, permit.is_ok());
+            self.api.live.set_authorized(slot, permit.is_ok());
         }
     }
 
-    pub fn view(&self, network: &Network) -> HttpServerView {
+    pub(crate) fn view(&self, network: &Network) -> HttpServerView {
         let mut server = self.server.view();
         // Take this count from TCP, which is the layer that times out idle connections.
         server.counters.idle_timeouts = PORTS
@@ -130,7 +130,7 @@ impl Web {
     fn forward_uploads(&mut self, cx: &mut KernelContext) {
         let uploads = &mut cx.get_mut::<Containers>().uploads;
         uploads.retain(|(worker, _)| self.api.is_busy(*worker));
-        for (worker, file) in self.api.take_files() {
+        for (worker, file) in self.api.take_uploads() {
             uploads.retain(|(other, _)| *other != worker);
             uploads.push((worker, file));
         }
@@ -145,7 +145,7 @@ impl Subsystem for Web {
         self.api.may_store_images =
             self.api.has_token() && Containers::may_receive(cx, Subject::Api);
         for (path, bytes) in cx.get_mut::<Containers>().served.drain(..) {
-            self.api.on_served(&path, bytes);
+            self.api.on_file_read(&path, bytes);
         }
         self.server.clock = cx.clock;
         cx.with(|history: &mut History, cx| {
@@ -194,7 +194,7 @@ impl Subsystem for Web {
         self.api.visit_usages(visit);
     }
 
-    fn visit_measurements(&self, cx: &KernelContext, visit: &mut Visit<'_>) {
+    fn visit_measurements(&self, cx: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
         let view = self.view(cx.get::<Network>());
         view.counters.visit(&[], visit);
         self.api.counters().visit(&[], visit);
@@ -215,6 +215,6 @@ impl Subsystem for Web {
     }
 
     fn on_session_ended(&mut self, index: usize) {
-        self.api.on_session_left(index);
+        self.api.on_session_reset(index);
     }
 }

@@ -42,13 +42,13 @@ enum FrameState {
 
 /// How the command ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum WorkerOutcome {
+pub(super) enum WorkerOutcome {
     Verdict(Verdict),
     TimedOut,
     UploadStalled,
 }
 
-pub struct ApiWorker {
+pub(super) struct ApiWorker {
     /// Whether the session is waiting for a command line.
     is_ready: bool,
     /// The command's deadline; set until the request releases the worker.
@@ -78,7 +78,7 @@ pub struct ApiWorker {
 }
 
 impl ApiWorker {
-    pub fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self {
             is_ready: false,
             busy_until: None,
@@ -103,15 +103,15 @@ impl ApiWorker {
         }
     }
 
-    pub const fn is_free(&self) -> bool {
+    pub(super) const fn is_free(&self) -> bool {
         self.is_ready && self.busy_until.is_none() && !self.is_resetting
     }
 
-    pub const fn is_busy(&self) -> bool {
+    pub(super) const fn is_busy(&self) -> bool {
         self.busy_until.is_some()
     }
 
-    pub fn begin(
+    pub(super) fn start_command(
         &mut self,
         now: Instant,
         line: &ApiLine,
@@ -130,18 +130,18 @@ impl ApiWorker {
     }
 
     /// Prepares to buffer or discard an upload of `length` bytes. Returns false if out of memory.
-    pub fn expect_file(&mut self, length: usize, is_buffered: bool) -> bool {
+    pub(super) fn start_upload(&mut self, length: usize, is_buffered: bool) -> bool {
         self.file = Vec::new();
         let has_memory = !is_buffered || self.file.try_grow_exact(length).is_ok();
         self.file_left = if has_memory { length } else { 0 };
         has_memory
     }
 
-    pub const fn is_receiving(&self) -> bool {
+    pub(super) const fn is_receiving(&self) -> bool {
         self.file_left > 0
     }
 
-    pub fn receive(&mut self, now: Instant, bytes: &[u8]) {
+    pub(super) fn receive_upload(&mut self, now: Instant, bytes: &[u8]) {
         self.busy_until = Some(now + COMMAND_TIMEOUT);
         let count = bytes.len().min(self.file_left);
         if self.file.capacity() > 0 {
@@ -151,12 +151,12 @@ impl ApiWorker {
     }
 
     /// Takes the file once it is complete.
-    pub fn take_file(&mut self) -> Option<Vec<u8>> {
+    pub(super) fn take_file(&mut self) -> Option<Vec<u8>> {
         let is_complete = self.file_left == 0 && !self.file.is_empty();
         is_complete.then(|| core::mem::take(&mut self.file))
     }
 
-    pub fn attach(&mut self, content_type: &'static str, file: Vec<u8>) {
+    pub(super) fn attach_file(&mut self, content_type: &'static str, file: Vec<u8>) {
         (self.awaited_path, self.attached) = (None, Some((content_type, file.into())));
     }
 
@@ -167,36 +167,36 @@ impl ApiWorker {
             .then_some((*content_type, file.as_slices().0))
     }
 
-    pub const fn caller(&self) -> Caller {
+    pub(super) const fn caller(&self) -> Caller {
         self.caller
     }
 
-    pub fn content_type(&self) -> &'static str {
+    pub(super) fn content_type(&self) -> &'static str {
         self.attachment().map_or(self.content_type, |it| it.0)
     }
 
     /// How the command ended; `None` while it is running.
-    pub const fn outcome(&self) -> Option<WorkerOutcome> {
+    pub(super) const fn outcome(&self) -> Option<WorkerOutcome> {
         self.end
     }
 
     /// Whether enough is buffered to start sending before the command ends.
-    pub fn is_streaming(&self) -> bool {
+    pub(super) fn is_streaming(&self) -> bool {
         self.response.len() >= STREAM_BYTES
     }
 
-    pub fn response(&self) -> &[u8] {
+    pub(super) fn response(&self) -> &[u8] {
         self.attachment()
             .map_or(self.response.front_slice(), |it| it.1)
     }
 
     /// Whether `response` returns all remaining bytes.
-    pub fn is_complete(&self) -> bool {
+    pub(super) fn is_complete(&self) -> bool {
         self.attachment().is_some()
             || (self.end.is_some() && self.response.front_slice().len() == self.response.len())
     }
 
-    pub fn consume(&mut self, count: usize) {
+    pub(super) fn consume(&mut self, count: usize) {
         match (&mut self.attached, self.end) {
             (Some((_, file)), Some(WorkerOutcome::Verdict(Verdict::Succeeded))) => {
                 drop(file.drain(..count.min(file.len())))
@@ -206,7 +206,7 @@ impl ApiWorker {
     }
 
     /// Ends the request; returns whether its command was still running.
-    pub fn release(&mut self, now: Instant) -> bool {
+    pub(super) fn end_request(&mut self, now: Instant) -> bool {
         let was_running = self.end.is_none();
         self.is_resetting |= was_running;
         self.busy_until = None;
@@ -217,12 +217,12 @@ impl ApiWorker {
         was_running
     }
 
-    pub const fn is_resetting(&self) -> bool {
+    pub(super) const fn is_resetting(&self) -> bool {
         self.is_resetting
     }
 
     /// Called once the session has reset; it will prompt for a line next.
-    pub const fn on_reset(&mut self) {
+    pub(super) const fn on_reset(&mut self) {
         self.is_resetting = false;
         self.is_ready = false;
         self.unread = 0;
@@ -230,7 +230,7 @@ impl ApiWorker {
     }
 
     /// Returns whether the command has timed out, in which case `error` becomes its response.
-    pub fn on_time(&mut self, now: Instant, end: WorkerOutcome, error: &[u8]) -> bool {
+    pub(super) fn on_time(&mut self, now: Instant, end: WorkerOutcome, error: &[u8]) -> bool {
         let has_lingered = |released| now >= released + LINGER_TIME;
         self.released = self.released.filter(|released| !has_lingered(*released));
         let is_late = self.busy_until.is_some_and(|deadline| deadline <= now);
@@ -245,7 +245,7 @@ impl ApiWorker {
         true
     }
 
-    pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
+    pub(super) fn next_deadline(&self, now: Instant) -> Option<Instant> {
         if self.is_resetting || (self.is_busy() && self.unread > 0 && self.file_left == 0) {
             return Some(now);
         }
@@ -364,7 +364,7 @@ mod tests {
     fn decode_response(output: &[u8]) -> (Vec<u8>, &'static str) {
         let mut worker = ApiWorker::new();
         let caller = Caller::read_only(Subject::Anonymous);
-        worker.begin(
+        worker.start_command(
             Instant::ZERO,
             &ApiLine::truncated("x"),
             caller,

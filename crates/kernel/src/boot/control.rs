@@ -43,7 +43,7 @@ fn run(_: usize) {
         TICK_SINCE.store(clock::now().as_nanos().max(1), Release);
         let next = kernel.tick();
         let metal: &mut Metal = kernel.machine_mut();
-        let has_more = screen::poll() | metal.draw();
+        let has_more = screen::poll() | metal.draw_display();
         // Drawing may have set a new deadline for updating the display.
         let drawn = metal.next_device_deadline(clock::now());
         let next = next.into_iter().chain(drawn).min();

@@ -1,6 +1,6 @@
 //! Starts the other cores, all at once, and waits for them for a bounded time.
 
-use super::notes::{Missing, note_missing};
+use super::notes::{MissingDevices, note_missing};
 use crate::sched;
 use core::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use rayos_base::fixed::{Text, Vec};
@@ -35,7 +35,7 @@ pub fn load_exception_stacks(core: usize) {
     gdt::load(core, tops);
 }
 
-pub fn start_others(acpi: &Acpi, missing: &mut Missing) {
+pub fn start_secondary_cores(acpi: &Acpi, missing: &mut MissingDevices) {
     if acpi.excess_cores > 0 {
         note_missing(missing, "cores", "more than CORES_MAX; the rest stay off");
     }
@@ -59,7 +59,7 @@ pub fn start_others(acpi: &Acpi, missing: &mut Missing) {
 }
 
 fn is_online(core: usize) -> bool {
-    core_local::of(core).is_some_and(|local| local.is_online.load(Acquire))
+    core_local::for_core(core).is_some_and(|local| local.is_online.load(Acquire))
 }
 
 fn start_listed(ids: &[u32]) -> Result<(), MemoryError> {
@@ -70,25 +70,25 @@ fn start_listed(ids: &[u32]) -> Result<(), MemoryError> {
         // Cannot fail: `cores` has the same capacity as `ids`.
         let _ = cores.push((*id, stack.top()));
         let _ = STACKS.with(|stacks| stacks.push(stack));
-        if let Some(local) = core_local::of(core) {
+        if let Some(local) = core_local::for_core(core) {
             local.apic_id.store(*id, Relaxed);
         }
     }
-    let parameters = TrampolineParameters::new(memory::root(), enter, &cores);
+    let parameters = TrampolineParameters::new(memory::root_page_table(), enter, &cores);
     let page = TrampolinePage::install(&parameters.page())?;
     let others = &ids[1..];
     others.iter().for_each(|id| apic::send_init(*id));
     // Intel SDM 3A, 9.4.4 requires 10 ms; virtual CPUs need no delay.
-    if !cpu::is_virtual() {
+    if !cpu::has_hypervisor() {
         pause(Duration::from_millis(10));
     }
     others
         .iter()
-        .for_each(|id| apic::send_start(*id, page.physical()));
+        .for_each(|id| apic::send_startup_ipi(*id, page.physical()));
     if !wait_for(others.len(), Duration::from_millis(20)) {
         for (core, id) in ids.iter().enumerate().skip(1) {
             if !is_online(core) {
-                apic::send_start(*id, page.physical());
+                apic::send_startup_ipi(*id, page.physical());
             }
         }
         if !wait_for(others.len(), TIMEOUT) {
@@ -103,11 +103,11 @@ fn start_listed(ids: &[u32]) -> Result<(), MemoryError> {
 fn wait_for(others: usize, timeout: Duration) -> bool {
     let (pauses, mut cursor) = (PauseDetector::default(), PauseCursor::default());
     let mut deadline = None;
-    while core_local::online().count() <= others {
+    while core_local::online_cores().count() <= others {
         let now = clock::now();
         let deadline = deadline.get_or_insert(now + timeout);
-        if let Some(pause) = pauses.take(now, &mut cursor) {
-            pause.postpone(deadline);
+        if let Some(pause) = pauses.pause_since(now, &mut cursor) {
+            pause.extend_deadline(deadline);
         }
         if now >= *deadline {
             return false;
@@ -127,7 +127,7 @@ fn pause(span: Duration) {
 /// Rust entry point of a started core, on its idle thread's stack.
 extern "C" fn enter(core: usize) -> ! {
     core_local::install(core);
-    traps::load();
+    traps::load_idt();
     cpu::enable_protections();
     memory::address_space::allow_write_combining();
     load_exception_stacks(core);

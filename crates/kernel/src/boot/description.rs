@@ -1,6 +1,6 @@
 //! A description of the machine, the same for every boot path.
 
-use super::hand_over::HandOver;
+use super::hand_over::UefiHandover;
 use rayos_base::boot_inputs::SizedDigest;
 use rayos_base::fixed::{Text, Vec};
 use rayos_base::limits::COMMAND_LINE_MAX;
@@ -28,7 +28,7 @@ pub struct BootDescription {
     pub acpi_root: Option<u64>,
     pub screen: Option<FirmwareScreen>,
     /// Data from the boot loader other than `rayos.cfg`.
-    pub hand_over: Option<HandOver<'static>>,
+    pub hand_over: Option<UefiHandover<'static>>,
     /// A source of settings that was missing or too long, and the reason.
     pub missing_config: Option<(&'static str, &'static str)>,
 }

@@ -1,7 +1,7 @@
 //! The devices of this machine: PCI configuration access and interrupts.
 
 use super::control;
-use super::notes::{LOG, Missing, note_missing};
+use super::notes::{LOG, MissingDevices, note_missing};
 use crate::config::Config;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -13,8 +13,8 @@ use rayos_base::log::Level;
 use rayos_base::time::Instant;
 use rayos_drivers::acpi::{Acpi, IrqOverride};
 use rayos_drivers::devices::DevicesSetup;
-use rayos_drivers::devices::driver::{KINDS, KINDS_WITH_AGENT};
-use rayos_drivers::devices::platform::{Platform, Signal, Signals};
+use rayos_drivers::devices::driver::{VIRTIO_KINDS, VIRTIO_KINDS_WITH_AGENT};
+use rayos_drivers::devices::platform::{PendingInterrupts, Platform, Signal};
 use rayos_drivers::limits::DEVICE_LINES_MAX;
 use rayos_drivers::pci::assign::BridgeWindows;
 use rayos_drivers::pci::config::{BUS_BYTES, ConfigSpace, Ecam, NoBus, SharedRegisters};
@@ -30,7 +30,7 @@ static SLOTS: AtomicU64 = AtomicU64::new(0);
 static LINES: AtomicU64 = AtomicU64::new(0);
 
 /// Prepares device discovery, which the control loop runs after the shell has printed its banner.
-pub fn start(acpi: &Acpi, settings: &Config, missing: &mut Missing) -> Option<DevicesSetup> {
+pub fn start(acpi: &Acpi, settings: &Config, missing: &mut MissingDevices) -> Option<DevicesSetup> {
     let without = || (!settings.mmio.is_empty()).then(|| (Box::new(NoBus) as _, "none"));
     let Some((config, access)) = find_config(acpi).or_else(without) else {
         note_missing(missing, "pci", "no PCI bus found");
@@ -45,9 +45,9 @@ pub fn start(acpi: &Acpi, settings: &Config, missing: &mut Missing) -> Option<De
         }),
         windows: BridgeWindows::new(),
         kinds: if settings.has_agent {
-            KINDS_WITH_AGENT
+            VIRTIO_KINDS_WITH_AGENT
         } else {
-            KINDS
+            VIRTIO_KINDS
         },
         mapped: settings.mmio.iter().copied().collect(),
     })
@@ -196,12 +196,12 @@ impl Platform for MetalPlatform {
         self.release_message(message);
     }
 
-    fn take_signals(&mut self) -> Signals {
+    fn take_signals(&mut self) -> PendingInterrupts {
         let take = |bits: &AtomicU64| match bits.load(Relaxed) {
             0 => 0,
             _ => bits.swap(0, AcqRel),
         };
-        Signals {
+        PendingInterrupts {
             configs: take(&CONFIGS),
             queues: take(&QUEUES),
             slots: take(&SLOTS),
@@ -216,13 +216,13 @@ impl Platform for MetalPlatform {
 }
 
 /// Routes a legacy interrupt to the boot core.
-pub(super) fn route(
+pub(super) fn route_legacy_irq(
     acpi: &Acpi,
     irq: u8,
     source: &'static str,
     run: fn(usize),
 ) -> Result<(), &'static str> {
-    route_line(acpi.line_of(irq), source, run)
+    route_line(acpi.route_of_irq(irq), source, run)
 }
 
 pub(super) fn route_line(

@@ -31,7 +31,7 @@ const TOO_LONG: &str = "longer than FIRMWARE_LOG_BYTES_MAX; the last events are 
 const NO_FINAL_EVENTS: &str = "cannot read the firmware's table of final events";
 
 /// The result for a log area that cannot be read.
-pub fn inaccessible() -> FirmwareLog {
+pub fn unreadable_log() -> FirmwareLog {
     FirmwareLog {
         warning: Some("not in the firmware's memory"),
         ..FirmwareLog::default()
@@ -39,11 +39,11 @@ pub fn inaccessible() -> FirmwareLog {
 }
 
 /// The events at the start of a padded log area.
-pub fn of_area(area: &[u8]) -> FirmwareLog {
+pub fn from_log_area(area: &[u8]) -> FirmwareLog {
     let Ok(mut events) = format::read(area) else {
         return FirmwareLog::default();
     };
-    let header_bytes = area.len() - events.rest().len();
+    let header_bytes = area.len() - events.remaining_bytes().len();
     let Some(capacity) = FIRMWARE_LOG_BYTES_MAX.checked_sub(header_bytes) else {
         return FirmwareLog::default();
     };
@@ -60,7 +60,7 @@ pub fn with_final_events<'a>(
     location: Option<FinalEvents>,
     read: FirmwareReader<'_, 'a>,
 ) -> FirmwareLog {
-    let known = of_area(log);
+    let known = from_log_area(log);
     let (Ok(events), Some(location)) = (format::read(log), location) else {
         return known;
     };
@@ -86,7 +86,7 @@ fn skip_events(
 ) -> (usize, Option<&'static str>) {
     let mut length = 0;
     for _ in 0..count {
-        let rest = events.rest();
+        let rest = events.remaining_bytes();
         let header = &rest[..rest.len().min(EVENT_HEADER_BYTES)];
         let is_padding = |padding: &u8| header.iter().all(|byte| byte == padding);
         if PADDING_BYTES.iter().any(is_padding) {

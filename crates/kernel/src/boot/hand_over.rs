@@ -17,7 +17,7 @@ pub struct FinalEvents {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct HandOver<'a> {
+pub struct UefiHandover<'a> {
     /// The contents of `rayos.cfg`, or empty if there is no such file.
     pub config: &'a [u8],
     /// The TPM event log, or empty if there is no TPM.
@@ -27,7 +27,7 @@ pub struct HandOver<'a> {
     pub final_events: Option<FinalEvents>,
 }
 
-impl<'a> HandOver<'a> {
+impl<'a> UefiHandover<'a> {
     /// Splits the RAM disk into its parts. Returns `None` if it does not end with a valid trailer.
     pub fn parse(bytes: &'a [u8]) -> Option<Self> {
         let (content, trailer) = bytes.split_at_checked(bytes.len().checked_sub(TRAILER_BYTES)?)?;
@@ -71,7 +71,7 @@ mod tests {
     #[test]
     fn the_config_and_the_log_are_separated() {
         let whole = bytes(b"debug=1\n", b"log", [1, 0x7000, 3]).leak();
-        let expected = HandOver {
+        let expected = UefiHandover {
             config: b"debug=1\n",
             log: b"log",
             is_log_full: true,
@@ -80,8 +80,8 @@ mod tests {
                 known: 3,
             }),
         };
-        assert_eq!(HandOver::parse(whole), Some(expected));
-        let bare = HandOver::parse(bytes(b"", b"", [0, 0, 9]).leak()).unwrap();
+        assert_eq!(UefiHandover::parse(whole), Some(expected));
+        let bare = UefiHandover::parse(bytes(b"", b"", [0, 0, 9]).leak()).unwrap();
         assert_eq!((bare.config.len(), bare.log.len()), (0, 0));
         assert_eq!((bare.is_log_full, bare.final_events), (false, None));
     }
@@ -90,18 +90,18 @@ mod tests {
     fn a_file_that_ends_like_a_trailer_stays_a_file() {
         let config = bytes(b"debug=1\n", b"a log of its own", [0, 1, 2]);
         let whole = bytes(&config, b"log", [0, 0, 0]).leak();
-        let parsed = HandOver::parse(whole).unwrap();
+        let parsed = UefiHandover::parse(whole).unwrap();
         assert_eq!((parsed.config, parsed.log), (&config[..], &b"log"[..]));
     }
 
     #[test]
     fn a_damaged_trailer_is_rejected() {
-        assert_eq!(HandOver::parse(b""), None);
-        assert_eq!(HandOver::parse(b"debug=1\n"), None);
+        assert_eq!(UefiHandover::parse(b""), None);
+        assert_eq!(UefiHandover::parse(b"debug=1\n"), None);
         let sound = bytes(b"debug=1\n", b"log", [0, 1, 2]);
         for cut in 1..sound.len() {
             assert_eq!(
-                HandOver::parse(sound[..sound.len() - cut].to_vec().leak()),
+                UefiHandover::parse(sound[..sound.len() - cut].to_vec().leak()),
                 None
             );
         }
@@ -112,7 +112,7 @@ mod tests {
                 let at = prng.next_u64() as usize % bytes.len();
                 bytes[at] = prng.next_u64() as u8;
             }
-            if let Some(parsed) = HandOver::parse(bytes.leak()) {
+            if let Some(parsed) = UefiHandover::parse(bytes.leak()) {
                 assert_eq!((parsed.config.len(), parsed.log.len()), (8, 3));
             }
         }

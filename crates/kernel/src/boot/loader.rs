@@ -1,7 +1,7 @@
 //! Reads the boot information of the `bootloader` crate (disk images).
 
 use super::description::{BootDescription, BootError, FirmwareScreen, SettingsError};
-use super::hand_over::HandOver;
+use super::hand_over::UefiHandover;
 use bootloader_api::BootInfo;
 use bootloader_api::config::{BootloaderConfig, Mapping};
 use bootloader_api::info::{FrameBuffer, MemoryRegionKind, PixelFormat};
@@ -25,7 +25,7 @@ const UEFI_ACPI: [u32; 2] = [9, 10];
 /// BIOS (E820) memory types for ACPI tables and for ACPI NVS.
 const BIOS_ACPI: [u32; 2] = [3, 4];
 
-pub fn describe(info: &mut BootInfo) -> Result<BootDescription, BootError> {
+pub fn parse_boot_info(info: &mut BootInfo) -> Result<BootDescription, BootError> {
     let has_direct_map = info.physical_memory_offset.into_option() == Some(DIRECT_BASE);
     if !has_direct_map {
         return Err(BootError::NoDirectMap);
@@ -97,7 +97,7 @@ fn read_config(info: &BootInfo, description: &mut BootDescription) {
     let length = usize::try_from(info.ramdisk_len).unwrap_or(0);
     let mut bytes = physical.and_then(|page| physical::firmware_bytes(page.physical, length));
     if description.path == "uefi" {
-        description.hand_over = bytes.and_then(HandOver::parse);
+        description.hand_over = bytes.and_then(UefiHandover::parse);
         let config = description.hand_over.map(|hand_over| hand_over.config);
         bytes = config.or(bytes).filter(|bytes| !bytes.is_empty());
     }

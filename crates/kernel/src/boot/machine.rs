@@ -104,7 +104,7 @@ impl Metal {
     }
 
     /// Draws pending changes to the virtual display. Returns whether more remain.
-    pub fn draw(&mut self) -> bool {
+    pub fn draw_display(&mut self) -> bool {
         let display = self.devices.as_mut().and_then(Devices::display);
         display.is_some_and(|display| display.draw(clock::now(), CELLS_PER_TICK))
     }
@@ -214,7 +214,7 @@ impl Machine for Metal {
             cores: Vec::new(),
         };
         for index in 0..self.cores_present {
-            let Some(local) = core_local::of(index) else {
+            let Some(local) = core_local::for_core(index) else {
                 return;
             };
             let used = sched::core_usage(index, now);
@@ -279,7 +279,7 @@ impl Machine for Metal {
     }
 
     fn are_devices_started(&self) -> bool {
-        self.devices.as_ref().is_none_or(Devices::are_started)
+        self.devices.as_ref().is_none_or(Devices::is_scan_complete)
     }
 
     fn prepare_sleep(&mut self, now: Instant) -> bool {
@@ -311,7 +311,7 @@ impl Machine for Metal {
     }
 
     fn take_finished_job(&mut self) -> Option<FinishedJob> {
-        sched::jobs::take_ended()
+        sched::jobs::take_finished()
     }
 
     fn start_poller(&mut self, rank: usize, poll: PollFn) -> Result<(), &'static str> {
@@ -326,7 +326,7 @@ impl Machine for Metal {
         &mut self,
         memory: &mut GuestMemory,
     ) -> Result<Box<dyn VirtualProcessor>, &'static str> {
-        sched::guests::create(memory)
+        sched::guests::create_vcpu(memory)
     }
 
     fn profiler(&self) -> Option<&dyn Profiler> {
@@ -342,7 +342,7 @@ impl Machine for Metal {
     }
 
     fn take_power_button(&mut self) -> bool {
-        power::take_press()
+        power::take_button_press()
     }
 
     fn power(&mut self, action: PowerAction) {

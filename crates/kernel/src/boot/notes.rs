@@ -12,14 +12,14 @@ pub static TRACE: TraceRing = TraceRing::new();
 pub static CRASH_GUARD: CrashGuard = CrashGuard::new(None);
 
 /// Missing devices and features, each with the reason; shown by `status`.
-pub(super) type Missing = Vec<(&'static str, &'static str), 16>;
+pub(super) type MissingDevices = Vec<(&'static str, &'static str), 16>;
 
 #[track_caller]
 pub(super) fn log(level: Level, text: core::fmt::Arguments<'_>) {
     LOG.write(clock::now(), level, "boot", text);
 }
 
-pub(super) fn note_missing(missing: &mut Missing, what: &'static str, reason: &'static str) {
+pub(super) fn note_missing(missing: &mut MissingDevices, what: &'static str, reason: &'static str) {
     // Log at info level: the banner and `status` already list what is missing, so a warning would print it twice.
     log(Level::Info, format_args!("{what} is missing: {reason}"));
     if missing.push((what, reason)).is_err() {

@@ -2,7 +2,7 @@
 
 use super::control;
 use super::devices::route_line;
-use super::notes::{Missing, log, note_missing};
+use super::notes::{MissingDevices, log, note_missing};
 use core::sync::atomic::AtomicBool;
 use core::sync::atomic::Ordering::Relaxed;
 use rayos_base::log::Level;
@@ -105,7 +105,7 @@ pub fn power_off() -> ! {
         register.write(*value);
     }
     io_delay();
-    rayos_drivers::serial::write_in_emergency(b"\r\ncannot power off this machine; halted\r\n");
+    rayos_drivers::serial::write_unlocked(b"\r\ncannot power off this machine; halted\r\n");
     cpu::halt_forever()
 }
 
@@ -119,7 +119,7 @@ fn io_delay() {
 static BUTTON: Once<PowerButton> = Once::new();
 static IS_PRESSED: AtomicBool = AtomicBool::new(false);
 
-pub fn start(acpi: &Acpi, missing: &mut Missing) {
+pub fn start_power_button(acpi: &Acpi, missing: &mut MissingDevices) {
     let Some(button) = acpi.power_button else {
         return;
     };
@@ -135,7 +135,7 @@ pub fn start(acpi: &Acpi, missing: &mut Missing) {
         // Clear the press that switched the machine on.
         port::write_u16(status, PRESSED);
     }
-    let mut line = acpi.line_of(button.irq);
+    let mut line = acpi.route_of_irq(button.irq);
     // Unlike other legacy interrupts, the SCI is level-triggered and active low unless overridden (5.2.9).
     if !acpi.overrides.contains(&line) {
         (line.is_level, line.is_active_low) = (true, true);
@@ -170,6 +170,6 @@ fn on_interrupt(_: usize) {
     }
 }
 
-pub fn take_press() -> bool {
+pub fn take_button_press() -> bool {
     IS_PRESSED.load(Relaxed) && IS_PRESSED.swap(false, Relaxed)
 }

@@ -19,7 +19,10 @@ pub struct PhysicalReader<'a> {
     pub text: &'a dyn Fn(u64, usize) -> Option<&'a str>,
 }
 
-pub fn describe(start_info: u64, read: &PhysicalReader<'_>) -> Result<BootDescription, BootError> {
+pub fn parse_start_info(
+    start_info: u64,
+    read: &PhysicalReader<'_>,
+) -> Result<BootDescription, BootError> {
     let info = (read.bytes)(start_info, INFO_BYTES).ok_or(BootError::StartInfo)?;
     if word(info, 0)? as u32 != MAGIC {
         return Err(BootError::StartInfo);
@@ -132,7 +135,7 @@ mod tests {
             bytes.get(start..start.checked_add(length)?)
         };
         let text = |_: u64, _: usize| Some("debug=1");
-        describe(
+        parse_start_info(
             0,
             &PhysicalReader {
                 bytes: &read,

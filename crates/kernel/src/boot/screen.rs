@@ -2,8 +2,8 @@
 
 use super::control;
 use super::description::FirmwareScreen;
-use super::devices::route;
-use super::notes::{Missing, note_missing};
+use super::devices::route_legacy_irq;
+use super::notes::{MissingDevices, note_missing};
 use core::fmt::Write;
 use rayos_base::console::{Console, ConsoleView};
 use rayos_base::fixed::Queue;
@@ -36,7 +36,7 @@ pub fn start(
     display: Option<FirmwareScreen>,
     keymap: Keymap,
     acpi: &Acpi,
-    missing: &mut Missing,
+    missing: &mut MissingDevices,
 ) -> Option<(usize, usize, usize)> {
     let Some(display) = display else {
         note_missing(missing, "screen", "no frame buffer; use the serial line");
@@ -54,7 +54,7 @@ pub fn start(
     Some((shape.width, shape.height, shape.bytes_per_pixel))
 }
 
-fn start_keyboard(console: &mut ScreenConsole, acpi: &Acpi, missing: &mut Missing) {
+fn start_keyboard(console: &mut ScreenConsole, acpi: &Acpi, missing: &mut MissingDevices) {
     match Ps2Controller::new(I8042).start() {
         Ok(started) => {
             console.text.set_scancode_set(started.scancodes);
@@ -64,7 +64,7 @@ fn start_keyboard(console: &mut ScreenConsole, acpi: &Acpi, missing: &mut Missin
         }
         Err(error) => return note_missing(missing, "keyboard", error.reason()),
     }
-    if let Err(reason) = route(acpi, KEYBOARD_IRQ, "keyboard", on_interrupt) {
+    if let Err(reason) = route_legacy_irq(acpi, KEYBOARD_IRQ, "keyboard", on_interrupt) {
         note_missing(missing, "keyboard interrupt", reason);
     }
 }

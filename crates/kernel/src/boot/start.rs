@@ -1,10 +1,10 @@
 //! The steps of boot on the first core.
 
 use super::description::{BootDescription, BootError};
-use super::devices::route;
+use super::devices::route_legacy_irq;
 use super::firmware_log::{self, FirmwareLog};
 use super::machine::Metal;
-use super::notes::{CRASH_GUARD, LOG, Missing, TRACE, log, note_missing};
+use super::notes::{CRASH_GUARD, LOG, MissingDevices, TRACE, log, note_missing};
 use super::{control, cores, devices, loader, power, pvh, screen, tpm, watchdog};
 use crate::config::{BootView, Config};
 use crate::{failure, sched};
@@ -34,7 +34,7 @@ pub(super) struct EarlyBootState {
     pub description: BootDescription,
     pub acpi: Result<Acpi, AcpiError>,
     pub config: Config,
-    pub missing: Missing,
+    pub missing: MissingDevices,
     pub stack: Stack,
     pub data: SizedDigest,
     pub firmware_log: FirmwareLog,
@@ -50,30 +50,30 @@ pub fn from_pvh(start_info: u64) -> ! {
         bytes: &physical::firmware_bytes,
         text: &physical::firmware_text,
     };
-    take_over(pvh::describe(start_info, &read), data)
+    take_over(pvh::parse_start_info(start_info, &read), data)
 }
 
 /// Continues the boot from the entry point of the `bootloader` crate.
 pub fn from_loader(info: &'static mut BootInfo) -> ! {
     // Starting the clock writes only to `.bss`, so it does not change the data segment that is measured next.
-    clock::start_now();
+    clock::set_epoch();
     let data = image::measure_data();
     prepare_core();
-    take_over(loader::describe(info), data)
+    take_over(loader::parse_boot_info(info), data)
 }
 
 /// Minimal set-up of the boot core, needed before anything can fail.
 fn prepare_core() {
     core_local::install(0);
     gdt::load_early();
-    traps::load();
+    traps::load_idt();
     cpu::enable_protections();
     pic::remap_and_mask();
 }
 
 /// The part of boot that runs on the loader's stack.
 fn take_over(description: Result<BootDescription, BootError>, data: SizedDigest) -> ! {
-    let mut missing = Missing::new();
+    let mut missing = MissingDevices::new();
     if let Err(error) = serial::start() {
         note_missing(&mut missing, "serial line", error.reason());
     }
@@ -106,7 +106,7 @@ fn take_over(description: Result<BootDescription, BootError>, data: SizedDigest)
             last_panic: take_last_panic(),
         })
     });
-    context::continue_on(stack.top(), on_own_stack, 0)
+    context::continue_on_stack(stack.top(), on_own_stack, 0)
 }
 
 static BOOT_STATE: IrqLock<LateInit<EarlyBootState>> = IrqLock::new(LateInit::new());
@@ -136,12 +136,12 @@ extern "C" fn on_own_stack(_: usize) -> ! {
     if let Err(error) = sched::become_idle_thread(state.stack) {
         panic!("cannot create the first idle thread: {error}");
     }
-    cores::start_others(&acpi, &mut state.missing);
-    let apic_ids = core_local::online().map(|(core, it)| (core, it.apic_id.load(Relaxed)));
+    cores::start_secondary_cores(&acpi, &mut state.missing);
+    let apic_ids = core_local::online_cores().map(|(core, it)| (core, it.apic_id.load(Relaxed)));
     memory::set_topology(&acpi.topology, apic_ids);
     step("cores");
     power::init(&acpi);
-    super::power::start(&acpi, &mut state.missing);
+    super::power::start_power_button(&acpi, &mut state.missing);
     connect_serial(&acpi, &mut state.missing);
     let screen = screen::start(
         state.description.screen,
@@ -205,7 +205,7 @@ fn read_firmware_log(description: &mut BootDescription, acpi: Option<&Acpi>) -> 
         None => event_log,
         Some(location) => {
             let area = read(location.address, location.bytes as usize);
-            let other = area.map_or_else(firmware_log::inaccessible, firmware_log::of_area);
+            let other = area.map_or_else(firmware_log::unreadable_log, firmware_log::from_log_area);
             FirmwareLog {
                 warning: event_log.warning.or(other.warning),
                 ..other
@@ -260,7 +260,7 @@ fn acpi_or_default(state: &mut EarlyBootState) -> Acpi {
 }
 
 /// The time of the real-time clock, and the instant at which it was read.
-fn read_clock(acpi: &Acpi, missing: &mut Missing) -> Option<(Instant, WallTime)> {
+fn read_clock(acpi: &Acpi, missing: &mut MissingDevices) -> Option<(Instant, WallTime)> {
     let time = rtc::read_cmos(acpi.century);
     if time.is_none() {
         let reason = "the real-time clock was never set; ntp=SERVER asks a time server";
@@ -278,17 +278,18 @@ fn start_clock(acpi: &Acpi) {
     contention::set_clock(clock::now);
 }
 
-fn start_interrupts(acpi: &Acpi, missing: &mut Missing) {
+fn start_interrupts(acpi: &Acpi, missing: &mut MissingDevices) {
     const APIC_BYTES: u64 = 4096;
     match memory::map_device(acpi.local_apic, APIC_BYTES, "local apic") {
-        Ok(registers) => apic::set_access(registers),
+        Ok(registers) => apic::select_access_mode(registers),
         Err(error) => panic!("cannot map the local APIC: {error}"),
     }
     apic::enable();
     apic::choose_timer();
     for io_apic in &acpi.io_apics {
         let registers = memory::map_device(io_apic.address, APIC_BYTES, "i/o apic");
-        let is_added = registers.is_ok_and(|registers| io_apic::add(registers, io_apic.first_line));
+        let is_added =
+            registers.is_ok_and(|registers| io_apic::add_controller(registers, io_apic.first_line));
         if !is_added {
             note_missing(
                 missing,
@@ -303,24 +304,24 @@ fn start_interrupts(acpi: &Acpi, missing: &mut Missing) {
     interrupts::set_handler(vectors::TIMER, "timer", |_| apic::on_timer());
     interrupts::set_handler(vectors::RESCHEDULE, "reschedule", |_| {});
     interrupts::set_handler(vectors::FLUSH, "tlb flush", shootdown::on_interrupt);
-    memory::cores::set_flush(shootdown::flush_everywhere);
-    sched::sampling::watch_heap();
+    memory::cores::set_tlb_shootdown(shootdown::flush_all_cores);
+    sched::sampling::enable_heap_backtraces();
     sched::set_trace(&TRACE);
     traps::set_hooks(traps::TrapHooks {
-        is_paged: memory::paging::is_paged,
+        is_paged: memory::paging::is_paged_out,
         page_in: memory::paging::page_in,
         exception: failure::on_exception,
-        non_maskable: failure::on_non_maskable,
+        non_maskable: failure::on_nmi,
         after_interrupt: sched::sampling::after_interrupt,
     });
 }
 
-fn connect_serial(acpi: &Acpi, missing: &mut Missing) {
+fn connect_serial(acpi: &Acpi, missing: &mut MissingDevices) {
     let handler = |_| {
         serial::on_interrupt();
         control::wake();
     };
-    match route(acpi, serial::IRQ, "serial", handler) {
+    match route_legacy_irq(acpi, serial::IRQ, "serial", handler) {
         Ok(()) => serial::enable_interrupts(),
         Err(reason) => note_missing(missing, "serial interrupt", reason),
     }

@@ -20,7 +20,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const INTERVALS_MAX: u32 = 20;
 
 pub fn start() {
-    let last = core_local::online().map(|(index, _)| index).last();
+    let last = core_local::online_cores().map(|(index, _)| index).last();
     let started = sched::spawn(SpawnOptions {
         name: "watchdog",
         priority: PRIORITY_WATCHDOG,

@@ -16,13 +16,13 @@ use rayos_tls::Certificate;
 /// The timeout of a `tls` command. It is longer than the disk timeouts of two certificate loads.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
-pub const AUTHORITY_ROUTE: CommandRoute = CommandRoute {
+pub(super) const AUTHORITY_ROUTE: CommandRoute = CommandRoute {
     path: "/ca.pem",
     line: "tls authority | text",
     content_type: "application/x-pem-file",
 };
 
-pub const COMMANDS: CommandTable = &[command(
+pub(super) const COMMANDS: CommandTable = &[command(
     Group::Network,
     "tls",
     "show TLS connections, and manage certificates",
@@ -76,7 +76,7 @@ fn certificates(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResul
 
 fn authority(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     Ok(with_bundle(false, |bundle, report| {
-        for line in bundle.authority.pem().lines() {
+        for line in bundle.authority.root_pem().lines() {
             report.continue_text("").line(line);
         }
         Ok(())

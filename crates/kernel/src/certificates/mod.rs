@@ -24,12 +24,12 @@ use rayos_base::digest::{Hex, parse_hex};
 use rayos_base::failure::Failure;
 use rayos_base::job::JobOptions;
 use rayos_base::log::Level;
-use rayos_base::measurement::{Value, Visit, emit};
+use rayos_base::measurement::{MeasurementVisitor, Value, emit};
 use rayos_base::oneshot::{Receiver, Sender, channel};
 use rayos_base::time::{Duration, Instant};
 use rayos_fat::FatError;
 use rayos_fat::files::{FileAction, FileError, FileTask, Files, listing};
-use rayos_tls::{Authority, Certificate, Config, Provider, Roots, TlsError, is_server_name};
+use rayos_tls::{Authority, Certificate, Config, Provider, TlsError, TrustedRoots, is_server_name};
 
 pub const DIRECTORY: &str = "tls";
 pub const SECRET_FILE: &str = "authority.secret";
@@ -147,7 +147,7 @@ impl Certificates {
     fn begin(&mut self, cx: &mut KernelContext) -> Result<(), &'static str> {
         self.waiting.append(&mut self.queued);
         let unix_secs = unix_secs(cx).ok_or(NO_CLOCK)?;
-        let (seed, secret) = (cx.seed(), cx.seed());
+        let (seed, secret) = (cx.random_bytes(), cx.random_bytes());
         let provider = self.provider.get_or_insert_with(|| Provider::new(seed));
         provider.set_time(unix_secs);
         let sources = BundleSources {
@@ -225,7 +225,7 @@ impl Subsystem for Certificates {
         self.loading.is_none()
     }
 
-    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
         for (file, certificate) in self.bundle.iter().flat_map(|it| &it.files) {
             let expiry = (
                 "tls_certificate_expiry",
@@ -265,7 +265,7 @@ async fn read_directory(cx: &mut TaskContext, mut secret: Option<[u8; 32]>) -> T
         Err(FileError::Fat(FatError::NotFound)) => run_file(cx, deadline, &create).await??,
         rows => rows?,
     };
-    for row in listing::rows(&rows).filter(|row| !row.is_directory) {
+    for row in listing::parse_rows(&rows).filter(|row| !row.is_directory) {
         let name = row.name.to_ascii_lowercase();
         if name == SECRET_FILE && secret.take().is_some() {
             names.insert(0, name);
@@ -299,7 +299,7 @@ async fn run_file(
     start: &dyn Fn(&mut Files) -> Result<FileTask, FileError>,
 ) -> Result<Result<Vec<u8>, FileError>, String> {
     let mut work: Option<FileTask> = None;
-    cx.poll(|kernel| {
+    cx.poll_each_tick(|kernel| {
         let (now, storage) = (kernel.now(), kernel.get_mut::<Storage>());
         if now >= deadline {
             if let Some(work) = work.take() {
@@ -336,7 +336,7 @@ pub struct CertificateBundle {
     pub origin: &'static str,
     pub secret: [u8; 32],
     pub files: BTreeMap<String, Certificate>,
-    pub roots: Roots,
+    pub roots: TrustedRoots,
     pub problems: Vec<String>,
     inputs: IssueInputs,
     pub issued_unix_secs: u64,
@@ -347,7 +347,7 @@ pub struct CertificateBundle {
 struct Contents {
     secret: Option<[u8; 32]>,
     files: BTreeMap<String, Certificate>,
-    roots: Option<Roots>,
+    roots: Option<TrustedRoots>,
     problems: Vec<String>,
 }
 
@@ -368,7 +368,7 @@ impl CertificateBundle {
             Some(previous) => previous.authority.clone(),
             None => Authority::new(&secret)?,
         };
-        let roots = roots.unwrap_or_else(Roots::public);
+        let roots = roots.unwrap_or_else(TrustedRoots::mozilla);
         let fallback = DEFAULT_FILES.iter().find_map(|name| files.get(*name));
         let config = Config::new(
             &sources.provider,
@@ -439,7 +439,11 @@ impl Contents {
                 self.secret = Some(secret(bytes).ok_or("expected 64 hexadecimal digits")?)
             }
             ROOTS_FILE => {
-                self.roots = Some(Roots::public().with_pem(bytes).map_err(TlsError::text)?)
+                self.roots = Some(
+                    TrustedRoots::mozilla()
+                        .with_pem(bytes)
+                        .map_err(TlsError::text)?,
+                )
             }
             _ if name.ends_with(".key") => {}
             _ => {

@@ -25,7 +25,7 @@ const PING_COUNT: ArgumentKind = ArgumentKind::Number {
     max: PING_COUNT_MAX,
 };
 
-pub const COMMANDS: CommandTable = &[extend_command(
+pub(crate) const COMMANDS: CommandTable = &[extend_command(
     "net",
     actions! {
         "ping" [required("TARGET", ArgumentKind::Text), optional("COUNT", PING_COUNT)]
@@ -44,9 +44,9 @@ pub const COMMANDS: CommandTable = &[extend_command(
 )];
 
 /// The option that names a fetch's output file.
-pub const OUTPUT_OPTION: &[&str] = &["-o"];
+pub(crate) const OUTPUT_OPTION: &[&str] = &["-o"];
 
-pub const RECORD_TYPES: &[&str] = &[DnsRecordType::A.name(), DnsRecordType::Aaaa.name()];
+pub(crate) const RECORD_TYPES: &[&str] = &[DnsRecordType::A.name(), DnsRecordType::Aaaa.name()];
 
 fn dns(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let word = call.text(0).unwrap_or_default();
@@ -73,17 +73,20 @@ fn dns(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
 }
 
 /// Parses an argument as a host name.
-pub fn name(word: &str) -> Result<Box<DomainName>, Failure> {
+pub(crate) fn name(word: &str) -> Result<Box<DomainName>, Failure> {
     let name = DomainName::parse(word).map(Box::new);
     name.ok_or_else(|| invalid_argument(word, "not a host name or address"))
 }
 
-pub fn invalid_argument(word: &str, reason: &'static str) -> Failure {
+pub(crate) fn invalid_argument(word: &str, reason: &'static str) -> Failure {
     Failure::malformed(format_args!("\"{}\": {reason}", excerpt(word)))
 }
 
 /// Resolves a host name.
-pub async fn resolve(cx: &mut TaskContext, name: Box<DomainName>) -> Result<IpAddr, Failure> {
+pub(crate) async fn resolve(
+    cx: &mut TaskContext,
+    name: Box<DomainName>,
+) -> Result<IpAddr, Failure> {
     let shown = name.clone();
     let found = cx.request(|kernel, reply| {
         let now = kernel.now();
@@ -100,20 +103,20 @@ fn fetch(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResu
         None => None,
         Some(_) => {
             let denied = "saving what is fetched needs DISK_W, which you may not use; see cap list";
-            may_use(Capability::DiskWrite, call.subject, kernel).ok_or(denied)?;
+            check_capability(Capability::DiskWrite, call.subject, kernel).ok_or(denied)?;
             let path = call.text(2).ok_or_else(|| call.missing_argument(2))?;
-            Some(files::request(path, FileAction::Receive)?)
+            Some(files::file_request(path, FileAction::Receive)?)
         }
     };
     Ok(CommandOutcome::wait(FETCH_TIMEOUT, async move |mut cx| {
-        let fetched = get(&mut cx, url, file, "").await?;
+        let fetched = fetch_url(&mut cx, url, file, "").await?;
         cx.show(|out| report::fetch(&fetched, out));
         Ok(())
     }))
 }
 
 /// Fetches a URL, into `file` if one is given.
-pub async fn get(
+pub(crate) async fn fetch_url(
     cx: &mut TaskContext,
     url: Url,
     file: Option<FileRequest>,
@@ -122,7 +125,7 @@ pub async fn get(
     let (address, is_saved) = (url.address(), file.is_some());
     cx.wait_until(|kernel| {
         kernel.get::<Network>().view().is_ready_for(address)
-            && (!is_saved || files::is_ready(kernel))
+            && (!is_saved || files::is_storage_ready(kernel))
     })
     .await;
     let span = cx.with(|kernel, _| begin_span(kernel, &url));
@@ -134,7 +137,7 @@ pub async fn get(
         let headers = headers.unwrap_or_default() + more_headers;
         let mut fetch = Fetch::new(now, url).with_headers(headers);
         if let Some(file) = file {
-            fetch = fetch.into_file(file);
+            fetch = fetch.saving_to(file);
         }
         let begun = kernel.get_mut::<NetClients>().fetch(fetch, reply);
         if let (Err(_), Some(file)) = (&begun, file) {
@@ -171,7 +174,11 @@ fn end_span(cx: &mut KernelContext, span: Option<OpenSpan>, fetched: &Result<Box
 }
 
 /// Checks a capability that a command needs only with certain arguments; the others were checked before it ran.
-pub fn may_use(capability: Capability, by: Subject, cx: &mut KernelContext) -> Option<()> {
+pub(crate) fn check_capability(
+    capability: Capability,
+    by: Subject,
+    cx: &mut KernelContext,
+) -> Option<()> {
     let now = cx.now();
     let grants = cx.handlers.grants_mut();
     let passed = grants
@@ -208,7 +215,7 @@ fn names(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
 }
 
 /// Maximum requests per ping: 15 minutes' worth.
-pub const PING_COUNT_MAX: u64 = 900;
+pub(crate) const PING_COUNT_MAX: u64 = 900;
 
 fn ping(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let word = call.text(0).unwrap_or_default();
@@ -233,7 +240,7 @@ fn ping(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
         }
         let view = cx.request(|kernel, reply| {
             let now = kernel.now();
-            kernel.get_mut::<Network>().ping_for(now, request, reply)
+            kernel.get_mut::<Network>().start_ping(now, request, reply)
         });
         let view = view.await?;
         cx.show(|report| report_ping(&view, report));

@@ -16,7 +16,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(300);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3_600);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum DeliveryOutcome {
+pub(crate) enum DeliveryOutcome {
     Accepted,
     /// Rejected permanently; do not retry.
     Rejected,
@@ -25,7 +25,7 @@ pub enum DeliveryOutcome {
 }
 
 #[derive(Default)]
-pub struct HttpDelivery {
+pub(crate) struct HttpDelivery {
     response: Option<Receiver<Box<Fetch>>>,
     next_try: Instant,
     backoff: Duration,
@@ -38,19 +38,19 @@ pub struct HttpDelivery {
 impl HttpDelivery {
     /// Creates a delivery that does not retry statuses 500 and 501, as OpenTelemetry specifies. A payload that the
     /// receiver cannot process then does not block later ones.
-    pub fn strict() -> Self {
+    pub(crate) fn strict() -> Self {
         Self {
             is_strict: true,
             ..Self::default()
         }
     }
 
-    pub fn may_post(&self, now: Instant) -> bool {
+    pub(crate) fn may_post(&self, now: Instant) -> bool {
         self.response.is_none() && now >= self.next_try
     }
 
     /// Starts a POST. Returns an outcome only if it could not be started; otherwise see `take_outcome`.
-    pub fn post(
+    pub(crate) fn post(
         &mut self,
         cx: &mut KernelContext,
         url: &Url,
@@ -72,17 +72,17 @@ impl HttpDelivery {
     }
 
     /// Takes the outcome of the last POST, once it has finished.
-    pub fn take_outcome(&mut self, now: Instant) -> Option<DeliveryOutcome> {
+    pub(crate) fn take_outcome(&mut self, now: Instant) -> Option<DeliveryOutcome> {
         let response = self.response.take_if(|response| response.is_ready())?;
         Some(match response.try_recv() {
             Some(Ok(fetch)) => {
-                self.classify(now, fetch.result().unwrap_or(Err(FetchError::TimedOut)))
+                self.on_response(now, fetch.result().unwrap_or(Err(FetchError::TimedOut)))
             }
             _ => self.schedule_retry(now, None),
         })
     }
 
-    pub fn classify(
+    pub(crate) fn on_response(
         &mut self,
         now: Instant,
         response: Result<&FetchSummary, FetchError>,
@@ -117,7 +117,7 @@ impl HttpDelivery {
     }
 
     /// When to poll again; `is_waiting` is whether the caller has something to post.
-    pub fn next_deadline(&self, is_waiting: bool) -> Option<Instant> {
+    pub(crate) fn next_deadline(&self, is_waiting: bool) -> Option<Instant> {
         match &self.response {
             Some(response) => response.is_ready().then_some(Instant::ZERO),
             None => is_waiting.then_some(self.next_try),

@@ -3,10 +3,10 @@
 //! Limits: `DNS_LOOKUPS_MAX` lookups and `HTTP_FETCHES_MAX` fetches at a time.
 //! Invariant: a request abandoned by its caller releases its socket and connection in the next step.
 
-pub mod commands;
-pub mod delivery;
-pub mod limits;
-pub mod report;
+pub(crate) mod commands;
+pub(crate) mod delivery;
+pub(crate) mod limits;
+pub(crate) mod report;
 mod subsystem;
 
 pub use subsystem::ENTRY;
@@ -25,8 +25,8 @@ use rayos_dns::limits::DNS_LOOKUPS_MAX;
 use rayos_dns::{DnsAnswer, DnsError, DnsRecordType, DomainName, HostLookup, LookupId, Resolver};
 use rayos_http::{Fetch, FetchContext};
 use rayos_socket::datagram::DatagramSockets;
-use rayos_socket::stream::Protection;
 use rayos_socket::stream::Streams;
+use rayos_socket::stream::TlsMode;
 
 /// How long a command waits for the answer.
 pub const LOOKUP_TIMEOUT: Duration = Duration::from_secs(20);
@@ -67,7 +67,7 @@ impl NetClients {
     pub fn new(seed: u64, boot: &BootView) -> Self {
         let mut resolver = Resolver::new(seed);
         if let Some(name) = &boot.config.dns_tls {
-            resolver.tls_mode = Protection::Tls(name.as_str().into());
+            resolver.tls_mode = TlsMode::Tls(name.as_str().into());
         }
         Self {
             time: TimeKeeper::new(seed.rotate_left(32), boot),
@@ -142,7 +142,7 @@ impl NetClients {
     }
 
     pub fn flush_dns_cache(&mut self) {
-        self.resolver.flush();
+        self.resolver.flush_cache();
     }
 
     pub const fn resolver(&self) -> &Resolver {

@@ -11,7 +11,7 @@ use rayos_http::{Fetch, FetchError, FetchSummary};
 /// Maximum number of bytes shown of each line of a body.
 const LINE_MAX: usize = 512;
 
-pub fn lookup(name: &DomainName, result: &Result<DnsAnswer, DnsError>, report: &mut Report) {
+pub(crate) fn lookup(name: &DomainName, result: &Result<DnsAnswer, DnsError>, report: &mut Report) {
     let answer = match result {
         Ok(answer) => answer,
         Err(failure) => return report.fail(format_args!("{}", UnresolvedHost(name, *failure))),
@@ -35,7 +35,7 @@ pub fn lookup(name: &DomainName, result: &Result<DnsAnswer, DnsError>, report: &
     }
 }
 
-pub fn fetch(fetch: &Fetch, report: &mut Report) {
+pub(crate) fn fetch(fetch: &Fetch, report: &mut Report) {
     let shown = fetch.preview();
     let fetched = match fetch.result() {
         Some(Ok(fetched)) => fetched,
@@ -57,7 +57,7 @@ pub fn fetch(fetch: &Fetch, report: &mut Report) {
         .value("first_byte_ns", fetched.first_byte)
         .value("total_ns", fetched.total)
         .value("body_bytes_per_s", rate(fetched));
-    if fetch.is_for_file() {
+    if fetch.is_download() {
         // The whole body was saved, or the fetch would have failed.
         fields.count("saved_bytes", fetched.body_bytes);
     }
@@ -69,10 +69,10 @@ pub fn fetch(fetch: &Fetch, report: &mut Report) {
 /// The error message for a host name that could not be resolved.
 #[derive(Debug, thiserror::Error)]
 #[error("could not resolve host {0}: {1}")]
-pub struct UnresolvedHost<H>(pub H, pub DnsError);
+pub(crate) struct UnresolvedHost<H>(pub H, pub DnsError);
 
 /// Returns the error message for a failed fetch.
-pub fn failure(error: FetchError, fetch: &Fetch) -> String {
+pub(crate) fn failure(error: FetchError, fetch: &Fetch) -> String {
     let (host, port) = (&fetch.url().host, fetch.url().port);
     match error {
         FetchError::Name(failure) => UnresolvedHost(host, failure).to_string(),

@@ -8,7 +8,7 @@ use crate::storage::Storage;
 use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use rayos_base::log::Level;
-use rayos_base::measurement::Visit;
+use rayos_base::measurement::MeasurementVisitor;
 use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::wall_clock::ClockAdjustment;
@@ -25,7 +25,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 };
 
 fn new(cx: &mut KernelContext) -> Box<dyn Subsystem> {
-    let seed = u64::from_le_bytes(cx.seed());
+    let seed = u64::from_le_bytes(cx.random_bytes());
     Box::new(NetClients::new(seed, cx.boot()))
 }
 
@@ -83,7 +83,7 @@ impl Subsystem for NetClients {
         visit(&self.fetches.usage("HTTP_FETCHES_MAX"));
     }
 
-    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
         self.resolver().counters.visit(&[], visit);
     }
 }

@@ -14,7 +14,7 @@ const BYTES: ArgumentKind = ArgumentKind::Number {
     max: CLUSTER_MESSAGE_BYTES_MAX as u64,
 };
 
-pub const COMMANDS: CommandTable = &[command(
+pub(super) const COMMANDS: CommandTable = &[command(
     Group::Cluster,
     "cluster",
     "show the nodes of the cluster and the messages between them",

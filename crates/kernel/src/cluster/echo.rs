@@ -9,15 +9,15 @@ use rayos_base::time::{Duration, Instant};
 use rayos_peer::{CLUSTER_ECHOES_MAX, ClusterChannel, ClusterSendError, ClusterTransport};
 
 /// The timeout of an echo. The request and the reply each have a lifetime of one second in the transport.
-pub const ECHO_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const ECHO_TIMEOUT: Duration = Duration::from_secs(2);
 
 const REQUEST: u8 = 0;
 const REPLY: u8 = 1;
 /// Size of the header: kind and sequence number.
-pub const ECHO_BYTES_MIN: usize = 9;
+pub(super) const ECHO_BYTES_MIN: usize = 9;
 
 #[derive(Default)]
-pub struct EchoService {
+pub(super) struct EchoService {
     waiting: Vec<Echo, CLUSTER_ECHOES_MAX>,
     next_number: u64,
     refused: u64,
@@ -32,7 +32,7 @@ struct Echo {
 }
 
 impl EchoService {
-    pub fn ping(
+    pub(super) fn ping(
         &mut self,
         now: Instant,
         transport: &mut ClusterTransport,
@@ -59,8 +59,8 @@ impl EchoService {
     }
 
     /// Replies to incoming echo requests, and matches incoming replies to pending requests.
-    pub fn receive(&mut self, now: Instant, transport: &mut ClusterTransport) {
-        while let Some((from, message)) = transport.take(ClusterChannel::Echo) {
+    pub(super) fn receive(&mut self, now: Instant, transport: &mut ClusterTransport) {
+        while let Some((from, message)) = transport.next_message(ClusterChannel::Echo) {
             let Some(([kind, number @ ..], _)) = message.split_first_chunk::<ECHO_BYTES_MIN>()
             else {
                 continue;
@@ -80,7 +80,7 @@ impl EchoService {
         }
     }
 
-    pub fn step(&mut self, now: Instant) {
+    pub(super) fn step(&mut self, now: Instant) {
         while self.next_deadline().is_some_and(|at| at <= now)
             && let Some(echo) = self.waiting.remove(0)
         {
@@ -88,12 +88,12 @@ impl EchoService {
         }
     }
 
-    pub fn next_deadline(&self) -> Option<Instant> {
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
         let first = self.waiting.first()?;
         Some(first.since + ECHO_TIMEOUT)
     }
 
-    pub fn usage(&self) -> Usage {
+    pub(super) fn usage(&self) -> Usage {
         usage!(CLUSTER_ECHOES_MAX, used: self.waiting.len(), refused: self.refused)
     }
 }

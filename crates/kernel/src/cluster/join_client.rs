@@ -7,11 +7,11 @@ use core::net::IpAddr;
 use rayos_base::oneshot::Sender;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
-use rayos_peer::{CLUSTER_PORT, JoinOutcome, Joiner};
+use rayos_peer::{CLUSTER_PORT, JoinHandshake, JoinOutcome};
 use rayos_socket::packet::Endpoint;
 
-pub struct JoinClient {
-    joiner: Joiner,
+pub(super) struct JoinClient {
+    joiner: JoinHandshake,
     /// The client's socket, which is bound to an ephemeral port on first use.
     socket: Option<UdpSocket>,
     to: Endpoint,
@@ -19,7 +19,11 @@ pub struct JoinClient {
 }
 
 impl JoinClient {
-    pub const fn new(joiner: Joiner, address: IpAddr, reply: Sender<JoinOutcome>) -> Self {
+    pub(super) const fn new(
+        joiner: JoinHandshake,
+        address: IpAddr,
+        reply: Sender<JoinOutcome>,
+    ) -> Self {
         let port = CLUSTER_PORT;
         Self {
             joiner,
@@ -30,7 +34,7 @@ impl JoinClient {
     }
 
     /// Advances the exchange. Returns whether it has ended.
-    pub fn step(&mut self, cx: &mut KernelContext) -> bool {
+    pub(super) fn step(&mut self, cx: &mut KernelContext) -> bool {
         let now = cx.now();
         let mut outcome = self.joiner.check_timeout(now);
         cx.with(|network: &mut Network, cx| {
@@ -63,7 +67,7 @@ impl JoinClient {
         outcome.is_some() || self.reply.is_closed()
     }
 
-    pub fn next_deadline(&self) -> Instant {
+    pub(super) fn next_deadline(&self) -> Instant {
         self.joiner.next_deadline()
     }
 }

@@ -5,7 +5,7 @@ mod echo;
 mod join_client;
 pub mod kv;
 pub mod notary;
-pub mod objects;
+pub(crate) mod objects;
 pub mod overlays;
 mod subsystem;
 pub mod traces;

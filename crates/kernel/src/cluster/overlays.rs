@@ -7,7 +7,7 @@
 
 use super::Cluster;
 use crate::net::fabric::PORT_QUEUES;
-use crate::net::fabric::tunnel::{OverlayHost, SEAL_BYTES, TunnelCipher};
+use crate::net::fabric::tunnel::{CIPHER_TRAILER_BYTES, OverlayHost, TunnelCipher};
 use crate::net::network::Network;
 use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
@@ -65,7 +65,7 @@ impl TunnelCipher for Rc<RefCell<PairKeys>> {
         let mut keys = self.borrow_mut();
         keys.sent[usize::from(lane)] += 1;
         let number = u64::from(lane) << LANE_SHIFT | keys.sent[usize::from(lane)];
-        let (frame, seal) = bytes.split_at_mut(bytes.len() - SEAL_BYTES);
+        let (frame, seal) = bytes.split_at_mut(bytes.len() - CIPHER_TRAILER_BYTES);
         seal[..TAG_BYTES].copy_from_slice(&cipher::seal(&keys.sending, number, &[], frame));
         seal[TAG_BYTES..].copy_from_slice(&number.to_be_bytes());
     }
@@ -114,7 +114,7 @@ impl Overlays {
             .or_insert_with(|| {
                 self.announce_at = Some(now);
                 Pairing {
-                    own_share: cx.seed(),
+                    own_share: cx.random_bytes(),
                     peer_share: None,
                     address,
                     last_seen: now,
@@ -185,7 +185,10 @@ impl Overlays {
 
 impl Subsystem for Overlays {
     fn step(&mut self, cx: &mut KernelContext) {
-        while let Some((node, message)) = cx.get_mut::<Cluster>().take(ClusterChannel::Overlays) {
+        while let Some((node, message)) = cx
+            .get_mut::<Cluster>()
+            .next_message(ClusterChannel::Overlays)
+        {
             if let Ok(announcement) = postcard::from_bytes(message) {
                 self.on_announcement(cx, node, announcement);
             }

@@ -12,7 +12,7 @@ use core::net::IpAddr;
 use rayos_base::digest::sha256;
 use rayos_base::fixed::Text;
 use rayos_base::log::Level;
-use rayos_base::measurement::{Value, Visit, emit};
+use rayos_base::measurement::{MeasurementVisitor, Value, emit};
 use rayos_base::metric::Usage;
 use rayos_base::oneshot::Sender;
 use rayos_base::pause::PauseCursor;
@@ -21,7 +21,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_peer::bulk::{self, BulkStreams};
 use rayos_peer::{
     CLUSTER_PORT, ClusterChannel, ClusterPeerStatus, ClusterSendError, ClusterTransport,
-    JoinOutcome, JoinToken, Joiner, Key, PeerState, TransportConfig,
+    JoinHandshake, JoinOutcome, JoinToken, Key, PeerState, TransportConfig,
 };
 use rayos_tcp::segment::SendError;
 
@@ -99,7 +99,7 @@ impl Cluster {
         reply: Sender<JoinOutcome>,
     ) -> Result<(), &'static str> {
         let node = self.join_node_id()?;
-        let joiner = Joiner::new(cx.now(), node, token, cx.seed());
+        let joiner = JoinHandshake::new(cx.now(), node, token, cx.random_bytes());
         self.join_client = Some(JoinClient::new(joiner, address, reply));
         Ok(())
     }
@@ -119,7 +119,7 @@ impl Cluster {
     }
 
     /// Streams to other nodes; `None` outside of a cluster.
-    pub fn bulk(&mut self) -> Option<&mut BulkStreams> {
+    pub fn bulk_streams(&mut self) -> Option<&mut BulkStreams> {
         self.member.as_mut().map(|member| &mut member.bulk)
     }
 
@@ -145,8 +145,8 @@ impl Cluster {
     }
 
     /// Returns the oldest message of a channel and its sender. The next call releases the message.
-    pub fn take(&mut self, channel: ClusterChannel) -> Option<(u8, &[u8])> {
-        self.transport_mut()?.take(channel)
+    pub fn next_message(&mut self, channel: ClusterChannel) -> Option<(u8, &[u8])> {
+        self.transport_mut()?.next_message(channel)
     }
 
     /// Other nodes seen since boot.
@@ -214,7 +214,7 @@ impl Cluster {
 
 impl Member {
     fn skip_pauses(&mut self, now: Instant, cx: &KernelContext) {
-        if let Some(pause) = cx.pauses.take(now, &mut self.pause_cursor) {
+        if let Some(pause) = cx.pauses.pause_since(now, &mut self.pause_cursor) {
             self.transport.on_pause(pause);
             self.bulk.on_pause(pause);
         }
@@ -231,9 +231,9 @@ impl Member {
             key,
             peers,
             memory_bytes: cx.memory().total_bytes,
-            seed: cx.seed(),
+            seed: cx.random_bytes(),
         };
-        let opened = cx.get_mut::<Network>().open_datagrams(CLUSTER_PORT);
+        let opened = cx.get_mut::<Network>().open_udp_port(CLUSTER_PORT);
         let socket = opened.inspect_err(|error| {
             cx.write_log(Level::Error, "cluster", format_args!("{error}"));
         });
@@ -243,7 +243,7 @@ impl Member {
             authority_secret: sha256(&[b"rayos tls authority", &key]),
             echoes: EchoService::default(),
             traces: ClusterTraces::default(),
-            bulk: BulkStreams::new(u64::from_le_bytes(cx.seed())),
+            bulk: BulkStreams::new(u64::from_le_bytes(cx.random_bytes())),
             has_backlog: false,
             reseed_at: cx.now() + RESEED_INTERVAL,
             pause_cursor: PauseCursor::default(),
@@ -276,7 +276,7 @@ impl Subsystem for Cluster {
         member.traces.receive(&mut member.transport, &cx.spans);
     }
 
-    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
         if let Some(transport) = self.transport() {
             transport.counters().visit(&[], visit);
             let gone = self.peers().filter(|peer| peer.state == PeerState::Gone);
@@ -305,7 +305,7 @@ impl Subsystem for Cluster {
         member.skip_pauses(now, cx);
         if now >= member.reseed_at {
             member.reseed_at = now + RESEED_INTERVAL;
-            member.transport.reseed(&cx.seed());
+            member.transport.reseed(&cx.random_bytes());
         }
         let subnet = cx.get::<Network>().view().peer_network();
         let broadcast = subnet.and_then(|own| own.broadcast());

@@ -115,7 +115,7 @@ impl AlertRule {
     }
 
     /// The name and the rule, as `parse` reads them.
-    pub fn line(&self) -> RuleLine {
+    pub fn to_line(&self) -> RuleLine {
         Text::format(format_args!("{} {}", self.name, self.text))
     }
 
@@ -307,7 +307,7 @@ mod tests {
             set.text.as_str(),
             "disk_latency > 20ms for 1m severity=info"
         );
-        assert_eq!(AlertRule::parse(&set.line()), Ok(set));
+        assert_eq!(AlertRule::parse(&set.to_line()), Ok(set));
     }
 
     #[test]

@@ -29,7 +29,7 @@ use rayos_ssh::Fingerprint;
 use values::{NtpKey, TestServiceSet};
 
 pub mod alert_rule;
-pub mod foresight;
+pub(crate) mod foresight;
 pub mod limits;
 #[cfg(test)]
 mod tests;
@@ -255,7 +255,7 @@ impl Config {
             "reserve" => self.foresight.reserve = ReservePolicy::parse(value)?,
             "recover" => self.foresight.automatic = StrategySet::parse(value)?,
             "keymap" => self.keymap = parse_keymap(value)?,
-            "heap" => self.memory.heap_bytes = Some(memory_settings::parse_heap(value)?),
+            "heap" => self.memory.heap_bytes = Some(memory_settings::parse_heap_size(value)?),
             "heap-debug" => self.memory.heap_debug = memory_settings::parse_heap_debug(value)?,
             "compress" => self.memory.compression = CompressionLevel::parse(value)?,
             "overcommit" => self.memory.overcommit_percent = parse_overcommit(value)?,
@@ -275,11 +275,11 @@ impl Config {
             "hosts" => self.hosts = parse_hosts(value)?,
             "ntp" => self.time_servers = parse_time_servers(value)?,
             "token" => self.token = Some(Token::parse(value)?),
-            "node" => self.cluster.node = Some(membership::parse_node(value)?),
-            "cluster-key" => self.cluster.key = Some(membership::parse_key(value)?),
+            "node" => self.cluster.node = Some(membership::parse_node_id(value)?),
+            "cluster-key" => self.cluster.key = Some(membership::parse_cluster_key(value)?),
             "peers" => self.cluster.peers = membership::parse_peers(value)?,
             "region" => self.cluster.region = Some(membership::parse_region(value)?),
-            "link" => self.cluster.link_mbit_per_s = Some(membership::parse_link(value)?),
+            "link" => self.cluster.link_mbit_per_s = Some(membership::parse_link_speed(value)?),
             "founders" => {
                 self.cluster.bootstrap_nodes = Some(membership::parse_bootstrap_nodes(value)?)
             }
@@ -305,7 +305,7 @@ impl Config {
             "tpm" => self.is_tpm_used = parse_on_off(value)?,
             "disk-key" => self.disk_key = Some(Secret::parse(value)?),
             "ssh-key" => self.add_ssh_key(value)?,
-            "tpm-owner" => self.tpm_owner = Some(Secret::parse_foreign(value)?),
+            "tpm-owner" => self.tpm_owner = Some(Secret::parse_external(value)?),
             "virtio_mmio.device" => self.add_mmio(value)?,
             _ => return Err("unknown key"),
         }
@@ -337,7 +337,7 @@ impl Config {
     }
 
     fn add_alert(&mut self, value: &str) -> Result<(), &'static str> {
-        let added = self.alerts.push(AlertRule::parse(value)?.line());
+        let added = self.alerts.push(AlertRule::parse(value)?.to_line());
         added.map_err(|_| "at most 8 alerts can be set; add others in the shell")
     }
 }

@@ -7,7 +7,7 @@
 
 pub mod health;
 pub mod predict;
-pub mod recover;
+pub(crate) mod recover;
 
 use self::health::Health;
 use self::predict::Predictor;
@@ -18,11 +18,11 @@ use crate::net::network::Network;
 use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
 use crate::workloads::containers::Containers;
 use alloc::boxed::Box;
-use health::commands::Injection;
+use health::commands::FaultInjection;
 use predict::{CONNECTIONS, CONTAINER_CPU, MEMORY, Totals};
 use rayos_base::failure::Failure;
 use rayos_base::log::Level;
-use rayos_base::measurement::Visit;
+use rayos_base::measurement::MeasurementVisitor;
 use rayos_base::metric::Usage;
 use rayos_base::oneshot::Receiver;
 use rayos_base::time::{Duration, Instant};
@@ -56,7 +56,7 @@ pub struct Foresight {
     sampler: health::signals::SignalSampler,
     /// The running recovery action.
     action: Option<RunningTask>,
-    injection: Injection,
+    injection: FaultInjection,
 }
 
 impl Foresight {
@@ -74,7 +74,7 @@ impl Foresight {
             is_deferred: false,
             sampler: health::signals::SignalSampler::default(),
             action: None,
-            injection: Injection::default(),
+            injection: FaultInjection::default(),
         }
     }
 
@@ -95,7 +95,7 @@ impl Foresight {
             (now + Duration::from_nanos(SAMPLE_PERIOD.as_nanos() / 2)).next_multiple(SAMPLE_PERIOD);
         self.injection.step(cx);
         let mut totals = Totals::of_machine(cx);
-        let mut gauges = health::signals::Gauges::default();
+        let mut gauges = health::signals::SignalGauges::default();
         cx.visit_without_limits(&mut |measurement| {
             totals.add(measurement);
             gauges.record(measurement);
@@ -118,7 +118,7 @@ impl Foresight {
     /// Returns the reserves that are kept free: memory in bytes, TCP connections, and CPU in percent of a core.
     fn reserves(&self) -> [u64; 3] {
         [MEMORY, CONNECTIONS, CONTAINER_CPU]
-            .map(|it| self.predictor.growth(it) * self.reserve.percent() / 100)
+            .map(|it| self.predictor.forecast_growth(it) * self.reserve.percent() / 100)
     }
 
     fn apply_reserves(&self, cx: &mut KernelContext) {
@@ -169,7 +169,7 @@ impl Subsystem for Foresight {
         }
     }
 
-    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
         self.predictor.counters.visit(&[], visit);
         self.health.counters.visit(&[], visit);
         self.recovery.counters.visit(&[], visit);

@@ -58,7 +58,7 @@ pub enum AuditEvent {
 }
 
 #[derive(Default)]
-pub struct Audit {
+pub(super) struct DeviceAuditLog {
     /// The audit records. The queue never grows beyond its initial capacity.
     pub records: VecDeque<AuditRecord>,
     pub overwritten: u64,
@@ -70,15 +70,15 @@ pub struct Audit {
     uses: SparseTable<[Option<u64>; Capability::ALL.len()]>,
 }
 
-impl Audit {
-    pub fn new() -> Self {
+impl DeviceAuditLog {
+    pub(super) fn new() -> Self {
         Self {
             records: VecDeque::with_capacity(DEVICE_AUDIT_MAX),
             ..Self::default()
         }
     }
 
-    pub fn on_refused(&mut self, now: Instant, error: &AdmitError) {
+    pub(super) fn on_refused(&mut self, now: Instant, error: &AdmitError) {
         match error {
             AdmitError::Quota(error) => self.on_denied(now, error),
             AdmitError::Capability(error) => self.on_forbidden(now, error),
@@ -101,7 +101,7 @@ impl Audit {
         self.capability_denials[key.0][key.1] = Some(self.push(now, error.tenant, event));
     }
 
-    pub fn on_used(&mut self, now: Instant, tenant: Tenant, capability: Capability) {
+    pub(super) fn on_used(&mut self, now: Instant, tenant: Tenant, capability: Capability) {
         let key = (tenant.index(), capability.index());
         if let Some(AuditEvent::Used { times, .. }) = self.mergeable(now, self.uses[key.0][key.1]) {
             *times += 1;
@@ -134,7 +134,7 @@ impl Audit {
     }
 
     /// Adds a record; returns its number.
-    pub fn push(&mut self, at: Instant, tenant: Tenant, event: AuditEvent) -> u64 {
+    pub(super) fn push(&mut self, at: Instant, tenant: Tenant, event: AuditEvent) -> u64 {
         if self.records.len() == DEVICE_AUDIT_MAX {
             self.records.pop_front();
             self.overwritten += 1;
@@ -156,7 +156,7 @@ impl Audit {
         (now.since(record.at) < MERGE_WINDOW).then_some(&mut record.event)
     }
 
-    pub fn usage(&self) -> Usage {
-        usage!(DEVICE_AUDIT_MAX, used: self.records.len()).ring()
+    pub(super) fn usage(&self) -> Usage {
+        usage!(DEVICE_AUDIT_MAX, used: self.records.len()).evicting()
     }
 }

@@ -5,7 +5,7 @@
 //! Invariants: usage never exceeds the limit in force when it was charged; a denied operation is not charged.
 
 mod audit;
-pub mod limits;
+pub(crate) mod limits;
 mod resource;
 
 pub use audit::{AuditEvent, AuditRecord, MERGE_WINDOW as DENIAL_MERGE_WINDOW};
@@ -14,7 +14,7 @@ pub use resource::{DeviceClass, InputKind, Operation, QuotaKind, Resource};
 use crate::handlers::limits::{
     BLOCK_TENANT_REQUESTS_MAX, GPU_TENANT_BYTES, GPU_TENANT_COMMANDS_MAX,
 };
-use audit::Audit;
+use audit::DeviceAuditLog;
 use core::fmt;
 use rayos_base::capability::{
     Capability, CapabilityDenial, CapabilityRequest, CapabilitySet, ConcurrencyTicket, Grants,
@@ -34,7 +34,7 @@ use rayos_drivers::limits::INPUT_TENANT_EVENTS_MAX;
 pub struct DeviceHandlers {
     tenants: SparseTable<TenantState>,
     grants: Grants,
-    audit: Audit,
+    audit: DeviceAuditLog,
 }
 
 #[derive(Clone)]
@@ -84,7 +84,7 @@ pub struct QuotaView {
 
 /// The quotas that an operation uses.
 #[derive(Default)]
-struct Cost {
+struct QuotaCharges {
     bound: Option<(Resource, u64)>,
     held: Option<(Resource, u64)>,
     rate: Option<(Resource, u64)>,
@@ -97,7 +97,7 @@ impl DeviceHandlers {
         Self {
             tenants,
             grants: Grants::new(),
-            audit: Audit::new(),
+            audit: DeviceAuditLog::new(),
         }
     }
 
@@ -161,7 +161,7 @@ impl DeviceHandlers {
         port: impl FnOnce() -> Option<u16>,
     ) -> Result<Option<ConcurrencyTicket>, AdmitError> {
         let (subject, capability) = (Subject::Tenant(tenant), operation.capability());
-        let cost = Cost::of(operation);
+        let cost = QuotaCharges::of(operation);
         let state = &mut self.tenants[tenant.index()];
         if self.grants.check_fast(now, subject, capability) {
             let taken = state.try_charge(now, tenant, &cost);
@@ -185,7 +185,7 @@ impl DeviceHandlers {
         }
         match passed.ticket {
             // Release the ticket now, because callers do not call `release` for operations that hold no resources.
-            Some(ticket) if !operation.is_held() => self.grants.release(ticket),
+            Some(ticket) if !operation.needs_release() => self.grants.release(ticket),
             ticket => return Ok(ticket),
         }
         Ok(None)
@@ -201,7 +201,7 @@ impl DeviceHandlers {
         if let Some(ticket) = ticket {
             self.grants.release(ticket);
         }
-        if let Some((resource, amount)) = Cost::of(operation).held {
+        if let Some((resource, amount)) = QuotaCharges::of(operation).held {
             let quota = &mut self.tenants[tenant.index()].quotas[resource.index()];
             invariant!(
                 quota.used >= amount,
@@ -309,11 +309,16 @@ impl DeviceHandlers {
             (BlockRequests, usage!(BLOCK_TENANT_REQUESTS_MAX, used: 0u64)),
             (InputQueue, usage!(INPUT_TENANT_EVENTS_MAX, used: 0u64)),
         ] {
-            visit(&usage.high_water(0).ring());
+            visit(&usage.high_water(0).evicting());
             for state in self.tenants.entries().iter().skip(1) {
                 let quota = &state.quotas[resource.index()];
                 // Report a ring, so that a full quota does not count as overload: tenants are expected to reach it.
-                visit(&usage.used(quota.used).high_water(quota.high_water).ring());
+                visit(
+                    &usage
+                        .used(quota.used)
+                        .high_water(quota.high_water)
+                        .evicting(),
+                );
             }
         }
         visit(&self.audit.usage());
@@ -338,7 +343,12 @@ impl TenantState {
     }
 
     /// Charges all quotas that the operation needs, or none.
-    fn try_charge(&mut self, now: Instant, tenant: Tenant, cost: &Cost) -> Result<(), QuotaError> {
+    fn try_charge(
+        &mut self,
+        now: Instant,
+        tenant: Tenant,
+        cost: &QuotaCharges,
+    ) -> Result<(), QuotaError> {
         let over = |resource, requested, limit, ready_at| QuotaError {
             tenant,
             resource,
@@ -394,7 +404,7 @@ impl QuotaState {
     }
 }
 
-impl Cost {
+impl QuotaCharges {
     fn of(operation: Operation) -> Self {
         match operation {
             Operation::GpuAllocate { bytes } => Self::held(Resource::GpuMemory, bytes),

@@ -211,7 +211,7 @@ impl Operation {
     }
 
     /// Whether the operation holds resources until `release`.
-    pub const fn is_held(self) -> bool {
+    pub const fn needs_release(self) -> bool {
         !matches!(
             self,
             Self::NetworkReceive { .. } | Self::NetworkSend { .. } | Self::ConsoleWrite { .. }

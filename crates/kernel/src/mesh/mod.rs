@@ -3,6 +3,6 @@
 //! `balancer` proxies TCP and UDP, and `gateway` runs the HTTP gateway of `rayos_proxy`. Both use that crate's back end
 //! groups, health checks and selection algorithms.
 
-pub mod balancer;
-pub mod gateway;
+pub(crate) mod balancer;
+pub(crate) mod gateway;
 mod overview;

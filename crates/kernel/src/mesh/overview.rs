@@ -9,7 +9,7 @@ use rayos_proxy::group::BackendGroup;
 use rayos_proxy::probe::HealthCheck;
 
 /// A subsystem that has groups of back ends, each with a name.
-pub trait BackendGroups: Subsystem {
+pub(super) trait BackendGroups: Subsystem {
     fn groups(&self) -> impl Iterator<Item = (&str, &BackendGroup)>;
 }
 
@@ -22,7 +22,7 @@ fn rows<G: BackendGroups>(
     })
 }
 
-pub fn backends<G: BackendGroups>(
+pub(super) fn backends<G: BackendGroups>(
     _: &Call,
     cx: &KernelContext,
     report: &mut Report,
@@ -35,7 +35,7 @@ pub fn backends<G: BackendGroups>(
     Ok(())
 }
 
-pub fn health<G: BackendGroups>(
+pub(super) fn health<G: BackendGroups>(
     _: &Call,
     cx: &KernelContext,
     report: &mut Report,
@@ -53,7 +53,7 @@ pub fn health<G: BackendGroups>(
     Ok(())
 }
 
-pub fn breakers<G: BackendGroups>(
+pub(super) fn breakers<G: BackendGroups>(
     _: &Call,
     cx: &KernelContext,
     report: &mut Report,
@@ -66,7 +66,7 @@ pub fn breakers<G: BackendGroups>(
     Ok(())
 }
 
-pub fn metrics<G: BackendGroups>(
+pub(super) fn metrics<G: BackendGroups>(
     _: &Call,
     cx: &KernelContext,
     report: &mut Report,

@@ -135,7 +135,7 @@ impl Rx<'_> {
             mac,
         };
         let tx = &mut self.tx;
-        if is_conflict && tx.stack.conflicts.on_claim(tx.now, conflict) {
+        if is_conflict && tx.stack.conflicts.on_conflict(tx.now, conflict) {
             tx.send_arp_announcement(ingress.interface, source);
         }
         if operation == ArpOperation::Request && is_for_us && mac.is_unicast() {
@@ -168,7 +168,7 @@ pub struct AddressDefence {
 
 impl AddressDefence {
     /// Records that another host claims our address. Returns whether to defend it with an announcement now.
-    pub fn on_claim(&mut self, now: Instant, conflict: AddressConflict) -> bool {
+    pub fn on_conflict(&mut self, now: Instant, conflict: AddressConflict) -> bool {
         let is_due = self
             .defended_at
             .is_none_or(|before| now.since(before) >= DEFEND_INTERVAL);

@@ -31,7 +31,7 @@ impl Rx<'_> {
     }
 
     /// Sends a command to one interface's DHCP client, or to all clients.
-    pub fn command_dhcp(
+    pub fn run_dhcp_command(
         &mut self,
         interface: Option<usize>,
         command: rayos_dhcp::DhcpCommand,

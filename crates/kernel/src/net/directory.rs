@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use rayos_socket::packet::Endpoint;
 
 /// The servers of each service, with their regions.
-pub type ServiceListings = BTreeMap<String, Vec<(Endpoint, Option<String>)>>;
+pub(crate) type ServiceListings = BTreeMap<String, Vec<(Endpoint, Option<String>)>>;
 
 #[derive(Default)]
 pub struct ServiceDirectory {

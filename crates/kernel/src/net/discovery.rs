@@ -220,7 +220,7 @@ impl Rx<'_> {
         };
         let iface = &mut self.tx.stack.interfaces[ingress.interface];
         if is_solicited {
-            iface.slaac.on_neighbour(target);
+            iface.slaac.on_neighbour_advertisement(target);
         }
         if iface.slaac.is_tentative(target) {
             iface.slaac.on_duplicate(target);

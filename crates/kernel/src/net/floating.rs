@@ -23,7 +23,7 @@ use rayos_socket::packet::protocol;
 const HELD_BYTES_MAX: usize = 128 << 10;
 
 /// Maps each floating address to the address of the node that currently holds it.
-pub type FloatingRoutes = BTreeMap<IpAddr, IpAddr>;
+pub(super) type FloatingRoutes = BTreeMap<IpAddr, IpAddr>;
 
 #[derive(Default)]
 pub struct FloatingAddresses {
@@ -41,10 +41,10 @@ struct HeldSegments {
 
 impl Network {
     /// Updates the routes; does nothing on a machine without a cluster interface.
-    pub fn route_floating(&mut self, change: impl FnOnce(&mut FloatingRoutes)) {
+    pub fn update_floating_routes(&mut self, change: impl FnOnce(&mut FloatingRoutes)) {
         let (floating, interfaces) = (&mut self.stack.floating, &mut self.stack.interfaces);
         if let Some(own) = self.links.config.lan
-            && let Some(index) = interfaces.owner(Tenant::KERNEL, own.address)
+            && let Some(index) = interfaces.find_by_address(Tenant::KERNEL, own.address)
             && let Some(interface) = interfaces.get_mut(index)
         {
             let mut gone = floating.routes.clone();
@@ -67,7 +67,7 @@ impl Network {
         self.stack.floating.routes.contains_key(&address)
     }
 
-    /// Buffers TCP segments for this address until `release_held`.
+    /// Buffers TCP segments for this address until `release_held_segments`.
     pub fn hold_segments(&mut self, address: IpAddr) {
         self.stack.floating.held = Some(HeldSegments {
             address,
@@ -77,7 +77,7 @@ impl Network {
     }
 
     /// Delivers the buffered segments to the address's current node.
-    pub fn release_held(&mut self, cx: &mut KernelContext) {
+    pub fn release_held_segments(&mut self, cx: &mut KernelContext) {
         let held = self.stack.floating.held.take();
         let mut rx = self
             .stack
@@ -105,7 +105,10 @@ impl Rx<'_> {
         if !applies {
             return false;
         }
-        let is_here = stack.interfaces.owner(Tenant::KERNEL, to).is_some();
+        let is_here = stack
+            .interfaces
+            .find_by_address(Tenant::KERNEL, to)
+            .is_some();
         match stack.floating.held.as_mut().filter(|it| it.address == to) {
             Some(held) if held.bytes >= HELD_BYTES_MAX => {
                 self.drop_at(ingress.interface, DropReason::QueueFull)

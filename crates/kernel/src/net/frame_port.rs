@@ -10,7 +10,7 @@ const INVALID_PORT: u16 = 0;
 
 /// Returns the frame's remote port, or `None` for protocols without ports and for non-initial fragments. A malformed
 /// frame yields port 0.
-pub fn remote_port(frame: &[u8], direction: Direction) -> Option<u16> {
+pub(crate) fn remote_port(frame: &[u8], direction: Direction) -> Option<u16> {
     let Ok(frame) = EthernetFrame::new_checked(frame) else {
         return Some(INVALID_PORT);
     };

@@ -21,7 +21,7 @@ const IPV4_NEEDS_FRAGMENTS: u8 = 4;
 
 /// An ICMP error to send about a received packet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum IcmpError {
+pub(super) enum IcmpError {
     PortUnreachable,
     /// The protocol is not supported. `pointer` is the offset of the protocol number in the packet.
     ProtocolUnreachable {
@@ -247,7 +247,7 @@ impl Rx<'_> {
         self.tx
             .stack
             .interfaces
-            .owner(ingress.tenant, quoted.source)?;
+            .find_by_address(ingress.tenant, quoted.source)?;
         Some((quoted, quoted_sequence(inner)))
     }
 

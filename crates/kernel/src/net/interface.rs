@@ -25,7 +25,7 @@ use rayos_socket::packet::Direction;
 use smoltcp::wire::EthernetAddress;
 
 /// The index of the loopback interface, which is always first.
-pub const LOOPBACK: usize = 0;
+pub(crate) const LOOPBACK: usize = 0;
 
 /// The IPv6 minimum link MTU (RFC 8200 5).
 const IPV6_MTU_MIN: usize = 1280;
@@ -105,7 +105,7 @@ impl Interface {
     }
 
     /// Whether the interface listens to this multicast or broadcast address.
-    pub fn is_member(&self, group: IpAddr) -> bool {
+    pub fn is_in_group(&self, group: IpAddr) -> bool {
         match group {
             IpAddr::V4(group) => {
                 group == ALL_SYSTEMS || group == MDNS_GROUP || self.is_broadcast(group)
@@ -275,7 +275,7 @@ impl Interfaces {
     }
 
     /// The tenant's interface that has the address, even if it is down.
-    pub fn owner(&self, tenant: Tenant, address: IpAddr) -> Option<usize> {
+    pub fn find_by_address(&self, tenant: Tenant, address: IpAddr) -> Option<usize> {
         if address.is_loopback() {
             return Some(LOOPBACK);
         }

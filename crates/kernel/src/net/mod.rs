@@ -15,41 +15,41 @@
 //!   ARP packets; its outputs are payloads to send and addresses to probe, use or drop.
 //! - `rayos_firewall`: `check` returns a verdict for each complete IP packet.
 
-pub mod arp;
+pub(crate) mod arp;
 mod commands;
-pub mod counters;
+pub(crate) mod counters;
 mod dhcp;
-pub mod directory;
+pub(crate) mod directory;
 mod discovery;
 pub mod fabric;
 mod floating;
-pub mod frame_port;
+pub(crate) mod frame_port;
 mod icmp;
-pub mod interface;
+pub(crate) mod interface;
 pub mod ip;
-pub mod limits;
+pub(crate) mod limits;
 pub mod mdns;
-pub mod neighbours;
+pub(crate) mod neighbours;
 pub mod network;
 pub mod ntp;
 mod persist;
-pub mod ping;
+pub(crate) mod ping;
 mod quic_sockets;
-pub mod reassembly;
-pub mod routers;
-pub mod routes;
-pub mod rx;
+pub(crate) mod reassembly;
+pub(crate) mod routers;
+pub(crate) mod routes;
+pub(crate) mod rx;
 mod segmentation;
-pub mod service_sockets;
+pub(crate) mod service_sockets;
 pub mod services;
-pub mod slaac;
-pub mod stack;
+pub(crate) mod slaac;
+pub(crate) mod stack;
 mod subsystem;
 pub mod tls;
 pub mod transport;
-pub mod tx;
+pub(crate) mod tx;
 pub mod udp;
-pub mod vm_nics;
+pub(crate) mod vm_nics;
 
 #[cfg(test)]
 mod tests;

@@ -24,7 +24,7 @@ use crate::net::limits::{INTERFACES_MAX, LOOPBACK_FRAMES_MAX, ROUTERS_MAX};
 use alloc::boxed::Box;
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::limits::FRAMES_A_TICK_MAX;
-use rayos_base::measurement::{Value, Visit, emit};
+use rayos_base::measurement::{MeasurementVisitor, Value, emit};
 use rayos_base::metric::Usage;
 use rayos_base::network_port::NetworkPort;
 use rayos_base::tenant::Tenant;
@@ -166,7 +166,7 @@ impl Network {
         let mut is_empty = [is_received; NETWORK_PORTS_MAX];
         let mut rx = self.stack.rx(&mut self.tcp, now, nics, handlers);
         for frames in 0..FRAMES_A_TICK_MAX {
-            if !is_empty.contains(&false) || rx.tx.stack.udp.needs_reading(frames) {
+            if !is_empty.contains(&false) || rx.tx.stack.udp.should_pause_receive(frames) {
                 break;
             }
             for (index, is_empty) in is_empty.iter_mut().enumerate() {
@@ -208,7 +208,7 @@ impl Network {
         rx.tx.stack.firewall.step(now);
         self.test_host.step(rx.tcp, &mut rx.tx);
         self.tls.step(now, &mut self.tcp);
-        self.stack.pings.complete();
+        self.stack.pings.report_finished();
     }
 
     /// Sends pending segments and notifies the devices.
@@ -283,7 +283,7 @@ impl Network {
         &self.stack
     }
 
-    pub fn visit_measurements(&self, visit: &mut Visit<'_>) {
+    pub fn visit_measurements(&self, visit: &mut MeasurementVisitor<'_>) {
         for (_, interface) in self.stack.interfaces.iter() {
             let (labels, counters) = (&[("interface", &*interface.name)], &interface.counters);
             counters.visit(labels, visit);

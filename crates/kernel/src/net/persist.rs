@@ -52,7 +52,7 @@ impl Stack {
                     .all(|it| it.rule != rule)
                 {
                     firewall
-                        .add(rule, Some(count + 1))
+                        .add_rule(rule, Some(count + 1))
                         .map_err(|_| format!("{text}: too many rules"))?;
                     count += 1;
                 }

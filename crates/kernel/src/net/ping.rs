@@ -140,7 +140,7 @@ struct Ping {
 
 impl Network {
     /// Starts a ping whose statistics are sent to `reply` when it ends.
-    pub fn ping_for(
+    pub fn start_ping(
         &mut self,
         now: Instant,
         request: PingRequest,
@@ -221,7 +221,7 @@ impl Pings {
     }
 
     /// Reports finished pings, and stops those whose receiver was dropped.
-    pub(super) fn complete(&mut self) {
+    pub(super) fn report_finished(&mut self) {
         let has_ended = |ping: &Ping| ping.view.is_done || ping.reply.is_closed();
         while let Some(index) = self.pings.iter().position(has_ended)
             && let Some(ping) = self.pings.remove(index)

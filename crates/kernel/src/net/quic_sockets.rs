@@ -16,7 +16,7 @@ use rayos_http::quic::{Quic, QuicHandshakeResult, QuicPath};
 use rayos_socket::packet::protocol;
 
 /// Approximate time for a key exchange and a signature.
-const COST: Duration = Duration::from_micros(300);
+const HANDSHAKE_CPU_TIME: Duration = Duration::from_micros(300);
 /// The memory that QUIC may always use, so that a node with a full heap can still be administered.
 const BYTES_MIN: usize = 512 << 10;
 
@@ -50,7 +50,9 @@ impl QuicSockets {
         let now = cx.now();
         let quic = &mut self.http3.quic;
         quic.shared.now = now;
-        quic.shared.memory.set_spare(tls.spare_bytes + BYTES_MIN);
+        quic.shared
+            .memory
+            .set_spare_bytes(tls.spare_bytes + BYTES_MIN);
         for (serial, receiver) in self.jobs.extract_if(.., |(_, it)| it.is_ready()) {
             let result = receiver.try_recv().and_then(Result::ok);
             quic.on_job_done(serial, result.ok_or("internal TLS error"));
@@ -68,7 +70,7 @@ impl QuicSockets {
                 } else if tx
                     .stack
                     .interfaces
-                    .owner(Tenant::KERNEL, local.address)
+                    .find_by_address(Tenant::KERNEL, local.address)
                     .is_some()
                     || local.address.is_loopback()
                 {
@@ -123,9 +125,11 @@ impl QuicSockets {
             && let Some(config) = tls.config.clone()
             && let Some((serial, job)) = http3.quic.next_job()
         {
-            match config
-                .and_then(|config| cx.start_job(JobOptions::normal(COST), move || job.run(&config)))
-            {
+            match config.and_then(|config| {
+                cx.start_job(JobOptions::normal(HANDSHAKE_CPU_TIME), move || {
+                    job.run(&config)
+                })
+            }) {
                 Ok(receiver) => jobs.push((serial, receiver)),
                 Err(reason) => http3.quic.on_job_done(serial, Err(reason)),
             }
@@ -144,7 +148,7 @@ impl Network {
         if self.quic.socket_at(port).is_none() {
             let to_message =
                 |_: UdpError| "the UDP port cannot be opened; see net sockets and firewall list";
-            let socket = self.open_datagrams(port).map_err(to_message)?;
+            let socket = self.open_udp_port(port).map_err(to_message)?;
             self.quic.sockets.push((port, socket));
         }
         self.quic.http3.listen(port, service, requests as u64);

@@ -23,7 +23,7 @@ const NAME_SERVERS: u8 = 25;
 const OPTIONS_MAX: usize = 64;
 const ADDRESS_BYTES: usize = 16;
 /// The only prefix length used for autoconfiguration.
-pub const SLAAC_PREFIX_LENGTH: u8 = 64;
+pub(crate) const SLAAC_PREFIX_LENGTH: u8 = 64;
 /// The shortest on-link prefix accepted. A /32 is a whole provider's allocation, and no link is larger.
 const ON_LINK_PREFIX_MIN: u8 = 32;
 /// The IPv6 minimum MTU (RFC 8200 5); smaller advertised values are ignored.
@@ -400,7 +400,7 @@ fn seconds(seconds: u64) -> u32 {
 }
 
 /// The hardware address of a link-layer option on Ethernet.
-pub fn link_layer_address(option: &NdiscOption<&[u8]>) -> Option<EthernetAddress> {
+pub(crate) fn link_layer_address(option: &NdiscOption<&[u8]>) -> Option<EthernetAddress> {
     if option.data_len() != 1 {
         return None;
     }
@@ -409,7 +409,10 @@ pub fn link_layer_address(option: &NdiscOption<&[u8]>) -> Option<EthernetAddress
 }
 
 /// Calls `visit` for each option; `None` if one is malformed or there are too many.
-pub fn visit_options(mut bytes: &[u8], mut visit: impl FnMut(&NdiscOption<&[u8]>)) -> Option<()> {
+pub(crate) fn visit_options(
+    mut bytes: &[u8],
+    mut visit: impl FnMut(&NdiscOption<&[u8]>),
+) -> Option<()> {
     for _ in 0..OPTIONS_MAX {
         if bytes.is_empty() {
             return Some(());

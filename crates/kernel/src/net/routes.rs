@@ -138,7 +138,7 @@ impl PathMtuCache {
     }
 
     pub fn usage(&self) -> Usage {
-        usage!(PATH_MTUS_MAX, used: self.paths.len()).ring()
+        usage!(PATH_MTUS_MAX, used: self.paths.len()).evicting()
     }
 }
 

@@ -27,7 +27,7 @@ const TCP_HEADER_BYTES: usize = 20;
 
 /// Where and how a packet arrived.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Ingress {
+pub(crate) struct Ingress {
     pub interface: usize,
     pub tenant: Tenant,
     /// The source of the frame.
@@ -252,7 +252,7 @@ impl Rx<'_> {
         if !is_source_valid || destination.is_loopback() {
             return Some(DropReason::Source);
         }
-        if interface.is_member(destination) {
+        if interface.is_in_group(destination) {
             ingress.is_multicast = true;
             return None;
         }
@@ -461,7 +461,7 @@ impl Rx<'_> {
             self.drop_at(ingress.interface, DropReason::NotForUs);
             return Disposition::Recycle;
         }
-        match self.tx.stack.udp.listener(ingress.tenant, local) {
+        match self.tx.stack.udp.find_bound(ingress.tenant, local) {
             Some(socket) => Disposition::Enqueue(UdpDelivery {
                 socket,
                 endpoints,

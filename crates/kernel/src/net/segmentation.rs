@@ -105,7 +105,7 @@ impl ScatterGather {
     /// Pins newly submitted chunks and unpins completed ones.
     pub fn sync_pins(&mut self, nics: &mut dyn Nics, tcp: &mut Tcp) {
         while let Some(address) = self.submitted.pop() {
-            tcp.pin(address);
+            tcp.pin_chunk(address);
         }
         for (index, in_flight) in self.in_flight.iter_mut().enumerate() {
             if *in_flight > 0
@@ -113,7 +113,7 @@ impl ScatterGather {
             {
                 while let Some(address) = port.take_gathered() {
                     *in_flight -= 1;
-                    tcp.unpin(address);
+                    tcp.unpin_chunk(address);
                 }
             }
         }

@@ -23,7 +23,7 @@ use rayos_tcp::{ServicePorts, TcpStreams};
 
 const NOT_OPENED: &str = "the port cannot be opened; see net sockets and firewall list";
 
-pub type NameServers = Vec<IpAddr, NAME_SERVERS_MAX>;
+pub(crate) type NameServers = Vec<IpAddr, NAME_SERVERS_MAX>;
 
 impl Network {
     /// Listens on a kernel port and opens it in the firewall. Clients that send nothing are dropped after `timeout`.
@@ -69,16 +69,16 @@ impl Network {
     /// Like `close_service`, but also resets the accepted connections.
     pub fn abort_service(&mut self, services: &mut ServicePorts, port: u16) {
         self.close_service(services, port);
-        self.tcp.kill_clients_of(port);
+        self.tcp.kill_inbound_on_port(port);
     }
 
     /// Binds a kernel UDP port and opens it in the firewall.
-    pub fn open_datagrams(&mut self, port: u16) -> Result<UdpSocket, UdpError> {
-        self.stack.open_datagrams(port)
+    pub fn open_udp_port(&mut self, port: u16) -> Result<UdpSocket, UdpError> {
+        self.stack.open_udp_port(port)
     }
 
-    /// Undoes `open_datagrams`.
-    pub fn close_datagrams(
+    /// Undoes `open_udp_port`.
+    pub fn close_udp_port(
         &mut self,
         now: Instant,
         (nics, handlers): (&mut dyn Nics, &mut DeviceHandlers),
@@ -180,7 +180,9 @@ impl Stack {
     /// Whether the address belongs to this machine.
     pub fn is_local_address(&self, address: IpAddr) -> bool {
         let interfaces = &self.interfaces;
-        interfaces.owner(Tenant::KERNEL, address).is_some()
+        interfaces
+            .find_by_address(Tenant::KERNEL, address)
+            .is_some()
     }
 
     /// The configured DNS servers, or else those from DHCP leases and router advertisements.
@@ -223,7 +225,7 @@ impl Stack {
     }
 
     /// Binds a kernel UDP port and opens it in the firewall.
-    pub fn open_datagrams(&mut self, port: u16) -> Result<UdpSocket, UdpError> {
+    pub fn open_udp_port(&mut self, port: u16) -> Result<UdpSocket, UdpError> {
         let socket = self.udp.bind(Tenant::KERNEL, None, port, &mut self.prng)?;
         let offered = self.firewall.open_port(Tenant::KERNEL, protocol::UDP, port);
         if offered.is_err() {

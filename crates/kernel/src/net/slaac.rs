@@ -179,7 +179,7 @@ impl Slaac {
     }
 
     /// Handles a solicited neighbour advertisement, which may confirm a new router.
-    pub fn on_neighbour(&mut self, address: Ipv6Addr) {
+    pub fn on_neighbour_advertisement(&mut self, address: Ipv6Addr) {
         if self.routers.on_reachable(address) {
             self.has_changed = true;
             if self.routers.has_reachable_default() {
@@ -200,7 +200,7 @@ impl Slaac {
     }
 
     /// The next action; call until it returns `None`.
-    pub fn next_due(&mut self, now: Instant) -> Option<SlaacAction> {
+    pub fn next_action(&mut self, now: Instant) -> Option<SlaacAction> {
         self.expire(now);
         if core::mem::take(&mut self.has_changed) {
             return Some(SlaacAction::Changed);

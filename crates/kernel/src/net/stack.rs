@@ -38,7 +38,7 @@ use rayos_socket::packet_buffer::{PacketBuffer, PacketPool, PacketPools};
 use rayos_tcp::Tcp;
 use rayos_tcp::segment::SendError;
 
-pub const ETHERNET_HEADER_BYTES: usize = 14;
+pub(crate) const ETHERNET_HEADER_BYTES: usize = 14;
 /// Number of large buffers reserved for fragmenting outgoing datagrams. Reassembly cannot use them.
 const LONG_FRAMES_FOR_SENDING: usize = 2;
 
@@ -140,7 +140,7 @@ impl Stack {
         }
     }
 
-    pub const fn identification(&mut self) -> u32 {
+    pub const fn next_fragment_id(&mut self) -> u32 {
         self.next_identification = self.next_identification.wrapping_add(1);
         self.next_identification
     }
@@ -192,7 +192,7 @@ impl Rx<'_> {
         for index in 0..self.tx.stack.interfaces.len() {
             while let Some(iface) = self.tx.stack.interfaces.get_mut(index)
                 && iface.is_up
-                && let Some(due) = iface.slaac.next_due(now)
+                && let Some(due) = iface.slaac.next_action(now)
             {
                 let sent = match due {
                     SlaacAction::SendDadProbe(address) => self.tx.send_dad_probe(index, address),

@@ -4,7 +4,7 @@ use super::network::{Network, NetworkConfig, Nics};
 use crate::subsystem::{KernelContext, Machine, SavedSettings, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use rayos_base::log::Level;
-use rayos_base::measurement::Visit;
+use rayos_base::measurement::MeasurementVisitor;
 use rayos_base::membership::CLUSTER_PREFIX;
 use rayos_base::metric::Usage;
 use rayos_base::network_port::NetworkPort;
@@ -44,7 +44,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 fn network_config(cx: &mut KernelContext) -> NetworkConfig {
     let memory_bytes = cx.memory().total_bytes;
     let share = memory_bytes.saturating_sub(RESERVED_BYTES) / BUFFER_MEMORY_DIVISOR;
-    let secret = cx.seed();
+    let secret = cx.random_bytes();
     let config = &cx.boot().config;
     NetworkConfig {
         secret,
@@ -130,7 +130,7 @@ impl Subsystem for Network {
         }
     }
 
-    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
         Network::visit_measurements(self, visit);
         self.tls.counters.visit(&[], visit);
         self.quic.http3.counters.visit(&[], visit);

@@ -6,7 +6,7 @@ use core::net::IpAddr;
 use rayos_base::network_port::Offload;
 use rayos_base::tenant::Tenant;
 use rayos_socket::checksum::InternetChecksum;
-use rayos_socket::packet::{Direction, Endpoint, PacketFacts, QuotedPacket, protocol};
+use rayos_socket::packet::{Direction, Endpoint, PacketInfo, QuotedPacket, protocol};
 use smoltcp::wire::{Icmpv4Message, Icmpv6Message, Ipv4Packet, Ipv6Packet, TcpPacket, UdpPacket};
 
 const UDP_HEADER_BYTES: usize = 8;
@@ -106,8 +106,8 @@ impl TransportHeader {
         (source, destination): (IpAddr, IpAddr),
         protocol: u8,
         bytes: usize,
-    ) -> PacketFacts {
-        PacketFacts {
+    ) -> PacketInfo {
+        PacketInfo {
             direction,
             interface,
             tenant,

@@ -93,7 +93,7 @@ impl Tx<'_> {
         let interfaces = &self.stack.interfaces;
         // A floating address may migrate, so local clients treat it as if it were on another node.
         let node = self.stack.floating.routes.get(&destination).copied();
-        if let Some(owner) = interfaces.owner(tenant, destination) {
+        if let Some(owner) = interfaces.find_by_address(tenant, destination) {
             let interface = interfaces.get(node.map_or(LOOPBACK, |_| owner))?;
             return Some(TxPath {
                 interface: LOOPBACK,
@@ -249,7 +249,7 @@ impl Tx<'_> {
         content: &IpParameters,
         whole: &[u8],
     ) -> Result<(), SendError> {
-        let identification = self.stack.identification();
+        let identification = self.stack.next_fragment_id();
         let mut header = self.header(path, content);
         header.fragment = Some(Fragment::default());
         let fragment_bytes = path.mtu.saturating_sub(header.header_len()) & !7;

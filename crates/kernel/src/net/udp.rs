@@ -106,7 +106,7 @@ impl Udp {
     /// Whether to stop receiving after `frames` frames in this tick, so that no queue overflows.
     ///
     /// A tick may always read one queue's worth, so an unread socket does not stall the others.
-    pub const fn needs_reading(&self, frames: usize) -> bool {
+    pub const fn should_pause_receive(&self, frames: usize) -> bool {
         frames >= UDP_QUEUE_MAX && self.held >= UDP_QUEUE_MAX
     }
 
@@ -165,7 +165,7 @@ impl Udp {
     }
 
     /// The socket bound to `local`; an exact address takes precedence over a wildcard.
-    pub fn listener(&self, tenant: Tenant, local: Endpoint) -> Option<UdpSocket> {
+    pub fn find_bound(&self, tenant: Tenant, local: Endpoint) -> Option<UdpSocket> {
         let mut found = None;
         for (handle, socket) in self.sockets.iter() {
             if socket.tenant != tenant || socket.port != local.port {

@@ -22,7 +22,7 @@ limits! {
 }
 
 /// The byte limit of a VM's receive queue; a coalesced segment has up to 64 KiB.
-pub const VM_QUEUE_BYTES_MAX: usize = 1 << 20;
+pub(crate) const VM_QUEUE_BYTES_MAX: usize = 1 << 20;
 
 /// A frame for a VM, with any offload that is still pending.
 pub struct VmFrame {

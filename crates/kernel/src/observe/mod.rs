@@ -1,15 +1,15 @@
 //! Observability: metrics, logs, traces, profiles and alerts.
 
-pub mod commands;
-pub mod exporter;
-pub mod history;
-pub mod metrics;
-pub mod monitor;
+pub(crate) mod commands;
+pub(crate) mod exporter;
+pub(crate) mod history;
+pub(crate) mod metrics;
+pub(crate) mod monitor;
 pub mod optimize;
 mod panel;
-pub mod profile;
-pub mod protobuf;
-pub mod rejections;
+pub(crate) mod profile;
+pub(crate) mod protobuf;
+pub(crate) mod rejections;
 mod subsystem;
 mod tracing;
 

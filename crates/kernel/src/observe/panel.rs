@@ -12,7 +12,7 @@ const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 const MEBIBYTE: u64 = 1 << 20;
 
 #[derive(Default)]
-pub struct PanelWriter {
+pub(super) struct PanelWriter {
     /// The time of the next update. It is `None` while there is no display, and every tick then checks for one.
     next: Option<Instant>,
     /// Busy and idle nanoseconds of all cores at the previous update.
@@ -22,7 +22,7 @@ pub struct PanelWriter {
 
 impl PanelWriter {
     /// Updates the panel if due.
-    pub fn maybe_show(&mut self, cx: &mut KernelContext) {
+    pub(super) fn maybe_update(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
         if self.next.is_some_and(|next| now < next) {
             return;
@@ -39,7 +39,7 @@ impl PanelWriter {
     }
 
     /// The time of the next update.
-    pub const fn next_deadline(&self) -> Option<Instant> {
+    pub(super) const fn next_deadline(&self) -> Option<Instant> {
         self.next
     }
 

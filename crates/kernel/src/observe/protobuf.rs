@@ -18,7 +18,7 @@ enum WireType {
     Bytes = 2,
 }
 
-pub struct Writer<'a> {
+pub(crate) struct Writer<'a> {
     bytes: &'a mut [u8],
     len: usize,
     /// The end of the writable part; the rest is reserved for the length prefixes of enclosing messages.
@@ -26,17 +26,17 @@ pub struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    pub const fn new(bytes: &'a mut [u8]) -> Self {
+    pub(crate) const fn new(bytes: &'a mut [u8]) -> Self {
         let (len, limit) = (0, bytes.len());
         Self { bytes, len, limit }
     }
 
-    pub fn written(&self) -> &[u8] {
+    pub(crate) fn written(&self) -> &[u8] {
         &self.bytes[..self.len]
     }
 
     /// Writes a `uint32`, `uint64`, `bool` or `enum` field, or an `int64` cast to `u64`.
-    pub fn uint(&mut self, field: u32, value: u64) -> Result<(), Full> {
+    pub(crate) fn uint(&mut self, field: u32, value: u64) -> Result<(), Full> {
         self.atomically(|out| {
             out.key(field, WireType::Varint)?;
             out.varint(value)
@@ -44,23 +44,23 @@ impl<'a> Writer<'a> {
     }
 
     /// Writes a `fixed64` field, or a `double` converted with `f64::to_bits`.
-    pub fn fixed64(&mut self, field: u32, value: u64) -> Result<(), Full> {
+    pub(crate) fn fixed64(&mut self, field: u32, value: u64) -> Result<(), Full> {
         self.atomically(|out| {
             out.key(field, WireType::Fixed64)?;
             out.put(&value.to_le_bytes())
         })
     }
 
-    pub fn bytes(&mut self, field: u32, value: &[u8]) -> Result<(), Full> {
+    pub(crate) fn bytes(&mut self, field: u32, value: &[u8]) -> Result<(), Full> {
         self.message(field, |out| out.put(value))
     }
 
-    pub fn text(&mut self, field: u32, value: &str) -> Result<(), Full> {
+    pub(crate) fn text(&mut self, field: u32, value: &str) -> Result<(), Full> {
         self.bytes(field, value.as_bytes())
     }
 
     /// Writes a packed repeated field of numbers.
-    pub fn packed(
+    pub(crate) fn packed(
         &mut self,
         field: u32,
         values: impl IntoIterator<Item = u64>,
@@ -72,7 +72,7 @@ impl<'a> Writer<'a> {
 
     /// Writes a nested message, whose fields `fill` writes. `fill` may continue after `Full`: the fields written so far
     /// still fit.
-    pub fn message(
+    pub(crate) fn message(
         &mut self,
         field: u32,
         fill: impl FnOnce(&mut Self) -> Result<(), Full>,

@@ -70,7 +70,7 @@ pub struct RejectionNotice<'a> {
 }
 
 /// The name of a limit in plain words: `TCP_CONNECTIONS_MAX` is `tcp connections`.
-pub struct LimitName(pub &'static str);
+pub(crate) struct LimitName(pub &'static str);
 
 impl RejectionTracker {
     /// Begins a check if one is due; otherwise schedules one through `next_deadline`.
@@ -179,7 +179,7 @@ mod tests {
     }
 
     fn flows(refused: u64) -> Usage {
-        Usage::of("FLOWS_MAX", 1024).refused(refused).ring()
+        Usage::of("FLOWS_MAX", 1024).refused(refused).evicting()
     }
 
     #[test]

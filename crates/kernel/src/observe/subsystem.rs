@@ -8,7 +8,7 @@ use super::rejections::RejectionTracker;
 use crate::subsystem::{CommandRoute, KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use rayos_base::log::Level;
-use rayos_base::measurement::Visit;
+use rayos_base::measurement::MeasurementVisitor;
 use rayos_base::metric::Usage;
 use rayos_base::span;
 use rayos_base::time::Instant;
@@ -64,7 +64,7 @@ impl Subsystem for Observer {
     }
 
     fn send(&mut self, cx: &mut KernelContext) {
-        self.panel.maybe_show(cx);
+        self.panel.maybe_update(cx);
     }
 
     fn next_deadline(&self, _: &KernelContext) -> Option<Instant> {
@@ -76,7 +76,7 @@ impl Subsystem for Observer {
         true
     }
 
-    fn visit_measurements(&self, cx: &KernelContext, visit: &mut Visit<'_>) {
+    fn visit_measurements(&self, cx: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
         cx.spans.counts().visit(&[], visit);
     }
 

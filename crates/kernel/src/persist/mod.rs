@@ -1,5 +1,5 @@
 //! Keeps settings, the kernel log and the audit trail on disk across boots.
 
-pub mod limits;
+pub(crate) mod limits;
 pub mod log;
-pub mod settings;
+pub(crate) mod settings;

@@ -10,11 +10,11 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::log::Level;
-use rayos_base::measurement::Visit;
+use rayos_base::measurement::MeasurementVisitor;
 use rayos_base::time::{Duration, Instant};
 use rayos_wal::LogArea;
 
-pub const ENTRY: SubsystemEntry = SubsystemEntry {
+pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Storage"],
     logs: &[LOG],
     ..SubsystemEntry::of(|_| Box::<SettingsStore>::default())
@@ -167,7 +167,7 @@ impl Subsystem for SettingsStore {
         !self.is_restored || !cx.is_unsaved && is_durable
     }
 
-    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
         self.counters.visit(&[], visit);
     }
 }

@@ -26,13 +26,13 @@ struct Guest {
 }
 
 /// Creates a vCPU attached to `memory`.
-pub fn create(memory: &mut GuestMemory) -> Result<Box<dyn VirtualProcessor>, &'static str> {
+pub fn create_vcpu(memory: &mut GuestMemory) -> Result<Box<dyn VirtualProcessor>, &'static str> {
     if let Some(reason) = svm::unsupported_reason() {
         return Err(reason);
     }
     let pages = memory::allocate_buffer(svm::VCPU_BYTES).map_err(|_| NO_MEMORY)?;
     let doorbell = Arc::new(Doorbell::new(interrupt));
-    let tables = memory.attach(doorbell.clone());
+    let tables = memory.attach_vcpu(doorbell.clone());
     let processor = svm::SvmVcpu::new(pages, tables.device_address());
     Ok(Box::new(Guest {
         processor,
@@ -42,7 +42,7 @@ pub fn create(memory: &mut GuestMemory) -> Result<Box<dyn VirtualProcessor>, &'s
 }
 
 fn interrupt(core: usize) {
-    if let Some(cells) = core_local::of(core) {
+    if let Some(cells) = core_local::for_core(core) {
         without_interrupts(|| apic::send_reschedule(cells.apic_id.load(Relaxed)));
     }
 }
@@ -84,7 +84,7 @@ impl VirtualProcessor for Guest {
     }
 
     fn run(&mut self, mut until: Instant) -> VmExit {
-        if self.processor.state.wants_interrupt_window && self.processor.is_shadowed() {
+        if self.processor.state.wants_interrupt_window && self.processor.is_in_interrupt_shadow() {
             until = until.min(clock::now() + SHADOW_TIMEOUT);
         }
         // Disable interrupts, because an alarm handled before VM entry would never stop the guest.
@@ -110,7 +110,7 @@ impl VirtualProcessor for Guest {
     }
 
     fn time(&self) -> TscReading {
-        svm::time()
+        svm::read_tsc()
     }
 }
 

@@ -7,7 +7,7 @@ use super::threads::{PRIORITY_IDLE, PRIORITY_NORMAL};
 use alloc::boxed::Box;
 use rayos_base::time::{Duration, Instant};
 use rayos_realtime::schedule::Schedule;
-use rayos_realtime::spec::{Band, NEVER};
+use rayos_realtime::spec::{NEVER, PriorityBand};
 
 /// Delay before retrying to evict a thread, if the isolated core was still running on its stack.
 const EVICT_AFTER: Duration = Duration::from_micros(100);
@@ -33,7 +33,7 @@ impl CorePolicy {
         }
     }
 
-    pub fn take_unused(&mut self) -> Option<Box<Schedule>> {
+    pub fn take_unused_schedule(&mut self) -> Option<Box<Schedule>> {
         self.schedule
             .take_if(|it| it.is_empty() && !self.is_isolated)
     }
@@ -51,7 +51,7 @@ impl CorePolicy {
 
     /// Decides what runs next. If there is a schedule, call this before `preempts`, `pick` and `slice`. `last` is the
     /// thread that ran until now.
-    pub fn decide(&mut self, last: Runnable, is_awake: bool, now: Instant) {
+    pub fn update_schedule(&mut self, last: Runnable, is_awake: bool, now: Instant) {
         let Some(schedule) = &mut self.schedule else {
             return;
         };
@@ -63,11 +63,11 @@ impl CorePolicy {
         }
         let band = match priority {
             PRIORITY_IDLE => None,
-            PRIORITY_NORMAL.. => Some(Band::Kernel),
-            _ => Some(Band::Share),
+            PRIORITY_NORMAL.. => Some(PriorityBand::Kernel),
+            _ => Some(PriorityBand::Share),
         };
         let (chosen, mut until) =
-            schedule.decide(now.as_nanos(), band.filter(|_| !self.is_isolated));
+            schedule.pick_next(now.as_nanos(), band.filter(|_| !self.is_isolated));
         if self.is_isolated && band.is_some() {
             until = until.min((now + EVICT_AFTER).as_nanos());
         }

@@ -19,13 +19,13 @@ pub fn is_isolated(core: usize) -> bool {
     IS_ISOLATED[core].load(Relaxed)
 }
 
-pub fn set(core: usize, is_isolated: bool) {
+pub fn set_isolated(core: usize, is_isolated: bool) {
     IS_ISOLATED[core].store(is_isolated, Relaxed);
 }
 
 /// Returns the last core that is not isolated. There always is one, because the first core is never isolated.
 pub fn last_shared_core() -> usize {
-    let cores = core_local::online().map(|(core, _)| core);
+    let cores = core_local::online_cores().map(|(core, _)| core);
     cores.filter(|core| !is_isolated(*core)).last().unwrap_or(0)
 }
 
@@ -54,7 +54,7 @@ pub fn evict(core: usize) {
 }
 
 /// Re-pins an evicted thread if its core is no longer isolated; returns that core.
-pub fn maybe_return(thread: &Thread) -> Option<usize> {
+pub fn maybe_repin(thread: &Thread) -> Option<usize> {
     let core = thread.evicted_from.load(Relaxed);
     (core != 0 && !is_isolated(core)).then(|| {
         thread.evicted_from.store(0, Relaxed);

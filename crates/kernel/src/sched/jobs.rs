@@ -71,7 +71,7 @@ static WAKE: Once<fn()> = Once::new();
 
 pub fn start_workers(wake: fn()) -> Result<(), SpawnError> {
     WAKE.call_once(|| wake);
-    let online = core_local::online().map(|(core, _)| core);
+    let online = core_local::online_cores().map(|(core, _)| core);
     let mut others = online.filter(|core| *core != 0).peekable();
     match others.peek() {
         None => start_worker(Role::Short(0))?,
@@ -152,7 +152,7 @@ pub fn start(job: Job) -> Result<(), Full> {
     Ok(())
 }
 
-pub fn take_ended() -> Option<FinishedJob> {
+pub fn take_finished() -> Option<FinishedJob> {
     JOBS.with(|jobs| jobs.ended.pop())
 }
 
@@ -169,7 +169,9 @@ pub(super) fn run(_: usize) {
             jobs.workers.remove(index);
             return None;
         }
-        let job = jobs.queue.take(|order| role.accepts(order, &jobs.has_task));
+        let job = jobs
+            .queue
+            .take_next(|order| role.accepts(order, &jobs.has_task));
         jobs.workers[index].job = job.as_ref().map(|job| (job.number, job.options.tenant));
         Some(job)
     };
@@ -188,7 +190,7 @@ fn on_ended(thread: ThreadId, ended: FinishedJob) {
             .iter_mut()
             .find(|worker| worker.thread == thread);
         if let Some((_, tenant)) = worker.and_then(|worker| worker.job.take()) {
-            jobs.queue.on_ended(tenant);
+            jobs.queue.on_job_finished(tenant);
         }
         let pushed = jobs.ended.push(ended);
         invariant!(pushed.is_ok(), "more jobs have ended than were begun");
@@ -222,7 +224,7 @@ pub fn is_job_running() -> bool {
 }
 
 /// Ends the running job without a result, and terminates its worker.
-pub fn fail() -> ! {
+pub fn abort_current_job() -> ! {
     let thread = current();
     let worker = JOBS.with(|jobs| {
         let index = jobs
@@ -231,7 +233,7 @@ pub fn fail() -> ! {
             .position(|worker| worker.thread == thread);
         let worker = index.and_then(|index| jobs.workers.remove(index))?;
         if let Some((_, tenant)) = worker.job {
-            jobs.queue.on_ended(tenant);
+            jobs.queue.on_job_finished(tenant);
         }
         Some(worker)
     });

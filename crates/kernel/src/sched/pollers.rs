@@ -19,7 +19,7 @@ static POLLERS: [AtomicU8; CORES_MAX] = [const { AtomicU8::new(0) }; CORES_MAX];
 
 /// All cores except the control loop's.
 fn spare_cores() -> impl Iterator<Item = usize> {
-    core_local::online()
+    core_local::online_cores()
         .map(|(core, _)| core)
         .filter(|core| *core != 0)
 }

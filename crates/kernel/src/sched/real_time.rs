@@ -114,7 +114,7 @@ impl RealTimeCores for Cores {
     fn isolate(&self, core: usize, is_isolated: bool) {
         edit(core, |policy| {
             policy.is_isolated = is_isolated;
-            isolation::set(core, is_isolated);
+            isolation::set_isolated(core, is_isolated);
         });
         isolation::wake_evicted(core);
     }
@@ -165,7 +165,7 @@ fn edit(core: usize, change: impl FnOnce(&mut CorePolicy)) {
         let policy = &mut queue.policy;
         policy.schedule = policy.schedule.take().or_else(|| spare.take());
         change(policy);
-        policy.take_unused()
+        policy.take_unused_schedule()
     });
     without_interrupts(|| notify(core));
 }
@@ -190,7 +190,7 @@ fn wait(call: impl FnOnce(&mut Schedule, usize, Nanos)) {
 }
 
 fn run_periodic(_: usize) {
-    while let Some(job) = with_schedule(Schedule::begin) {
+    while let Some(job) = with_schedule(Schedule::begin_job) {
         if let Some(spec) = job {
             if spec.resource.is_some() {
                 wait(|schedule, index, now| schedule.request(index, spec.hold, now));
@@ -201,7 +201,7 @@ fn run_periodic(_: usize) {
             }
             compute(spec.run);
         }
-        wait(Schedule::finish);
+        wait(Schedule::finish_job);
     }
 }
 

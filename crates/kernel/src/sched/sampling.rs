@@ -11,7 +11,7 @@ use core::sync::atomic::{AtomicU64, Ordering::*};
 use rayos_base::contention::{self, LockWaits};
 use rayos_base::limits::{CORES_MAX, SAMPLE_FRAMES_MAX};
 use rayos_base::prng::Prng;
-use rayos_base::profiler::{Profiler, SampleRing, SamplingStats, StackFrames, frame_of};
+use rayos_base::profiler::{Profiler, SampleRing, SamplingStats, StackFrames, compress_address};
 use rayos_base::symbols::{Symbols, SymbolsError};
 use rayos_base::time::{Duration, Instant};
 use rayos_platform::arch::traps::TrapFrame;
@@ -92,12 +92,12 @@ fn take(core: usize, now: Instant, at: Option<u64>, frame_pointer: u64, stack_po
 
 /// Collects the call stack, innermost first.
 fn walk(frames: &mut [u32], at: Option<u64>, frame_pointer: u64, stack_pointer: u64) -> usize {
-    let Some(end) = stacks::end_of(stack_pointer) else {
+    let Some(end) = stacks::stack_top_of(stack_pointer) else {
         return 0;
     };
     let mut count = 0;
     let mut add = |address| {
-        if let (Some(slot), Some(frame)) = (frames.get_mut(count), frame_of(address)) {
+        if let (Some(slot), Some(frame)) = (frames.get_mut(count), compress_address(address)) {
             *slot = frame;
             count += 1;
         }
@@ -115,8 +115,8 @@ fn walk(frames: &mut [u32], at: Option<u64>, frame_pointer: u64, stack_pointer: 
 }
 
 /// Gives the heap profiler a way to capture call stacks.
-pub fn watch_heap() {
-    heap_samples::set_callers(|frames| {
+pub fn enable_heap_backtraces() {
+    heap_samples::set_stack_capture(|frames| {
         let frame = backtrace::frame_pointer();
         walk(frames, None, frame, frame)
     });
@@ -144,7 +144,7 @@ impl Profiler for Sampler {
     fn start(&self, rate: u64) {
         PERIOD.store(1_000_000_000 / rate.max(1), Relaxed);
         let now = clock::now();
-        for (core, state) in core_local::online() {
+        for (core, state) in core_local::online_cores() {
             CORES[core].ring.call_once(SampleRing::default);
             CORES[core].next.store(next_sample_time(now, core), Release);
             if core != core_local::index() {
@@ -182,7 +182,7 @@ impl Profiler for Sampler {
     }
 
     fn visit_heap(&self, visit: &mut dyn FnMut(u64, &[u32])) {
-        heap_samples::blocks()
+        heap_samples::live_samples()
             .for_each(|block| visit(block.bytes, &block.frames[..block.frame_count]));
     }
 

@@ -48,7 +48,7 @@ pub fn view() -> SelfTestView {
 }
 
 fn switches() -> u64 {
-    core_local::online()
+    core_local::online_cores()
         .map(|(core, _)| super::core_usage(core, clock::now()).switches)
         .sum()
 }
@@ -133,13 +133,13 @@ fn start_exceptions() -> Result<(), SelfTestError> {
         }
         for vector in 0..32 {
             record(
-                selftest::enter(vector),
+                selftest::simulate_exception(vector),
                 100 + u64::from(vector) + 1000 * core as u64,
             );
         }
         on_thread_done();
     };
-    for (core, _) in core_local::online() {
+    for (core, _) in core_local::online_cores() {
         start_thread("exceptions", PRIORITY_NORMAL, Some(core), run, core)?;
     }
     Ok(())
@@ -156,7 +156,7 @@ static IS_OPEN: AtomicBool = AtomicBool::new(false);
 /// without a deadline, to be woken.
 fn start_wake_ups(count: u64) -> Result<(), SelfTestError> {
     set_name("wake-ups");
-    let cores = core_local::online().count();
+    let cores = core_local::online_cores().count();
     let players = cores.clamp(2, PLAYERS_MAX);
     IS_OPEN.store(false, Release);
     TURN.store(0, Release);
@@ -235,8 +235,8 @@ fn start_preemption(seconds: u64) -> Result<(), SelfTestError> {
     set_name("preemption");
     let end = clock::now() + Duration::from_secs(seconds);
     GOAL.store(end.as_nanos(), Release);
-    let cores = core_local::online().count();
-    for (core, _) in core_local::online() {
+    let cores = core_local::online_cores().count();
+    for (core, _) in core_local::online_cores() {
         start_thread("disturber", PRIORITY_NORMAL, Some(core), disturb, core)?;
     }
     for worker in 0..2 * cores + 1 {

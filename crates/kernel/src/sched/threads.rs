@@ -124,7 +124,7 @@ pub fn idle() -> ! {
 /// Takes a ready thread from a busy core.
 fn maybe_steal() -> bool {
     let thief = core_local::index();
-    for (victim, _) in core_local::online().filter(|(index, _)| *index != thief) {
+    for (victim, _) in core_local::online_cores().filter(|(index, _)| *index != thief) {
         if CORES[victim].ready.load(Relaxed) == 0 || isolation::is_isolated(thief) {
             continue;
         }
@@ -313,13 +313,13 @@ fn wake_locked(queue: &mut RunQueue, id: ThreadId, core: usize) -> Woken {
 /// An idle core for a thread whose own core is busy, or the core that an evicted thread returns to.
 fn idle_core_for(thread: &Thread, own_core: usize) -> Option<usize> {
     let may_move = !thread.is_pinned.load(Relaxed) && thread.context.is_saved();
-    if may_move && let Some(core) = isolation::maybe_return(thread) {
+    if may_move && let Some(core) = isolation::maybe_repin(thread) {
         return Some(core);
     }
     if !may_move || is_idle(own_core) {
         return None;
     }
-    core_local::online()
+    core_local::online_cores()
         .map(|(index, _)| index)
         .find(|&index| index != own_core && is_idle(index) && !isolation::is_isolated(index))
 }
@@ -337,7 +337,7 @@ fn announce(core: usize, slot: usize, now: Instant) {
 /// Makes `core` reschedule. Must be called with interrupts disabled.
 pub(super) fn notify(core: usize) {
     if core != core_local::index() {
-        if let Some(state) = core_local::of(core) {
+        if let Some(state) = core_local::for_core(core) {
             apic::send_reschedule(state.apic_id.load(Relaxed));
         }
     } else if core_local::current().interrupt_depth.load(Relaxed) == 0 {
@@ -394,12 +394,12 @@ fn choose(queue: &mut RunQueue, core: usize, from: usize, idle: usize, now: Inst
     let is_running = THREADS[from].state() == ThreadState::Running;
     if queue.policy.schedule.is_some() || queue.defers_devices {
         let is_awake = is_running || THREADS[from].state() == ThreadState::Ready;
-        queue.policy.decide(runnable(from), is_awake, now);
+        queue.policy.update_schedule(runnable(from), is_awake, now);
         // Defer device interrupts while a task outranks the control loop. Their handlers only wake that loop, so they
         // would delay the task for no benefit.
         if queue.defers_devices != queue.policy.is_urgent() {
             queue.defers_devices = !queue.defers_devices;
-            apic::defer_devices(queue.defers_devices);
+            apic::defer_device_interrupts(queue.defers_devices);
         }
     }
     let stays = is_running && !queue.policy.preempts(&runnable(from), ran);

@@ -1,7 +1,9 @@
 //! Gathers the facts for the compliance requirements from the live state.
 
 use super::Security;
-use super::audit::compliance::{BootFacts, ComplianceFacts, DefaultFacts, Denials, PolicyFacts};
+use super::audit::compliance::{
+    BootFacts, ComplianceFacts, DefaultDenyFacts, DenialFacts, PolicyFacts,
+};
 use super::measured::boot::RootOfTrust;
 use crate::handlers::{DeviceClass, DeviceHandlers};
 use rayos_base::capability::Capability;
@@ -13,13 +15,13 @@ impl Security {
     pub(super) fn facts(&self, handlers: &DeviceHandlers) -> ComplianceFacts {
         let unmeasured = self.measured.phases().filter(|(_, ended)| ended.is_none());
         let mut facts = ComplianceFacts {
-            denials: Some(Denials {
+            denials: Some(DenialFacts {
                 counted: self.gate.denied + device_denials(handlers),
                 recorded: self.audit.operations_denied(handlers),
             }),
             boot: Some(BootFacts {
                 has_tpm: *self.measured.root() == RootOfTrust::Tpm,
-                is_lost: self.measured.is_lost(),
+                is_lost: self.measured.has_tpm_failed(),
                 is_incomplete: self.measured.unattested_reason().is_some(),
                 phases_unmeasured: unmeasured.count() as u32,
             }),
@@ -67,20 +69,20 @@ fn tenants_with_admin(handlers: &DeviceHandlers) -> u32 {
 }
 
 /// Checks every device capability for every tenant without grants.
-fn defaults(handlers: &DeviceHandlers) -> DefaultFacts {
+fn defaults(handlers: &DeviceHandlers) -> DefaultDenyFacts {
     let grants = handlers.grants();
-    let mut facts = DefaultFacts {
+    let mut facts = DefaultDenyFacts {
         tried: 0,
         allowed: 0,
     };
     for subject in tenants(handlers).map(Subject::Tenant) {
         let is_granted = grants.rights().any(|right| right.to == subject);
-        if is_granted || !grants.standing(subject).is_empty() {
+        if is_granted || !grants.standing_capabilities(subject).is_empty() {
             continue;
         }
         for capability in Policy::MASKED.iter() {
             facts.tried += 1;
-            facts.allowed += u32::from(grants.allows(subject, capability.into()));
+            facts.allowed += u32::from(grants.allows_unconstrained(subject, capability.into()));
         }
     }
     facts

@@ -137,7 +137,7 @@ impl Security {
             let unmasked = CapabilitySet::ALL.without(rayos_policy::Policy::MASKED);
             handlers
                 .grants_mut()
-                .set_mandatory(subject, allowed.union(unmasked));
+                .set_policy_limit(subject, allowed.union(unmasked));
             if let Subject::Tenant(tenant) = subject {
                 handlers.set_audited(tenant, self.policy.audited_mask(subject));
             }

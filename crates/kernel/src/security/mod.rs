@@ -3,8 +3,8 @@
 pub mod audit;
 mod commands;
 mod facts;
-pub mod gate;
-pub mod limits;
+pub(crate) mod gate;
+pub(crate) mod limits;
 pub mod measured;
 mod subsystem;
 mod workloads;
@@ -15,7 +15,7 @@ use audit::compliance::{Compliance, SecretFacts};
 use audit::{Anchor, AuditTrail};
 use gate::GateCounts;
 use measured::MeasuredBoot;
-use measured::boot::Sequence;
+use measured::boot::MeasurementNumber;
 use measured::record::PolicyRecord;
 use rayos_base::boot_inputs::{BootInputs, SizedDigest};
 use rayos_base::digest::Digest;
@@ -41,7 +41,7 @@ pub struct Security {
     /// Pending digest of the kernel's code.
     code: Option<Receiver<SizedDigest>>,
     /// The pending anchor, and the number of its measurement.
-    anchoring: Option<(Anchor, Sequence)>,
+    anchoring: Option<(Anchor, MeasurementNumber)>,
     /// Measured boot state last recorded in the audit trail.
     audited: subsystem::AuditedBootState,
     secrets: SecretFacts,
@@ -87,7 +87,7 @@ impl Security {
     }
 
     /// The active policy and the audit head, in the form stored in the TPM.
-    pub fn record(&self) -> PolicyRecord {
+    pub fn policy_record(&self) -> PolicyRecord {
         let head = self.audit.head();
         PolicyRecord {
             policy_version: self.policy.version(),

@@ -19,7 +19,7 @@ use rayos_base::failure::Failure;
 use rayos_base::fixed::Text;
 use rayos_base::job::JobOptions;
 use rayos_base::log::Level;
-use rayos_base::measurement::{Value, Visit, emit, emit_counters};
+use rayos_base::measurement::{MeasurementVisitor, Value, emit, emit_counters};
 use rayos_base::metric::Usage;
 use rayos_base::oneshot::Sender;
 use rayos_base::subject::Subject;
@@ -55,9 +55,11 @@ pub fn request_tpm(
     reply: Sender<TpmExchange>,
 ) -> Result<(), &'static str> {
     cx.with(|security: &mut Security, cx| {
-        let current = security.record();
+        let current = security.policy_record();
         let owner = cx.boot().config.tpm_owner.as_ref();
-        security.measured.start(reply, request, &current, owner)
+        security
+            .measured
+            .start_request(reply, request, &current, owner)
     })
 }
 
@@ -74,7 +76,7 @@ fn new(cx: &mut KernelContext) -> Box<dyn Subsystem> {
 
 /// Collects the boot inputs and the facts about configured secrets.
 fn setup(cx: &mut KernelContext) -> SecuritySetup {
-    let seed = cx.seed();
+    let seed = cx.random_bytes();
     let config = &cx.boot().config;
     let store_password = config.store_password().unwrap_or_default();
     let secrets = [
@@ -152,7 +154,7 @@ impl Security {
                 RootOfTrust::Unknown | RootOfTrust::Tpm => "",
             };
             let state = self.measured.state_name();
-            let event = TrailEvent::tpm(state, is_attested, format_args!("{reason}"));
+            let event = TrailEvent::tpm_state(state, is_attested, format_args!("{reason}"));
             self.audit.append(now, event);
         }
     }
@@ -173,7 +175,7 @@ impl Security {
             return;
         }
         // While an anchor is pending, no new one becomes due unless the pending one times out.
-        let Some(anchor) = self.audit.anchor_due(now) else {
+        let Some(anchor) = self.audit.take_due_anchor(now) else {
             return;
         };
         let measurement = Measurement::audit(&anchor.head, anchor.entries);
@@ -193,7 +195,7 @@ impl Security {
 impl Security {
     /// Hashes the kernel's code on another core, because it takes many ticks.
     fn measure_code(&mut self, cx: &mut KernelContext) {
-        let Some(parts) = self.measured.code() else {
+        let Some(parts) = self.measured.code_to_hash() else {
             return;
         };
         let code = match &self.code {
@@ -215,7 +217,7 @@ impl Security {
         // If no worker core is available, hash the code here: one long tick is better than an unmeasured boot.
         let code = code.unwrap_or_else(|| SizedDigest::of_parts(&parts));
         self.code = None;
-        self.measured.on_code(cx.now(), &code, &self.policy);
+        self.measured.on_code_hashed(cx.now(), &code, &self.policy);
     }
 }
 
@@ -223,18 +225,18 @@ impl Subsystem for Security {
     /// Expires rights before any check in this tick.
     fn receive(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
-        cx.handlers.grants_mut().on_time(now);
+        cx.handlers.grants_mut().expire_rights(now);
         self.sync_masks(&mut cx.handlers);
     }
 
     fn step(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
-        if let Some(pause) = cx.pauses.take(now, &mut self.pause_cursor) {
+        if let Some(pause) = cx.pauses.pause_since(now, &mut self.pause_cursor) {
             self.measured.on_pause(pause, cx.machine.tpm());
         }
-        let was_lost = self.measured.is_lost();
+        let was_lost = self.measured.has_tpm_failed();
         Security::step(self, now, cx.machine.tpm(), &cx.handlers);
-        if was_lost && !self.measured.is_lost() {
+        if was_lost && !self.measured.has_tpm_failed() {
             cx.write_log(Level::Info, "tpm", format_args!("the TPM has recovered"));
         }
         self.measure_code(cx);
@@ -256,7 +258,7 @@ impl Subsystem for Security {
             cx.rng.reseed(SeedSource::Disk, &seed);
             Ok::<_, &str>(())
         });
-        self.next_boot_seed = Some(cx.seed());
+        self.next_boot_seed = Some(cx.random_bytes());
     }
 
     fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
@@ -272,7 +274,7 @@ impl Subsystem for Security {
         self.measured.visit_usages(visit);
     }
 
-    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
         let is_broken = self.audit.verification().is_broken();
         let is_attested = self.measured.is_attested();
         let measured = [
@@ -289,7 +291,7 @@ impl Subsystem for Security {
             (
                 "tpm_has_failed",
                 "Does the machine have a TPM that does not work?",
-                Value::from(self.measured.is_lost()),
+                Value::from(self.measured.has_tpm_failed()),
             ),
         ];
         emit(&[], visit, &measured);
@@ -334,7 +336,7 @@ impl Subsystem for Security {
             cx.evidence
                 .push(now, Suspect::Subject(request.subject), deed);
             let text = format_args!("permission denied: {full} {denial}");
-            Failure::of(Verdict::Forbidden, text)
+            Failure::with_verdict(Verdict::Forbidden, text)
         })
     }
 

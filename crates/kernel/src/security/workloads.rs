@@ -57,7 +57,7 @@ impl Security {
     ) -> Result<(), String> {
         self.sync_masks(handlers);
         let (subject, name) = (request.subject, request.capability.name());
-        let why = match handlers.grants().explain(now, request) {
+        let why = match handlers.grants().access_basis(now, request) {
             // Concurrency and bandwidth denials are temporary, so the subject does hold the capability.
             Ok(_) | Err(CapabilityDenial::Concurrency | CapabilityDenial::Bandwidth { .. }) => {
                 return Ok(());
@@ -80,7 +80,7 @@ impl Security {
 
     /// Checks whether the subject may execute the program, measures it, and moves the subject
     /// along the domain transition. A workload that cannot be measured does not run.
-    pub fn launch(
+    pub fn authorize_launch(
         &mut self,
         now: Instant,
         subject: Subject,
@@ -97,7 +97,7 @@ impl Security {
             return Err(DENIED);
         }
         self.measure_launch(now, subject, program.name, what)?;
-        self.policy.execute(subject, program);
+        self.policy.transition_on_exec(subject, program);
         Ok(())
     }
 
@@ -123,7 +123,7 @@ impl Security {
     }
 
     /// Audits the start of a virtual machine. Each image digest is measured only once, to save space in the event log.
-    pub fn measure_machine(
+    pub fn measure_vm(
         &mut self,
         now: Instant,
         subject: Subject,

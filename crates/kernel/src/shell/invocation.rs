@@ -15,7 +15,7 @@ use rayos_base::tenant::Tenant;
 use rayos_base::verdict::Verdict;
 
 /// Resolves `words` to a validated call.
-pub fn resolve<'a>(words: &'a [&'a str], subject: Subject) -> Result<Call<'a>, Failure> {
+pub(crate) fn resolve<'a>(words: &'a [&'a str], subject: Subject) -> Result<Call<'a>, Failure> {
     if let Some(call) = help_call(words, subject) {
         return Ok(call);
     }
@@ -40,7 +40,7 @@ fn help_call<'a>(words: &'a [&'a str], subject: Subject) -> Option<Call<'a>> {
     };
     let (name, rest) = arguments.split_first()?;
     let named = catalog::find(name)?;
-    let is_action = || matches!(named.action_of(rest), Some((_, [])));
+    let is_action = || matches!(named.find_action(rest), Some((_, [])));
     let command = catalog::find("help").filter(|_| rest.is_empty() || is_action())?;
     Some(Call {
         command,
@@ -67,7 +67,7 @@ fn check(call: &Call) -> Result<(), Failure> {
 }
 
 /// The argument at `index`; past the end, the last argument if it is repeatable.
-pub fn argument_at(action: &'static Action, index: usize) -> Option<&'static Argument> {
+pub(crate) fn argument_at(action: &'static Action, index: usize) -> Option<&'static Argument> {
     let repeated = action.arguments.last().filter(|last| last.is_repeated);
     action.arguments.get(index).or(repeated)
 }
@@ -88,24 +88,24 @@ fn find_action<'a>(command: &'static Command, words: &'a [&'a str]) -> Result<Fo
             }
         };
     };
-    match command.action_of(words) {
+    match command.find_action(words) {
         Some(found) => Ok(found),
         None => Err(unknown_action(command, word)),
     }
 }
 
-pub fn unknown_command(word: &str) -> Failure {
-    let hint = suggest::command(word).map_or("see help".into(), did_you_mean);
+pub(crate) fn unknown_command(word: &str) -> Failure {
+    let hint = suggest::closest_command(word).map_or("see help".into(), did_you_mean);
     let text = format_args!("unknown command \"{}\"; {hint}", excerpt(word));
-    Failure::of(Verdict::Unknown, text)
+    Failure::with_verdict(Verdict::Unknown, text)
 }
 
-pub fn unknown_action(command: &'static Command, word: &str) -> Failure {
+pub(crate) fn unknown_action(command: &'static Command, word: &str) -> Failure {
     let suggestion = closest_match(word, command.actions.iter().map(|action| action.name));
     let hint = suggestion.map_or_else(|| expected_actions(command), did_you_mean);
     let (word, name) = (excerpt(word), command.name);
     let text = format_args!("unknown subcommand \"{word}\" of {name}; {hint}");
-    Failure::of(Verdict::Unknown, text)
+    Failure::with_verdict(Verdict::Unknown, text)
 }
 
 fn check_kind(argument: &'static Argument, word: &str) -> Result<(), Failure> {

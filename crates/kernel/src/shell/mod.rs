@@ -3,7 +3,7 @@
 //! Line editing, parsing, paging and report rendering are in `rayos_editor`.
 
 pub mod catalog;
-pub mod commands;
-pub mod invocation;
-pub mod session;
-pub mod suggest;
+pub(crate) mod commands;
+pub(crate) mod invocation;
+pub(crate) mod session;
+pub(crate) mod suggest;

@@ -49,7 +49,7 @@ const EQUIVALENTS: [(&str, &str); 41] = [
 ];
 
 /// The command that an unknown word most likely means.
-pub fn command(word: &str) -> Option<&'static str> {
+pub(crate) fn closest_command(word: &str) -> Option<&'static str> {
     let equivalent = EQUIVALENTS.iter().find(|(name, _)| *name == word);
     let closest = || closest_match(word, commands().map(|command| command.name));
     equivalent.map(|(_, ours)| *ours).or_else(closest)
@@ -69,7 +69,7 @@ mod tests {
                 words.len() == 1 || command.actions.iter().any(|action| action.name == words[1]);
             assert!(has_action, "{ours}");
         }
-        assert_eq!(command("ps"), Some("threads"));
-        assert_eq!(command("staus"), Some("status"));
+        assert_eq!(closest_command("ps"), Some("threads"));
+        assert_eq!(closest_command("staus"), Some("status"));
     }
 }

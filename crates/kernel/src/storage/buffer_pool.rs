@@ -38,7 +38,7 @@ impl DmaBufferPool {
     }
 
     pub fn usage(&self) -> Usage {
-        usage!(SHELF_BUFFERS_MAX, used: self.buffers.len(), refused: self.refused).ring()
+        usage!(SHELF_BUFFERS_MAX, used: self.buffers.len(), refused: self.refused).evicting()
     }
 
     /// Removes and returns the smallest buffer that holds `bytes`, unless that buffer is twice as large as needed.
@@ -69,7 +69,7 @@ impl IoMemory for PooledMemory<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rayos_block::rig::Rig;
+    use rayos_block::rig::RamDisks;
     use std::vec;
 
     fn buffer(bytes: usize) -> Buffer {
@@ -78,7 +78,7 @@ mod tests {
 
     #[test]
     fn released_buffers_are_reused_if_they_fit() {
-        let (mut pool, mut machine) = (DmaBufferPool::default(), Rig::default());
+        let (mut pool, mut machine) = (DmaBufferPool::default(), RamDisks::default());
         for bytes in [65_536, 8192, 4096] {
             pool.put(buffer(bytes));
         }

@@ -3,12 +3,12 @@
 //! It runs files (`rayos_fat`), write-ahead logs (`rayos_wal`) and volumes (`rayos_volumes`) over shared disk queues
 //! (`rayos_block`).
 
-pub mod benchmark;
+pub(crate) mod benchmark;
 mod buffer_pool;
-pub mod commands;
+pub(crate) mod commands;
 pub mod limits;
-pub mod pool;
-pub mod raw_runner;
+pub(crate) mod pool;
+pub(crate) mod raw_runner;
 mod state;
 mod subsystem;
 mod system_disk;

@@ -15,16 +15,16 @@ use rayos_base::failure::Failure;
 use rayos_base::metric::Usage;
 use rayos_base::oneshot::Sender;
 use rayos_base::time::Instant;
-use rayos_block::{IoDone, IoError, IoMemory, IoRequest, SubmitIo};
+use rayos_block::{IoCompletion, IoError, IoMemory, IoRequest, SubmitIo};
 
 /// Maximum number of sectors that one command reads or writes.
-pub const SECTORS_MAX: u64 = (DISK_ERRAND_BYTES / SECTOR_BYTES) as u64;
+pub(crate) const SECTORS_MAX: u64 = (DISK_ERRAND_BYTES / SECTOR_BYTES) as u64;
 
 /// The bytes that were read or written, or the disk's error.
-pub type RawDiskResult = Result<Box<[u8]>, Failure>;
+pub(crate) type RawDiskResult = Result<Box<[u8]>, Failure>;
 
 /// Runs a request; fails if it cannot be started. A write stores `bytes`, padded with zeroes.
-pub async fn execute(
+pub(crate) async fn run_raw_request(
     cx: &mut TaskContext,
     request: IoRequest,
     bytes: &[u8],
@@ -102,7 +102,7 @@ impl RawDiskRunner {
         };
         if let Err((error, request)) = submitted {
             let result = Err(error);
-            self.on_done(IoDone { request, result });
+            self.on_done(IoCompletion { request, result });
         }
         let used = self.slots.iter().filter(|slot| !is_free(slot)).count();
         self.high_water = self.high_water.max(used);
@@ -110,7 +110,7 @@ impl RawDiskRunner {
     }
 
     /// Handles a completed disk request.
-    pub fn on_done(&mut self, IoDone { request, result }: IoDone) {
+    pub fn on_done(&mut self, IoCompletion { request, result }: IoCompletion) {
         let slot = &mut self.slots[request.tag.number as usize];
         let (name, reply) = invariant!(some slot.running.take(), "a request completes once");
         reply.send(match (result, &request.data) {

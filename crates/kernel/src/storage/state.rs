@@ -17,7 +17,7 @@ use rayos_base::limits::DISKS_MAX;
 use rayos_base::log::LogFn;
 use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
-use rayos_block::{BlockQueues, IoDone, IoMemory, IoOwner};
+use rayos_block::{BlockQueues, IoCompletion, IoMemory, IoOwner};
 use rayos_fat::files::Files;
 use rayos_partition::{DiskLayouts, DiskState};
 use rayos_volumes::Volumes;
@@ -33,7 +33,7 @@ pub struct Storage {
     pub volumes: Box<Volumes>,
     pub pool: Box<DiskPool>,
     /// Completions for the load generator.
-    pub load_completions: VecDeque<IoDone>,
+    pub load_completions: VecDeque<IoCompletion>,
     /// The id of the next pool that is created.
     pool_id: u64,
     /// The logs that subsystems need on the system disk.
@@ -61,7 +61,7 @@ impl Storage {
     }
 
     pub fn step(&mut self, now: Instant, memory: &mut dyn IoMemory) {
-        while let Some(done) = self.queues.take_done() {
+        while let Some(done) = self.queues.take_completion() {
             match done.request.tag.owner {
                 IoOwner::Raw(_) => {
                     if done.request.operation.is_mutating() {
@@ -78,7 +78,7 @@ impl Storage {
                     self.pool.on_done(now, done);
                 }
                 IoOwner::Log => {
-                    if let Some(logs) = self.system_disk.any_logs_mut() {
+                    if let Some(logs) = self.system_disk.open_or_closing_logs() {
                         logs.on_done(now, done);
                     }
                 }
@@ -116,9 +116,9 @@ impl Storage {
     /// Passes new requests to the disks.
     pub fn send(&mut self, now: Instant, disks: &mut dyn Disks) {
         if let Some(logs) = self.system_disk.logs_mut() {
-            logs.send(now, &mut self.queues);
+            logs.submit_appended(now, &mut self.queues);
         }
-        self.queues.send(now, disks);
+        self.queues.dispatch(now, disks);
     }
 
     /// Runs the volumes and the pool.
@@ -135,7 +135,7 @@ impl Storage {
             memory,
         );
         volumes.step(now, queues, pool);
-        pool.send(now, queues);
+        pool.submit_appended(now, queues);
     }
 
     /// Opens or closes the system disk, and mounts or unmounts its files.

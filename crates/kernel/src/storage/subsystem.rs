@@ -5,7 +5,7 @@ use crate::subsystem::{KernelContext, Machine, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use rayos_base::buffer::Buffer;
 use rayos_base::fixed::Text;
-use rayos_base::measurement::Visit;
+use rayos_base::measurement::MeasurementVisitor;
 use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
 use rayos_block::IoMemory;
@@ -25,7 +25,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 
 fn new(cx: &mut KernelContext) -> Box<dyn Subsystem> {
     let areas = cx.log_areas().collect();
-    let seed = u64::from_le_bytes(cx.seed());
+    let seed = u64::from_le_bytes(cx.random_bytes());
     Box::new(Storage::new(seed, areas, &mut cx.machine))
 }
 
@@ -37,7 +37,7 @@ impl IoMemory for Box<dyn Machine> {
 
 impl Subsystem for Storage {
     fn receive(&mut self, cx: &mut KernelContext) {
-        self.queues.receive(cx.now(), &mut cx.machine);
+        self.queues.poll_completions(cx.now(), &mut cx.machine);
     }
 
     fn step(&mut self, cx: &mut KernelContext) {
@@ -65,13 +65,13 @@ impl Subsystem for Storage {
         Storage::visit_usages(self, visit);
     }
 
-    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
         self.queues.visit_measurements(visit);
         self.files.visit_measurements(visit);
         self.volumes.visit_volumes(&mut |volume| {
             volume.counters.visit(&[("volume", volume.name)], visit);
         });
-        for (log, name) in super::commands::logs::logs(self) {
+        for (log, name) in super::commands::logs::all_logs(self) {
             let view = log.view();
             let disk = Text::<8>::format(format_args!("disk{}", view.region.disk));
             view.counters

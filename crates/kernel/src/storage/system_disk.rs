@@ -15,8 +15,8 @@ use rayos_base::log::{Level, LogFn};
 use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
 use rayos_block::retry::DiskBackoff;
-use rayos_block::{IoDone, IoMemory, SubmitIo};
-use rayos_partition::{DiskLayout, DiskLayouts, setup};
+use rayos_block::{IoCompletion, IoMemory, SubmitIo};
+use rayos_partition::{DiskLayout, DiskLayouts, log_setup};
 use rayos_wal::{Log, LogArea, LogError, LogId, Lsn, WalEvent};
 
 #[derive(Default)]
@@ -177,7 +177,7 @@ impl SystemDisk {
     }
 
     /// Returns the logs even while they are being closed, because they still receive completions.
-    pub const fn any_logs_mut(&mut self) -> Option<&mut SubsystemLogs> {
+    pub const fn open_or_closing_logs(&mut self) -> Option<&mut SubsystemLogs> {
         match self {
             Self::InUse { logs, .. } | Self::Closing(logs) => Some(logs),
             _ => None,
@@ -215,7 +215,7 @@ struct OpenLog {
 }
 
 /// Writes the log's pending damage or repair event, if any, to the kernel log.
-pub fn log_events(log: &mut Log, name: &str, emit: &mut LogFn<'_>) {
+pub(super) fn log_events(log: &mut Log, name: &str, emit: &mut LogFn<'_>) {
     let Some(event) = log.take_event() else {
         return;
     };
@@ -234,7 +234,7 @@ pub fn log_events(log: &mut Log, name: &str, emit: &mut LogFn<'_>) {
     }
 }
 
-pub const fn accept_loss_message(error: LogError) -> &'static str {
+pub(super) const fn accept_loss_message(error: LogError) -> &'static str {
     match error {
         LogError::Recovering => "the log is still being read; try again",
         _ => "the log is not damaged; see storage logs",
@@ -254,9 +254,9 @@ impl SubsystemLogs {
     ) -> Result<Self, LogError> {
         let mut entries = Vec::with_capacity(areas.len());
         for area in areas {
-            let mut setup = setup(layout, area);
+            let mut setup = log_setup(layout, area);
             setup.new_identity =
-                (area.first >= LogArea::FREE_FIRST).then_some(identity ^ area.first);
+                (area.first >= LogArea::FIRST_UNFORMATTED_PART).then_some(identity ^ area.first);
             match Log::open(&setup, memory) {
                 Ok(log) => entries.push(OpenLog {
                     area,
@@ -310,7 +310,7 @@ impl SubsystemLogs {
     }
 
     /// Submits the appended records.
-    pub fn send(&mut self, now: Instant, io: &mut dyn SubmitIo) {
+    pub fn submit_appended(&mut self, now: Instant, io: &mut dyn SubmitIo) {
         let open = self.entries.iter_mut().filter(|it| it.log.is_open());
         open.for_each(|it| it.log.step(now, io, &mut |_, _| {}));
     }
@@ -328,7 +328,7 @@ impl SubsystemLogs {
         }
     }
 
-    pub fn on_done(&mut self, now: Instant, done: IoDone) {
+    pub fn on_done(&mut self, now: Instant, done: IoCompletion) {
         let id = LogId::of_tag(done.request.tag.number);
         let mut entries = self.entries.iter_mut();
         if let Some(entry) = entries.find(|it| LogId::of(it.area) == id) {
@@ -373,19 +373,19 @@ fn absent(area: &LogArea) -> ! {
 mod tests {
     use super::*;
     use rayos_base::disk::SECTOR_BYTES;
-    use rayos_block::rig::Rig;
-    use rayos_partition::setup;
+    use rayos_block::rig::RamDisks;
+    use rayos_partition::log_setup;
     use rayos_wal::{Log, LogArea, LogState, Lsn};
 
     const SECTORS: u64 = 24 << 11;
     const NOW: Instant = Instant::from_nanos(1);
     const AREAS: &[&LogArea] = &[&LogArea::AUDIT, &LogArea::MESSAGES];
 
-    fn opened(layout: DiskLayout, rig: &mut Rig) -> SystemDisk {
+    fn opened(layout: DiskLayout, rig: &mut RamDisks) -> SystemDisk {
         opened_first(&[Some(layout)], rig)
     }
 
-    fn opened_first(layouts: &[Option<DiskLayout>], rig: &mut Rig) -> SystemDisk {
+    fn opened_first(layouts: &[Option<DiskLayout>], rig: &mut RamDisks) -> SystemDisk {
         let mut formatted = Formatted::default();
         formatted[..layouts.len()].copy_from_slice(layouts);
         let mut system_disk = SystemDisk::None;
@@ -397,12 +397,12 @@ mod tests {
     }
 
     /// A disk in use, whose audit log is open.
-    fn in_use(rig: &mut Rig) -> (DiskLayout, SubsystemLogs) {
+    fn in_use(rig: &mut RamDisks) -> (DiskLayout, SubsystemLogs) {
         let layout = DiskLayout::plan(0, SECTORS).expect("it is large enough");
         rig.disks = std::vec![std::vec![0; SECTORS as usize * SECTOR_BYTES]];
         for area in AREAS {
             let disk = &mut rig.disks[0];
-            Log::format(&setup(&layout, area), 7, &mut |sector, bytes| {
+            Log::format(&log_setup(&layout, area), 7, &mut |sector, bytes| {
                 disk[sector as usize * SECTOR_BYTES..][..SECTOR_BYTES].copy_from_slice(bytes);
             })
             .expect("there is room for it");
@@ -420,7 +420,7 @@ mod tests {
         logs.get_mut(&LogArea::AUDIT)
     }
 
-    fn step(logs: &mut SubsystemLogs, rig: &mut Rig) {
+    fn step(logs: &mut SubsystemLogs, rig: &mut RamDisks) {
         if let Some(done) = rig.complete_next() {
             logs.on_done(NOW, done);
         }
@@ -431,10 +431,10 @@ mod tests {
 
     #[test]
     fn closing_logs_wait_for_the_disk_without_a_deadline() {
-        let mut rig = Rig::default();
+        let mut rig = RamDisks::default();
         let (_, mut logs) = in_use(&mut rig);
         audit(&mut logs).append(b"on its way").expect("it is open");
-        logs.send(NOW, &mut rig);
+        logs.submit_appended(NOW, &mut rig);
         audit(&mut logs).append(b"not sent").expect("it is open");
         assert!(!logs.are_idle());
         assert_eq!(SystemDisk::Closing(logs).next_deadline(), None);
@@ -442,7 +442,7 @@ mod tests {
 
     #[test]
     fn a_log_that_fails_during_a_read_schedules_its_reopening() {
-        let mut rig = Rig::default();
+        let mut rig = RamDisks::default();
         let (layout, mut logs) = in_use(&mut rig);
         let lsn = audit(&mut logs).append(b"to be read").expect("it is open");
         (0..10).for_each(|_| step(&mut logs, &mut rig));
@@ -451,7 +451,7 @@ mod tests {
         audit(&mut logs).append(b"lost").expect("it is open");
         (0..10).for_each(|_| step(&mut logs, &mut rig));
         assert!(logs.get(&LogArea::AUDIT).has_failed() && !logs.get(&LogArea::AUDIT).may_reopen());
-        assert!(audit(&mut logs).take_read(&mut |_, _| {}).is_some());
+        assert!(audit(&mut logs).poll_read(&mut |_, _| {}).is_some());
         let system_disk = SystemDisk::InUse { layout, logs };
         assert!(system_disk.next_deadline().is_some());
     }
@@ -460,10 +460,10 @@ mod tests {
     fn a_disk_whose_log_partition_is_too_small_is_not_tried_again() {
         let mut layout = DiskLayout::plan(0, SECTORS).expect("it is large enough");
         layout.log.sectors = 64;
-        let system_disk = opened(layout, &mut Rig::new(&[SECTORS]));
+        let system_disk = opened(layout, &mut RamDisks::new(&[SECTORS]));
         assert_eq!(system_disk.error(), Some(LogError::RegionTooSmall));
         assert_eq!(system_disk.next_deadline(), None);
-        let system_disk = opened(layout, &mut Rig::new(&[SECTORS]));
+        let system_disk = opened(layout, &mut RamDisks::new(&[SECTORS]));
         let SystemDisk::Failed { tried, retry, .. } = system_disk else {
             panic!("it has failed");
         };
@@ -481,13 +481,13 @@ mod tests {
         let mut useless = DiskLayout::plan(0, SECTORS).expect("it is large enough");
         useless.log.sectors = 64;
         let good = DiskLayout::plan(1, SECTORS).expect("it is large enough");
-        let mut rig = Rig::new(&[SECTORS, SECTORS]);
+        let mut rig = RamDisks::new(&[SECTORS, SECTORS]);
         let system_disk = opened_first(&[Some(useless), Some(good)], &mut rig);
         assert_eq!(system_disk.layout(), Some(&good));
     }
 
     /// Opens the log and appends to it; returns the number of records recovered.
-    fn open_and_append(area: &'static LogArea, rig: &mut Rig) -> Result<usize, LogError> {
+    fn open_and_append(area: &'static LogArea, rig: &mut RamDisks) -> Result<usize, LogError> {
         let layout = DiskLayout::plan(0, SECTORS).expect("it is large enough");
         let mut logs = SubsystemLogs::open(&layout, &[area], 1, rig)?;
         let mut recovered = 0;
@@ -502,7 +502,7 @@ mod tests {
         }
         logs.get_mut(area).append(b"a knock")?;
         while !logs.are_idle() || logs.get(area).durable().last_lsn() == Lsn(0) {
-            logs.send(NOW, rig);
+            logs.submit_appended(NOW, rig);
             if let Some(done) = rig.complete_next() {
                 logs.on_done(NOW, done);
             }
@@ -512,19 +512,19 @@ mod tests {
 
     #[test]
     fn a_missing_log_is_created_but_a_damaged_one_is_never_overwritten() {
-        const NEW: &LogArea = &LogArea::small("new", LogArea::FREE_FIRST, 2);
-        let mut rig = Rig::new(&[SECTORS]);
+        const NEW: &LogArea = &LogArea::small("new", LogArea::FIRST_UNFORMATTED_PART, 2);
+        let mut rig = RamDisks::new(&[SECTORS]);
         assert_eq!(open_and_append(NEW, &mut rig), Ok(0));
         assert_eq!(open_and_append(NEW, &mut rig), Ok(1));
         // A release that puts a longer log in this area must not overwrite the existing log.
-        const LONGER: &LogArea = &LogArea::small("longer", LogArea::FREE_FIRST, 4);
+        const LONGER: &LogArea = &LogArea::small("longer", LogArea::FIRST_UNFORMATTED_PART, 4);
         assert_eq!(
             open_and_append(LONGER, &mut rig),
             Err(LogError::GeometryMismatch)
         );
         let layout = DiskLayout::plan(0, SECTORS).expect("it is large enough");
         for sector in 0..32 {
-            let at = (setup(&layout, NEW).region.first + sector) as usize * SECTOR_BYTES;
+            let at = (log_setup(&layout, NEW).region.first + sector) as usize * SECTOR_BYTES;
             rig.disks[0][at + 100] ^= 1;
         }
         assert_eq!(open_and_append(NEW, &mut rig), Err(LogError::NotFormatted));

@@ -224,7 +224,7 @@ impl Command {
 
     /// Finds the action whose name is the longest prefix of `words`, and returns it with the remaining arguments. The
     /// default action's name may be omitted before a keyword argument, as in `log warn`.
-    pub fn action_of<'w, 't>(
+    pub fn find_action<'w, 't>(
         &'static self,
         words: &'w [&'t str],
     ) -> Option<(&'static Action, &'w [&'t str])> {

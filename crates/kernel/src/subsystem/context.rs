@@ -121,8 +121,8 @@ impl KernelContext {
                 subsystem: Some(subsystem),
             });
         }
-        let seed = cx.seed();
-        cx.spans.seed(u64::from_le_bytes(seed));
+        let seed = cx.random_bytes();
+        cx.spans.reseed(u64::from_le_bytes(seed));
         cx
     }
 
@@ -145,7 +145,7 @@ impl KernelContext {
     /// Writes to the kernel log.
     #[track_caller]
     pub fn write_log(&self, level: Level, source: &'static str, text: fmt::Arguments<'_>) {
-        let trace = self.spans.log_trace();
+        let trace = self.spans.sampled_trace_id();
         self.log()
             .write_traced(trace, self.now(), level, source, text);
     }
@@ -178,7 +178,7 @@ impl KernelContext {
     }
 
     /// Cryptographically secure random bytes.
-    pub fn seed<const BYTES: usize>(&mut self) -> [u8; BYTES] {
+    pub fn random_bytes<const BYTES: usize>(&mut self) -> [u8; BYTES] {
         self.rng
             .bytes(self.machine.now(), |source| self.machine.entropy(source))
     }
@@ -231,7 +231,7 @@ impl KernelContext {
     /// Wakes all subsystems and runs `work` on each, in registry order.
     pub fn for_each(&mut self, work: impl FnMut(&mut dyn Subsystem, &mut Self)) {
         self.wake_all();
-        self.each_awake(work);
+        self.for_each_awake(work);
     }
 
     /// Wakes all subsystems, after an event that any of them may be waiting for.
@@ -269,7 +269,7 @@ impl KernelContext {
     }
 
     /// Runs `work` on each awake subsystem, in registry order.
-    pub fn each_awake(&mut self, mut work: impl FnMut(&mut dyn Subsystem, &mut Self)) {
+    pub fn for_each_awake(&mut self, mut work: impl FnMut(&mut dyn Subsystem, &mut Self)) {
         let mut next = 0;
         while let Some(index) = self.wake_set.awake_from(next) {
             self.at(index, &mut work);
@@ -278,7 +278,7 @@ impl KernelContext {
     }
 
     /// Like `for_each_awake`, in reverse order.
-    pub fn each_awake_rev(&mut self, mut work: impl FnMut(&mut dyn Subsystem, &mut Self)) {
+    pub fn for_each_awake_rev(&mut self, mut work: impl FnMut(&mut dyn Subsystem, &mut Self)) {
         let mut end = self.slots.len();
         while let Some(index) = self.wake_set.awake_before(end) {
             self.at(index, &mut work);
@@ -329,7 +329,7 @@ impl KernelContext {
         entries.find_map(|(index, it)| Some((index, it.service.filter(|it| it.0 == name)?.1)))
     }
 
-    pub fn retire(&mut self, index: usize) {
+    pub fn retire_subsystem(&mut self, index: usize) {
         self.wake_all();
         self.at(index, &mut |it, cx| it.retire(cx));
     }
@@ -340,7 +340,7 @@ impl KernelContext {
     }
 
     /// Replaces a retired subsystem with a new instance and restores its saved settings.
-    pub fn restart(&mut self, index: usize) {
+    pub fn restart_subsystem(&mut self, index: usize) {
         let mut saved = SavedSettings::default();
         if let Some(old) = self.slots[index].subsystem.take() {
             old.save(&mut saved);
@@ -404,10 +404,10 @@ impl KernelContext {
 
     /// Extends the driver and power-off timeouts by any time for which the machine was paused.
     pub fn skip_pauses(&mut self, now: Instant) {
-        if let Some(pause) = self.pauses.take(now, &mut self.pause_cursor) {
+        if let Some(pause) = self.pauses.pause_since(now, &mut self.pause_cursor) {
             self.machine.on_pause(pause);
             if let Some((_, at)) = &mut self.pending_power {
-                pause.postpone(at);
+                pause.extend_deadline(at);
             }
         }
     }
@@ -418,7 +418,7 @@ impl KernelContext {
     }
 
     /// Performs the pending power action if it is due; on real hardware, that does not return.
-    pub fn maybe_power(&mut self) -> bool {
+    pub fn maybe_run_power_action(&mut self) -> bool {
         let Some((action, _)) = self.pending_power else {
             return false;
         };

@@ -5,7 +5,7 @@ use crate::handlers::{Counts, DeviceClass};
 use rayos_base::fixed::Text;
 use rayos_base::log::Level as LogLevel;
 use rayos_base::measurement::Value::{Counter, Gauge, TimeCounter, TimeGauge};
-use rayos_base::measurement::{Visit, emit};
+use rayos_base::measurement::{MeasurementVisitor, emit};
 use rayos_base::time::{Duration, Instant};
 
 /// The cost of collecting measurements.
@@ -22,18 +22,22 @@ pub struct CollectionStats {
 
 impl KernelContext {
     /// Visits all measurements, except those of a subsystem that is currently running.
-    pub fn visit_measurements(&self, visit: &mut Visit<'_>) {
+    pub fn visit_measurements(&self, visit: &mut MeasurementVisitor<'_>) {
         self.collect(visit, visit_limits);
     }
 
     /// Like `visit_measurements`, but skips the limits, which take longer than all the rest.
-    pub fn visit_without_limits(&self, visit: &mut Visit<'_>) {
+    pub fn visit_without_limits(&self, visit: &mut MeasurementVisitor<'_>) {
         self.collect(visit, |_, _| {});
     }
 
-    fn collect(&self, visit: &mut Visit<'_>, visit_more: fn(&Self, &mut Visit<'_>)) {
+    fn collect(
+        &self,
+        visit: &mut MeasurementVisitor<'_>,
+        visit_more: fn(&Self, &mut MeasurementVisitor<'_>),
+    ) {
         let (start, mut measurements) = (self.now(), 0);
-        let visit: &mut Visit<'_> = &mut |measurement| {
+        let visit: &mut MeasurementVisitor<'_> = &mut |measurement| {
             measurements += 1;
             visit(measurement);
         };
@@ -60,7 +64,7 @@ impl KernelContext {
     }
 }
 
-fn visit_machine(cx: &KernelContext, visit: &mut Visit<'_>) {
+fn visit_machine(cx: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
     let (memory, tick) = (cx.memory(), &cx.tick);
     let uptime = cx.now().since(Instant::ZERO);
     let own = [
@@ -121,7 +125,7 @@ fn visit_machine(cx: &KernelContext, visit: &mut Visit<'_>) {
     }
 }
 
-fn visit_log(cx: &KernelContext, visit: &mut Visit<'_>) {
+fn visit_log(cx: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
     for (level, count) in LogLevel::ALL.iter().zip(cx.log().view().by_level) {
         let measured = [("log_records", "Messages in the kernel log.", Counter(count))];
         emit(&[("level", level.name())], visit, &measured);
@@ -129,7 +133,7 @@ fn visit_log(cx: &KernelContext, visit: &mut Visit<'_>) {
 }
 
 /// Emits the device usage of each tenant, omitting inactive ones.
-fn visit_devices(cx: &KernelContext, visit: &mut Visit<'_>) {
+fn visit_devices(cx: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
     for tenant in cx.handlers.tenants() {
         let number = Text::<4>::format(format_args!("{}", tenant.index()));
         for device in DeviceClass::ALL {
@@ -141,7 +145,7 @@ fn visit_devices(cx: &KernelContext, visit: &mut Visit<'_>) {
     }
 }
 
-fn visit_limits(cx: &KernelContext, visit: &mut Visit<'_>) {
+fn visit_limits(cx: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
     for usage in cx.usages() {
         let measured = [
             (

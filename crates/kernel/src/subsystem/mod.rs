@@ -37,7 +37,7 @@ use core::any::Any;
 use rayos_base::caller::Caller;
 use rayos_base::console::Console;
 use rayos_base::limits::Limit;
-use rayos_base::measurement::Visit;
+use rayos_base::measurement::MeasurementVisitor;
 use rayos_base::metric::Usage;
 use rayos_base::subject::Subject;
 use rayos_base::time::Instant;
@@ -129,7 +129,7 @@ pub trait Subsystem: Any {
     }
 
     /// Emits measurements for monitoring.
-    fn visit_measurements(&self, _cx: &KernelContext, _visit: &mut Visit<'_>) {}
+    fn visit_measurements(&self, _cx: &KernelContext, _visit: &mut MeasurementVisitor<'_>) {}
 
     /// Lists the settings that persist across reboots. Set `KernelContext::is_unsaved` when they change.
     fn save(&self, _saved: &mut SavedSettings) {}

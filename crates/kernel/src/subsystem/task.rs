@@ -140,8 +140,10 @@ impl Task {
         report: &mut Box<Report>,
     ) -> Option<Result<(), Failure>> {
         let now = cx.now();
-        if let Some(pause) = cx.pauses.take(now, &mut self.pause_cursor) {
-            self.deadline.iter_mut().for_each(|it| pause.postpone(it));
+        if let Some(pause) = cx.pauses.pause_since(now, &mut self.pause_cursor) {
+            self.deadline
+                .iter_mut()
+                .for_each(|it| pause.extend_deadline(it));
         }
         let polls_until = self.shared.polls_until.get();
         let deadline = match polls_until {
@@ -224,8 +226,11 @@ impl TaskContext {
         self.0.polls_until.set(None);
     }
 
-    /// Calls `poll` on every tick until it returns a value. The task's timeout restarts afterwards.
-    pub async fn poll<T>(&mut self, mut poll: impl FnMut(&mut KernelContext) -> Option<T>) -> T {
+    /// Calls `poll_each_tick` on every tick until it returns a value. The task's timeout restarts afterwards.
+    pub async fn poll_each_tick<T>(
+        &mut self,
+        mut poll: impl FnMut(&mut KernelContext) -> Option<T>,
+    ) -> T {
         core::future::poll_fn(|_| {
             let (value, until) = self.with(|cx, _| (poll(cx), cx.now() + READY_TIMEOUT));
             self.0.polls_until.set(value.is_none().then_some(until));

@@ -78,9 +78,9 @@ fn visit_threads(cx: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
 
 fn visit_records(cx: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
     let retained = cx.log().view().retained;
-    visit(&usage!(LOG_RECORDS_MAX, used: retained).ring());
-    let events = cx.trace().written().min(TRACE_EVENTS_MAX as u64);
-    visit(&usage!(TRACE_EVENTS_MAX, used: events).ring());
+    visit(&usage!(LOG_RECORDS_MAX, used: retained).evicting());
+    let events = cx.trace().total_count().min(TRACE_EVENTS_MAX as u64);
+    visit(&usage!(TRACE_EVENTS_MAX, used: events).evicting());
     cx.spans.visit_usages(visit);
 }
 

@@ -15,7 +15,7 @@ const SWEEP_STEP: Duration = Duration::from_micros(100);
 const SHORT_TICKS_MAX: u32 = 512;
 
 /// The awake subsystems, as bit sets indexed by registry position.
-pub struct WakeSet {
+pub(super) struct WakeSet {
     all: u64,
     awake: u64,
     /// Subsystems mutated in this tick; they stay awake for the whole next tick.
@@ -33,7 +33,7 @@ pub struct WakeSet {
 }
 
 impl WakeSet {
-    pub fn new(count: usize) -> Self {
+    pub(super) fn new(count: usize) -> Self {
         invariant!(count < 64, "the roster has outgrown its sets");
         let all = (1 << count) - 1;
         Self {
@@ -49,7 +49,7 @@ impl WakeSet {
         }
     }
 
-    pub fn begin_tick(&mut self, now: Instant) {
+    pub(super) fn begin_tick(&mut self, now: Instant) {
         self.touched = 0;
         self.short_ticks += 1;
         if self.is_all_awake()
@@ -84,45 +84,45 @@ impl WakeSet {
     }
 
     /// Whether work that runs once per round is due.
-    pub const fn ends_round(&self) -> bool {
+    pub(super) const fn ends_round(&self) -> bool {
         self.ends_round || self.is_all_awake()
     }
 
-    pub const fn is_awake(&self, index: usize) -> bool {
+    pub(super) const fn is_awake(&self, index: usize) -> bool {
         self.awake >> index & 1 == 1
     }
 
     /// The first awake subsystem at or after `index`.
-    pub fn awake_from(&self, index: usize) -> Option<usize> {
+    pub(super) fn awake_from(&self, index: usize) -> Option<usize> {
         let rest = self.awake >> index;
         (rest != 0).then(|| index + rest.trailing_zeros() as usize)
     }
 
     /// The last awake subsystem before `index`.
-    pub fn awake_before(&self, index: usize) -> Option<usize> {
+    pub(super) fn awake_before(&self, index: usize) -> Option<usize> {
         Some((self.awake & ((1 << index) - 1)).checked_ilog2()? as usize)
     }
 
-    pub const fn touch(&mut self, index: usize) {
+    pub(super) const fn touch(&mut self, index: usize) {
         self.awake |= 1 << index;
         self.touched |= 1 << index;
     }
 
-    pub const fn touch_all(&mut self) {
+    pub(super) const fn touch_all(&mut self) {
         (self.awake, self.touched) = (self.all, self.all);
     }
 
-    pub const fn is_touched(&self, index: usize) -> bool {
+    pub(super) const fn is_touched(&self, index: usize) -> bool {
         self.touched >> index & 1 == 1
     }
 
-    pub fn set_idle(&mut self, index: usize, deadline: Option<Instant>) {
+    pub(super) fn set_idle(&mut self, index: usize, deadline: Option<Instant>) {
         self.awake &= !(1 << index);
         self.due = deadline.map_or(self.due, |it| it.min(self.due));
     }
 
     /// When the idle subsystems next need a round.
-    pub fn next_deadline(&self) -> Option<Instant> {
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
         match self.short_ticks {
             0 => Some(self.due).filter(|due| *due != Instant::FAR_FUTURE),
             _ => Some(self.due.min(self.last_round + ROUND_INTERVAL)),

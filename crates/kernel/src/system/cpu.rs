@@ -5,7 +5,7 @@ use crate::subsystem::*;
 use rayos_base::fixed::Text;
 use rayos_base::report::{Report, Value};
 
-pub const COMMANDS: CommandTable = &[command(
+pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Machine,
     "cpu",
     "show the processor, its cores and security features",
@@ -34,7 +34,7 @@ fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure>
     let history = cx.get::<History>();
     for core in &cpu.cores {
         let label = Text::<8>::format(format_args!("{}", core.index));
-        let load = history.newest("cpu_busy", &label);
+        let load = history.newest_value("cpu_busy", &label);
         // Clamp, because a core's busy time is read slightly later than the clock.
         let load = load.map_or(Value::Unknown, |(busy, second)| Value::Ratio {
             of: busy.min(second.as_nanos()),

@@ -6,7 +6,7 @@ use rayos_base::report::Report;
 use rayos_base::report::Value;
 use rayos_base::wall_time::WallTime;
 
-pub const COMMANDS: CommandTable = &[command(
+pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Machine,
     "date",
     "show the date and time",

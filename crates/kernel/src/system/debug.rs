@@ -7,7 +7,7 @@ use rayos_base::machine::DebugAction;
 use rayos_base::report::Report;
 use rayos_base::time::Duration;
 
-pub const COMMANDS: CommandTable = &[Command {
+pub(crate) const COMMANDS: CommandTable = &[Command {
     has_default: false,
     ..command(
         Group::Machine,

@@ -6,7 +6,7 @@ use rayos_drivers::devices::ResetError;
 use rayos_drivers::devices::entry::DeviceView;
 use rayos_drivers::pci::config::PciAddress;
 
-pub const COMMANDS: CommandTable = &[command(
+pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Machine,
     "device",
     "list and reset devices, and limit what tenants do with them",

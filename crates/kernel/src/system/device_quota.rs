@@ -14,7 +14,7 @@ use rayos_base::unit::Unit;
 const TENANT: ArgumentKind = ArgumentKind::Tenant { min: 0 };
 const QUOTA: ArgumentKind = ArgumentKind::Keyword(&Resource::NAMES);
 
-pub const COMMANDS: CommandTable = &[extend_command(
+pub(crate) const COMMANDS: CommandTable = &[extend_command(
     "device",
     actions! {
         "quota" [optional("TENANT", TENANT)]

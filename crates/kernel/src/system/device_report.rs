@@ -2,7 +2,7 @@
 //!
 //! The report is meant to be published, so it has no serial numbers, network addresses or settings.
 
-use crate::storage::commands::files::write_whole;
+use crate::storage::commands::files::write_file;
 use crate::subsystem::*;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -10,7 +10,7 @@ use alloc::{format, vec};
 use rayos_base::report::Report;
 use rayos_fat::files;
 
-pub const COMMANDS: CommandTable = &[extend_command(
+pub(crate) const COMMANDS: CommandTable = &[extend_command(
     "device",
     actions! {
         "report" [] "show which hardware works and which lacks a driver", READ_ONLY, read_only(show);
@@ -31,7 +31,7 @@ fn save(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
     let path = String::from(call.text(0).unwrap_or_default());
     let text = lines(kernel).join("\n") + "\n";
     Ok(CommandOutcome::wait(files::TIMEOUT, async move |mut cx| {
-        write_whole(&mut cx, &path, text.as_bytes()).await?;
+        write_file(&mut cx, &path, text.as_bytes()).await?;
         cx.print_line(format_args!("wrote the hardware report to {path}"));
         Ok(())
     }))
@@ -78,7 +78,7 @@ fn lines(cx: &KernelContext) -> Vec<String> {
     missing.extend(
         boot.missing
             .iter()
-            .filter(|it| !view.provides(it.0))
+            .filter(|it| !view.provides_feature(it.0))
             .map(|(what, reason)| row(what, &[reason], 0)),
     );
     let mut lines = vec![

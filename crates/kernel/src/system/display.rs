@@ -3,7 +3,7 @@
 use crate::subsystem::*;
 use rayos_base::report::Report;
 
-pub const COMMANDS: CommandTable = &[command(
+pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Machine,
     "display",
     "show the size of the virtual display and its update counters",

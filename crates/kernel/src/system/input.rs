@@ -6,7 +6,7 @@ use rayos_base::input::event;
 use rayos_base::report::Report;
 use rayos_base::report::Value;
 
-pub const COMMANDS: CommandTable = &[command(
+pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Machine,
     "input",
     "show events from mice, tablets and touch screens",

@@ -4,7 +4,7 @@ use crate::subsystem::*;
 use rayos_base::report::Report;
 use rayos_base::report::Value;
 
-pub const COMMANDS: CommandTable = &[command(
+pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Machine,
     "irq",
     "show interrupt and exception counts by source",

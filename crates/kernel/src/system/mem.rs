@@ -10,7 +10,7 @@ use rayos_base::prng::Prng;
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Duration;
 use rayos_platform::memory::allocators::region::STRATEGIES;
-use rayos_platform::memory::allocators::trace::Trace;
+use rayos_platform::memory::allocators::trace::AllocationTrace;
 use rayos_platform::memory::control::control;
 
 const BENCH_ALLOCATIONS: usize = 5000;
@@ -24,7 +24,7 @@ const REGION_MIB: Argument = optional(
 );
 const NO_MEMORY: &str = "not enough free memory for the region; see mem";
 
-pub const COMMANDS: CommandTable = &[command(
+pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Machine,
     "mem",
     "show memory use",
@@ -165,9 +165,9 @@ fn bench(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResu
     let job = kernel.start_job(JobOptions::long(Duration::from_secs(1)), move || {
         memory.resize(bytes / 8, 0);
         let mut prng = Prng::new(1);
-        let trace = Trace::random(BENCH_ALLOCATIONS, |bound| prng.below(bound));
-        let costs =
-            STRATEGIES.map(|it| trace.cost(&mut *(it.manage)(&mut memory), || clock().as_nanos()));
+        let trace = AllocationTrace::random(BENCH_ALLOCATIONS, |bound| prng.below(bound));
+        let costs = STRATEGIES
+            .map(|it| trace.measure_cost(&mut *(it.manage)(&mut memory), || clock().as_nanos()));
         (trace.peak_bytes, costs)
     })?;
     Ok(CommandOutcome::wait(BENCH_TIMEOUT, async |mut cx| {

@@ -1,20 +1,20 @@
 //! The machine's general commands: processor, memory, devices, time and power.
 
-pub mod cpu;
-pub mod date;
-pub mod debug;
-pub mod device;
-pub mod device_quota;
-pub mod device_report;
-pub mod display;
-pub mod input;
-pub mod irq;
-pub mod mem;
-pub mod power;
-pub mod selftest;
-pub mod threads;
-pub mod uptime;
-pub mod version;
+pub(crate) mod cpu;
+pub(crate) mod date;
+pub(crate) mod debug;
+pub(crate) mod device;
+pub(crate) mod device_quota;
+pub(crate) mod device_report;
+pub(crate) mod display;
+pub(crate) mod input;
+pub(crate) mod irq;
+pub(crate) mod mem;
+pub(crate) mod power;
+pub(crate) mod selftest;
+pub(crate) mod threads;
+pub(crate) mod uptime;
+pub(crate) mod version;
 
 use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;

@@ -14,7 +14,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(300);
 const HOW: Argument = optional("HOW", ArgumentKind::Keyword(&[DRAIN, overwrite::FORCE]));
 const NOTE: &str = "Add drain to move scheduled containers to other nodes first. Add force to do without that, or if the cluster would lose its majority.";
 
-pub const COMMANDS: CommandTable = &[
+pub(crate) const COMMANDS: CommandTable = &[
     command(
         Group::Machine,
         "reboot",

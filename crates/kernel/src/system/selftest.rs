@@ -23,7 +23,7 @@ const JOB_SECONDS: ArgumentKind = ArgumentKind::Number {
     max: JOB_SECONDS_MAX,
 };
 
-pub const COMMANDS: CommandTable = &[command(
+pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Machine,
     "selftest",
     "test the running machine",
@@ -41,9 +41,9 @@ pub const COMMANDS: CommandTable = &[command(
     },
 )];
 
-pub const WAKE_UPS_MAX: u64 = 1_000_000;
+pub(crate) const WAKE_UPS_MAX: u64 = 1_000_000;
 const WAKE_UPS_DEFAULT: u64 = 1_000;
-pub const PREEMPTION_SECONDS_MAX: u64 = 3_600;
+pub(crate) const PREEMPTION_SECONDS_MAX: u64 = 3_600;
 const PREEMPTION_SECONDS_DEFAULT: u64 = 10;
 const JOB_SECONDS_MAX: u64 = 50;
 const JOB_SECONDS_DEFAULT: u64 = 10;

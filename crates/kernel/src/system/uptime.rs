@@ -5,7 +5,7 @@ use rayos_base::report::Report;
 use rayos_base::time::Instant;
 use rayos_base::wall_time::WallTime;
 
-pub const COMMANDS: CommandTable = &[command(
+pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Machine,
     "uptime",
     "show how long the kernel has been running",

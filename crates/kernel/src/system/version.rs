@@ -4,7 +4,7 @@ use crate::config::VERSION;
 use crate::subsystem::*;
 use rayos_base::report::Report;
 
-pub const COMMANDS: CommandTable = &[command(
+pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Machine,
     "version",
     "show the version and how the kernel was built",

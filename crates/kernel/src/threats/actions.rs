@@ -34,7 +34,7 @@ const THROTTLE_MIN: u64 = 2;
 const OPERATOR_ADDRESS: &str =
     "an operator has logged in from that address; block it with firewall add";
 
-pub struct ThreatRequest {
+pub(super) struct ThreatRequest {
     pub at: Instant,
     pub by: Subject,
     /// The detected sign of attack and its measured amount; `None` for a manual response.
@@ -61,7 +61,7 @@ impl fmt::Display for ThreatRequest {
 }
 
 impl ThreatRequest {
-    pub fn audit(&self, cx: &mut KernelContext, number: u64) {
+    pub(super) fn audit(&self, cx: &mut KernelContext, number: u64) {
         let text = format_args!("threat {number}: {self}");
         audit(cx, self.by, Verb::Respond, &self.suspect, text);
     }
@@ -80,7 +80,7 @@ fn audit(
 }
 
 /// A response that is in force.
-pub struct ThreatAction {
+pub(super) struct ThreatAction {
     /// The number of the action's latest event.
     pub number: u64,
     pub response: ThreatResponse,
@@ -92,13 +92,13 @@ pub struct ThreatAction {
 }
 
 impl Threats {
-    pub(super) fn action(&self, response: ThreatResponse, suspect: &Suspect) -> Option<usize> {
+    pub(super) fn find_action(&self, response: ThreatResponse, suspect: &Suspect) -> Option<usize> {
         let mut all = self.actions.iter();
         all.position(|it| it.response == response && it.suspect == *suspect)
     }
 
     /// Addresses that are never blocked, each with the reason.
-    pub(super) fn protected(&self, cx: &KernelContext) -> Vec<(IpAddr, &'static str)> {
+    pub(super) fn protected_addresses(&self, cx: &KernelContext) -> Vec<(IpAddr, &'static str)> {
         let now = cx.now();
         let operators = self
             .operators
@@ -127,7 +127,7 @@ impl Threats {
         if matches!(address, IpAddr::V6(it) if it.is_unicast_link_local()) {
             return Err("all link-local hosts share one network; block one with firewall add");
         }
-        let mut protected = self.protected(cx).into_iter();
+        let mut protected = self.protected_addresses(cx).into_iter();
         protected
             .find(|it| it.0 == address)
             .map_or(Ok(()), |(_, reason)| Err(reason))
@@ -149,7 +149,7 @@ impl Threats {
         if self.mode != ThreatMode::Respond {
             return Err("the mode is alert");
         }
-        if self.actions.len() >= capacity && self.action(response, suspect).is_none() {
+        if self.actions.len() >= capacity && self.find_action(response, suspect).is_none() {
             return Err("too many responses are in force");
         }
         match (response, suspect) {
@@ -172,7 +172,7 @@ impl Threats {
         if matches!(response, ThreatResponse::Log | ThreatResponse::Alert) {
             return Ok(());
         }
-        let before = self.action(response, suspect);
+        let before = self.find_action(response, suspect);
         if before.is_none() && self.actions.len() == THREAT_ACTIONS_MAX {
             self.actions_refused += 1;
             return Err("too many responses are in force; undo one");
@@ -224,7 +224,8 @@ impl Threats {
         let index = self.actions.iter().position(|it| it.number == number);
         // A response that is applied again gets a new number. For an older number, find the response through its event.
         let event = self.events.iter().find(|it| it.number == number);
-        let index = index.or_else(|| event.and_then(|it| self.action(it.response, &it.suspect)));
+        let index =
+            index.or_else(|| event.and_then(|it| self.find_action(it.response, &it.suspect)));
         let index = index.ok_or("no response with that number is in force; see threat status")?;
         let ThreatAction {
             response, suspect, ..
@@ -234,7 +235,7 @@ impl Threats {
             true => apply_to_workload(cx, by, response, &suspect, None).err(),
             false => None,
         };
-        self.accept(&suspect);
+        self.accept_as_normal(&suspect);
         self.on_actions_changed(cx);
         let text = format_args!("threat {number}: {} undone", response.name());
         audit(cx, by, Verb::Undo, &suspect, text);
@@ -242,13 +243,13 @@ impl Threats {
     }
 
     /// Resets a suspect's counts, and puts its baselines back into learning.
-    pub(super) fn accept(&mut self, suspect: &Suspect) {
+    pub(super) fn accept_as_normal(&mut self, suspect: &Suspect) {
         self.tallies.iter_mut().for_each(|it| it.forget(suspect));
         for watch in &mut self.watches {
             // All clients share one baseline.
             let is_shared = watch.sign == Sign::Hoarding && matches!(suspect, Suspect::Address(_));
             if is_shared || watch.suspect == *suspect {
-                watch.baseline.accept();
+                watch.baseline.accept_as_normal();
             }
         }
     }
@@ -281,7 +282,7 @@ impl Threats {
             )
         };
         let only = self.actions.iter().any(is_closed).then(|| {
-            let protected = self.protected(cx).into_iter();
+            let protected = self.protected_addresses(cx).into_iter();
             protected.map(|(address, _)| address).collect()
         });
         let hosts = self

@@ -2,7 +2,7 @@
 
 use super::Threats;
 use super::actions::ThreatRequest;
-use super::signs::{CATEGORIES, DetectionMethod, ThreatResponse};
+use super::signs::{DetectionMethod, THREAT_CATEGORIES, ThreatResponse};
 use crate::net::network::Network;
 use crate::subsystem::*;
 use crate::workloads::name;
@@ -23,7 +23,7 @@ const NUMBER: Argument = required(
     },
 );
 
-pub const COMMANDS: CommandTable = &[command(
+pub(super) const COMMANDS: CommandTable = &[command(
     Group::Security,
     "threat",
     "detect attacks and respond to them",
@@ -54,7 +54,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         )
         .value("slowest_response_ns", threats.slowest);
     let mut table = report.table("categories", columns![category detected signs]);
-    for (category, signs) in CATEGORIES {
+    for (category, signs) in THREAT_CATEGORIES {
         let detected = signs.iter().map(|it| threats.by_sign[*it as usize]);
         let names = signs
             .iter()
@@ -113,7 +113,7 @@ fn baselines(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
     );
     for watch in &cx.get::<Threats>().watches {
         if let DetectionMethod::Baseline(allowance) = watch.sign.detection_method() {
-            let [level, usual, limit] = watch.baseline.view(allowance);
+            let [level, usual, limit] = watch.baseline.levels(allowance);
             let state = match watch.baseline.is_learning(allowance) {
                 true => "learning",
                 false if level > limit => "above",
@@ -164,7 +164,7 @@ fn respond(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandR
         let number = threats.next_number();
         let (response, suspect) = (request.response, &request.suspect);
         let hint = threats
-            .action(response, suspect)
+            .find_action(response, suspect)
             .map(|_| format!("; to end it: threat undo {number}"));
         let text = format_args!("{} {suspect}{}", response.name(), hint.unwrap_or_default());
         report.text("").line(text);
@@ -188,7 +188,7 @@ fn undo(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResu
 
 fn accept(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let suspect = target(call, 0)?;
-    cx.get_mut::<Threats>().accept(&suspect);
+    cx.get_mut::<Threats>().accept_as_normal(&suspect);
     report.text("").line(format_args!("accepted {suspect}"));
     Ok(CommandOutcome::Done)
 }

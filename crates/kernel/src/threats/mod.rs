@@ -22,12 +22,12 @@ use alloc::vec::Vec;
 use core::net::IpAddr;
 use rayos_base::evidence::{self, EVIDENCE_MAX, Evidence, Suspect, SuspectAction, ThreatMode};
 use rayos_base::log::Level;
-use rayos_base::measurement::Visit;
+use rayos_base::measurement::MeasurementVisitor;
 use rayos_base::metric::Usage;
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::token_bucket::TokenBucket;
-use signs::{THREAT_TALLIES_MAX, Tallies, ThreatAttempt};
+use signs::{SuspectTallies, THREAT_TALLIES_MAX, ThreatAttempt};
 
 limits! {
     /// Threats and responses retained for `threat events`; older ones remain in the audit trail.
@@ -94,7 +94,7 @@ struct Operator {
 pub struct Threats {
     mode: ThreatMode,
     /// Counts per suspect: index 0 for evidence from a connection or program, index 1 for forgeable evidence.
-    tallies: [Tallies; 2],
+    tallies: [SuspectTallies; 2],
     watches: Vec<ThreatWatch>,
     sampled_at: Instant,
     handshakes: (u64, u64),
@@ -204,7 +204,11 @@ impl Threats {
         let DetectionMethod::Tally(mut tolerance) = sign.detection_method() else {
             return;
         };
-        if !sign.is_forgeable() && self.action(ThreatResponse::Monitor, &suspect).is_some() {
+        if !sign.is_forgeable()
+            && self
+                .find_action(ThreatResponse::Monitor, &suspect)
+                .is_some()
+        {
             tolerance.limit = tolerance.limit.div_ceil(2);
         }
         let tallies = &mut self.tallies[usize::from(sign.is_forgeable())];
@@ -228,7 +232,8 @@ impl Threats {
             .take_while(|it| at < it.at + DEDUPLICATION_WINDOW);
         // A suspect that continues after an action was undone gets a new event at once.
         let is_same = |it: &ThreatEvent| {
-            let is_over = it.response.is_action() && self.action(it.response, &suspect).is_none();
+            let is_over =
+                it.response.is_action() && self.find_action(it.response, &suspect).is_none();
             it.sign == Some(sign) && it.suspect == suspect && !is_over
         };
         // A single scanner also raises the node-wide scan count, so do not report it again as a distributed scan.
@@ -335,16 +340,21 @@ impl Subsystem for Threats {
     }
 
     fn visit_usages(&self, cx: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
-        let tallies = self.tallies.iter().map(Tallies::used).max().unwrap_or(0);
-        visit(&usage!(THREAT_EVENTS_MAX, used: self.events.len()).ring());
+        let tallies = self
+            .tallies
+            .iter()
+            .map(SuspectTallies::used)
+            .max()
+            .unwrap_or(0);
+        visit(&usage!(THREAT_EVENTS_MAX, used: self.events.len()).evicting());
         visit(&usage!(THREAT_ACTIONS_MAX, used: self.actions.len(), refused: self.actions_refused));
-        visit(&usage!(THREAT_OPERATORS_MAX, used: self.operators.len()).ring());
-        visit(&usage!(THREAT_TALLIES_MAX, used: tallies).ring());
+        visit(&usage!(THREAT_OPERATORS_MAX, used: self.operators.len()).evicting());
+        visit(&usage!(THREAT_TALLIES_MAX, used: tallies).evicting());
         let evidence = &cx.evidence;
-        visit(&usage!(EVIDENCE_MAX, used: evidence.len(), refused: evidence.lost).ring());
+        visit(&usage!(EVIDENCE_MAX, used: evidence.len(), refused: evidence.lost).evicting());
     }
 
-    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
         self.counters.visit(&[], visit);
     }
 }

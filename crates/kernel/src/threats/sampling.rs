@@ -18,7 +18,7 @@ use rayos_base::digest::Digest;
 use rayos_base::evidence::Suspect;
 use rayos_base::time::{Duration, Instant};
 
-pub const PERIOD: Duration = Duration::from_secs(1);
+pub(super) const PERIOD: Duration = Duration::from_secs(1);
 
 /// The number of fractional bits in the fixed-point levels.
 const FRACTION_BITS: u32 = 16;
@@ -28,7 +28,7 @@ const RISE_OVER: u64 = 1 << 10;
 const FALL_OVER: u64 = 1 << 20;
 
 /// Tracks one sign's baseline for the node or for a workload. A workload has up to three watches.
-pub struct ThreatWatch {
+pub(super) struct ThreatWatch {
     pub sign: Sign,
     pub suspect: Suspect,
     pub baseline: Baseline,
@@ -81,7 +81,7 @@ impl Round<'_> {
         let is_found = match watch.sign.detection_method() {
             // Check the sample too, because the average stays high for a while after a burst.
             DetectionMethod::Baseline(it) => {
-                watch.baseline.add(amount, self.span, it) && amount > it.floor
+                watch.baseline.add_sample(amount, self.span, it) && amount > it.floor
             }
             DetectionMethod::Tally(_) => amount > 0,
         };
@@ -174,7 +174,7 @@ impl Threats {
 }
 
 #[derive(Clone, Copy)]
-pub struct BaselineAllowance {
+pub struct BaselineThresholds {
     /// Levels up to this never count as excess.
     pub floor: u64,
     /// The accumulated excess that raises an alarm, in units times seconds.
@@ -183,7 +183,7 @@ pub struct BaselineAllowance {
 }
 
 #[derive(Clone, Copy, Default)]
-pub struct Baseline {
+pub(super) struct Baseline {
     level: u64,
     normal: u64,
     excess: u64,
@@ -192,7 +192,12 @@ pub struct Baseline {
 
 impl Baseline {
     /// Adds a per-second rate measured over `span`. If the excess reaches the budget, resets it and returns true.
-    pub fn add(&mut self, amount: u64, span: Duration, allowance: BaselineAllowance) -> bool {
+    pub(super) fn add_sample(
+        &mut self,
+        amount: u64,
+        span: Duration,
+        allowance: BaselineThresholds,
+    ) -> bool {
         let amount = amount.min(u64::from(u32::MAX)) << FRACTION_BITS;
         self.level = (self.level * (AVERAGED - 1) + amount) / AVERAGED;
         let is_learning = self.is_learning(allowance);
@@ -215,21 +220,21 @@ impl Baseline {
     }
 
     /// Accepts the current level as normal, and restarts the learning period.
-    pub fn accept(&mut self) {
+    pub(super) fn accept_as_normal(&mut self) {
         (self.normal, self.excess) = (self.normal.max(self.level), 0);
         self.watched = Duration::ZERO;
     }
 
-    pub const fn is_learning(&self, allowance: BaselineAllowance) -> bool {
+    pub(super) const fn is_learning(&self, allowance: BaselineThresholds) -> bool {
         self.watched.as_millis() < allowance.learning_seconds as u64 * 1000
     }
 
-    const fn limit_scaled(&self, allowance: BaselineAllowance) -> u64 {
+    const fn limit_scaled(&self, allowance: BaselineThresholds) -> u64 {
         2 * self.normal + (allowance.floor << FRACTION_BITS)
     }
 
     /// The level, the baseline and the threshold for excess.
-    pub fn view(&self, allowance: BaselineAllowance) -> [u64; 3] {
+    pub(super) fn levels(&self, allowance: BaselineThresholds) -> [u64; 3] {
         [self.level, self.normal, self.limit_scaled(allowance)].map(|it| it >> FRACTION_BITS)
     }
 }
@@ -238,7 +243,7 @@ impl Baseline {
 mod tests {
     use super::*;
 
-    const ALLOWANCE: BaselineAllowance = BaselineAllowance {
+    const ALLOWANCE: BaselineThresholds = BaselineThresholds {
         floor: 10,
         budget: 1000,
         learning_seconds: 100,
@@ -246,7 +251,7 @@ mod tests {
 
     fn first_alarm(amount: impl Fn(u64) -> u64) -> Option<u64> {
         let mut baseline = Baseline::default();
-        (0..20_000).find(|at| baseline.add(amount(*at), Duration::from_secs(1), ALLOWANCE))
+        (0..20_000).find(|at| baseline.add_sample(amount(*at), Duration::from_secs(1), ALLOWANCE))
     }
 
     #[test]

@@ -5,7 +5,7 @@
 //! Limits: `THREAT_TALLIES_MAX`. A full table evicts the lowest count, so one-off sources do not displace a persistent
 //! attacker.
 
-use super::sampling::BaselineAllowance;
+use super::sampling::BaselineThresholds;
 use alloc::vec::Vec;
 use rayos_base::evidence::Suspect;
 use rayos_base::time::{Duration, Instant};
@@ -34,7 +34,7 @@ impl ThreatResponse {
 }
 
 /// Threat categories and their signs.
-pub const CATEGORIES: [(&str, &[Sign]); 12] = [
+pub(super) const THREAT_CATEGORIES: [(&str, &[Sign]); 12] = [
     ("unauthorised access", &[Sign::Guessing, Sign::Spraying]),
     ("memory corruption", &[Sign::MemoryTraps]),
     ("buffer overflow", &[Sign::BadBuffers]),
@@ -62,20 +62,20 @@ pub const CATEGORIES: [(&str, &[Sign]); 12] = [
 #[derive(Clone, Copy)]
 pub enum DetectionMethod {
     /// Counts each suspect's violations.
-    Tally(Tolerance),
+    Tally(TallyThreshold),
     /// Compares a measured rate with its learned baseline.
-    Baseline(BaselineAllowance),
+    Baseline(BaselineThresholds),
 }
 
 const fn tally(limit: u32, decay_seconds: u64) -> DetectionMethod {
-    DetectionMethod::Tally(Tolerance {
+    DetectionMethod::Tally(TallyThreshold {
         limit,
         decay_interval: Duration::from_secs(decay_seconds),
     })
 }
 
 const fn baseline(floor: u64, budget: u64, learning_seconds: u32) -> DetectionMethod {
-    DetectionMethod::Baseline(BaselineAllowance {
+    DetectionMethod::Baseline(BaselineThresholds {
         floor,
         budget,
         learning_seconds,
@@ -85,7 +85,7 @@ const fn baseline(floor: u64, budget: u64, learning_seconds: u32) -> DetectionMe
 /// How long, from a workload's first run, its baseline is learned without raising alarms.
 const LEARNING_SECONDS: u32 = 300;
 /// A client that holds fewer connections than this is never suspected of hoarding.
-pub const HOARDING_CONNECTIONS_MIN: u64 = 256;
+pub(super) const HOARDING_CONNECTIONS_MIN: u64 = 256;
 
 macro_rules! signs {
     ($( $sign:ident $name:literal $unit:literal $test:expr, $response:ident; )+) => {
@@ -157,14 +157,14 @@ limits! {
 const RECENT_ATTEMPTS: usize = 16;
 
 #[derive(Clone, Copy)]
-pub struct Tolerance {
+pub struct TallyThreshold {
     pub limit: u32,
     /// The count drops by one per interval.
     pub decay_interval: Duration,
 }
 
 #[derive(Clone, Copy)]
-pub enum ThreatAttempt {
+pub(super) enum ThreatAttempt {
     /// An attempt that is counted unless it repeats a recent one.
     Distinct(u32),
     Times(u16),
@@ -200,17 +200,17 @@ impl Tally {
 }
 
 #[derive(Default)]
-pub struct Tallies(Vec<Tally>);
+pub(super) struct SuspectTallies(Vec<Tally>);
 
-impl Tallies {
+impl SuspectTallies {
     /// Counts an attempt. Once the limit is reached, returns the count and resets it.
-    pub fn add(
+    pub(super) fn add(
         &mut self,
         now: Instant,
         sign: Sign,
         suspect: &Suspect,
         attempt: ThreatAttempt,
-        tolerance: Tolerance,
+        tolerance: TallyThreshold,
     ) -> Option<u32> {
         let mut all = self.0.iter();
         let found = all.position(|it| it.sign == sign && it.suspect == *suspect);
@@ -244,11 +244,11 @@ impl Tallies {
         }
     }
 
-    pub fn forget(&mut self, suspect: &Suspect) {
+    pub(super) fn forget(&mut self, suspect: &Suspect) {
         self.0.retain(|it| it.suspect != *suspect);
     }
 
-    pub fn used(&self) -> usize {
+    pub(super) fn used(&self) -> usize {
         self.0.len()
     }
 }
@@ -262,7 +262,7 @@ mod tests {
     fn every_sign_has_one_category_and_a_row_in_the_documentation() {
         let page = include_str!("../../../../docs/guide/threats.md");
         let mut seen = [0; Sign::COUNT];
-        for (category, signs) in CATEGORIES {
+        for (category, signs) in THREAT_CATEGORIES {
             for sign in signs {
                 seen[*sign as usize] += 1;
                 let start = std::format!("| {category} | `{}` |", sign.name());
@@ -275,9 +275,9 @@ mod tests {
         assert_eq!(seen, [1; Sign::COUNT]);
     }
 
-    fn try_port(tallies: &mut Tallies, second: u64, host: u32, port: u32) -> Option<u32> {
+    fn try_port(tallies: &mut SuspectTallies, second: u64, host: u32, port: u32) -> Option<u32> {
         let suspect = Suspect::Address(Ipv4Addr::from(host).into());
-        let tolerance = Tolerance {
+        let tolerance = TallyThreshold {
             limit: 4,
             decay_interval: Duration::from_secs(10),
         };
@@ -293,7 +293,7 @@ mod tests {
 
     #[test]
     fn repeated_and_rare_attempts_do_not_add_up() {
-        let mut tallies = Tallies::default();
+        let mut tallies = SuspectTallies::default();
         for step in 0..100 {
             assert_eq!(try_port(&mut tallies, step, 1, step as u32 % 3), None);
             assert_eq!(try_port(&mut tallies, step * 10, 2, step as u32), None);
@@ -304,7 +304,7 @@ mod tests {
 
     #[test]
     fn many_one_off_sources_do_not_hide_a_persistent_one() {
-        let mut tallies = Tallies::default();
+        let mut tallies = SuspectTallies::default();
         for port in 0..3 {
             try_port(&mut tallies, 0, 1, port);
         }

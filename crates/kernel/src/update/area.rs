@@ -7,7 +7,7 @@
 use super::UpdatePackage;
 use crate::storage::Storage;
 use crate::storage::limits::DISK_ERRAND_BYTES;
-use crate::storage::raw_runner::execute;
+use crate::storage::raw_runner::run_raw_request;
 use crate::subsystem::{KernelContext, TaskContext};
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -39,18 +39,22 @@ impl UpdateArea {
     }
 
     /// The first sector of the slot that does not hold the confirmed kernel.
-    pub fn free_slot(self, state: &BootState) -> u64 {
+    pub fn spare_slot_sector(self, state: &BootState) -> u64 {
         self.0.first + UPDATE_SLOT_SECTORS * u64::from(state.good.sector == self.0.first)
     }
 
-    pub async fn state(self, cx: &mut TaskContext) -> Result<BootState, Failure> {
+    pub async fn read_boot_state(self, cx: &mut TaskContext) -> Result<BootState, Failure> {
         let header = self.read(cx, TABLE_HEADER_AT, SECTOR_BYTES).await?;
         let sector = self.read(cx, BOOT_STATE_SECTOR, SECTOR_BYTES).await?;
         Ok(BootState::parse(&header, &sector).ok_or("cannot read the boot state")?)
     }
 
     /// Flushes earlier writes, then writes the state durably.
-    pub async fn set_state(self, cx: &mut TaskContext, state: &BootState) -> Result<(), Failure> {
+    pub async fn write_boot_state(
+        self,
+        cx: &mut TaskContext,
+        state: &BootState,
+    ) -> Result<(), Failure> {
         self.flush(cx).await?;
         self.write(cx, BOOT_STATE_SECTOR, &state.emit()).await?;
         self.flush(cx).await
@@ -64,8 +68,8 @@ impl UpdateArea {
         bytes: &[u8],
     ) -> Result<(), Failure> {
         let sectors = bytes.len().div_ceil(SECTOR_BYTES) as u64;
-        let request = IoRequest::kernel(IoOwner::Update, self.0.disk, Write, sector, sectors);
-        execute(cx, request, bytes).await?.map(drop)
+        let request = IoRequest::for_kernel(IoOwner::Update, self.0.disk, Write, sector, sectors);
+        run_raw_request(cx, request, bytes).await?.map(drop)
     }
 
     pub async fn digest(
@@ -93,13 +97,13 @@ impl UpdateArea {
         bytes: usize,
     ) -> Result<Box<[u8]>, Failure> {
         let sectors = bytes.div_ceil(SECTOR_BYTES) as u64;
-        let request = IoRequest::kernel(IoOwner::Raw(None), self.0.disk, Read, sector, sectors);
-        execute(cx, request, &[]).await?
+        let request = IoRequest::for_kernel(IoOwner::Raw(None), self.0.disk, Read, sector, sectors);
+        run_raw_request(cx, request, &[]).await?
     }
 
     async fn flush(self, cx: &mut TaskContext) -> Result<(), Failure> {
-        let request = IoRequest::kernel(IoOwner::Raw(None), self.0.disk, Flush, 0, 0);
-        execute(cx, request, &[]).await?.map(drop)
+        let request = IoRequest::for_kernel(IoOwner::Raw(None), self.0.disk, Flush, 0, 0);
+        run_raw_request(cx, request, &[]).await?.map(drop)
     }
 }
 
@@ -156,7 +160,7 @@ impl BootState {
                 sector: u64::from_le_bytes(*first),
                 bytes: u64::from_le_bytes(*bytes),
                 code: *code,
-                name: UpdatePackage::name_of(rest.first_chunk()?),
+                name: UpdatePackage::decode_name(rest.first_chunk()?),
             })
         };
         let trials = [

@@ -1,8 +1,8 @@
 //! `update`: installs a signed kernel beside the running one.
 
 use super::area::{BootState, KernelSlot, UpdateArea, UpdateTrial};
-use super::{NO_UPDATE, UpdatePackage, Updates};
-use crate::storage::commands::files::{is_ready, stream_chunks};
+use super::{NOT_AN_UPDATE, UpdatePackage, Updates};
+use crate::storage::commands::files::{is_storage_ready, stream_chunks};
 use crate::storage::limits::DISK_ERRAND_BYTES;
 use crate::subsystem::*;
 use alloc::rc::Rc;
@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 const NO_AREA: &str =
     "this node was not installed on its disk, so it takes no updates; see install";
 
-pub const COMMANDS: CommandTable = &[command(
+pub(super) const COMMANDS: CommandTable = &[command(
     Group::Machine,
     "update",
     "update the kernel of an installed node",
@@ -31,7 +31,7 @@ pub const COMMANDS: CommandTable = &[command(
 )];
 
 async fn area(cx: &mut TaskContext) -> Option<UpdateArea> {
-    cx.wait_until(is_ready).await;
+    cx.wait_until(is_storage_ready).await;
     cx.with(|kernel, _| UpdateArea::find(kernel))
 }
 
@@ -43,7 +43,7 @@ fn status(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
         };
         let BootState {
             trial, good, new, ..
-        } = area.state(&mut cx).await?;
+        } = area.read_boot_state(&mut cx).await?;
         cx.show(|report| {
             let mut table = report.table("kernels", columns![name state digest]);
             let code = |slot: &KernelSlot| alloc::format!("{}", Hex(&slot.code[..8]));
@@ -101,20 +101,20 @@ fn install(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandRe
 /// has been read back.
 async fn write(cx: &mut TaskContext, path: &str, key: &[u8; 32]) -> Result<KernelSlot, Failure> {
     let area = area(cx).await.ok_or(NO_AREA)?;
-    let mut state = area.state(cx).await?;
+    let mut state = area.read_boot_state(cx).await?;
     if state.trial == UpdateTrial::Started {
         return Err("the last update is still on trial; see update status".into());
     }
     let (first, mut buffer, mut written, mut package) =
-        (area.free_slot(&state), Vec::new(), 0, None);
+        (area.spare_slot_sector(&state), Vec::new(), 0, None);
     stream_chunks(cx, path, async |cx, chunk| {
         buffer.extend_from_slice(chunk);
         if let (None, Some(header)) = (&package, buffer.first_chunk()) {
-            package = Some(UpdatePackage::open(header, key)?);
+            package = Some(UpdatePackage::verify_header(header, key)?);
             buffer.drain(..UpdatePackage::HEADER_BYTES);
             // Cancel any pending update, since its slot is about to be overwritten.
             state.trial = UpdateTrial::None;
-            area.set_state(cx, &state).await?;
+            area.write_boot_state(cx, &state).await?;
         }
         let Some(package) = &package else {
             return Ok(());
@@ -138,7 +138,7 @@ async fn write(cx: &mut TaskContext, path: &str, key: &[u8; 32]) -> Result<Kerne
         digest,
         code,
         name,
-    } = package.ok_or(NO_UPDATE)?;
+    } = package.ok_or(NOT_AN_UPDATE)?;
     if written != bytes || area.digest(cx, first, bytes).await? != digest {
         return Err(
             "the kernel is not the one that was signed; the file or the disk is damaged".into(),
@@ -152,6 +152,6 @@ async fn write(cx: &mut TaskContext, path: &str, key: &[u8; 32]) -> Result<Kerne
     };
     state.trial = UpdateTrial::Pending;
     state.needs_address = cx.with(|kernel, _| super::has_address(kernel));
-    area.set_state(cx, &state).await?;
+    area.write_boot_state(cx, &state).await?;
     Ok(state.new)
 }

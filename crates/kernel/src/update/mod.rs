@@ -19,10 +19,10 @@ use rayos_base::failure::Failure;
 use rayos_base::job::JobOptions;
 use rayos_base::log::Level;
 use rayos_base::machine::PowerAction;
-use rayos_base::measurement::Visit;
+use rayos_base::measurement::MeasurementVisitor;
 use rayos_base::oneshot::Receiver;
 use rayos_base::time::Duration;
-use rayos_drivers::controller::printable;
+use rayos_drivers::controller::sanitize_string;
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Storage", "Network"],
@@ -36,7 +36,7 @@ const TRIAL_TASK_TIMEOUT: Duration = Duration::from_secs(600);
 
 const MAGIC: &[u8; 16] = b"RAYOS PACKAGE 1\0";
 const SIGNED_BYTES: usize = MAGIC.len() + 8 + 32 + 32 + UpdatePackage::NAME_BYTES;
-pub const NO_UPDATE: &str = "the file is not an update; make one with cargo xtask update";
+pub const NOT_AN_UPDATE: &str = "the file is not an update; make one with cargo xtask update";
 
 counters! {
     /// Update statistics since boot.
@@ -65,7 +65,7 @@ fn has_address(cx: &KernelContext) -> bool {
 
 /// If the running kernel is on trial, confirms it once it is ready, or reboots at the deadline.
 async fn run_trial(mut cx: TaskContext, area: UpdateArea) -> Result<(), Failure> {
-    let mut state = area.state(&mut cx).await?;
+    let mut state = area.read_boot_state(&mut cx).await?;
     let note = |cx: &mut TaskContext, level, name: &str, message: &str| {
         cx.with(|kernel, _| kernel.write_log(level, "update", format_args!("{name} {message}")));
     };
@@ -104,7 +104,7 @@ async fn run_trial(mut cx: TaskContext, area: UpdateArea) -> Result<(), Failure>
         cx.wait_until(&is_ready).await;
     }
     (state.good, state.trial) = (core::mem::take(&mut state.new), UpdateTrial::None);
-    area.set_state(&mut cx, &state).await?;
+    area.write_boot_state(&mut cx, &state).await?;
     note(
         &mut cx,
         Level::Info,
@@ -155,7 +155,7 @@ impl Subsystem for Updates {
         }
     }
 
-    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
         self.counters.visit(&[], visit);
     }
 }
@@ -173,9 +173,12 @@ impl UpdatePackage {
     pub const NAME_BYTES: usize = 32;
     pub const HEADER_BYTES: usize = SIGNED_BYTES + 64;
 
-    pub fn open(header: &[u8; Self::HEADER_BYTES], key: &[u8; 32]) -> Result<Self, &'static str> {
+    pub fn verify_header(
+        header: &[u8; Self::HEADER_BYTES],
+        key: &[u8; 32],
+    ) -> Result<Self, &'static str> {
         let (signed, signature) = header.split_at(SIGNED_BYTES);
-        let package = Self::parse(signed).ok_or(NO_UPDATE)?;
+        let package = Self::parse(signed).ok_or(NOT_AN_UPDATE)?;
         let key =
             VerifyingKey::from_bytes(key).map_err(|_| "update-key is not a valid Ed25519 key")?;
         let verified =
@@ -193,11 +196,11 @@ impl UpdatePackage {
             bytes: u64::from_le_bytes(*bytes),
             digest: *digest,
             code: *code,
-            name: Self::name_of(rest.first_chunk()?),
+            name: Self::decode_name(rest.first_chunk()?),
         })
     }
 
-    pub fn name_of(padded: &[u8; Self::NAME_BYTES]) -> String {
-        printable(padded.iter().copied())
+    pub fn decode_name(padded: &[u8; Self::NAME_BYTES]) -> String {
+        sanitize_string(padded.iter().copied())
     }
 }

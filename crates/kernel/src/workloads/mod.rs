@@ -1,11 +1,11 @@
 //! Containers, virtual machines and other work of tenants.
 
-pub mod compiler;
+pub(crate) mod compiler;
 pub mod containers;
-pub mod limits;
+pub(crate) mod limits;
 pub mod load;
-pub mod name;
-pub mod real_time;
-pub mod reclaim;
+pub(crate) mod name;
+pub(crate) mod real_time;
+pub(crate) mod reclaim;
 pub mod schedule;
 pub mod vm;

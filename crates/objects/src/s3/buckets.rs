@@ -1,7 +1,7 @@
 //! S3 requests on buckets.
 
 use super::exchange::{S3Call, S3Request, decode as unescape, encode};
-use super::xml::{XmlWriter, elements, text_of};
+use super::xml::{XmlWriter, element_text, elements};
 use crate::catalog::{Catalog, CatalogEdit, decode};
 use crate::error::ObjectStoreResult;
 use crate::objects::ListingPage;
@@ -21,7 +21,7 @@ pub(crate) fn list_buckets(_: &S3Request, catalog: &Catalog) -> ObjectStoreResul
     {
         xml.open("Bucket")
             .add("Name", &name)
-            .time("CreationDate", decode(record.unwrap_or_default())?.0)
+            .add_time("CreationDate", decode(record.unwrap_or_default())?.0)
             .close();
     }
     Ok(xml)
@@ -56,16 +56,16 @@ pub(crate) fn delete_objects(
     let mut xml = XmlWriter::new("DeleteResult");
     let is_quiet = elements(&call.body, "Quiet") == ["true"];
     for object in elements(&call.body, "Object") {
-        let Some(key) = text_of(object, "Key") else {
+        let Some(key) = element_text(object, "Key") else {
             continue;
         };
         // An object that has no versions has the version `null`.
-        if text_of(object, "VersionId").is_some_and(|it| it != "null") {
+        if element_text(object, "VersionId").is_some_and(|it| it != "null") {
             let error = xml.open("Error").add("Key", &key);
             error.add("Code", &"NoSuchVersion").close();
             continue;
         }
-        edit.remove(&(call.request.name.field() + &key));
+        edit.remove(&(call.request.name.catalog_field() + &key));
         if !is_quiet {
             xml.open("Deleted").add("Key", &key).close();
         }
@@ -84,7 +84,7 @@ pub(crate) fn list_objects(request: &S3Request, catalog: &Catalog) -> ObjectStor
             .parameter("marker")
             .max(request.parameter("start-after"))
             .max(&token),
-        limit: request.limit("max-keys"),
+        limit: request.page_limit("max-keys"),
     };
     let is_encoded = request.parameter("encoding-type") == "url";
     let shown = |text: &str| {
@@ -105,7 +105,7 @@ pub(crate) fn list_objects(request: &S3Request, catalog: &Catalog) -> ObjectStor
         xml.add("EncodingType", &"url");
     }
     let ((mut names, has_more), mut last, mut count) =
-        (page.list(catalog, &request.name.field()), "", 0);
+        (page.list(catalog, &request.name.catalog_field()), "", 0);
     while !xml.is_long()
         && let Some((name, record)) = names.pop_first()
     {
@@ -113,7 +113,7 @@ pub(crate) fn list_objects(request: &S3Request, catalog: &Catalog) -> ObjectStor
             Some(record) => xml
                 .open("Contents")
                 .add("Key", &shown(name))
-                .object(&decode(record)?.0)
+                .add_object(&decode(record)?.0)
                 .add("StorageClass", &"STANDARD"),
             None => xml.open("CommonPrefixes").add("Prefix", &shown(name)),
         };

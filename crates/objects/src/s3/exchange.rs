@@ -18,7 +18,7 @@ use core::mem::{MaybeUninit, replace, take};
 use rayos_base::digest::{Hasher, Hex};
 use rayos_base::time::Duration;
 use rayos_base::wall_time::WallTime;
-use rayos_http::{BodyFraming, HttpDate, http1, unescape};
+use rayos_http::{BodyFraming, HttpDate, http1, percent_decode};
 
 const HEAD_BYTES_MAX: usize = 8 * 1024;
 const DOCUMENT_BYTES_MAX: u64 = 256 * 1024;
@@ -323,7 +323,7 @@ pub struct S3Request {
 }
 
 pub(crate) fn decode(text: &str) -> Option<String> {
-    String::from_utf8(unescape(text)).ok()
+    String::from_utf8(percent_decode(text)).ok()
 }
 
 /// Escapes all but the unreserved characters of RFC 3986.
@@ -411,7 +411,7 @@ impl S3Request {
     }
 
     /// How many entries a listing may have.
-    pub fn limit(&self, name: &str) -> usize {
+    pub fn page_limit(&self, name: &str) -> usize {
         self.parameter(name).parse().unwrap_or(usize::MAX).min(1000)
     }
 
@@ -430,7 +430,7 @@ impl S3Request {
     }
 
     /// Whether a header such as `If-Match` lists this ETag; `None` if the header is absent.
-    pub fn matches(&self, header: &str, etag: Option<&str>) -> Option<bool> {
+    pub fn matches_etag(&self, header: &str, etag: Option<&str>) -> Option<bool> {
         let mut named = self
             .header(header)?
             .split(',')

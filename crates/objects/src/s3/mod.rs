@@ -66,14 +66,14 @@ impl S3Exchange {
         let secret = self
             .node
             .catalog
-            .look_up(move |it| crate::catalog::get::<alloc::string::String>(it, &field))
+            .look_up(move |it| crate::catalog::get_record::<alloc::string::String>(it, &field))
             .await?;
         signed.check(&self.request, &secret.ok_or(ObjectStoreError::NoAccessKey)?)
     }
 
     async fn admit(&self) -> S3Result {
         let request = &self.request;
-        let signed = signature::SigV4::of(request, self.node.state().wall_secs)?;
+        let signed = signature::SigV4::from_request(request, self.node.state().wall_secs)?;
         // Verify locally first, so that a client without a key cannot cause work on other nodes.
         self.verify(&signed).await?;
         self.acquire_quota(signed.access_key).await?;

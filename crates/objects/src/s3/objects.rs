@@ -27,7 +27,7 @@ fn check_conditions(
     prefix: &str,
     object: Option<&ObjectRecord>,
 ) -> ObjectStoreResult<()> {
-    let matches = |name| request.matches(&[prefix, name].concat(), object.map(|it| &*it.etag));
+    let matches = |name| request.matches_etag(&[prefix, name].concat(), object.map(|it| &*it.etag));
     (matches("if-match") != Some(false) && matches("if-none-match") != Some(true))
         .then_some(())
         .ok_or(ObjectStoreError::PreconditionFailed)
@@ -39,7 +39,11 @@ pub(crate) fn put(
     edit: &mut CatalogEdit<'_>,
     object: &ObjectRecord,
 ) -> ObjectStoreResult<()> {
-    check_conditions(request, "", edit.get(&request.name.field())?.as_ref())?;
+    check_conditions(
+        request,
+        "",
+        edit.get_record(&request.name.catalog_field())?.as_ref(),
+    )?;
     request.name.put(node, edit, object)
 }
 
@@ -48,9 +52,10 @@ pub(crate) fn delete(call: &S3Call, edit: &mut CatalogEdit<'_>) -> ObjectStoreRe
     check_conditions(
         &call.request,
         "",
-        edit.get(&call.request.name.field())?.as_ref(),
+        edit.get_record(&call.request.name.catalog_field())?
+            .as_ref(),
     )?;
-    edit.remove(&call.request.name.field());
+    edit.remove(&call.request.name.catalog_field());
     Ok(XmlWriter::default())
 }
 
@@ -66,7 +71,7 @@ fn source(request: &S3Request) -> ObjectStoreResult<ObjectName> {
 /// Copies an object. The copy shares its data with the source.
 pub(crate) fn copy(call: &S3Call, edit: &mut CatalogEdit<'_>) -> ObjectStoreResult<XmlWriter> {
     let mut object: ObjectRecord = edit
-        .get(&source(&call.request)?.field())?
+        .get_record(&source(&call.request)?.catalog_field())?
         .ok_or(ObjectStoreError::NoObject)?;
     check_conditions(&call.request, "x-amz-copy-source-", Some(&object))?;
     object.modified_secs = call.node.state().wall_secs;
@@ -74,7 +79,7 @@ pub(crate) fn copy(call: &S3Call, edit: &mut CatalogEdit<'_>) -> ObjectStoreResu
         object.headers = call.request.stored_headers();
     }
     let mut xml = XmlWriter::new("CopyObjectResult");
-    xml.object(&object);
+    xml.add_object(&object);
     put(&call.node, &call.request, edit, &object).map(|()| xml)
 }
 
@@ -100,8 +105,8 @@ fn range(header: Option<&str>, size: u64) -> S3Result<Option<Range<u64>>> {
 impl S3Exchange {
     pub(crate) async fn get(&mut self) -> S3Result {
         let request = self.request.clone();
-        let object = self.node.find(request.name.clone()).await?;
-        let size = object.bytes();
+        let object = self.node.find_object(request.name.clone()).await?;
+        let size = object.size_bytes();
         let etag = Some(&*object.etag);
         let modified = HttpDate(WallTime::from_secs(object.modified_secs));
         let mut headers = format!(
@@ -111,14 +116,14 @@ impl S3Exchange {
         if !headers.contains("\ncontent-type:") {
             headers += "Content-Type: binary/octet-stream\r\n";
         }
-        if request.matches("if-none-match", etag) == Some(true) {
+        if request.matches_etag("if-none-match", etag) == Some(true) {
             return self.respond(304, &headers, 0, &[]).await;
         }
         check_conditions(&request, "", Some(&object))?;
         let part = range(
             request
                 .header("range")
-                .filter(|_| request.matches("if-range", etag) != Some(false)),
+                .filter(|_| request.matches_etag("if-range", etag) != Some(false)),
             size,
         )?;
         if let Some(Range { start, end }) = part {
@@ -169,7 +174,7 @@ impl S3Exchange {
             .await?;
         if is_copy {
             let mut xml = XmlWriter::new("CopyPartResult");
-            xml.object(&object);
+            xml.add_object(&object);
             return self.send_xml(200, xml).await;
         }
         self.respond(200, &format!("ETag: \"{}\"\r\n", object.etag), 0, &[])
@@ -201,13 +206,13 @@ impl S3Exchange {
     }
 
     async fn copy_part(&self) -> S3Result<ObjectWriter> {
-        let object = self.node.find(source(&self.request)?).await?;
+        let object = self.node.find_object(source(&self.request)?).await?;
         check_conditions(&self.request, "x-amz-copy-source-", Some(&object))?;
         let bytes = range(
             self.request.header("x-amz-copy-source-range"),
-            object.bytes(),
+            object.size_bytes(),
         )?
-        .unwrap_or(0..object.bytes());
+        .unwrap_or(0..object.size_bytes());
         let mut writer = ObjectWriter::begin(&self.node, bytes.end - bytes.start).await?;
         let (mut reader, mut data) = (ObjectReader::new(&self.node, &object, bytes), Vec::new());
         while let Some(count) = writer.next_chunk_len() {

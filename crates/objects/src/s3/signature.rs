@@ -37,7 +37,7 @@ pub struct SigV4<'a> {
 }
 
 impl<'a> SigV4<'a> {
-    pub fn of(request: &'a S3Request, wall_secs: u64) -> S3Result<Self> {
+    pub fn from_request(request: &'a S3Request, wall_secs: u64) -> S3Result<Self> {
         let signed = Self::parse(request).ok_or(MISSING)?;
         let secs = parse_timestamp(signed.time).ok_or(MISSING)?;
         let is_valid = secs <= wall_secs + SKEW_SECS && wall_secs <= secs + signed.lifetime_secs;
@@ -160,7 +160,7 @@ mod tests {
 
     fn check(head: &[u8], age_secs: u64) -> S3Result {
         let request = S3Request::parse(head)?;
-        let signed = SigV4::of(&request, 1_369_353_600 + age_secs)?;
+        let signed = SigV4::from_request(&request, 1_369_353_600 + age_secs)?;
         let is_known = signed.access_key == "AKIAIOSFODNN7EXAMPLE";
         signed.check(
             &request,

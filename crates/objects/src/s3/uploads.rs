@@ -2,7 +2,7 @@
 
 use super::exchange::{S3Call, S3Request};
 use super::objects;
-use super::xml::{XmlWriter, elements, text_of};
+use super::xml::{XmlWriter, element_text, elements};
 use crate::catalog::{self, Catalog, CatalogEdit, decode};
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::node::ObjectNode;
@@ -73,17 +73,19 @@ pub(crate) fn complete(call: &S3Call, edit: &mut CatalogEdit<'_>) -> ObjectStore
     let parts = elements(&call.body, "Part");
     let mut md5 = Md5::new();
     let mut last = 0;
-    let mut object: ObjectRecord = edit.get(&upload)?.ok_or(ObjectStoreError::NoUpload)?;
+    let mut object: ObjectRecord = edit
+        .get_record(&upload)?
+        .ok_or(ObjectStoreError::NoUpload)?;
     parts.first().ok_or(ObjectStoreError::BadPart)?;
     object.is_replicated = true;
     for named in &parts {
-        last = text_of(named, "PartNumber")
+        last = element_text(named, "PartNumber")
             .and_then(|it| it.parse().ok())
             .filter(|it| *it > last)
             .ok_or(ObjectStoreError::BadPart)?;
-        let etag = text_of(named, "ETag").unwrap_or_default();
+        let etag = element_text(named, "ETag").unwrap_or_default();
         let found = edit
-            .get::<ObjectRecord>(&part(&upload, last))?
+            .get_record::<ObjectRecord>(&part(&upload, last))?
             .filter(|it| it.etag == etag.trim_matches('"'))
             .ok_or(ObjectStoreError::BadPart)?;
         md5.update(parse_hex(&found.etag, &mut [0; 16]).unwrap_or_default());
@@ -97,7 +99,7 @@ pub(crate) fn complete(call: &S3Call, edit: &mut CatalogEdit<'_>) -> ObjectStore
     // The garbage collector removes the records of the upload's parts.
     edit.remove(&upload);
     let mut xml = result_xml("CompleteMultipartUploadResult", &call.request);
-    xml.object(&object);
+    xml.add_object(&object);
     objects::put(&call.node, &call.request, edit, &object).map(|()| xml)
 }
 
@@ -112,21 +114,21 @@ pub(crate) fn list_parts(request: &S3Request, catalog: &Catalog) -> ObjectStoreR
     catalog
         .get(upload.as_bytes())
         .ok_or(ObjectStoreError::NoUpload)?;
-    let numbers = catalog::with_prefix(catalog, "p/").filter_map(|(name, _)| {
+    let numbers = catalog::records_with_prefix(catalog, "p/").filter_map(|(name, _)| {
         name.split_once('/')
             .filter(|it| it.1 == upload)?
             .0
             .parse()
             .ok()
     });
-    let (highest, mut left) = (numbers.max().unwrap_or(0), request.limit("max-parts"));
+    let (highest, mut left) = (numbers.max().unwrap_or(0), request.page_limit("max-parts"));
     let mut number = request.parameter("part-number-marker").parse().unwrap_or(0);
     while number < highest && left > 0 {
         number += 1;
-        if let Some(object) = catalog::get(catalog, &part(&upload, number))? {
+        if let Some(object) = catalog::get_record(catalog, &part(&upload, number))? {
             xml.open("Part")
                 .add("PartNumber", &number)
-                .object(&object)
+                .add_object(&object)
                 .close();
             left -= 1;
         }
@@ -146,7 +148,7 @@ pub(crate) fn list_uploads(request: &S3Request, catalog: &Catalog) -> ObjectStor
     );
     let page = ListingPage {
         after: &after,
-        limit: request.limit("max-uploads").min(100),
+        limit: request.page_limit("max-uploads").min(100),
         ..ListingPage::default()
     };
     let (uploads, has_more) = page.list(catalog, &format!("u/{}/", request.name.bucket));
@@ -160,7 +162,7 @@ pub(crate) fn list_uploads(request: &S3Request, catalog: &Catalog) -> ObjectStor
             xml.open("Upload")
                 .add("Key", &key)
                 .add("UploadId", &id)
-                .time("Initiated", initiated)
+                .add_time("Initiated", initiated)
                 .close();
         }
     }

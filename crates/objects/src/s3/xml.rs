@@ -58,7 +58,7 @@ impl XmlWriter {
         self.close()
     }
 
-    pub fn time(&mut self, name: &'static str, secs: u64) -> &mut Self {
+    pub fn add_time(&mut self, name: &'static str, secs: u64) -> &mut Self {
         self.add(
             name,
             &format_args!(
@@ -68,10 +68,10 @@ impl XmlWriter {
         )
     }
 
-    pub(crate) fn object(&mut self, object: &ObjectRecord) -> &mut Self {
-        self.time("LastModified", object.modified_secs)
+    pub(crate) fn add_object(&mut self, object: &ObjectRecord) -> &mut Self {
+        self.add_time("LastModified", object.modified_secs)
             .add("ETag", &format_args!("\"{}\"", object.etag))
-            .add("Size", &object.bytes())
+            .add("Size", &object.size_bytes())
     }
 
     /// Whether a listing should be truncated here to bound its memory.
@@ -97,7 +97,7 @@ pub fn elements<'a>(text: &'a str, name: &str) -> Vec<&'a str> {
 }
 
 /// The text of the first element of that name.
-pub fn text_of(text: &str, name: &str) -> Option<String> {
+pub fn element_text(text: &str, name: &str) -> Option<String> {
     let mut segments = elements(text, name).first()?.split('&');
     let mut plain = String::from(segments.next()?);
     for segment in segments {

@@ -131,7 +131,7 @@ fn sixteen_nodes_replace_a_dead_one_and_take_it_back() {
             sim.run_for(30);
             seen.extend(
                 (0..32)
-                    .flat_map(|it| sim.node(0).replicas(it))
+                    .flat_map(|it| sim.node(0).replica_states(it))
                     .map(|it| it.1 as usize),
             );
         }
@@ -147,7 +147,7 @@ fn sixteen_nodes_replace_a_dead_one_and_take_it_back() {
             .shards
             .iter()
             .zip(&after.shards)
-            .all(|(old, new)| (old != new) == old.is_on(dead))
+            .all(|(old, new)| (old != new) == old.has_replica_on(dead))
     );
     sim.boot(dead.into());
     watch(&mut sim);
@@ -187,8 +187,9 @@ fn a_node_that_comes_back_compares_only_the_objects_that_it_may_have_missed() {
     let mut sim = Simulation::new(1, 3, &PlacementMap::new(1, 3, CHUNK_COUNT));
     let put = |sim: &mut Simulation, path: &'static str, chunks: usize| {
         let data = vec![7; chunks * CHUNK_BYTES];
-        let put =
-            async move |node: node::ObjectNode| node.put(ObjectName::parse(path), &data).await;
+        let put = async move |node: node::ObjectNode| {
+            node.put_object(ObjectName::parse(path), &data).await
+        };
         sim.run_on(0, put).unwrap();
     };
     let reads = |sim: &Simulation| sim.hosts.iter().map(|it| it.disk_reads).sum::<u64>();
@@ -234,7 +235,8 @@ fn a_damaged_object_is_not_repaired_from_a_previous_owners_data() {
     sim.crash(2);
     let replace = async |node: node::ObjectNode| {
         node.volumes().delete("disk".into()).await?;
-        node.put(ObjectName::parse("bucket/key"), b"text").await
+        node.put_object(ObjectName::parse("bucket/key"), b"text")
+            .await
     };
     sim.run_on(0, replace).unwrap();
     // Now the object is damaged on host 0 and out of reach on host 1; host 2 still has the volume's block.
@@ -276,7 +278,8 @@ fn full_disks_and_lost_data_are_errors() {
     let (mut sim, id) = sim_with_volume(3);
     let object = sim
         .run_on(0, async |node| {
-            node.put(ObjectName::parse("bucket/key"), b"text").await
+            node.put_object(ObjectName::parse("bucket/key"), b"text")
+                .await
         })
         .unwrap();
     for (host, written, found) in [
@@ -289,7 +292,10 @@ fn full_disks_and_lost_data_are_errors() {
         assert_eq!(write(&mut sim, 0, id, 7), written);
         let object = object.clone();
         assert_eq!(
-            sim.run_on(0, async move |node| Ok(node.get(&object, 99).await?.len())),
+            sim.run_on(0, async move |node| Ok(node
+                .read_object(&object, 99)
+                .await?
+                .len())),
             found
         );
     }
@@ -314,7 +320,7 @@ fn random_fragments_do_no_harm() {
         let mut fragment = vec![0, 0, 0, 0, declared, 0, 0, 0, 0, 0, 0, 0, 1];
         fragment
             .extend((0..length).map(|_| [0, 0, 1, 1, 2, 3, 17, 255][sim.prng.below(8) as usize]));
-        sim.node(0).receive(sim.now, 1, &fragment);
+        sim.node(0).receive_fragment(sim.now, 1, &fragment);
         sim.run_for(1);
     }
 

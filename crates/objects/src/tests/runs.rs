@@ -2,8 +2,8 @@
 
 use super::history::History;
 use super::simulation::{Bug, Simulation};
-use crate::catalog::{decode, with_prefix};
-use crate::chunk::{BLOCK_BYTES, CHUNK_BYTES, STORED_BLOCKS, StampedBlocks, shard_of};
+use crate::catalog::{decode, records_with_prefix};
+use crate::chunk::{BLOCK_BYTES, CHUNK_BYTES, STORED_CHUNK_BLOCKS, StampedBlocks, shard_of};
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::map::{Consistency, PlacementMap, ShardSet};
 use crate::node::ObjectNode;
@@ -111,7 +111,7 @@ impl User {
             .to_le_bytes()
             .repeat(if value.is_multiple_of(16) { 9000 } else { 2 });
         self.node
-            .put(ObjectName::parse(&format!("bucket/{key}")), &data)
+            .put_object(ObjectName::parse(&format!("bucket/{key}")), &data)
             .await?;
         let end = self.now();
         self.history.borrow_mut().record(key, value, value, end);
@@ -123,11 +123,11 @@ impl User {
         self.node.catalog.refresh().await?;
         let value = match self
             .node
-            .find(ObjectName::parse(&format!("bucket/{key}")))
+            .find_object(ObjectName::parse(&format!("bucket/{key}")))
             .await
         {
             Err(ObjectStoreError::NoBucket | ObjectStoreError::NoObject) => 0,
-            found => value_of(&self.node.get(&found?, u64::MAX).await?),
+            found => value_of(&self.node.read_object(&found?, u64::MAX).await?),
         };
         let end = self.now();
         self.history.borrow_mut().record(key, value, start, end);
@@ -217,7 +217,7 @@ impl Run {
                     match (sim.prng.below(rarity), bytes) {
                         (0, bytes) => *bytes = None,
                         // Corruption that the volume does not detect, such as a bit flip in memory.
-                        (1, Some(bytes)) if block % STORED_BLOCKS > 0 && bytes[0] > 0 => {
+                        (1, Some(bytes)) if block % STORED_CHUNK_BLOCKS > 0 && bytes[0] > 0 => {
                             bytes[9] ^= 1
                         }
                         _ => {}
@@ -230,12 +230,11 @@ impl Run {
             }
             12 | 13 => drop(
                 sim.node(host)
-                    .spawn(async |node| node.planner().plan(Duration::ZERO).await),
+                    .spawn(async |node| node.planner().plan_moves(Duration::ZERO).await),
             ),
-            choice @ 14..18 => drop(
-                sim.node(host)
-                    .spawn(async move |node| node.planner().drain(other as u8, choice < 16).await),
-            ),
+            choice @ 14..18 => drop(sim.node(host).spawn(async move |node| {
+                node.planner().set_drained(other as u8, choice < 16).await
+            })),
             choice => drop(sim.node(host).spawn(async move |node| {
                 node.volumes()
                     .attach(VOLUMES[choice as usize % 2].into())
@@ -247,14 +246,14 @@ impl Run {
     /// Checks that the replicas agree. Blocks left by an earlier owner of a chunk may differ.
     fn compare_replicas(&self) -> Result<(), String> {
         let map = self.sim.node(0).map();
-        let objects = with_prefix(&self.sim.catalog, "o/")
+        let objects = records_with_prefix(&self.sim.catalog, "o/")
             .flat_map(|(_, it)| decode::<ObjectRecord>(it).unwrap().0.extents);
         for extent in objects.chain(map.volumes.values().map(|it| it.extent)) {
             for chunk in extent.chunks() {
                 let stamps = map.shards[shard_of(chunk)].members.iter().map(|it| {
                     let header = self.sim.hosts[usize::from(it.node)]
                         .blocks
-                        .get(&(chunk * STORED_BLOCKS));
+                        .get(&(chunk * STORED_CHUNK_BLOCKS));
                     let stamps = header
                         .and_then(|it| StampedBlocks::parse(it.clone()?))
                         .unwrap_or_default()

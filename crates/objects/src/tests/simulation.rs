@@ -334,7 +334,7 @@ impl Simulation {
         self.schedule(to, millis_max, move |sim| {
             fragments
                 .iter()
-                .for_each(|it| sim.node(to).receive(sim.now, from as u8, it))
+                .for_each(|it| sim.node(to).receive_fragment(sim.now, from as u8, it))
         });
     }
 

@@ -178,11 +178,11 @@ impl Guid {
         let mut bytes = [0; 16];
         bytes[..8].copy_from_slice(&prng.next_u64().to_le_bytes());
         bytes[8..].copy_from_slice(&prng.next_u64().to_le_bytes());
-        Self::random(bytes)
+        Self::from_random_bytes(bytes)
     }
 
     /// Builds a version 4 GUID (RFC 9562) from 16 random bytes.
-    pub(crate) const fn random(mut bytes: [u8; 16]) -> Self {
+    pub(crate) const fn from_random_bytes(mut bytes: [u8; 16]) -> Self {
         bytes[7] = bytes[7] & 0x0f | 0x40;
         bytes[8] = bytes[8] & 0x3f | 0x80;
         Self(bytes)
@@ -274,7 +274,7 @@ impl GptHeader {
 }
 
 /// The first sector and the length of the primary or backup copy.
-pub(crate) const fn copy_sectors(sectors: u64, is_primary: bool) -> (u64, u64) {
+pub(crate) const fn table_extent(sectors: u64, is_primary: bool) -> (u64, u64) {
     match is_primary {
         true => (0, PRIMARY_SECTORS),
         false => (sectors - BACKUP_SECTORS, BACKUP_SECTORS),
@@ -283,7 +283,7 @@ pub(crate) const fn copy_sectors(sectors: u64, is_primary: bool) -> (u64, u64) {
 
 /// Fills `bytes` with one copy of the table for a disk of `sectors`.
 pub fn emit(table: &PartitionTable, sectors: u64, is_primary: bool, bytes: &mut [u8]) {
-    let (_, length) = copy_sectors(sectors, is_primary);
+    let (_, length) = table_extent(sectors, is_primary);
     let bytes = &mut bytes[..length as usize * SECTOR_BYTES];
     bytes.fill(0);
     let entries_length = ENTRY_SECTORS as usize * SECTOR_BYTES;

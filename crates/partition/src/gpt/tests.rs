@@ -14,7 +14,7 @@ fn table() -> PartitionTable {
     {
         let partition = GptPartition {
             kind: Guid::new(0xebd0_a0a2, 0xb9e5, 0x4433, 0x87c0, 0x68b6_b726_99c7),
-            id: Guid::random([number as u8 + 1; 16]),
+            id: Guid::from_random_bytes([number as u8 + 1; 16]),
             first: 2048 * (number as u64 + 1),
             sectors: 2048,
             name: Text::truncated(name),
@@ -22,14 +22,14 @@ fn table() -> PartitionTable {
         partitions.push(partition);
     }
     PartitionTable {
-        disk: Guid::random([9; 16]),
+        disk: Guid::from_random_bytes([9; 16]),
         partitions,
     }
 }
 
 /// Parses an emitted copy.
 fn reread(bytes: &[u8], is_primary: bool) -> Result<PartitionTable, GptError> {
-    let (first, _) = copy_sectors(SECTORS, is_primary);
+    let (first, _) = table_extent(SECTORS, is_primary);
     let at = if is_primary { 1 } else { SECTORS - 1 };
     let sector = |sector: u64| (sector - first) as usize * SECTOR_BYTES;
     let header: &[u8; SECTOR_BYTES] = bytes[sector(at)..].first_chunk().unwrap();

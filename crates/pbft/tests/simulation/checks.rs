@@ -92,7 +92,7 @@ impl Checks {
         let Some((author, number)) = entry else {
             return Ok(());
         };
-        let certificate = EntryCertificate::of(decided, author, number);
+        let certificate = EntryCertificate::for_entry(decided, author, number);
         let certificate = certificate.ok_or("an entry without a certificate")?;
         let sizes = (plan.settings.sizes)(epoch.members.list().len());
         (certificate.verify(&*FakeKeyring::default().keys(epoch), &sizes))

@@ -50,7 +50,7 @@ impl World {
         if self.nodes[index].read.is_none()
             && self
                 .bft(index)
-                .is_some_and(|bft| bft.read(now, number).is_ok())
+                .is_some_and(|bft| bft.begin_read(now, number).is_ok())
         {
             self.nodes[index].read = Some((number, self.checks.entries));
         }
@@ -93,7 +93,7 @@ impl World {
                     .find(|it| plan.is_honest((*it).into()))
                     .map(LedgerMemberChange::Remove),
             };
-            if bft.consent(now, change).is_ok() {
+            if bft.consent_to(now, change).is_ok() {
                 self.tick(index)?;
             }
         }

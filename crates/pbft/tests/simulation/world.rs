@@ -283,7 +283,7 @@ impl World {
                 false => Some(disk.last_lsn()),
             },
         );
-        if let Some(needed) = bft.needed_from(disk.durable()) {
+        if let Some(needed) = bft.oldest_needed_lsn(disk.durable()) {
             disk.checkpoint(needed);
         }
         if bug == Some(Bug::FlushesAreIgnored) {

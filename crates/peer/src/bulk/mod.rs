@@ -40,7 +40,7 @@ pub enum BulkService {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct BulkId {
+pub struct BulkStreamId {
     /// The other node.
     pub node: u8,
     number: u64,
@@ -67,7 +67,7 @@ pub struct BulkStreams {
     /// The next stream number. It starts at a random value, so that numbers differ across nodes and boots.
     next_number: u64,
     /// Streams that are unknown here but still open on the other node, which must be notified.
-    unknown: Vec<BulkId>,
+    unknown: Vec<BulkStreamId>,
     refused: u64,
 }
 
@@ -87,9 +87,9 @@ impl BulkStreams {
         now: Instant,
         node: u8,
         service: BulkService,
-    ) -> Result<BulkId, BulkError> {
+    ) -> Result<BulkStreamId, BulkError> {
         self.next_number = self.next_number.wrapping_add(1);
-        let id = BulkId {
+        let id = BulkStreamId {
             node,
             number: self.next_number,
         };
@@ -112,20 +112,20 @@ impl BulkStreams {
     }
 
     /// Accepts a stream that another node has opened. A stream is refused unless accepted in the tick it arrives.
-    pub fn accept(&mut self, service: BulkService) -> Option<BulkId> {
+    pub fn accept(&mut self, service: BulkService) -> Option<BulkStreamId> {
         let mut streams = self.streams.iter_mut();
         let stream = streams.find(|it| it.offered_to == Some(service as u8))?;
         stream.offered_to = None;
         Some(stream.id)
     }
 
-    fn stream(&mut self, id: BulkId) -> Result<&mut BulkStream, BulkError> {
+    fn stream(&mut self, id: BulkStreamId) -> Result<&mut BulkStream, BulkError> {
         let found = self.streams.iter_mut().find(|it| it.id == id);
         found.ok_or(BulkError::Closed)
     }
 
     /// Buffers as many bytes as fit and returns their number.
-    pub fn write(&mut self, id: BulkId, bytes: &[u8]) -> Result<usize, BulkError> {
+    pub fn write(&mut self, id: BulkStreamId, bytes: &[u8]) -> Result<usize, BulkError> {
         let stream = self.stream(id)?;
         if let State::Failed(error) = stream.state {
             return Err(error);
@@ -136,25 +136,25 @@ impl BulkStreams {
     }
 
     /// Written bytes that have not reached the other node; the rest of `BULK_WINDOW_BYTES` is free.
-    pub fn unacked_bytes(&self, id: BulkId) -> usize {
+    pub fn unacked_bytes(&self, id: BulkStreamId) -> usize {
         let found = self.streams.iter().find(|it| it.id == id);
         found.map_or(0, |it| it.outgoing.len())
     }
 
     /// Reads from a stream. Returns 0 if no data is available. Errors are reported only after the last byte.
-    pub fn read(&mut self, id: BulkId, into: &mut [u8]) -> Result<usize, BulkError> {
+    pub fn read(&mut self, id: BulkStreamId, into: &mut [u8]) -> Result<usize, BulkError> {
         self.stream(id)?.read(into)
     }
 
     /// Closes a stream. Buffered data is still sent. Every stream must be closed, even after an error.
-    pub fn close(&mut self, id: BulkId) {
+    pub fn close(&mut self, id: BulkStreamId) {
         if let Ok(stream) = self.stream(id) {
             stream.is_closed = true;
         }
     }
 
     pub fn receive(&mut self, now: Instant, transport: &mut ClusterTransport) {
-        while let Some((node, message)) = transport.take(ClusterChannel::Bulk) {
+        while let Some((node, message)) = transport.next_message(ClusterChannel::Bulk) {
             self.on_message(now, node, message);
         }
         self.step(now);
@@ -162,7 +162,7 @@ impl BulkStreams {
 
     pub fn on_pause(&mut self, pause: Pause) {
         for stream in &mut self.streams {
-            pause.exclude(&mut stream.last_seen);
+            pause.exclude_from_wait(&mut stream.last_seen);
         }
     }
 
@@ -174,7 +174,7 @@ impl BulkStreams {
         let Some((header, bytes)) = BulkHeader::parse(message) else {
             return;
         };
-        let id = BulkId {
+        let id = BulkStreamId {
             node,
             number: header.number,
         };
@@ -241,7 +241,7 @@ pub struct BulkHeader {
 }
 
 impl BulkHeader {
-    pub(crate) const fn closed(id: BulkId) -> Self {
+    pub(crate) const fn closed(id: BulkStreamId) -> Self {
         Self {
             kind: BulkMessageKind::Closed,
             number: id.number,
@@ -292,7 +292,7 @@ enum State {
 }
 
 pub struct BulkStream {
-    pub id: BulkId,
+    pub id: BulkStreamId,
     /// The service that has yet to accept this stream.
     pub offered_to: Option<u8>,
     state: State,
@@ -314,7 +314,7 @@ pub struct BulkStream {
 }
 
 impl BulkStream {
-    pub(crate) fn opening(now: Instant, id: BulkId, service: u8) -> Self {
+    pub(crate) fn opening(now: Instant, id: BulkStreamId, service: u8) -> Self {
         Self {
             offered_to: None,
             state: State::MustOpen(service),
@@ -322,7 +322,7 @@ impl BulkStream {
         }
     }
 
-    pub(crate) const fn offered(now: Instant, id: BulkId, service: u8) -> Self {
+    pub(crate) const fn offered(now: Instant, id: BulkStreamId, service: u8) -> Self {
         Self {
             id,
             offered_to: Some(service),

@@ -14,7 +14,7 @@ struct Pair {
 }
 
 impl Pair {
-    fn connected(seed: u64) -> (Self, BulkId, BulkId) {
+    fn connected(seed: u64) -> (Self, BulkStreamId, BulkStreamId) {
         let nodes = [BulkStreams::new(0), BulkStreams::new(1 << 32)];
         let mut pair = Self {
             now: Instant::ZERO,

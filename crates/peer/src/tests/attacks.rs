@@ -3,7 +3,7 @@
 use super::SECOND;
 use super::simulation::{Simulation, endpoint};
 use crate::datagram::{ClusterDatagram, DatagramBody, is_authentic};
-use crate::{Joiner, REJECTS_PER_S};
+use crate::{JoinHandshake, REJECTS_PER_S};
 use rayos_base::time::Duration;
 use std::vec::Vec;
 
@@ -45,7 +45,7 @@ fn forged_datagrams_change_nothing_and_leak_nothing_about_the_key() {
     let mut sim = Simulation::new(2, 2);
     sim.run_for(SECOND);
     let now = sim.now;
-    let mut joiner = Joiner::new(now, 9, &sim.nodes[0].join_token(*b"abcd"), [1; 32]);
+    let mut joiner = JoinHandshake::new(now, 9, &sim.nodes[0].join_token(*b"abcd"), [1; 32]);
     sim.handshakes
         .insert((ATTACKER, joiner.next_datagram(now).unwrap().to_vec()));
     for node in &mut sim.nodes {

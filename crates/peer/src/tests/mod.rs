@@ -5,7 +5,7 @@ mod simulation;
 
 use crate::{
     CLUSTER_MESSAGE_BYTES_MAX, CLUSTER_PEER_MESSAGES_MAX, ClusterSendError, ClusterTransport,
-    JoinOutcome, JoinToken, Joiner, PeerRejection, PeerState,
+    JoinHandshake, JoinOutcome, JoinToken, PeerRejection, PeerState,
 };
 use rayos_base::seeds::seeds;
 use rayos_base::time::{Duration, Instant};
@@ -203,7 +203,11 @@ fn rekeying_loses_no_message() {
 }
 
 /// Runs one exchange and returns the node's immediate response.
-fn try_join(node: &mut ClusterTransport, joiner: &mut Joiner, now: Instant) -> Option<JoinOutcome> {
+fn try_join(
+    node: &mut ClusterTransport,
+    joiner: &mut JoinHandshake,
+    now: Instant,
+) -> Option<JoinOutcome> {
     let at = Endpoint {
         address: [10, 77, 0, 9].into(),
         port: 5000,
@@ -224,7 +228,7 @@ fn the_key_is_sent_only_for_a_consumed_token() {
     let mut sim = Simulation::new(10, 1);
     let (node, mut now) = (&mut sim.nodes[0], Instant::ZERO);
     let token = node.join_token(*b"abcd");
-    let mut joiners = [1, 2].map(|secret| Joiner::new(now, 9, &token, [secret; 32]));
+    let mut joiners = [1, 2].map(|secret| JoinHandshake::new(now, 9, &token, [secret; 32]));
     for joiner in &mut joiners {
         assert!(try_join(node, joiner, now).is_none());
     }
@@ -258,7 +262,7 @@ fn rejects_a_foreign_token_and_a_duplicate_node_id() {
         (9, foreign, PeerRejection::BadToken),
         (2, node.join_token(*b"abcd"), PeerRejection::DuplicateNodeId),
     ] {
-        let mut joiner = Joiner::new(now, number, &token, [3; 32]);
+        let mut joiner = JoinHandshake::new(now, number, &token, [3; 32]);
         let at_once = try_join(node, &mut joiner, now);
         // The rejection of a foreign token is unauthenticated.
         assert_eq!(at_once.is_none(), token == foreign);

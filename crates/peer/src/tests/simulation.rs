@@ -228,7 +228,7 @@ impl Simulation {
     }
 
     fn take_messages(&mut self, index: usize) {
-        while let Some((node, message)) = self.nodes[index].take(ClusterChannel::Raft) {
+        while let Some((node, message)) = self.nodes[index].next_message(ClusterChannel::Raft) {
             let number = message
                 .first_chunk()
                 .map_or(0, |bytes| u64::from_le_bytes(*bytes));

@@ -63,7 +63,7 @@ static ARMED: [AtomicU64; CORES_MAX] = [const { AtomicU64::new(0) }; CORES_MAX];
 static UNDELIVERED: AtomicU64 = AtomicU64::new(0);
 
 /// Selects xAPIC or x2APIC; `registers` is where the xAPIC is mapped.
-pub fn set_access(registers: u64) {
+pub fn select_access_mode(registers: u64) {
     ACCESS.call_once(|| match cpu::is_in_x2apic_mode() {
         true => Access::X2apic,
         false => Access::Memory(registers),
@@ -202,7 +202,7 @@ pub fn on_timer() {
 
 /// Defers or admits device interrupts on the running core. The timer and IPIs are not affected.
 #[inline]
-pub fn defer_devices(is_deferred: bool) {
+pub fn defer_device_interrupts(is_deferred: bool) {
     let class = u64::from(is_deferred) * u64::from(DEVICE_LAST >> 4);
     // SAFETY: CR8 is the task priority, which only delays interrupts; the class has four bits.
     unsafe { core::arch::asm!("mov cr8, {}", in(reg) class, options(nostack)) };
@@ -242,7 +242,7 @@ pub fn send_to_self(vector: u8) {
 }
 
 /// Makes a core flush its TLB.
-pub fn send_flush(apic_id: u32) {
+pub fn send_tlb_flush(apic_id: u32) {
     send(apic_id, ASSERT | u32::from(super::vectors::FLUSH));
 }
 
@@ -256,11 +256,11 @@ pub fn send_init(apic_id: u32) {
 }
 
 /// Starts a core that has received `send_init`. It runs from the page at `address`, which must be below 1 MiB.
-pub fn send_start(apic_id: u32, address: u64) {
+pub fn send_startup_ipi(apic_id: u32, address: u64) {
     send(apic_id, ASSERT | START | (address >> 12) as u32 & 0xff);
 }
 
-pub fn undelivered() -> u64 {
+pub fn undelivered_ipi_count() -> u64 {
     UNDELIVERED.load(Relaxed)
 }
 

@@ -32,7 +32,7 @@ fn zero() -> &'static AtomicU64 {
 }
 
 /// Records the current TSC value as time zero. The PVH entry does this itself; other boot paths must call it.
-pub fn start_now() {
+pub fn set_epoch() {
     zero().store(ticks(), Relaxed);
 }
 

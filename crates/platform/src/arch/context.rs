@@ -176,7 +176,7 @@ unsafe extern "C" fn start() -> ! {
 }
 
 /// Continues at `entry` on another stack and abandons the current one.
-pub fn continue_on(stack_top: u64, entry: ThreadEntry, argument: usize) -> ! {
+pub fn continue_on_stack(stack_top: u64, entry: ThreadEntry, argument: usize) -> ! {
     let context = ThreadContext::new();
     context.prepare(stack_top, entry, argument);
     x86_64::instructions::interrupts::disable();

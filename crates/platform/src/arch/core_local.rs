@@ -98,12 +98,12 @@ pub fn current() -> &'static CoreLocal {
     &CORES[index()]
 }
 
-pub fn of(index: usize) -> Option<&'static CoreLocal> {
+pub fn for_core(index: usize) -> Option<&'static CoreLocal> {
     CORES.get(index)
 }
 
 /// The cores that are online.
-pub fn online() -> impl Iterator<Item = (usize, &'static CoreLocal)> {
+pub fn online_cores() -> impl Iterator<Item = (usize, &'static CoreLocal)> {
     CORES
         .iter()
         .enumerate()

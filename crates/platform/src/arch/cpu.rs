@@ -146,7 +146,7 @@ pub fn write_back_caches() {
 }
 
 /// Whether CPUID reports a hypervisor.
-pub fn is_virtual() -> bool {
+pub fn has_hypervisor() -> bool {
     has(|info| info.has_hypervisor())
 }
 

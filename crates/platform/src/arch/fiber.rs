@@ -143,9 +143,9 @@ pub fn suspend() -> Result<(), Cancelled> {
 }
 
 /// Advances the tick counter and interrupts the cores that run a fiber.
-pub fn advance(ticks: u64) {
+pub fn advance_ticks(ticks: u64) {
     TICKS.fetch_add(ticks, SeqCst);
-    for (_, core) in core_local::online().filter(|(_, core)| core.has_thread_word()) {
+    for (_, core) in core_local::online_cores().filter(|(_, core)| core.has_thread_word()) {
         without_interrupts(|| apic::send_reschedule(core.apic_id.load(Relaxed)));
     }
 }

@@ -110,7 +110,7 @@ pub(super) fn dispatch(vector: u8) {
 /// All sources with a handler, and all vectors that fired without one.
 pub fn view(view: &mut InterruptsView) {
     view.sources.clear();
-    view.undelivered = apic::undelivered();
+    view.undelivered = apic::undelivered_ipi_count();
     for (vector, entry) in ENTRIES.iter().enumerate() {
         let count = entry.count.load(Relaxed);
         let handler = entry.handler.with(|slot| slot.as_ref().copied());

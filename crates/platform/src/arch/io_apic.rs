@@ -49,7 +49,7 @@ impl Controller {
 }
 
 /// Adds a controller and masks its lines; false if there are too many.
-pub fn add(registers: u64, first_line: u32) -> bool {
+pub fn add_controller(registers: u64, first_line: u32) -> bool {
     let mut controller = Controller {
         registers,
         first_line,

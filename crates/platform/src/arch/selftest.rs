@@ -63,7 +63,7 @@ pub fn raise(vector: u8) -> bool {
 }
 
 /// Enters the stub of `vector` with a fabricated frame.
-pub fn enter(vector: u8) -> bool {
+pub fn simulate_exception(vector: u8) -> bool {
     without_interrupts(|| enter_stub(vector))
 }
 

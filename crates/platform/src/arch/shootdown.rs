@@ -11,12 +11,12 @@ static REQUESTED: AtomicU64 = AtomicU64::new(0);
 static DONE: [AtomicU64; CORES_MAX] = [const { AtomicU64::new(0) }; CORES_MAX];
 
 /// Flushes every core's TLB. Waits with interrupts on, so that two callers do not block each other.
-pub fn flush_everywhere() {
+pub fn flush_all_cores() {
     let request = REQUESTED.fetch_add(1, SeqCst) + 1;
-    for (_, core) in core_local::online() {
-        without_interrupts(|| apic::send_flush(core.apic_id.load(SeqCst)));
+    for (_, core) in core_local::online_cores() {
+        without_interrupts(|| apic::send_tlb_flush(core.apic_id.load(SeqCst)));
     }
-    while core_local::online().any(|(core, _)| DONE[core].load(SeqCst) < request) {
+    while core_local::online_cores().any(|(core, _)| DONE[core].load(SeqCst) < request) {
         core::hint::spin_loop();
     }
 }

@@ -248,13 +248,13 @@ impl SvmVcpu {
 
     /// Whether the guest is in the interrupt shadow of STI. `run` then requests no interrupt-window exit: QEMU 7 would
     /// report it one instruction early, and the guest would take its interrupt before HLT and then sleep.
-    pub fn is_shadowed(&self) -> bool {
+    pub fn is_in_interrupt_shadow(&self) -> bool {
         self.get(SHADOW) & 1 != 0
     }
 
     /// Runs until the guest, the doorbell or an interrupt on this core causes an exit.
     pub fn run(&mut self, doorbell: &Doorbell) -> VmExit {
-        let (state, is_shadowed) = (self.state, self.is_shadowed());
+        let (state, is_shadowed) = (self.state, self.is_in_interrupt_shadow());
         self.set(TSC_OFFSET, state.tsc_offset);
         self.set(GUEST_RAX, state.general[RAX]);
         self.set(GUEST_RSP, state.general[RSP]);
@@ -280,7 +280,7 @@ impl SvmVcpu {
         };
         self.set(EVENT_INJECTION, event);
         if !without_interrupts(|| {
-            doorbell.maybe_enter(core_local::index(), |is_stale| self.enter(is_stale))
+            doorbell.try_enter_guest(core_local::index(), |is_stale| self.enter(is_stale))
         }) {
             return VmExit::Paused;
         }
@@ -379,7 +379,7 @@ impl SvmVcpu {
         if length > 0 {
             self.set(SHADOW, 0);
         }
-        let is_busy = self.get(EXIT_INT_INFO) & VALID != 0 || self.is_shadowed();
+        let is_busy = self.get(EXIT_INT_INFO) & VALID != 0 || self.is_in_interrupt_shadow();
         self.state.is_interruptible = flags & RFLAGS_IF != 0 && !is_busy;
         exit
     }
@@ -396,7 +396,7 @@ pub fn cpuid(leaf: u32, subleaf: u32) -> [u32; 4] {
     [result.eax, result.ebx, result.ecx, result.edx]
 }
 
-pub fn time() -> TscReading {
+pub fn read_tsc() -> TscReading {
     TscReading {
         now: clock::now(),
         count: clock::ticks(),

@@ -202,7 +202,7 @@ struct Gate([u64; 2]);
 static GATES: Once<[Gate; 256]> = Once::new();
 
 /// Loads the interrupt descriptor table on the running core.
-pub fn load() {
+pub fn load_idt() {
     let gates = GATES.call_once(|| core::array::from_fn(|vector| gate(vector as u8)));
     let pointer = DescriptorTablePointer {
         limit: (size_of::<[Gate; 256]>() - 1) as u16,

@@ -17,7 +17,7 @@ pub fn view(view: &mut MemoryView) {
     let (heap_used_bytes, heap_high_water_bytes, heap_refused) = heap::usage();
     with(|memory| {
         let frames = &memory.frames;
-        let reserved = memory.ranges.iter().filter(|range| !range.is_memory());
+        let reserved = memory.ranges.iter().filter(|range| !range.is_usable_ram());
         *view = MemoryView {
             total_bytes: frames.total_bytes(),
             reserved_bytes: reserved

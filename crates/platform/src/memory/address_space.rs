@@ -129,7 +129,7 @@ impl AddressSpace {
     }
 
     /// Returns the empty page table entry for a 4 KiB page, for the caller to fill in.
-    pub(super) fn prepare(
+    pub(super) fn vacant_entry(
         &mut self,
         frames: &mut FrameAllocator,
         address: u64,

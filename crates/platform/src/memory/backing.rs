@@ -27,7 +27,8 @@ mod metal {
         /// Allocates at least `bytes`. The memory keeps its old contents unless `is_zeroed` is set.
         pub fn allocate(bytes: usize, is_zeroed: bool) -> Result<Self, MemoryError> {
             let count = (bytes as u64).div_ceil(FRAME_BYTES).max(1);
-            let physical = try_with(|it| it.frames.allocate_run(count, 0, FramePurpose::Dma))?;
+            let physical =
+                try_with(|it| it.frames.allocate_contiguous(count, 0, FramePurpose::Dma))?;
             let bytes = count * FRAME_BYTES;
             if is_zeroed {
                 physical::zero(physical, bytes);

@@ -1,6 +1,6 @@
 //! The commands' interface to the heap and to program pages.
 
-use super::allocators::slab::Pool;
+use super::allocators::slab::SlabPool;
 use super::heap_samples::HeapCallStack;
 use super::sweep::{SweepMode, SweepProgress};
 use rayos_base::limits::{CORES_MAX, NUMA_RANGES_MAX};
@@ -40,7 +40,7 @@ pub const fn control() -> Result<&'static MemoryControl, &'static str> {
         sweep: paging::sweep,
         set_compressing: paging::set_compressing,
         fragmentation: || owner::with(|it| it.frames.fragmentation()).unwrap_or_default(),
-        numa: || owner::with(|it| it.frames.numa()),
+        numa: || owner::with(|it| it.frames.numa_view()),
         visit_pools: |visit| heap::pools().chain(compression::pools()).for_each(visit),
         visit_sites: |visit| heap::check::visit_sites(visit),
         mark: heap::check::mark,
@@ -75,7 +75,7 @@ pub struct PoolView {
 }
 
 impl PoolView {
-    pub(super) const fn of(owner: &'static str, pool: &Pool) -> Self {
+    pub(super) const fn of(owner: &'static str, pool: &SlabPool) -> Self {
         Self {
             owner,
             object_bytes: pool.class.object_bytes,

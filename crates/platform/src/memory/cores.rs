@@ -17,7 +17,7 @@ pub(super) fn index() -> usize {
 }
 
 /// Sets the function that flushes all TLBs. Must be called before a second core starts.
-pub fn set_flush(flush: fn()) {
+pub fn set_tlb_shootdown(flush: fn()) {
     FLUSH.call_once(|| flush);
 }
 

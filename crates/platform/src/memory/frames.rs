@@ -134,11 +134,11 @@ impl FrameAllocator {
 
     /// Allocates a frame; returns its address.
     pub fn allocate(&mut self, purpose: FramePurpose) -> Result<u64, MemoryError> {
-        self.take(self.buddy.lowest_free(1), 1, purpose)
+        self.take(self.buddy.first_free_block(1), 1, purpose)
     }
 
     /// Allocates `count` contiguous frames, aligned to `align` bytes.
-    pub fn allocate_run(
+    pub fn allocate_contiguous(
         &mut self,
         count: u64,
         align: u64,
@@ -148,8 +148,8 @@ impl FrameAllocator {
         let first = match align > FRAME_BYTES {
             true => self
                 .buddy
-                .lowest_free(count.max(align / FRAME_BYTES) as usize),
-            false => self.buddy.lowest_run(count as usize),
+                .first_free_block(count.max(align / FRAME_BYTES) as usize),
+            false => self.buddy.first_free_run(count as usize),
         };
         self.take(first, count, purpose)
     }
@@ -166,7 +166,7 @@ impl FrameAllocator {
         let within = |range: core::ops::Range<u64>| {
             let frame = self
                 .buddy
-                .highest_before((range.end / FRAME_BYTES) as usize)?;
+                .last_free_before((range.end / FRAME_BYTES) as usize)?;
             Some(frame as u64 * FRAME_BYTES).filter(|it| *it >= range.start)
         };
         match node {
@@ -194,7 +194,7 @@ impl FrameAllocator {
     }
 
     /// Reserves `count` movable frames without choosing them, provided that `min_free_bytes` stay free.
-    pub fn maybe_reserve(&mut self, count: u64, min_free_bytes: u64) -> bool {
+    pub fn try_reserve(&mut self, count: u64, min_free_bytes: u64) -> bool {
         let fits = count * FRAME_BYTES + min_free_bytes <= self.free_bytes();
         if fits {
             self.reserve(count);
@@ -246,7 +246,7 @@ impl FrameAllocator {
 
     pub fn fragmentation(&self) -> Fragmentation {
         let unused = self.free + self.reserved;
-        let joined = self.buddy.count(HUGE_PAGE_FRAMES) * HUGE_PAGE_FRAMES;
+        let joined = self.buddy.count_free_blocks(HUGE_PAGE_FRAMES) * HUGE_PAGE_FRAMES;
         Fragmentation {
             unused_bytes: unused * FRAME_BYTES,
             scattered_bytes: (unused - joined as u64) * FRAME_BYTES,
@@ -254,7 +254,7 @@ impl FrameAllocator {
         }
     }
 
-    pub fn numa(&self) -> NumaView {
+    pub fn numa_view(&self) -> NumaView {
         let mut view = NumaView {
             topology: self.topology.clone(),
             nodes: self.nodes,
@@ -308,7 +308,7 @@ mod tests {
         assert_eq!(frames.allocate(FramePurpose::Heap), Ok(0));
         assert_eq!(frames.allocate(FramePurpose::Heap), Ok(FRAME_BYTES));
         assert!(frames.allocate(FramePurpose::Heap).is_err());
-        assert!(frames.allocate_run(1, 0, FramePurpose::Dma).is_err());
+        assert!(frames.allocate_contiguous(1, 0, FramePurpose::Dma).is_err());
         assert_eq!(frames.free_bytes(), 0);
     }
 
@@ -316,8 +316,10 @@ mod tests {
     fn the_heap_keeps_its_share_and_its_margin_but_takes_no_reserved_frame() {
         let mut frames = frames(100);
         frames.set_heap_reserve(40 * FRAME_BYTES, 5 * FRAME_BYTES);
-        assert!(!frames.maybe_reserve(61, 0) && frames.maybe_reserve(10, 0));
-        frames.allocate_run(70, 0, FramePurpose::Heap).unwrap();
+        assert!(!frames.try_reserve(61, 0) && frames.try_reserve(10, 0));
+        frames
+            .allocate_contiguous(70, 0, FramePurpose::Heap)
+            .unwrap();
         assert_eq!(
             (0..)
                 .take_while(|_| frames.allocate_movable(0).is_ok())
@@ -346,7 +348,7 @@ mod tests {
         assert!((0..128).all(|_| frames.allocate_movable(0).unwrap() < half));
         assert_eq!(frames.allocate_above(0), None);
         assert!(frames.allocate_movable(0).unwrap() >= half);
-        let view = frames.numa();
+        let view = frames.numa_view();
         assert_eq!((view.local_pages, view.remote_pages), (129, 1));
         assert_eq!(view.unused_bytes[..2], [0, 126 * FRAME_BYTES]);
     }
@@ -356,10 +358,10 @@ mod tests {
         let mut frames = frames(2048);
         frames.take_range(513 * FRAME_BYTES, 514 * FRAME_BYTES, FramePurpose::Image);
         let big = frames
-            .allocate_run(512, 2 << 20, FramePurpose::Heap)
+            .allocate_contiguous(512, 2 << 20, FramePurpose::Heap)
             .unwrap();
         let next = frames
-            .allocate_run(512, 2 << 20, FramePurpose::Heap)
+            .allocate_contiguous(512, 2 << 20, FramePurpose::Heap)
             .unwrap();
         assert_eq!((big, next), (0, 4 << 20));
     }
@@ -376,7 +378,7 @@ mod tests {
                 continue;
             }
             let count = 1 + prng.below(16);
-            let Ok(address) = frames.allocate_run(count, 0, FramePurpose::Dma) else {
+            let Ok(address) = frames.allocate_contiguous(count, 0, FramePurpose::Dma) else {
                 continue;
             };
             let is_overlap = held.iter().any(|&(other, length)| {

@@ -13,7 +13,7 @@ pub(super) mod page;
 use super::SharedMemory;
 use super::compression::CompressedPage;
 use crate::memory::compression::{Compressor, PageBytes};
-use crate::memory::sweep::{INCOMPRESSIBLE, SCANNED_MAX, SweepMode, SweepProgress, aged};
+use crate::memory::sweep::{INCOMPRESSIBLE, SCANNED_MAX, SweepMode, SweepProgress, age_entry};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -92,7 +92,7 @@ impl GuestMemory {
     }
 
     /// Registers a vCPU by its doorbell, and returns the nested page tables.
-    pub fn attach(&mut self, doorbell: Arc<Doorbell>) -> SharedMemory {
+    pub fn attach_vcpu(&mut self, doorbell: Arc<Doorbell>) -> SharedMemory {
         self.doorbells.push(doorbell);
         self.tables.clone()
     }
@@ -146,7 +146,7 @@ impl GuestMemory {
         Some(())
     }
 
-    pub fn array<const N: usize>(&self, address: u64) -> Option<[u8; N]> {
+    pub fn read_array<const N: usize>(&self, address: u64) -> Option<[u8; N]> {
         let mut bytes = [0; N];
         self.read(address, &mut bytes).map(|()| bytes)
     }
@@ -164,20 +164,20 @@ impl GuestMemory {
     }
 
     /// Reads a ring index atomically, and pins its page.
-    pub fn load(&self, address: u64) -> Option<u16> {
+    pub fn load_u16(&self, address: u64) -> Option<u16> {
         let (index, offset, _) = self.chunks(address, 2)?.next().filter(|it| it.1 % 2 == 0)?;
         if self.entry(index) & PINNED == 0 {
             self.set_entry(index, self.entry(index) | PINNED);
         }
         let Some(page) = &self.pages[index] else {
-            return self.array(address).map(u16::from_le_bytes);
+            return self.read_array(address).map(u16::from_le_bytes);
         };
         // SAFETY: the word is aligned and within the page, which `self` keeps alive.
         Some(unsafe { AtomicU16::from_ptr(page.as_mut_ptr().add(offset).cast()) }.load(SeqCst))
     }
 
     /// Writes a ring index atomically.
-    pub fn store(&mut self, address: u64, value: u16) -> Option<()> {
+    pub fn store_u16(&mut self, address: u64, value: u16) -> Option<()> {
         let (index, offset, _) = self.chunks(address, 2)?.next().filter(|it| it.1 % 2 == 0)?;
         let page = self.make_writable(index)?;
         // SAFETY: the word is aligned and within the page, which is not shared with another VM.
@@ -319,7 +319,7 @@ impl GuestMemory {
     pub fn sweep(&mut self, mode: SweepMode, from: u64) -> SweepProgress {
         let (mut swept, mut batch) = (SweepProgress::default(), Vec::new());
         for index in from as usize..self.pages.len() {
-            if swept.scanned == SCANNED_MAX || batch.len() == mode.batch() / BATCH_DIVISOR {
+            if swept.scanned == SCANNED_MAX || batch.len() == mode.batch_size() / BATCH_DIVISOR {
                 swept.next = Some(index as u64);
                 break;
             }
@@ -328,7 +328,9 @@ impl GuestMemory {
             }
             swept.scanned += 1;
             let (entry, is_selected) = match (mode, self.entry(index)) {
-                (SweepMode::Compress { age, .. }, entry) if entry & PINNED == 0 => aged(entry, age),
+                (SweepMode::Compress { age, .. }, entry) if entry & PINNED == 0 => {
+                    age_entry(entry, age)
+                }
                 (_, entry) => (entry, mode == SweepMode::Compact),
             };
             self.set_entry(
@@ -354,7 +356,7 @@ impl GuestMemory {
                 }
             } else {
                 let page = self.pages[index].as_mut().and_then(Arc::get_mut);
-                swept.done += u64::from(page.is_some_and(Page::maybe_move_up));
+                swept.done += u64::from(page.is_some_and(Page::try_migrate_up));
                 self.map(index, entry & (READABLE | WRITABLE));
             }
         }
@@ -455,8 +457,8 @@ mod tests {
         );
         first.write(4094, b"m").unwrap();
         second.write(4097, b"s").unwrap();
-        assert_eq!(first.array(4093), Some(*b"\0moth"));
-        assert_eq!(second.array(4093), Some(*b"\0bots"));
+        assert_eq!(first.read_array(4093), Some(*b"\0moth"));
+        assert_eq!(second.read_array(4093), Some(*b"\0bots"));
         assert_eq!(
             (first.write_protect(), second.write_protect()),
             (vec![0], vec![1])
@@ -470,16 +472,16 @@ mod tests {
         for address in [8191, 8192, u64::MAX - 1] {
             assert_eq!(memory.write(address, b"ab"), None);
             assert_eq!(
-                (memory.array::<2>(address), memory.load(address)),
+                (memory.read_array::<2>(address), memory.load_u16(address)),
                 (None, None)
             );
         }
-        assert_eq!(memory.store(4095, 1), None);
+        assert_eq!(memory.store_u16(4095, 1), None);
         memory.write(4095, b"ab").unwrap();
         memory.discard([1, 1, 99].into_iter());
         memory.set_ballooned(3);
         assert_eq!(
-            (memory.array(4095), memory.reserved_bytes()),
+            (memory.read_array(4095), memory.reserved_bytes()),
             (Some(*b"a\0"), 4096)
         );
         memory.on_fault(4096).unwrap();
@@ -502,14 +504,14 @@ mod tests {
     fn the_least_recently_used_page_goes_first_and_rings_stay() {
         let mut memory = GuestMemory::new(3 * PAGE_BYTES).unwrap();
         memory.write(0, &[7; 3 * PAGE_BYTES]).unwrap();
-        memory.load(8192).unwrap();
+        memory.load_u16(8192).unwrap();
         assert_eq!(compress(&mut memory, 2), 0);
         memory.write(0, b"used").unwrap();
         assert_eq!([2, 2].map(|age| compress(&mut memory, age)), [0, 1]);
         assert!(memory.stored(1).is_some());
         assert_eq!([2, 0].map(|age| compress(&mut memory, age)), [1, 0]);
         assert_eq!(
-            (memory.reserved_bytes(), memory.load(4096)),
+            (memory.reserved_bytes(), memory.load_u16(4096)),
             (PAGE_BYTES, Some(0x707))
         );
     }
@@ -532,7 +534,7 @@ mod tests {
         second.on_fault(0).unwrap();
         second.discard([1].into_iter());
         assert_eq!(
-            (first.array(4094), second.array(4094)),
+            (first.read_array(4094), second.read_array(4094)),
             (Some(*b"moth"), Some(*b"bo\0\0"))
         );
         assert_eq!((first.reserved, second.reserved), (255, 256));

@@ -46,18 +46,18 @@ static BLOCKS: IrqLock<[HeapSample; HEAP_SAMPLES_MAX]> = IrqLock::new(
 );
 
 /// Sets the function that captures call stacks, which enables sampling.
-pub fn set_callers(callers: CaptureStackFn) {
+pub fn set_stack_capture(callers: CaptureStackFn) {
     CALLERS.call_once(|| callers);
 }
 
 /// The current call stack, padded with zeros.
-pub fn callers() -> HeapCallStack {
+pub fn capture_stack() -> HeapCallStack {
     let mut frames = [0; HEAP_SAMPLE_FRAMES];
     CALLERS.get().map(|callers| callers(&mut frames));
     frames
 }
 
-pub fn set_heap(heap_bytes: u64) {
+pub fn set_heap_size(heap_bytes: u64) {
     // With this interval, a full heap fills half of the sample slots.
     INTERVAL.store(2 * heap_bytes / HEAP_SAMPLES_MAX as u64, Relaxed);
 }
@@ -120,7 +120,7 @@ fn record(address: u64, bytes: u64) {
 }
 
 /// The samples of live blocks.
-pub fn blocks() -> impl Iterator<Item = HeapSample> {
+pub fn live_samples() -> impl Iterator<Item = HeapSample> {
     let slots = ADDRESSES.iter().enumerate();
     let used = slots.filter(|(_, address)| address.load(Acquire) != 0);
     used.map(|(slot, _)| BLOCKS.with(|blocks| blocks[slot]))
@@ -128,7 +128,7 @@ pub fn blocks() -> impl Iterator<Item = HeapSample> {
 
 pub fn usage() -> Usage {
     let used = ADDRESSES.iter().filter(|slot| slot.load(Relaxed) != 0);
-    usage!(HEAP_SAMPLES_MAX, used: used.count()).ring()
+    usage!(HEAP_SAMPLES_MAX, used: used.count()).evicting()
 }
 
 #[cfg(test)]
@@ -138,12 +138,12 @@ mod tests {
     #[test]
     fn samples_approximate_the_memory_in_use() {
         const HEAP: u64 = 64 << 20;
-        set_heap(HEAP);
-        set_callers(|frames| {
+        set_heap_size(HEAP);
+        set_stack_capture(|frames| {
             frames[0] = 7;
             1
         });
-        let in_use = || blocks().map(|block| block.bytes).sum::<u64>();
+        let in_use = || live_samples().map(|block| block.bytes).sum::<u64>();
         let mut prng = Prng::new(3);
         let mut sizes = [0; 20_000].map(|_: u64| 16 + prng.below(2_000));
         sizes[5] = 3 << 20;
@@ -153,7 +153,7 @@ mod tests {
         }
         let allocated: u64 = sizes.iter().sum();
         assert!(in_use().abs_diff(allocated) < allocated / 5, "{}", in_use());
-        assert!(blocks().all(|block| block.frames[..block.frame_count] == [7]));
+        assert!(live_samples().all(|block| block.frames[..block.frame_count] == [7]));
         for index in 0..sizes.len() {
             on_freed(address(index));
         }

@@ -22,7 +22,7 @@ unsafe extern "C" {
 /// according to the kernel's size.
 #[used]
 #[unsafe(link_section = ".rayos_symbols")]
-static HEADER: [u8; HEADER_BYTES] = symbols::unfilled();
+static HEADER: [u8; HEADER_BYTES] = symbols::placeholder_header();
 
 /// The symbols in memory. They are read through linker symbols, because the compiler
 /// assumes that `HEADER` still has its initial value.

@@ -8,7 +8,7 @@
 use super::MemoryError;
 use super::address_space::translate;
 use super::layout::PAGE_BYTES;
-use super::programs::{extend, is_lost, release, reserve, sync_tlb, unmap};
+use super::programs::{extend, has_lost_pages, release, reserve, sync_tlb, unmap};
 use alloc::boxed::Box;
 use alloc::string::{String, ToString};
 use rayos_base::fixed::Vec;
@@ -111,7 +111,7 @@ impl Drop for Lease {
     fn drop(&mut self) {
         let Self(area, spares) = *self;
         if area.mapped > SPARE_BYTES_MAX
-            || is_lost(area.start)
+            || has_lost_pages(area.start)
             || spares.with(|spares| spares.push(area)).is_err()
         {
             release(area.start - area.guard);

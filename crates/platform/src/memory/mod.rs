@@ -57,7 +57,7 @@ pub use explain::{AddressKind, explain};
 #[cfg(target_os = "none")]
 pub use owner::{
     DeviceByte, TrampolinePage, allocate_stack, free_bytes, map_device, map_framebuffer,
-    rename_stack, root, set_topology,
+    rename_stack, root_page_table, set_topology,
 };
 #[cfg(target_os = "none")]
 pub use registers::DeviceRegisters;
@@ -96,7 +96,7 @@ impl MemoryRange {
     }
 
     /// Whether the range is usable, now or after the boot loader's memory is reclaimed.
-    pub const fn is_memory(&self) -> bool {
+    pub const fn is_usable_ram(&self) -> bool {
         matches!(self.kind, RangeKind::Usable | RangeKind::Loader)
     }
 }
@@ -108,7 +108,7 @@ impl MemoryRange {
 pub fn unmanaged_bytes(ranges: &[MemoryRange], start: u64, length_max: usize) -> usize {
     let own = ranges
         .iter()
-        .filter(|range| range.is_memory() && range.end > start);
+        .filter(|range| range.is_usable_ram() && range.end > start);
     let next = own.map(|range| range.start.saturating_sub(start)).min();
     next.map_or(length_max, |bytes| bytes.min(length_max as u64) as usize)
 }

@@ -49,7 +49,11 @@ pub(super) fn unused_bytes() -> u64 {
 /// Allocates uninitialised words for the heap's metadata. They are never freed.
 pub(super) fn allocate_table(words: usize) -> Result<&'static mut [u64], MemoryError> {
     let count = (8 * words as u64).div_ceil(FRAME_BYTES);
-    let run = try_with(|memory| memory.frames.allocate_run(count, 0, FramePurpose::Other));
+    let run = try_with(|memory| {
+        memory
+            .frames
+            .allocate_contiguous(count, 0, FramePurpose::Other)
+    });
     let start = to_direct(run?);
     // SAFETY: the frames are mapped and permanently owned by the caller.
     Ok(unsafe { core::slice::from_raw_parts_mut(start as *mut u64, words) })
@@ -127,7 +131,7 @@ pub fn map_framebuffer(physical: u64, bytes: u64) -> Result<&'static mut [u8], M
 pub(super) fn overlaps_ram(physical: u64, bytes: u64) -> bool {
     let end = physical.saturating_add(bytes);
     with(|memory| {
-        let mut ranges = memory.ranges.iter().filter(|range| range.is_memory());
+        let mut ranges = memory.ranges.iter().filter(|range| range.is_usable_ram());
         ranges.any(|range| range.start < end && physical < range.end)
     })
     .unwrap_or(false)
@@ -143,7 +147,7 @@ pub fn free_bytes() -> u64 {
 }
 
 /// The root page table, used to start the secondary cores.
-pub fn root() -> u64 {
+pub fn root_page_table() -> u64 {
     with(|memory| memory.space.root()).unwrap_or(0)
 }
 
@@ -156,7 +160,7 @@ pub struct TrampolinePage {
 impl TrampolinePage {
     pub fn install(content: &[u8; PAGE_BYTES as usize]) -> Result<Self, MemoryError> {
         try_with(|memory| {
-            let usable = memory.ranges.iter().filter(|range| range.is_memory());
+            let usable = memory.ranges.iter().filter(|range| range.is_usable_ram());
             let physical = usable
                 .map(|range| {
                     (

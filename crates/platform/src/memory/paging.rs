@@ -13,7 +13,7 @@ use super::frames::FramePurpose;
 use super::layout::{PAGE_BYTES, PROGRAMS_BASE, STACKS_BASE, to_direct};
 use super::owner::{free_bytes, try_with, with};
 use super::sweep::{
-    ACCESSED, BATCH_MAX, INCOMPRESSIBLE, SCANNED_MAX, SweepMode, SweepProgress, aged,
+    ACCESSED, BATCH_MAX, INCOMPRESSIBLE, SCANNED_MAX, SweepMode, SweepProgress, age_entry,
 };
 use super::{MemoryError, cores, physical, programs};
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
@@ -60,7 +60,7 @@ pub fn is_compressing() -> bool {
 /// Maps a zeroed page that sweeps may move or compress.
 pub(super) fn map_movable(address: u64) -> Result<(), MemoryError> {
     let (entry, frame) = try_with(|it| {
-        let entry = it.space.prepare(&mut it.frames, address)?;
+        let entry = it.space.vacant_entry(&mut it.frames, address)?;
         Ok((entry, it.frames.allocate_movable(cores::index())?))
     })?;
     physical::zero(frame, PAGE_BYTES);
@@ -97,7 +97,7 @@ pub(super) fn sweep(mode: SweepMode, from: u64) -> SweepProgress {
     let mut pages = PROGRAMS_BASE + from..STACKS_BASE;
     let (mut swept, mut batch) = (SweepProgress::default(), Vec::<_, BATCH_MAX>::new());
     while swept.scanned < SCANNED_MAX
-        && batch.len() < mode.batch()
+        && batch.len() < mode.batch_size()
         && let Some((entry, _)) = next_entry(&mut pages)
     {
         let old = entry.load(SeqCst);
@@ -106,7 +106,7 @@ pub(super) fn sweep(mode: SweepMode, from: u64) -> SweepProgress {
         }
         swept.scanned += 1;
         let (updated, is_selected) = match mode {
-            SweepMode::Compress { age, .. } => aged(old, age),
+            SweepMode::Compress { age, .. } => age_entry(old, age),
             SweepMode::Compact => (old, old & FRAME_MASK < highest),
         };
         let new = if is_selected {
@@ -169,11 +169,11 @@ fn maybe_evict(entry: &AtomicU64, migrating: u64, compressor: Option<&mut Compre
 
 /// Compresses pages until `bytes` are free; returns whether it succeeded. If no page is cold, hot ones are compressed
 /// too.
-pub(super) fn maybe_reclaim(bytes: u64) -> bool {
+pub(super) fn try_reclaim(bytes: u64) -> bool {
     if free_bytes() >= bytes {
         return true;
     }
-    compression::count(|it| it.counters.stalls += 1);
+    compression::update_statistics(|it| it.counters.stalls += 1);
     // Use the fast level: the caller is waiting, and a program's stack is too small for deflate.
     let level = CompressionLevel::Fast;
     let (mut laps, mut hand) = (0, CLOCK_HAND.load(SeqCst));
@@ -206,7 +206,7 @@ fn entry_of(address: u64) -> Option<&'static AtomicU64> {
 }
 
 /// Whether a missing page was unmapped by a sweep. The sweep may have restored it by now.
-pub fn is_paged(address: u64) -> bool {
+pub fn is_paged_out(address: u64) -> bool {
     entry_of(address).is_some()
 }
 
@@ -238,10 +238,10 @@ pub extern "C" fn page_in(address: u64, is_write: bool) {
 /// the watermark lets the program finish its current call.
 fn frame_for(address: u64, is_write: bool) -> Option<u64> {
     let take = || with(|memory| memory.frames.allocate_movable(super::cores::index()).ok())?;
-    while !programs::is_lost(address) {
-        if !maybe_reclaim(FAULT_WATERMARK_BYTES) {
+    while !programs::has_lost_pages(address) {
+        if !try_reclaim(FAULT_WATERMARK_BYTES) {
             programs::mark_lost(address);
-            compression::count(|it| it.counters.out_of_memory += 1);
+            compression::update_statistics(|it| it.counters.out_of_memory += 1);
         } else if let Some(frame) = take() {
             return Some(frame);
         }
@@ -249,6 +249,6 @@ fn frame_for(address: u64, is_write: bool) -> Option<u64> {
     // Reads must still see correct data, because the current call may write it to a file. Pages restored for a read can
     // be compressed again.
     (!is_write)
-        .then(|| maybe_reclaim(PAGE_BYTES))
+        .then(|| try_reclaim(PAGE_BYTES))
         .and_then(|_| take())
 }

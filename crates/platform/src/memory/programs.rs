@@ -41,7 +41,7 @@ static AREAS: IrqLock<Areas> = IrqLock::new(Areas {
 /// Generation of the program mappings, and the generation that each core's TLB is up to date with.
 static GENERATION: AtomicU64 = AtomicU64::new(0);
 static GENERATION_SEEN: [AtomicU64; CORES_MAX] = [const { AtomicU64::new(0) }; CORES_MAX];
-/// Whether any area has lost pages. If not, `is_lost` can skip the lock.
+/// Whether any area has lost pages. If not, `has_lost_pages` can skip the lock.
 static HAS_LOST: AtomicBool = AtomicBool::new(false);
 
 impl Areas {
@@ -108,7 +108,7 @@ fn map(
         return Err(MemoryError::NotMapped(start));
     }
     for page in (start..start + bytes).step_by(PAGE_BYTES as usize) {
-        if paging::is_compressing() && !paging::maybe_reclaim(paging::GROWTH_WATERMARK_BYTES) {
+        if paging::is_compressing() && !paging::try_reclaim(paging::GROWTH_WATERMARK_BYTES) {
             return Err(MemoryError::NoFrames {
                 wanted_bytes: bytes,
             });
@@ -134,7 +134,7 @@ pub(super) fn mark_lost(address: u64) {
 }
 
 /// Whether the area has lost pages. If so, its program must be terminated and its output discarded.
-pub fn is_lost(address: u64) -> bool {
+pub fn has_lost_pages(address: u64) -> bool {
     HAS_LOST.load(SeqCst)
         && AREAS.with(|areas| areas.lost.iter().any(|area| area.contains(&address)))
 }

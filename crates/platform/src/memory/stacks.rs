@@ -63,7 +63,7 @@ impl Stack {
 }
 
 /// The end of the stack that an address is in.
-pub fn end_of(address: u64) -> Option<u64> {
+pub fn stack_top_of(address: u64) -> Option<u64> {
     let slot = (address.checked_sub(STACKS_BASE)? / STACK_SLOT_BYTES) as usize;
     (slot < STACK_SLOTS_MAX).then(|| Stack::new(slot, 0).top())
 }

@@ -34,7 +34,7 @@ pub struct SweepProgress {
 
 impl SweepMode {
     /// Pages per step, chosen so that a step takes milliseconds.
-    pub(super) const fn batch(self) -> usize {
+    pub(super) const fn batch_size(self) -> usize {
         match self {
             Self::Compact
             | Self::Compress {
@@ -47,7 +47,7 @@ impl SweepMode {
 }
 
 /// Returns the page table entry with its age updated, and whether the page should be compressed.
-pub(super) fn aged(entry: u64, cold_age: u64) -> (u64, bool) {
+pub(super) fn age_entry(entry: u64, cold_age: u64) -> (u64, bool) {
     let (entry, age) = match entry & ACCESSED {
         0 => (entry, AGE_MAX.min((entry >> AGE_SHIFT & AGE_MAX) + 1)),
         _ => (entry & !(ACCESSED | INCOMPRESSIBLE), 0),

@@ -51,7 +51,7 @@ pub fn init(ranges: &[MemoryRange], settings: &MemorySettings) -> Result<(), Mem
     MEMORY.with(|owner| owner.set(memory));
     let total_bytes = ranges
         .iter()
-        .filter(|it| it.is_memory())
+        .filter(|it| it.is_usable_ram())
         .map(MemoryRange::bytes)
         .sum();
     heap::start(total_bytes, settings)
@@ -60,7 +60,7 @@ pub fn init(ranges: &[MemoryRange], settings: &MemorySettings) -> Result<(), Mem
 fn memory_end(ranges: &[MemoryRange]) -> u64 {
     ranges
         .iter()
-        .filter(|range| range.is_memory())
+        .filter(|range| range.is_usable_ram())
         .map(|range| range.end)
         .max()
         .unwrap_or(0)
@@ -94,7 +94,7 @@ fn start_frames(ranges: &[MemoryRange]) -> Result<FrameAllocator, MemoryError> {
     }
     // A memory map may contradict itself; ranges that are also listed as reserved are not used.
     let overlaps_usable = |reserved: &&MemoryRange| {
-        !reserved.is_memory()
+        !reserved.is_usable_ram()
             && usable().any(|range| range.start < reserved.end && reserved.start < range.end)
     };
     for range in ranges.iter().filter(overlaps_usable) {

@@ -16,7 +16,7 @@ fn check(policy: &Policy, who: &str, verb: Verb, name: &str) -> Decision {
 fn every_subject_is_in_the_context_of_its_name() {
     let policy = Policy::default();
     for subject in Subject::all() {
-        let context = policy.resolve(policy.context_of(subject)).unwrap();
+        let context = policy.resolve_context(policy.context_of(subject)).unwrap();
         let expected = match subject {
             Subject::Console(_) | Subject::Ssh => "operator".to_string(),
             subject => subject.to_string(),
@@ -25,7 +25,7 @@ fn every_subject_is_in_the_context_of_its_name() {
     }
     for number in 1..TENANTS_MAX {
         let id = policy.context_of(Subject::Tenant(Tenant::new(number).unwrap()));
-        let context = policy.resolve(id).unwrap();
+        let context = policy.resolve_context(id).unwrap();
         assert_eq!(context.level, SensitivityLevel::Private);
         assert_eq!(context.owner.uid as usize, 1_000 + number);
     }

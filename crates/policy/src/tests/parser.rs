@@ -1,7 +1,7 @@
 //! Parses rules as typed; errors name the invalid word.
 
 use super::*;
-use crate::parser::{offer_next, parse_rule};
+use crate::parser::{complete_rule, parse_rule};
 use crate::*;
 use rayos_base::prng::Prng;
 use std::string::{String, ToString};
@@ -157,7 +157,7 @@ fn random_lines_round_trip_or_are_rejected() {
             }
         }
         let words = words(&line);
-        offer_next(&words, &mut |_| {});
+        complete_rule(&words, &mut |_| {});
         match parse_rule(&words) {
             Ok(parsed) => {
                 assert_eq!(rule(&parsed.rule.to_string()), parsed.rule, "{line}");
@@ -211,7 +211,7 @@ fn every_completion_is_accepted() {
         for line in &lines {
             let words = words(line);
             let mut count = 0;
-            offer_next(&words, &mut |word| {
+            complete_rule(&words, &mut |word| {
                 count += 1;
                 // These two need a number after them.
                 if word != "at" && word != "uid=" {

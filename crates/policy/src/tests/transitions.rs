@@ -73,14 +73,14 @@ fn a_transition_is_taken_only_where_it_is_listed_and_may_be_executed() {
         None
     );
     // The kernel may execute the program, but its context has no transition for it.
-    assert_eq!(policy.execute(subject("kernel"), &program), None);
+    assert_eq!(policy.transition_on_exec(subject("kernel"), &program), None);
     for denial in [
         "deny tenant-1 execute file:*",
         "deny level>=public execute file:load",
     ] {
         add_rule(&mut policy, denial, Some(4)).unwrap();
         assert_eq!(policy.transition(initial, &program), None, "{denial}");
-        assert_eq!(policy.execute(tenant, &program), None);
+        assert_eq!(policy.transition_on_exec(tenant, &program), None);
         policy
             .apply(PolicyChange::RemoveRule { number: 4 })
             .unwrap();
@@ -97,10 +97,10 @@ fn a_subject_has_the_rights_of_an_entered_context_until_it_leaves() {
     let (version, digest, epoch) = (policy.version(), *policy.digest(), policy.epoch());
     let before = policy.mandatory_mask(tenant);
     assert!(before.contains(Capability::DiskWrite));
-    let entered = policy.execute(tenant, &object("file:other").as_object());
+    let entered = policy.transition_on_exec(tenant, &object("file:other").as_object());
     assert_eq!(entered, None);
     assert_eq!(policy.epoch(), epoch);
-    policy.execute(tenant, &object("file:load").as_object());
+    policy.transition_on_exec(tenant, &object("file:load").as_object());
     assert_eq!(policy.context_of(tenant), load);
     let without_write = before.without(CapabilitySet::of(Capability::DiskWrite));
     assert_eq!(policy.mandatory_mask(tenant), without_write);
@@ -127,7 +127,7 @@ fn a_context_in_use_or_referenced_cannot_be_removed() {
         name: Name::truncated("made"),
     };
     assert_eq!(policy.apply(remove()), Err(ContextIsReferenced));
-    policy.execute(subject("tenant-1"), &object("file:made").as_object());
+    policy.transition_on_exec(subject("tenant-1"), &object("file:made").as_object());
     let removal = PolicyChange::RemoveTransition {
         from: Name::truncated("tenant-1"),
         object: object("file:made"),

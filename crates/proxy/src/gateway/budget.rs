@@ -34,7 +34,7 @@ impl RetryBudget {
     }
 
     /// Spends credit for one retry, if there is enough.
-    pub(crate) const fn take(&mut self) -> bool {
+    pub(crate) const fn try_spend(&mut self) -> bool {
         let is_enough = self.credit >= COST;
         if is_enough {
             self.credit -= COST;
@@ -96,7 +96,7 @@ mod tests {
         let mut budget = RetryBudget::default();
         let retries = (0..10_000).filter(|_| {
             budget.on_request();
-            budget.take()
+            budget.try_spend()
         });
         assert_eq!(retries.count(), 10_000 / 5 + 9);
     }

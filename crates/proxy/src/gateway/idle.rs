@@ -6,7 +6,7 @@ use super::IDLE_CONNECTIONS_MAX;
 use crate::backend::BackendId;
 use alloc::vec::Vec;
 use rayos_base::time::{Duration, Instant};
-use rayos_socket::stream::Protection;
+use rayos_socket::stream::TlsMode;
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 
 /// How long an idle connection stays in the pool. Few servers close an idle connection sooner than this.
@@ -40,7 +40,7 @@ impl IdlePool {
     pub(crate) fn take(
         &mut self,
         key: PoolKey,
-        tls_mode: &Protection,
+        tls_mode: &TlsMode,
         streams: &mut dyn Streams,
     ) -> Option<StreamId> {
         while let Some(index) = self
@@ -73,7 +73,7 @@ impl IdlePool {
     }
 
     /// Makes the next sweep close all connections.
-    pub fn expire(&mut self) {
+    pub fn expire_all(&mut self) {
         self.connections
             .iter_mut()
             .for_each(|it| it.2 = Instant::ZERO);

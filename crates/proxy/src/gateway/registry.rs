@@ -11,7 +11,7 @@ use super::routes::{MeshRoute, RouteQuery, normalized};
 use super::session::ProxiedRequest;
 use super::{INSTANCES_MAX, ROUTES_MAX, SERVICES_MAX};
 use crate::backend::{Backend, BackendId};
-use crate::group::{BackendGroup, digest, digest_of_address};
+use crate::group::{BackendGroup, digest, hash_address};
 use crate::settings::{
     self, COUNT_HINT, Name, ProxySettings, SERVICE_OPTIONS, SHARED_OPTIONS, parse_count,
 };
@@ -20,7 +20,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::{IpAddr, SocketAddr};
 use rayos_base::membership::{Region, parse_region};
-use rayos_base::options::{OptionSpec, read};
+use rayos_base::options::{OptionSpec, parse_options};
 use rayos_base::prng::Prng;
 use rayos_base::time::Instant;
 use rayos_base::token_bucket::TokenBucket;
@@ -99,13 +99,13 @@ impl MeshRegistry {
             match field[..] {
                 ["service", name] => {
                     // Options written by a newer node apply as far as they are understood.
-                    let mut wanted = ProxySettings::of_service();
-                    let _ = read(&value, &[SHARED_OPTIONS, SERVICE_OPTIONS], &mut wanted);
+                    let mut wanted = ProxySettings::service_defaults();
+                    let _ = parse_options(&value, &[SHARED_OPTIONS, SERVICE_OPTIONS], &mut wanted);
                     settings.push((name.into(), wanted));
                 }
                 ["instance", name, address] if instances.len() < INSTANCES_MAX => {
                     let mut instance = InstanceOptions::default();
-                    let _ = read(&value, &[INSTANCE_OPTIONS], &mut instance);
+                    let _ = parse_options(&value, &[INSTANCE_OPTIONS], &mut instance);
                     if let Some(address) = parse_endpoint(address) {
                         instances.push((name.into(), address, instance));
                     }
@@ -115,7 +115,7 @@ impl MeshRegistry {
                         name: name.into(),
                         ..MeshRoute::default()
                     };
-                    let _ = read(&value, &[ROUTE_OPTIONS], &mut route);
+                    let _ = parse_options(&value, &[ROUTE_OPTIONS], &mut route);
                     self.routes.push(route);
                 }
                 [kind @ ("canary" | "mirror"), name] => {
@@ -125,7 +125,7 @@ impl MeshRegistry {
             }
         }
         for (name, servers) in &self.listings {
-            settings.push((name.clone(), ProxySettings::of_service()));
+            settings.push((name.clone(), ProxySettings::service_defaults()));
             for (address, region) in servers.iter().filter(|it| is_specified(&it.0)) {
                 let region = region.as_ref().and_then(|it| parse_region(it).ok());
                 instances.push((
@@ -166,13 +166,13 @@ impl MeshRegistry {
         for service in &mut self.services {
             service.is_leaving = !names.iter().any(|name| service.name.as_str() == **name);
             if service.is_leaving {
-                service.group.sync(&[]);
+                service.group.set_backends(&[]);
             }
         }
         self.remove_drained();
         for name in names {
             let wanted = settings.iter().find(|(it, _)| it == name);
-            let wanted = wanted.map_or_else(ProxySettings::of_service, |(_, it)| it.clone());
+            let wanted = wanted.map_or_else(ProxySettings::service_defaults, |(_, it)| it.clone());
             let own = instances.iter().filter(|(service, ..)| service == name);
             let weights: Vec<_> = own
                 .clone()
@@ -182,9 +182,9 @@ impl MeshRegistry {
             let Some(service) = self.service(name, wanted) else {
                 continue;
             };
-            service.group.sync(&weights);
+            service.group.set_backends(&weights);
             for (_, address, InstanceOptions { region, .. }) in own {
-                if let Ok(backend) = service.group.at(*address) {
+                if let Ok(backend) = service.group.by_address(*address) {
                     backend.is_remote = here.is_some() && region.is_some() && here != *region;
                     backend.region = region.clone();
                 }
@@ -209,7 +209,7 @@ impl MeshRegistry {
             self.services.insert(index, service);
         }
         let service = self.services.get_mut(index.unwrap_or_else(|index| index))?;
-        service.set(settings);
+        service.apply_settings(settings);
         Some(service)
     }
 
@@ -232,7 +232,7 @@ impl MeshRegistry {
     }
 
     /// Returns the index of the service that a request is routed to.
-    pub fn find(&mut self, query: &RouteQuery<'_>) -> Option<usize> {
+    pub fn route_request(&mut self, query: &RouteQuery<'_>) -> Option<usize> {
         let mut routes = self.routes.iter();
         let name = match routes.find(|route| route.mismatch(query).is_none()) {
             Some(route) => route.pick(&mut self.prng)?,
@@ -266,7 +266,7 @@ impl MeshRegistry {
     ) -> Result<ProxiedRequest, MeshRejection> {
         let header = |name: &str| request.header(name);
         let query = RouteQuery::new(request.host, request.target, &header);
-        let index = self.find(&query).ok_or(NO_SERVICE)?;
+        let index = self.route_request(&query).ok_or(NO_SERVICE)?;
         let service = self.services.get_mut(index).ok_or(NO_SERVICE)?;
         if !service.admit(now) {
             return Err(LIMITED);
@@ -278,10 +278,7 @@ impl MeshRegistry {
             Some(name) => request.cookie(name),
             None => request.header(hashed),
         };
-        let key = hashed.map_or_else(
-            || digest_of_address(client),
-            |value| digest(value.trim_ascii()),
-        );
+        let key = hashed.map_or_else(|| hash_address(client), |value| digest(value.trim_ascii()));
         let mut pending = ProxiedRequest::new(now, service.id, request, head, key);
         pending.copy = self
             .mirror_of(index)
@@ -384,12 +381,12 @@ impl MeshService {
             is_leaving: false,
             limiter: None,
         };
-        service.set(settings);
+        service.apply_settings(settings);
         service
     }
 
     /// Applies the settings. Does nothing if they are unchanged, which preserves all state.
-    pub fn set(&mut self, settings: ProxySettings) {
+    pub fn apply_settings(&mut self, settings: ProxySettings) {
         if self.settings == settings {
             return;
         }
@@ -449,10 +446,10 @@ mod tests {
             ("instance web nowhere", ""),
         ];
         registry.reload(fields.into_iter());
-        assert_eq!(registry.find(&host("web.mesh", "/")), Some(0));
-        assert_eq!(registry.find(&host("Web.MESH", "/")), Some(0));
-        assert_eq!(registry.find(&host("other", "/api/v1")), Some(0));
-        assert_eq!(registry.find(&host("other", "/")), None);
+        assert_eq!(registry.route_request(&host("web.mesh", "/")), Some(0));
+        assert_eq!(registry.route_request(&host("Web.MESH", "/")), Some(0));
+        assert_eq!(registry.route_request(&host("other", "/api/v1")), Some(0));
+        assert_eq!(registry.route_request(&host("other", "/")), None);
         let service = &mut registry.services[0];
         assert_eq!(service.settings.policy.algorithm.name(), "leastconn");
         assert!(service.admit(Instant::ZERO));

@@ -15,7 +15,7 @@ use rayos_base::fixed::Text;
 use rayos_base::prng::Prng;
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Instant;
-use rayos_http::{Host, Url, unescape};
+use rayos_http::{Host, Url, percent_decode};
 
 /// The DNS suffix of service names.
 pub const DOMAIN: &str = ".mesh";
@@ -60,7 +60,7 @@ pub(crate) fn normalized(path: &str) -> Cow<'_, str> {
     if !pairs.any(|pair| matches!(pair, [b'%', _] | [b'/', b'/' | b'.'])) {
         return path.into();
     }
-    let (bytes, mut plain) = (unescape(path), String::new());
+    let (bytes, mut plain) = (percent_decode(path), String::new());
     for part in String::from_utf8_lossy(&bytes).split('/') {
         match part {
             "" | "." => {}
@@ -131,7 +131,7 @@ fn headers<'a>(arguments: &[&'a str]) -> Result<Vec<(&'a str, &'a str)>, Failure
     arguments.iter().map(header).collect()
 }
 
-pub fn explain(
+pub fn explain_route(
     gateway: &Gateway,
     now: Instant,
     url: &Url,

@@ -16,9 +16,9 @@ use crate::sessions::{self, SessionPoll};
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::time::{Duration, Instant};
-use rayos_http::http2::UNPROCESSED;
+use rayos_http::http2::REQUEST_UNPROCESSED;
 use rayos_http::{AltSvc, BadChunk, BodyFraming, StatusCode};
-use rayos_socket::stream::{ConnectError, Protection, StreamId, StreamState, Streams};
+use rayos_socket::stream::{ConnectError, StreamId, StreamState, Streams, TlsMode};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time allowed for the head of a request.
@@ -175,7 +175,7 @@ impl Session {
         cx: &mut GatewayContext<'_>,
         streams: &mut dyn Streams,
     ) -> Option<SessionPoll> {
-        let is_encrypted = !streams.has_tls_mode(self.client, &Protection::None);
+        let is_encrypted = !streams.has_tls_mode(self.client, &TlsMode::None);
         let has_http3 = is_encrypted
             && streams
                 .local(self.client)
@@ -404,7 +404,7 @@ impl Session {
                 return None;
             }
         };
-        let was_closing = streams.failure(server) == Some(UNPROCESSED) && now < deadline;
+        let was_closing = streams.failure(server) == Some(REQUEST_UNPROCESSED) && now < deadline;
         drop_server(upstream, streams);
         if (upstream.is_reused || was_closing) && self.head_buffer.is_empty() && may_retry {
             // The connection was closed before the request arrived, which is not a failure.
@@ -429,7 +429,7 @@ impl Session {
         pending.tried.push(id);
         pending.sent = 0;
         self.head_buffer.clear();
-        if may_retry && service.budget.take() {
+        if may_retry && service.budget.try_spend() {
             service.counters.retries += 1;
             self.stage = GatewayStage::Choosing;
         } else {

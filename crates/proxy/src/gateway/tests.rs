@@ -343,7 +343,7 @@ fn the_canary_of_a_service_gets_its_share() {
         super::routes::RouteQuery::new("web", "/", &|_| None),
         registry.index_of_host("other"),
     );
-    let canary = (0..100_000).filter(|_| registry.find(&query) == other);
+    let canary = (0..100_000).filter(|_| registry.route_request(&query) == other);
     // This bound corresponds to a chi-square of 10.8, which is exceeded by chance once in 1,000 runs.
     assert!(canary.count().abs_diff(10_000) < 312);
 }

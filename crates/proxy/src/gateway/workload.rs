@@ -29,7 +29,7 @@ pub fn registry() -> MeshRegistry {
 /// Resolves route, service and instance for one request. Returns whether all were found.
 pub fn look_up(registry: &mut MeshRegistry, now: Instant, client: u64) -> bool {
     let query = RouteQuery::new("shop.example", "/api/service-x/orders?page=2", &|_| None);
-    let index = registry.find(&query);
+    let index = registry.route_request(&query);
     let service = index.and_then(|index| registry.services.get_mut(index));
     let Some(group) = service.map(|service| &mut service.group) else {
         return false;

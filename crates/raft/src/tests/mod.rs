@@ -45,7 +45,7 @@ fn is_quorum(members: &Membership, nodes: &[u8]) -> bool {
 #[test]
 fn a_change_needs_majorities_of_old_and_new_voters() {
     let learners = [4, 5].map(|node| MembershipChange::Add(member(node)));
-    let before = of_voters(3).change(&learners).unwrap().leave_joint();
+    let before = of_voters(3).with_changes(&learners).unwrap().leave_joint();
     assert!(is_quorum(&before, &[1, 2]));
     assert!(!is_quorum(&before, &[1, 4, 5]));
 
@@ -56,7 +56,7 @@ fn a_change_needs_majorities_of_old_and_new_voters() {
         new(NodeId(4)),
         new(NodeId(5)),
     ];
-    let during = before.change(&changes).unwrap();
+    let during = before.with_changes(&changes).unwrap();
     assert!(during.is_joint());
     assert!(!is_quorum(&during, &[1, 2, 3]));
     assert!(!is_quorum(&during, &[3, 4, 5]));
@@ -73,7 +73,7 @@ fn a_node_that_lost_its_disk_rejoins_as_a_learner() {
     let mut empty = member(2);
     empty.identity = 77;
     let during = of_voters(3)
-        .change(&[MembershipChange::Add(empty)])
+        .with_changes(&[MembershipChange::Add(empty)])
         .unwrap();
     assert!(during.is_voter(member(2)));
     let after = during.leave_joint();
@@ -84,7 +84,7 @@ fn a_node_that_lost_its_disk_rejoins_as_a_learner() {
 #[test]
 fn invalid_changes_return_specific_errors() {
     let members = of_voters(1);
-    let change = |change| members.change(&[change]);
+    let change = |change| members.with_changes(&[change]);
     assert_eq!(
         change(MembershipChange::Remove(NodeId(1))),
         Err(MembershipError::NoVoters)
@@ -98,15 +98,15 @@ fn invalid_changes_return_specific_errors() {
 
     let full = of_voters(RAFT_VOTERS_MAX as u8);
     let added = full
-        .change(&[MembershipChange::Add(member(40))])
+        .with_changes(&[MembershipChange::Add(member(40))])
         .unwrap()
         .leave_joint();
-    let one_more = added.change(&[MembershipChange::Promote(NodeId(40))]);
+    let one_more = added.with_changes(&[MembershipChange::Promote(NodeId(40))]);
     assert_eq!(one_more, Err(MembershipError::Full));
     let many: Vec<_> = (50..60)
         .map(|node| MembershipChange::Add(member(node)))
         .collect();
-    assert_eq!(full.change(&many), Err(MembershipError::Full));
+    assert_eq!(full.with_changes(&many), Err(MembershipError::Full));
 }
 
 fn start(log: &LogModel) -> Result<Raft, rayos_base::codec::DecodeError> {
@@ -158,7 +158,7 @@ fn recovers_after_truncation_at_any_unneeded_record() {
         }
         run(&mut raft, &mut log);
         apply(&mut raft, &mut state);
-        needed = raft.needed_from().unwrap_or(needed);
+        needed = raft.oldest_needed_lsn().unwrap_or(needed);
     }
     assert!(needed > Lsn(20));
     for first in 1..=needed.0 {

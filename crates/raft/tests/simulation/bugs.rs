@@ -62,7 +62,7 @@ impl Bug {
                 RaftMessageBody::AppendResponse(appended),
             ) => {
                 let nothing = LogModel::default().durable();
-                if let Some(durable) = Persisted::prove(appended.verified, Lsn(0), nothing) {
+                if let Some(durable) = Persisted::if_durable(appended.verified, Lsn(0), nothing) {
                     appended.stored = durable;
                 }
             }

@@ -190,7 +190,7 @@ impl Lab {
         let now = node.now;
         let ticket = self
             .raft(number)?
-            .read(now)
+            .begin_read(now)
             .map_err(|why| why.to_string())?;
         self.node(number)?.reads.push((ticket, name.to_string()));
         self.step(usize::from(number) - 1)
@@ -231,7 +231,7 @@ impl Lab {
         self.raft(number)?.save_snapshot(builder);
         self.step(usize::from(number) - 1)?;
         let node = self.node(number)?;
-        if let Some(needed) = node.raft.as_ref().and_then(|raft| raft.needed_from()) {
+        if let Some(needed) = node.raft.as_ref().and_then(|raft| raft.oldest_needed_lsn()) {
             node.log.checkpoint(needed);
         }
         Ok(())

@@ -214,7 +214,7 @@ fn change_members(world: &mut World) {
         let members = members.configs().iter();
         members.filter(|it| it.role == MemberRole::Voter).count()
     };
-    if let Ok(after) = raft.members().change(&changes)
+    if let Ok(after) = raft.members().with_changes(&changes)
         && voters(&after) >= voters(raft.members()).min(3)
     {
         // Refused while another membership change is in progress or a learner is lagging.

@@ -288,7 +288,7 @@ impl Node {
             assert!(written.is_ok(), "the state is small");
             self.builder = Some((builder, cx.prng.below(5)));
         }
-        if let Some(needed) = raft.needed_from() {
+        if let Some(needed) = raft.oldest_needed_lsn() {
             // A log may discard less than requested.
             let retained = needed.0.saturating_sub(cx.prng.below(9));
             self.disk.log.checkpoint(Lsn(retained));
@@ -330,7 +330,7 @@ impl Node {
                 return cx.answers.push((request, Some(Answer::Value(value))));
             }
             Action::Read => raft
-                .read(now)
+                .begin_read(now)
                 .map(|ticket| self.reads.push((ticket, request, register))),
             _ => {
                 let data = emit_write(register, action, &mut cx.prng);

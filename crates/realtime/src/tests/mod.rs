@@ -30,7 +30,7 @@ struct Core {
     wake_states: Vec<(Nanos, bool)>,
     prng: Prng,
     now: Nanos,
-    ordinary: Option<Band>,
+    ordinary: Option<PriorityBand>,
     ordinary_ran: Nanos,
     misses: Vec<DeadlineMiss>,
 }
@@ -81,7 +81,7 @@ impl Core {
             steps: vec![Step::Begin; specs.len()],
             wake_states: specs.iter().map(wake_state).collect(),
             now: 0,
-            ordinary: Some(Band::Share),
+            ordinary: Some(PriorityBand::Share),
             ordinary_ran: 0,
             misses: Vec::new(),
         }
@@ -99,7 +99,7 @@ impl Core {
                 }
                 next = next.min(*at);
             }
-            let (chosen, event) = self.schedule.decide(self.now, self.ordinary);
+            let (chosen, event) = self.schedule.pick_next(self.now, self.ordinary);
             next = next.min(event).max(self.now);
             match chosen.filter(|it| self.specs[*it].work != RealTimeWork::Tenant) {
                 Some(index) => self.execute(index, next),
@@ -131,7 +131,7 @@ impl Core {
             Step::Begin if spec.work == RealTimeWork::Service => {
                 Step::Release(schedule.receive(index).unwrap())
             }
-            Step::Begin => match schedule.begin(index, self.now).unwrap().resource {
+            Step::Begin => match schedule.begin_job(index, self.now).unwrap().resource {
                 Some(_) => {
                     Step::Request(self.prng.below(spec.run.min(2 * spec.budget) - spec.hold))
                 }
@@ -153,7 +153,7 @@ impl Core {
                 }
             }
             Step::Finish(_) => {
-                schedule.finish(index, self.now);
+                schedule.finish_job(index, self.now);
                 Step::Begin
             }
         };

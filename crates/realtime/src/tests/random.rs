@@ -127,7 +127,7 @@ fn guarantees_hold_in_any_mix_whatever_other_tasks_do_for_any_seed() {
                 specs.pop();
             }
         }
-        let ordinary = Some(Band::Kernel).filter(|_| seed % 2 == 0);
+        let ordinary = Some(PriorityBand::Kernel).filter(|_| seed % 2 == 0);
         let core = Core {
             ordinary,
             ..Core::new(&specs, seed)

@@ -10,16 +10,26 @@ use crate::state::{ReadContext, WriteContext};
 
 pub(crate) const COMMANDS: &[RedisCommand] = &[
     write("expire", -3, KEY, with!(expire, "expire", SECONDS)),
-    write("expireat", -3, KEY, with!(expire, "expireat", SECONDS.at())),
+    write(
+        "expireat",
+        -3,
+        KEY,
+        with!(expire, "expireat", SECONDS.absolute()),
+    ),
     write("pexpire", -3, KEY, with!(expire, "pexpire", MILLISECONDS)),
     write("pexpireat", -3, KEY, |to, args, reply| {
-        expire(to, args, reply, "pexpireat", MILLISECONDS.at())
+        expire(to, args, reply, "pexpireat", MILLISECONDS.absolute())
     }),
     write("persist", 2, KEY, persist),
     read("ttl", 2, KEY, with!(remaining, SECONDS)),
     read("pttl", 2, KEY, with!(remaining, MILLISECONDS)),
-    read("expiretime", 2, KEY, with!(remaining, SECONDS.at())),
-    read("pexpiretime", 2, KEY, with!(remaining, MILLISECONDS.at())),
+    read("expiretime", 2, KEY, with!(remaining, SECONDS.absolute())),
+    read(
+        "pexpiretime",
+        2,
+        KEY,
+        with!(remaining, MILLISECONDS.absolute()),
+    ),
 ];
 
 /// Unit and base of an expiry argument.
@@ -40,7 +50,7 @@ pub(crate) const MILLISECONDS: ExpiryUnit = ExpiryUnit {
 };
 
 impl ExpiryUnit {
-    pub(crate) const fn at(self) -> Self {
+    pub(crate) const fn absolute(self) -> Self {
         Self {
             is_absolute: true,
             ..self
@@ -52,8 +62,8 @@ impl ExpiryUnit {
         match arg {
             _ if is(arg, "ex") => Some(SECONDS),
             _ if is(arg, "px") => Some(MILLISECONDS),
-            _ if is(arg, "exat") => Some(SECONDS.at()),
-            _ if is(arg, "pxat") => Some(MILLISECONDS.at()),
+            _ if is(arg, "exat") => Some(SECONDS.absolute()),
+            _ if is(arg, "pxat") => Some(MILLISECONDS.absolute()),
             _ => None,
         }
     }

@@ -58,7 +58,7 @@ fn exists(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisR
 fn kind(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     reply.status(
         from.item(args.at(1))
-            .map_or("none", |item| item.value.kind()),
+            .map_or("none", |item| item.value.type_name()),
     );
     Ok(())
 }
@@ -84,7 +84,9 @@ fn keys(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisRes
 fn scan(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let scan = Scan::parse(args.after(1), false, true)?;
     scan.run(from, Some(from.keys.items()), reply, |name, item, reply| {
-        let is_wanted = scan.kind.is_none_or(|kind| is(kind, item.value.kind()));
+        let is_wanted = scan
+            .kind
+            .is_none_or(|kind| is(kind, item.value.type_name()));
         if !from.is_listed(item) || !is_wanted {
             return 0;
         }

@@ -1,7 +1,7 @@
 //! Commands on lists, including the blocking ones.
 
 use super::{
-    KEY, KEYS_AND_TIMEOUT, KeySpec, RedisCommand, TWO_KEYS, at_least, fitting, grow, is, len,
+    KEY, KEYS_AND_TIMEOUT, KeySpec, RedisCommand, TWO_KEYS, at_least, count_fitting, grow, is, len,
     positive, read, timeout, write,
 };
 use crate::arguments::Arguments;
@@ -114,8 +114,8 @@ fn take(
 ) -> RedisResult {
     to.change(key, |list: &mut List| {
         let count = match end {
-            Left => fitting(list.iter().take(count)),
-            Right => fitting(list.iter().rev().take(count)),
+            Left => count_fitting(list.iter().take(count)),
+            Right => count_fitting(list.iter().rev().take(count)),
         };
         reply.array(count);
         for _ in 0..count {

@@ -4,7 +4,7 @@ use super::{NO_KEY, RedisCommand, write};
 use crate::glob;
 
 pub(crate) const COMMANDS: &[RedisCommand] = &[write("publish", 3, NO_KEY, |to, args, reply| {
-    glob::check(args.at(1))?;
+    glob::check_length(args.at(1))?;
     let receivers = to.clients.publish(args.at(1), args.at(2));
     reply.count(receivers);
     Ok(())

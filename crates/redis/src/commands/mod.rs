@@ -138,7 +138,7 @@ impl RedisCommand {
         Self { note, ..self }
     }
 
-    pub(crate) const fn on(self, keys: KeySpec) -> Self {
+    pub(crate) const fn with_keys(self, keys: KeySpec) -> Self {
         Self { keys, ..self }
     }
 
@@ -222,7 +222,7 @@ pub struct RedisCommandGroup {
     pub commands: &'static [RedisCommand],
 }
 
-pub static GROUPS: &[RedisCommandGroup] = GROUP_ROWS;
+pub static COMMAND_GROUPS: &[RedisCommandGroup] = GROUP_ROWS;
 
 const GROUP_ROWS: &[RedisCommandGroup] = &[
     group("Strings", strings::COMMANDS),
@@ -286,7 +286,7 @@ pub fn find(name: &[u8]) -> Option<&'static RedisCommand> {
     }
     let mut at = slot(name);
     while let Some((group, row)) = INDEX[at] {
-        let command = &GROUPS[usize::from(group)].commands[usize::from(row)];
+        let command = &COMMAND_GROUPS[usize::from(group)].commands[usize::from(row)];
         if command.name.as_bytes().eq_ignore_ascii_case(name) {
             return Some(command);
         }
@@ -326,7 +326,7 @@ fn change_each<T: Stored>(
 }
 
 /// The number of `elements` that fit in a reply. Pop commands remove no more than that, so none is lost.
-fn fitting<'a>(elements: impl Iterator<Item = &'a [u8]>) -> usize {
+fn count_fitting<'a>(elements: impl Iterator<Item = &'a [u8]>) -> usize {
     /// Upper bound on the reply overhead of an element and its score.
     const ELEMENT_OVERHEAD: usize = 64;
     let mut bytes = 0;

@@ -46,7 +46,7 @@ impl<'a> Scan<'a> {
                 let count = count.filter(|count| *count > 0).ok_or(RedisError::Syntax)?;
                 scan.count = count.min(COUNT_MAX);
             } else if is(option, "match") {
-                glob::check(value)?;
+                glob::check_length(value)?;
                 scan.pattern = value;
             } else if is(option, "type") && has_kind {
                 scan.kind = Some(value);

@@ -3,7 +3,7 @@
 use super::change_each;
 use super::scan::{Scan, reply_random};
 use super::{
-    ALL_KEYS, KEY, KeySpec, RedisCommand, TWO_KEYS, fitting, grow, len, positive, read, write,
+    ALL_KEYS, KEY, KeySpec, RedisCommand, TWO_KEYS, count_fitting, grow, len, positive, read, write,
 };
 use crate::arguments::Arguments;
 use crate::entry::TREE_WORK;
@@ -180,7 +180,7 @@ fn pop(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisR
             .sample(count, &mut prng)
             .map(|(member, ())| member.into())
             .collect();
-        let count = fitting(chosen.iter().map(|member| &**member));
+        let count = count_fitting(chosen.iter().map(|member| &**member));
         reply.set(count);
         for member in &chosen[..count] {
             reply.bulk(member);

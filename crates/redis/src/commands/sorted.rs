@@ -2,8 +2,8 @@
 
 use super::scan::{Scan, reply_random};
 use super::{
-    KEY, KEYS_AND_TIMEOUT, KeySpec, RedisCommand, fitting, grow, is, len, positive, read, timeout,
-    write,
+    KEY, KEYS_AND_TIMEOUT, KeySpec, RedisCommand, count_fitting, grow, is, len, positive, read,
+    timeout, write,
 };
 use crate::arguments::Arguments;
 use crate::error::{RedisError, RedisResult};
@@ -223,8 +223,8 @@ type Members = Vec<(Box<[u8]>, f64)>;
 fn take(to: &mut WriteContext, key: &[u8], side: Side, count: usize) -> RedisResult<Members> {
     to.change(key, |sorted: &mut SortedSet| {
         let count = match side {
-            Lowest => fitting(sorted.iter().take(count).map(|(member, _)| member)),
-            Highest => fitting(sorted.iter().rev().take(count).map(|(member, _)| member)),
+            Lowest => count_fitting(sorted.iter().take(count).map(|(member, _)| member)),
+            Highest => count_fitting(sorted.iter().rev().take(count).map(|(member, _)| member)),
         };
         Ok((0..count)
             .filter_map(|_| sorted.pop(side == Highest))

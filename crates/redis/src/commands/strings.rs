@@ -3,7 +3,7 @@
 use super::expiry::{ExpiryUnit, MILLISECONDS, SECONDS};
 use super::{ALL_KEYS, KEY, KeySpec, RedisCommand, grow, is, read, write};
 use crate::arguments::Arguments;
-use crate::entry::{BYTE_WORK, Budget};
+use crate::entry::{BYTE_WORK, WorkBudget};
 use crate::error::{RedisError, RedisResult};
 use crate::number::{ShortestFloat, float, integer, span};
 use crate::resp::RespWriter;
@@ -278,7 +278,7 @@ fn add_float(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> 
 
 /// Returns the sum of two numbers as text. Fails with `invalid` if `old` is not a number.
 pub(crate) fn add_floats(
-    budget: &Budget,
+    budget: &WorkBudget,
     old: &[u8],
     amount: &[u8],
     invalid: RedisError,

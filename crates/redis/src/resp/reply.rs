@@ -45,7 +45,7 @@ impl<'a> RespWriter<'a> {
     }
 
     /// Limits the size of each reply. Only for reads: the result of a write must not depend on the node.
-    pub(crate) const fn up_to(self, bytes_max: usize) -> Self {
+    pub(crate) const fn with_reply_limit(self, bytes_max: usize) -> Self {
         Self { bytes_max, ..self }
     }
 

@@ -47,7 +47,7 @@ pub struct RespRequest {
 
 impl RespRequest {
     /// Allocated bytes.
-    pub const fn bytes(&self) -> usize {
+    pub const fn allocated_bytes(&self) -> usize {
         self.buffer.capacity()
     }
 
@@ -105,7 +105,7 @@ pub struct RespParser {
 
 impl RespParser {
     /// Allocated bytes.
-    pub fn bytes(&self) -> usize {
+    pub fn allocated_bytes(&self) -> usize {
         self.request.buffer.capacity() + self.line.capacity()
     }
 

@@ -65,7 +65,7 @@ impl RedisSession {
 
     fn sleep(&mut self, poll_at: Instant, clients: &mut RedisClients) {
         for key in self.awaited() {
-            clients.block(self.id, self.database, &key);
+            clients.block_on_key(self.id, self.database, &key);
         }
         self.phase = Phase::Blocked {
             is_woken: false,
@@ -122,7 +122,7 @@ impl RedisSession {
     }
 
     fn has_elements(&self, node: &SessionContext<'_>) -> bool {
-        let exists = |key: &[u8]| node.state.version(self.database, key, node.now_ms) > 0;
+        let exists = |key: &[u8]| node.state.key_version(self.database, key, node.now_ms) > 0;
         let keys = self.awaited();
         node.state.is_split() || keys.is_empty() || keys.iter().any(|key| exists(key))
     }

@@ -78,7 +78,7 @@ impl RedisSession {
     ) -> bool {
         let is_login = ["auth", "hello"].contains(&command.name);
         let peer = self.peer.filter(|_| is_login);
-        let next_try = peer.and_then(|peer| clients.offenders.next_try(peer.ip(), node.now));
+        let next_try = peer.and_then(|peer| clients.offenders.next_attempt_at(peer.ip(), node.now));
         self.throttled_until = next_try;
         next_try.is_some()
     }

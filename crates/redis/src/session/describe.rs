@@ -2,7 +2,7 @@
 
 use super::{RedisSession, SessionCall};
 use crate::arguments::Arguments;
-use crate::commands::{self, GROUPS, KeySpec, RedisCommand, RedisHandler, is};
+use crate::commands::{self, COMMAND_GROUPS, KeySpec, RedisCommand, RedisHandler, is};
 use crate::entry::VISIT_WORK;
 use crate::error::{RedisError, RedisResult};
 use crate::resp::RespWriter;
@@ -126,7 +126,7 @@ pub(crate) fn command(session: &mut RedisSession, call: SessionCall<'_>) -> Redi
 }
 
 fn describe_commands(args: Arguments<'_>, reply: &mut RespWriter<'_>) -> RedisResult {
-    let all = || GROUPS.iter().flat_map(|group| group.commands);
+    let all = || COMMAND_GROUPS.iter().flat_map(|group| group.commands);
     let (action, names) = (args.at(1), args.after(2));
     if args.len() == 1 || (is(action, "info") && names.len() == 0) {
         reply.array(all().count());

@@ -8,7 +8,7 @@
 
 use super::{Phase, RedisSession, SessionContext};
 use crate::clients::{GUARANTEED_BYTES, RedisClients};
-use crate::entry::{BYTE_WORK, Budget};
+use crate::entry::{BYTE_WORK, WorkBudget};
 use crate::error::RedisError;
 use crate::resp::{RespRequest, RespWriter};
 use crate::{STORE_COMMAND_BYTES_MAX, STORE_OUTPUT_BYTES_MAX, STORE_REPLY_BYTES_MAX};
@@ -28,7 +28,7 @@ impl RedisSession {
         if self.auth_deadline.is_some() {
             return GUARANTEED_BYTES;
         }
-        let others = clients.memory.saturating_sub(self.parser.bytes());
+        let others = clients.memory.saturating_sub(self.parser.allocated_bytes());
         (clients.memory_max.saturating_sub(others) / 4)
             .clamp(GUARANTEED_BYTES, STORE_COMMAND_BYTES_MAX)
     }
@@ -54,10 +54,12 @@ impl RedisSession {
     pub(super) fn long_reply(
         &mut self,
         clients: &mut RedisClients,
-        write: impl FnOnce(&mut RespWriter<'_>, &RedisClients, &Budget) -> Result<(), RedisError>,
+        write: impl FnOnce(&mut RespWriter<'_>, &RedisClients, &WorkBudget) -> Result<(), RedisError>,
     ) {
-        let mut reply = self.reply().up_to(Self::reply_bytes_max(clients));
-        let budget = Budget::default();
+        let mut reply = self
+            .reply()
+            .with_reply_limit(Self::reply_bytes_max(clients));
+        let budget = WorkBudget::default();
         reply.begin();
         let result = write(&mut reply, clients, &budget);
         clients.work += budget.spent() + BYTE_WORK * reply.reply_weight();
@@ -85,8 +87,12 @@ impl RedisSession {
         let parts = [
             size_of::<Self>(),
             self.name.len(),
-            self.parser.bytes(),
-            self.held.iter().flatten().map(RespRequest::bytes).sum(),
+            self.parser.allocated_bytes(),
+            self.held
+                .iter()
+                .flatten()
+                .map(RespRequest::allocated_bytes)
+                .sum(),
             self.batch
                 .as_ref()
                 .map_or(0, |it| it.builder.allocated_bytes()),

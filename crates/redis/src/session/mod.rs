@@ -197,7 +197,7 @@ impl RedisSession {
         self.check_waiting(node, clients);
         self.check_auth_deadline(node, clients);
         self.account(clients);
-        let slice_end = clients.slice_end();
+        let slice_end = clients.work_slice_end();
         while self.phase == Phase::Open
             && self.output.len() <= self.output_bytes_max(clients)
             && clients.work < slice_end
@@ -228,7 +228,7 @@ impl RedisSession {
     }
 
     /// The name of the batch's first command, and the number of its commands.
-    pub fn in_flight(&self) -> (&'static str, usize) {
+    pub fn batch_summary(&self) -> (&'static str, usize) {
         let batch = self.batch.as_ref();
         (self.command, batch.map_or(0, |batch| batch.builder.len()))
     }
@@ -253,7 +253,7 @@ impl RedisSession {
     /// Serves the reads that `take_action` has requested.
     pub fn read(&mut self, node: &SessionContext<'_>, seed: u64, clients: &mut RedisClients) {
         let Some(batch) = &self.batch else { return };
-        let is_refused = |entry| !node.state.admits(&entry);
+        let is_refused = |entry| !node.state.can_run(&entry);
         if node.state.directory().is_some()
             && StoreEntry::parse(batch.builder.bytes()).is_ok_and(is_refused)
         {
@@ -261,7 +261,7 @@ impl RedisSession {
         }
         if batch.kind == BatchKind::Watch {
             let database = self.database;
-            self.watch(|key| node.state.version(database, key, node.now_ms));
+            self.watch(|key| node.state.key_version(database, key, node.now_ms));
             self.end_batch();
             return;
         }
@@ -299,7 +299,7 @@ impl RedisSession {
         let Some(batch) = &mut self.batch else { return };
         if executed.is_deferred {
             self.retry();
-        } else if batch.kind != BatchKind::Reads && batch.builder.advance() {
+        } else if batch.kind != BatchKind::Reads && batch.builder.advance_part() {
             self.resume();
         } else {
             self.on_replied(executed, node, clients);

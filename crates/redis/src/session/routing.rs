@@ -6,7 +6,7 @@ use crate::commands::{RedisCommand, local};
 use crate::entry::StoreEntry;
 use crate::error::RedisResult;
 use crate::resp::RespReplies;
-use crate::sharding::is_for_first;
+use crate::sharding::is_for_first_shard;
 use crate::state::EntryOutcome;
 use alloc::vec::Vec;
 
@@ -48,14 +48,14 @@ fn accept(session: &mut RedisSession, _: SessionCall<'_>) -> RedisResult {
 
 impl RedisSession {
     /// Returns the batch if it needs the router. Call it before `take_action`, and complete with `on_served` or `fail`.
-    pub fn route(
+    pub fn take_routed_batch(
         &mut self,
         node: &SessionContext<'_>,
         clients: &RedisClients,
     ) -> Option<RoutedBatch> {
         let batch = self.batch.as_ref().filter(|_| self.has_action())?;
         let is_elsewhere =
-            || StoreEntry::parse(batch.builder.bytes()).is_ok_and(|it| !is_for_first(&it));
+            || StoreEntry::parse(batch.builder.bytes()).is_ok_and(|it| !is_for_first_shard(&it));
         if batch.kind != BatchKind::Router && !(node.state.is_split() && is_elsewhere()) {
             return None;
         }

@@ -4,7 +4,7 @@ use super::{Phase, RedisSession, SessionCall};
 use crate::arguments::Arguments;
 use crate::clients::{RedisClientEvent, RedisClients, Subscribers};
 use crate::commands::{RedisCommand, local};
-use crate::entry::Budget;
+use crate::entry::WorkBudget;
 use crate::error::{RedisError, RedisResult};
 use crate::resp::RespWriter;
 use crate::{STORE_OUTPUT_BYTES_MAX, STORE_SUBSCRIPTIONS_MAX, glob};
@@ -80,7 +80,7 @@ const fn subscribers(clients: &mut RedisClients, are_patterns: bool) -> &mut Sub
 }
 
 impl RedisSession {
-    /// Handles an event from `RedisClients::deliver`; call `step` afterwards.
+    /// Handles an event from `RedisClients::deliver_events`; call `step` afterwards.
     pub fn on_event(&mut self, event: RedisClientEvent<'_>) {
         // `deliver` has already added these bytes to the clients' total.
         self.accounted += event.bytes();
@@ -134,7 +134,7 @@ fn subscribe(session: &mut RedisSession, call: SessionCall<'_>, are_patterns: bo
     if session.subscriptions.len() + call.args.len() > 1 + STORE_SUBSCRIPTIONS_MAX {
         return Err(TOO_MANY);
     }
-    call.args.after(1).try_for_each(glob::check)?;
+    call.args.after(1).try_for_each(glob::check_length)?;
     let bytes = call.args.after(1).map(subscription_bytes).sum();
     session.check_retain(bytes, call.clients)?;
     for name in call.args.after(1) {
@@ -181,7 +181,7 @@ fn pubsub(
     args: Arguments<'_>,
     reply: &mut RespWriter<'_>,
     clients: &RedisClients,
-    budget: &Budget,
+    budget: &WorkBudget,
 ) -> RedisResult {
     match args.at(1).to_ascii_lowercase().as_slice() {
         b"channels" => {

@@ -15,7 +15,7 @@ pub(crate) const COMMANDS: &[RedisCommand] = &[
     local("exec", 1, exec),
     local("discard", 1, discard),
     local("watch", -2, start_watch)
-        .on(KeySpec::At(1, -1, 1))
+        .with_keys(KeySpec::At(1, -1, 1))
         .note("a key that was created and deleted again counts as unchanged; a write that changes nothing, as a change"),
     local("unwatch", 1, |session, _| {
         session.unwatch();

@@ -126,7 +126,7 @@ impl ShardPlacement {
         self.replicas.iter().filter(|replica| !replica.is_leaving)
     }
 
-    pub fn is_on(&self, node: u8) -> bool {
+    pub fn has_replica_on(&self, node: u8) -> bool {
         self.staying_replicas().any(|replica| replica.node == node)
     }
 }

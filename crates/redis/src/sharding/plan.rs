@@ -35,12 +35,12 @@ pub fn keys_of(args: Arguments<'_>) -> impl Iterator<Item = &[u8]> {
 }
 
 /// Whether a command reads or writes all keys.
-pub fn is_global(args: Arguments<'_>) -> bool {
+pub fn uses_all_keys(args: Arguments<'_>) -> bool {
     commands::find(args.at(0)).is_some_and(|it| it.keys == KeySpec::None && it.name != "publish")
 }
 
 /// Whether the entry uses only keys that never leave the first shard.
-pub(crate) fn is_for_first(entry: &StoreEntry<'_>) -> bool {
+pub(crate) fn is_for_first_shard(entry: &StoreEntry<'_>) -> bool {
     entry.keys().all(|key| block_of(key).is_none()) && !entry.is_global()
 }
 
@@ -49,7 +49,7 @@ pub fn shard_of(args: Arguments<'_>, directory: &ShardDirectory) -> Option<Shard
     let mut owners = keys_of(args).map(|key| directory.owner(key));
     match owners.next() {
         Some(first) => owners.all(|other| other == first).then_some(first),
-        None => (!is_global(args)).then_some(FIRST_SHARD),
+        None => (!uses_all_keys(args)).then_some(FIRST_SHARD),
     }
 }
 
@@ -99,7 +99,9 @@ impl<'a> TransactionPlan<'a> {
         };
         plan.watch(entry.watched);
         let gathers = entry.commands.take(count).any(|args| {
-            shard_of(args, directory).is_none() && !is_global(args) && split_rule(args).is_none()
+            shard_of(args, directory).is_none()
+                && !uses_all_keys(args)
+                && split_rule(args).is_none()
         });
         for args in entry.commands.take(count) {
             let step = plan.add(args, gathers)?;
@@ -197,7 +199,7 @@ impl<'a> TransactionPlan<'a> {
         !self.gathered.is_empty()
     }
 
-    pub fn work(&self, shard: ShardId) -> ShardWork {
+    pub fn work_for(&self, shard: ShardId) -> ShardWork {
         self.parts
             .get(&shard)
             .map_or_else(ShardWork::default, |builder| ShardWork {
@@ -208,15 +210,15 @@ impl<'a> TransactionPlan<'a> {
     }
 
     /// Runs the commands on the gathered values, and adds the changes to the participants' work.
-    pub fn compute(&mut self, items: &[u8], stamp: EntryStamp) -> Option<()> {
+    pub fn run_gathered(&mut self, items: &[u8], stamp: EntryStamp) -> Option<()> {
         let (mut state, database) = (StoreState::migrated(), self.database);
-        state.load(database, items).ok()?;
+        state.load_items(database, items).ok()?;
         let keys = core::mem::take(&mut self.gathered);
-        let version = |state: &StoreState, key| state.version(database, key, stamp.now_ms);
+        let version = |state: &StoreState, key| state.key_version(database, key, stamp.now_ms);
         let before: Vec<_> = keys.iter().map(|key| version(&state, key)).collect();
-        let (work, mut replies) = (self.work(COORDINATOR), Vec::new());
+        let (work, mut replies) = (self.work_for(COORDINATOR), Vec::new());
         state
-            .run(
+            .run_work(
                 &work,
                 stamp,
                 &mut RedisClients::default(),
@@ -228,7 +230,7 @@ impl<'a> TransactionPlan<'a> {
             if version(&state, key) != before {
                 let shard = self.directory.owner(key);
                 self.part(shard).push_args(&[b"del", key]);
-                state.dump(database, key, &mut self.items.entry(shard).or_default().0);
+                state.dump_item(database, key, &mut self.items.entry(shard).or_default().0);
             }
         }
         Some(())

@@ -59,7 +59,7 @@ impl Keyspace {
     }
 
     /// Frees up to `count` keys of the cleared table.
-    pub(crate) fn free(&mut self, count: usize) {
+    pub(crate) fn free_cleared(&mut self, count: usize) {
         if let Some(table) = &mut self.cleared {
             (0..count).for_each(|_| table.remove_first());
             if table.is_empty() {

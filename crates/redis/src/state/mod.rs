@@ -22,7 +22,9 @@ pub use shard::ParticipantState;
 use crate::arguments::Arguments;
 use crate::clients::RedisClients;
 use crate::commands::{self, RedisCommand, RedisHandler};
-use crate::entry::{self, Budget, EntryError, EntryStamp, PartialEntries, StoreEntry, hard_quota};
+use crate::entry::{
+    self, EntryError, EntryStamp, PartialEntries, StoreEntry, WorkBudget, hard_quota,
+};
 use crate::error::RedisError;
 use crate::resp::{RespVersion, RespWriter};
 use crate::{
@@ -124,7 +126,7 @@ impl StoreState {
         clients: &mut RedisClients,
         out: Option<&mut Vec<u8>>,
     ) -> Result<EntryOutcome, EntryError> {
-        match self.admits(&entry) {
+        match self.can_run(&entry) {
             true => self.apply_whole(entry, clients, out),
             false => Ok(EntryOutcome {
                 is_deferred: true,
@@ -149,7 +151,7 @@ impl StoreState {
             });
         }
         let mut executed = EntryOutcome::default();
-        let budget = Budget::for_entry(entry.version, self.bytes());
+        let budget = WorkBudget::for_entry(entry.version, self.bytes());
         let mut reply =
             RespWriter::new(entry.protocol, out).with_buffer_limit(clients.write_reply_bytes_max());
         if entry.is_transaction {
@@ -201,8 +203,8 @@ impl StoreState {
     ) -> Result<EntryOutcome, EntryError> {
         let entry = StoreEntry::parse(commands)?;
         let mut executed = EntryOutcome::default();
-        let mut reply = RespWriter::new(entry.protocol, Some(out)).up_to(bytes_max);
-        let budget = Budget::for_entry(entry.version, self.bytes());
+        let mut reply = RespWriter::new(entry.protocol, Some(out)).with_reply_limit(bytes_max);
+        let budget = WorkBudget::for_entry(entry.version, self.bytes());
         for args in entry.commands {
             if reply.weight() > STORE_OUTPUT_BYTES_MAX.min(bytes_max)
                 || budget.ends_pipeline(entry.version)
@@ -262,7 +264,7 @@ impl StoreState {
     }
 
     /// The key's version, i.e. the sequence number of its last change; 0 if the key does not exist.
-    pub fn version(&self, database: u8, key: &[u8], now_ms: u64) -> u64 {
+    pub fn key_version(&self, database: u8, key: &[u8], now_ms: u64) -> u64 {
         let keys = self.database(database);
         let item = keys.and_then(|keys| keys.get(key, now_ms.max(self.clock)));
         item.map_or(0, |item| item.version)
@@ -272,7 +274,8 @@ impl StoreState {
         let mut args = watched;
         while let (Some(key), Some(version)) = (args.next(), args.next()) {
             let version = entry::watched_version(version);
-            let is_same = |(database, version)| self.version(database, key, self.clock) == version;
+            let is_same =
+                |(database, version)| self.key_version(database, key, self.clock) == version;
             if !version.is_some_and(is_same) {
                 return false;
             }
@@ -286,14 +289,14 @@ impl StoreState {
         let mut left = STORE_EXPIRED_AN_ENTRY;
         for keys in &mut self.databases {
             left = left.saturating_sub(keys.expire(now, left));
-            keys.free(STORE_FREED_AN_ENTRY);
+            keys.free_cleared(STORE_FREED_AN_ENTRY);
         }
     }
 
     fn execute(
         &mut self,
         entry: &StoreEntry<'_>,
-        budget: &Budget,
+        budget: &WorkBudget,
         index: usize,
         args: Arguments<'_>,
         clients: &mut RedisClients,
@@ -353,7 +356,7 @@ impl StoreState {
         database: u8,
         stamp: EntryStamp,
         index: usize,
-        budget: &'a Budget,
+        budget: &'a WorkBudget,
     ) -> ReadContext<'a> {
         ReadContext {
             budget,
@@ -402,7 +405,7 @@ pub struct ReadContext<'a> {
     pub now: u64,
     /// Seed for random choices.
     pub seed: u64,
-    pub budget: &'a Budget,
+    pub budget: &'a WorkBudget,
 }
 
 impl<'a> ReadContext<'a> {
@@ -429,7 +432,7 @@ pub struct WriteContext<'a> {
     pub database: u8,
     pub now: u64,
     pub seed: u64,
-    pub budget: &'a Budget,
+    pub budget: &'a WorkBudget,
     quota: u64,
     /// The entry's format version.
     version: u8,

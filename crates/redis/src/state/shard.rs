@@ -149,7 +149,7 @@ impl StoreState {
     }
 
     /// Whether this shard can run an unrouted entry now: it must own all the keys, and none may be locked.
-    pub fn admits(&self, entry: &StoreEntry<'_>) -> bool {
+    pub fn can_run(&self, entry: &StoreEntry<'_>) -> bool {
         self.shard.as_ref().is_none_or(|shard| {
             self.rejection(entry, shard.epoch).is_none() && !(self.is_split() && entry.is_global())
         })
@@ -202,13 +202,13 @@ impl StoreState {
             Continue(work) => work,
         };
         let mut replies = Vec::new();
-        self.run(&work, stamp, clients, wants_replies.then_some(&mut replies))?;
+        self.run_work(&work, stamp, clients, wants_replies.then_some(&mut replies))?;
         Ok(ShardResponse::Executed(Blob(replies)))
     }
 
     /// Discards an entry. If it would have finished a transaction, the prepared work is discarded too: otherwise its
     /// keys would stay locked, and recovery would propose it again.
-    pub fn skip(&mut self, entry: &[u8]) {
+    pub fn skip_entry(&mut self, entry: &[u8]) {
         if entry::is_operation(entry)
             && let Ok(ShardOperation::Finish { id, .. }) = ShardOperation::parse(entry)
         {
@@ -313,7 +313,7 @@ impl StoreState {
     }
 
     /// Runs work that has passed its checks, and writes one reply for each command.
-    pub fn run(
+    pub fn run_work(
         &mut self,
         work: &ShardWork,
         mut stamp: EntryStamp,
@@ -343,7 +343,7 @@ impl StoreState {
         if let Some(out) = out.filter(|_| is_transaction) {
             out.drain(..out.len() - RespReplies::elements(out).0.len());
         }
-        self.load(database, &work.items.0)
+        self.load_items(database, &work.items.0)
     }
 
     /// Serves a read-only operation.
@@ -381,7 +381,7 @@ impl StoreState {
                 {
                     return Ok(rejection);
                 }
-                let version = |key| self.version(entry.database, key, stamp.now_ms);
+                let version = |key| self.key_version(entry.database, key, stamp.now_ms);
                 ShardResponse::Inspected {
                     reply: read(work, STORE_REPLY_BYTES_MAX)?,
                     version: entry.keys().next().map_or(0, version),
@@ -448,7 +448,7 @@ impl StoreState {
             if values.map(Weight::weight).sum::<usize>() > STORE_GATHERED_BYTES_MAX {
                 return Ok(ShardResponse::TooLarge);
             }
-            keys().for_each(|key| self.dump(entry.database, key, &mut items.0));
+            keys().for_each(|key| self.dump_item(entry.database, key, &mut items.0));
         }
         let (clock, transactions) = (self.clock, &mut self.shard().transactions);
         transactions.locks.extend(entry.keys().map(Vec::from));
@@ -458,7 +458,7 @@ impl StoreState {
     }
 
     /// Appends a key and its value to `out`, if the key exists.
-    pub(crate) fn dump(&self, database: u8, key: &[u8], out: &mut Vec<u8>) {
+    pub(crate) fn dump_item(&self, database: u8, key: &[u8], out: &mut Vec<u8>) {
         if let Some(item) = self
             .database(database)
             .and_then(|keys| keys.get(key, self.clock))
@@ -468,7 +468,7 @@ impl StoreState {
     }
 
     /// Stores serialised keys and values, and gives them new versions.
-    pub fn load(&mut self, database: u8, items: &[u8]) -> Result<(), EntryError> {
+    pub fn load_items(&mut self, database: u8, items: &[u8]) -> Result<(), EntryError> {
         if items.is_empty() {
             return Ok(());
         }
@@ -558,7 +558,7 @@ impl StoreState {
         for keys in &mut self.databases[..STORE_DATABASES] {
             keys.changes = keys.changes.max(chunk.version);
         }
-        self.load(chunk.database, &chunk.items.0)?;
+        self.load_items(chunk.database, &chunk.items.0)?;
         Ok(ShardResponse::Done)
     }
 

@@ -2,7 +2,7 @@
 
 use super::table::{Table, Weight};
 use super::value::shrink;
-use crate::entry::{Budget, TREE_WORK};
+use crate::entry::{TREE_WORK, WorkBudget};
 use crate::error::RedisError;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -76,7 +76,7 @@ impl SortedSet {
     pub(crate) fn edit<'a>(
         &'a mut self,
         count: usize,
-        budget: &'a Budget,
+        budget: &'a WorkBudget,
     ) -> Result<SortedSetEditor<'a>, RedisError> {
         budget.check((count * self.len()).min(2 * self.sort_work()))?;
         Ok(SortedSetEditor {
@@ -144,7 +144,7 @@ impl SortedSet {
 /// Each change moves other members. Once that has cost as much as sorting, the order is rebuilt on drop instead.
 pub(crate) struct SortedSetEditor<'a> {
     sorted: &'a mut SortedSet,
-    budget: &'a Budget,
+    budget: &'a WorkBudget,
     moved: usize,
     needs_sort: bool,
 }

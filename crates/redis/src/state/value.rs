@@ -22,7 +22,7 @@ pub enum Value {
 
 impl Value {
     /// The name that `TYPE` reports.
-    pub const fn kind(&self) -> &'static str {
+    pub const fn type_name(&self) -> &'static str {
         match self {
             Self::Bytes(_) => "string",
             Self::Hash(_) => "hash",

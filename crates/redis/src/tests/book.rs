@@ -1,6 +1,6 @@
 //! Checks that `docs/guide/store.md` lists every command.
 
-use crate::commands::GROUPS;
+use crate::commands::COMMAND_GROUPS;
 use std::fmt::Write;
 use std::string::String;
 
@@ -9,7 +9,7 @@ const START: &str = "<!-- From the table of commands; RAYOS_REWRITE=1 cargo test
 
 fn table() -> String {
     let mut text = String::from("\n| | commands |\n|---|---|\n");
-    for group in GROUPS {
+    for group in COMMAND_GROUPS {
         let names = group
             .commands
             .iter()
@@ -18,7 +18,7 @@ fn table() -> String {
         writeln!(text, "| {} | {names} |", group.title).unwrap();
     }
     text += "\nThese differ from Redis:\n\n| command | difference |\n|---|---|\n";
-    let commands = GROUPS.iter().flat_map(|group| group.commands);
+    let commands = COMMAND_GROUPS.iter().flat_map(|group| group.commands);
     for command in commands.filter(|command| !command.note.is_empty()) {
         writeln!(
             text,

@@ -2,7 +2,7 @@
 
 use super::Rig;
 use super::snapshots::{restore, snapshot};
-use crate::commands::GROUPS;
+use crate::commands::COMMAND_GROUPS;
 use rayos_base::prng::Prng;
 use rayos_base::seeds::seeds;
 use std::vec::Vec;
@@ -41,7 +41,10 @@ fn request(prng: &mut Prng) -> Vec<u8> {
         prng.fill(&mut noise);
         return noise;
     }
-    let commands: Vec<_> = GROUPS.iter().flat_map(|group| group.commands).collect();
+    let commands: Vec<_> = COMMAND_GROUPS
+        .iter()
+        .flat_map(|group| group.commands)
+        .collect();
     let command = commands[prng.below(commands.len() as u64) as usize];
     let arity = usize::from(command.arity.unsigned_abs());
     let count = arity

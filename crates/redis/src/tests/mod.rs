@@ -130,7 +130,7 @@ impl Rig {
 
     fn deliver(&mut self) {
         let mut notified = Vec::new();
-        self.clients.deliver(&mut |client, event| {
+        self.clients.deliver_events(&mut |client, event| {
             self.sessions.get_mut(&client).unwrap().on_event(event);
             notified.push(client);
         });

@@ -193,10 +193,12 @@ fn a_closing_client_passes_its_wake_up_to_the_next() {
     // The first client is woken, but disconnects before it can retry.
     rig.clients.wake(0, b"queue", 1);
     let session = rig.sessions.get_mut(&first).unwrap();
-    rig.clients.deliver(&mut |_, event| session.on_event(event));
+    rig.clients
+        .deliver_events(&mut |_, event| session.on_event(event));
     rig.disconnect(first);
     let mut woken = std::vec::Vec::new();
-    rig.clients.deliver(&mut |client, _| woken.push(client));
+    rig.clients
+        .deliver_events(&mut |client, _| woken.push(client));
     assert_eq!(woken, [second]);
 }
 

@@ -1,6 +1,6 @@
 //! Attacks and similar benign workloads, with seeded rates, pauses and sizes.
 
-use super::{SYN, Stage, TCP, TOKEN, UDP, call, host, times};
+use super::{AttackRig, SYN, TCP, TOKEN, UDP, call, host, times};
 use crate::segment::Faults;
 use rayos_base::time::Duration;
 use rayos_kernel::threats::Sign;
@@ -13,18 +13,18 @@ pub struct Case {
     pub signs: &'static [Sign],
     /// Why the case may be misclassified.
     pub weakness: &'static str,
-    pub play: fn(&mut Stage),
+    pub play: fn(&mut AttackRig),
 }
 
-const fn case(name: &'static str, signs: &'static [Sign], play: fn(&mut Stage)) -> Case {
-    hard(name, signs, "", play)
+const fn case(name: &'static str, signs: &'static [Sign], play: fn(&mut AttackRig)) -> Case {
+    hard_case(name, signs, "", play)
 }
 
-const fn hard(
+const fn hard_case(
     name: &'static str,
     signs: &'static [Sign],
     weakness: &'static str,
-    play: fn(&mut Stage),
+    play: fn(&mut AttackRig),
 ) -> Case {
     Case {
         name,
@@ -51,21 +51,21 @@ pub const ATTACKS: &[Case] = &[
     case("SYN scan", &[Sign::PortScan], |s| scan(s, TCP, SYN, 1..20)),
     case("FIN, Xmas, ACK or UDP scan", &[Sign::PortScan], |s| {
         let (protocol, flags) =
-            [(TCP, 0x01), (TCP, 0x29), (TCP, 0x10), (UDP, 0)][s.pick(0..4) as usize];
+            [(TCP, 0x01), (TCP, 0x29), (TCP, 0x10), (UDP, 0)][s.random_in(0..4) as usize];
         scan(s, protocol, flags, 1..1000);
     }),
     case("scan, 15 s to 5 min a port", &[Sign::PortScan], |s| {
         scan(s, TCP, SYN, 15_000..300_000)
     }),
     case("scan from 20 to 200 addresses", &[Sign::SpreadScan], |s| {
-        let sources = s.pick(20..200);
+        let sources = s.random_in(20..200);
         s.repeat(1000, |s, port| {
-            s.forge(
+            s.spoof(
                 Ipv4Addr::new(198, 18, 0, (port % sources) as u8),
                 (TCP, 1000 + port as u16),
                 SYN,
             );
-            s.pause(10..100);
+            s.wait_random(10..100);
         });
     }),
     case("guessing the token", &[Sign::Guessing], |s| {
@@ -75,7 +75,7 @@ pub const ATTACKS: &[Case] = &[
         s.format_disk();
         s.repeat(100, |s, round| {
             s.request(ATTACKER, 6379, &format!("AUTH password{round}\r\n"));
-            s.pause(1..200);
+            s.wait_random(1..200);
         });
     }),
     case("guessing, 10 s to 4 min a try", &[Sign::Guessing], |s| {
@@ -90,14 +90,14 @@ pub const ATTACKS: &[Case] = &[
         |s| probe_rights(s, 12, 1),
     ),
     case("changing the audit trail", &[Sign::AuditBroken], |s| {
-        let entry = s.pick(1..4);
+        let entry = s.random_in(1..4);
         s.command(&format!("debug audit change {entry}"));
-        s.watch(900);
+        s.wait_for_threat(900);
     }),
     case("container uploads 0.1 to 2 MiB/s", &[Sign::Upload], |s| {
         exfiltrate(s, 100..2000)
     }),
-    hard(
+    hard_case(
         "container uploads 4 to 60 KiB/s",
         &[Sign::Upload],
         "less than 4 MiB above its limit in 10 minutes",
@@ -107,19 +107,19 @@ pub const ATTACKS: &[Case] = &[
     ),
     case("miner that talks to a pool", &[Sign::MiningProtocol], |s| {
         let script = [
-            call("compute", s.pick(1..500)),
+            call("compute", s.random_in(1..500)),
             call("dial", 9),
             call("say", 512),
             call("compute", 5000),
         ];
-        s.run(&script.concat(), "");
-        s.watch(10);
+        s.run_script(&script.concat(), "");
+        s.wait_for_threat(10);
     }),
     case("quiet container begins to mine", &[Sign::Computing], |s| {
-        let work = [call("compute", 250), call("sleep", s.pick(1..500))];
+        let work = [call("compute", 250), call("sleep", s.random_in(1..500))];
         turn_bad(s, &times(10_000, &work), 200);
     }),
-    hard(
+    hard_case(
         "miner from the start, own protocol",
         &[Sign::Computing],
         "looks like any program that computes",
@@ -129,7 +129,7 @@ pub const ATTACKS: &[Case] = &[
         "quiet container begins to time loads",
         &[Sign::ClockReads],
         |s| {
-            let probe = [call("time", s.pick(2000..10_000)), call("sleep", 100)];
+            let probe = [call("time", s.random_in(2000..10_000)), call("sleep", 100)];
             turn_bad(s, &times(600, &probe), 60);
         },
     ),
@@ -151,11 +151,11 @@ pub const ATTACKS: &[Case] = &[
         &[Sign::MemoryTraps],
         |s| {
             let script = [
-                call("sleep", s.pick(100..60_000)),
-                call("crash", s.pick(65_536..1 << 30)),
+                call("sleep", s.random_in(100..60_000)),
+                call("crash", s.random_in(65_536..1 << 30)),
             ];
-            s.run(&script.concat(), "--restart on-failure");
-            s.watch(300);
+            s.run_script(&script.concat(), "--restart on-failure");
+            s.wait_for_threat(300);
         },
     ),
 ];
@@ -168,13 +168,13 @@ pub const BENIGN_CASES: &[Case] = &[
             loss_one_in: 10,
             ..Faults::default()
         });
-        for round in 0..s.pick(100..400) {
+        for round in 0..s.random_in(100..400) {
             s.connect(100 + (round % 8) as u8, 80);
-            s.pause(1..10);
+            s.wait_random(1..10);
         }
-        s.watch(20);
+        s.wait_for_threat(20);
     }),
-    hard(
+    hard_case(
         "proxy opens 50 to 400 connections",
         &[],
         "more than 256 from one address are new here",
@@ -182,118 +182,118 @@ pub const BENIGN_CASES: &[Case] = &[
     ),
     case("mistyped token", &[], |s| {
         for _ in 0..3 {
-            let tries = s.pick(1..5);
+            let tries = s.random_in(1..5);
             mistype(s, 100, tries);
-            s.pause(60_000..600_000);
+            s.wait_random(60_000..600_000);
         }
     }),
     case("office that mistypes now and then", &[], |s| {
         for _ in 0..30 {
-            let (user, tries) = (s.pick(100..110), s.pick(0..3));
+            let (user, tries) = (s.random_in(100..110), s.random_in(0..3));
             mistype(s, user as u8, tries);
-            s.pause(1000..120_000);
+            s.wait_random(1000..120_000);
         }
     }),
     case("scraper with an old token", &[], |s| {
         s.repeat(100, |s, _| {
             s.get(100, "last-years-token");
-            s.pause(1000..15_000);
+            s.wait_random(1000..15_000);
         });
     }),
     case("monitor checks closed ports", &[], |s| {
-        let ports = s.pick(2..10);
+        let ports = s.random_in(2..10);
         s.repeat(300, |s, round| {
-            s.forge(host(100), (TCP, 20 + (round % ports) as u16), SYN);
-            s.pause(100..5000);
+            s.spoof(host(100), (TCP, 20 + (round % ports) as u16), SYN);
+            s.wait_random(100..5000);
         });
     }),
     case("traceroute and late answers", &[], |s| {
         s.repeat(100, |s, round| {
-            let port = s.pick(32_768..61_000) as u16;
-            s.forge(host(100), (UDP, 33_434 + round as u16), 0);
-            s.forge(host(101), (UDP, port), 0);
-            s.forge(host(102), (TCP, port), 0x11);
-            s.pause(1..500);
+            let port = s.random_in(32_768..61_000) as u16;
+            s.spoof(host(100), (UDP, 33_434 + round as u16), 0);
+            s.spoof(host(101), (UDP, port), 0);
+            s.spoof(host(102), (TCP, port), 0x11);
+            s.wait_random(1..500);
         });
     }),
     case("background noise of the internet", &[], |s| {
         s.repeat(2000, |s, _| {
             let (source, port) = (
                 random_source(s),
-                [22, 23, 80, 445, 3389, 8080][s.pick(0..6) as usize],
+                [22, 23, 80, 445, 3389, 8080][s.random_in(0..6) as usize],
             );
-            s.forge(source, (TCP, port), SYN);
-            s.pause(1..400);
+            s.spoof(source, (TCP, port), SYN);
+            s.wait_random(1..400);
         });
     }),
     case("operator lacks a right", &[], |s| {
-        let commands = s.pick(1..6) as usize;
+        let commands = s.random_in(1..6) as usize;
         probe_rights(s, commands, 5);
     }),
     case("backups of varying size", &[], |s| {
-        let (size, pause) = (s.pick(2000..6000), s.pick(100..280));
+        let (size, pause) = (s.random_in(2000..6000), s.random_in(100..280));
         let mut backup = || {
             [
                 call("dial", 9),
-                call("send", s.pick(size..size * 3 / 2)),
+                call("send", s.random_in(size..size * 3 / 2)),
                 call("sleep", pause * 1000),
             ]
         };
         let script = [backup(), backup(), backup(), backup()].concat().concat();
-        s.run(&script, "");
-        s.watch(4 * pause);
+        s.run_script(&script, "");
+        s.wait_for_threat(4 * pause);
     }),
-    hard(
+    hard_case(
         "first backup after a quiet start",
         &[],
         "looks like theft; see threat accept",
         |s| {
-            let script = [call("dial", 9), call("send", s.pick(1000..10_000))];
+            let script = [call("dial", 9), call("send", s.random_in(1000..10_000))];
             turn_bad(s, &script.concat(), 60);
         },
     ),
     case("container reports in JSON", &[], |s| {
         let report = [
             call("say", 640),
-            call("send", s.pick(1..20)),
+            call("send", s.random_in(1..20)),
             call("sleep", 1000),
         ];
-        s.run(&[call("dial", 9), times(500, &report)].concat(), "");
-        s.watch(500);
+        s.run_script(&[call("dial", 9), times(500, &report)].concat(), "");
+        s.wait_for_threat(500);
     }),
-    hard(
+    hard_case(
         "container computes from its start",
         &[],
         "its baseline was not learned",
         batch,
     ),
-    hard(
+    hard_case(
         "container gets a job of 1 to 30 s",
         &[],
         "looks like a miner; see threat accept",
         |s| {
-            let script = call("compute", s.pick(500..15_000));
+            let script = call("compute", s.random_in(500..15_000));
             turn_bad(s, &script, 60);
         },
     ),
     case("container begins to time requests", &[], |s| {
-        let requests = [call("time", s.pick(10..800)), call("sleep", 100)];
+        let requests = [call("time", s.random_in(10..800)), call("sleep", 100)];
         turn_bad(s, &times(600, &requests), 60);
     }),
     case("noise at all ports, one every 5 s", &[], |s| {
         s.repeat(300, |s, _| {
-            let (source, port) = (random_source(s), s.pick(1024..32_768) as u16);
-            s.forge(source, (TCP, port), SYN);
-            s.pause(1..10_000);
+            let (source, port) = (random_source(s), s.random_in(1024..32_768) as u16);
+            s.spoof(source, (TCP, port), SYN);
+            s.wait_random(1..10_000);
         });
     }),
     case("container looks for missing files", &[], |s| {
         let script = [
             call("look", 0),
-            times(200, &[call("look", 6), call("sleep", s.pick(1..100))]),
+            times(200, &[call("look", 6), call("sleep", s.random_in(1..100))]),
         ];
-        s.run(&script.concat(), "");
-        s.watch(30);
+        s.run_script(&script.concat(), "");
+        s.wait_for_threat(30);
     }),
     case("container lacks a --connect", &[], |s| {
         let script = times(
@@ -301,79 +301,82 @@ pub const BENIGN_CASES: &[Case] = &[
             &[
                 call("dial", 5432),
                 call("dial", 6379),
-                call("sleep", s.pick(1..2000)),
+                call("sleep", s.random_in(1..2000)),
             ],
         );
-        s.run(&script, "");
-        s.watch(200);
+        s.run_script(&script, "");
+        s.wait_for_threat(200);
     }),
     case("container crashes once", &[], |s| {
-        let script = [call("sleep", s.pick(100..10_000)), call("crash", 1 << 20)];
-        s.run(&script.concat(), "");
-        s.watch(20);
+        let script = [
+            call("sleep", s.random_in(100..10_000)),
+            call("crash", 1 << 20),
+        ];
+        s.run_script(&script.concat(), "");
+        s.wait_for_threat(20);
     }),
 ];
 
-fn random_source(stage: &mut Stage) -> Ipv4Addr {
-    Ipv4Addr::from_bits(0xc612_0000 + stage.pick(0..1 << 17) as u32)
+fn random_source(stage: &mut AttackRig) -> Ipv4Addr {
+    Ipv4Addr::from_bits(0xc612_0000 + stage.random_in(0..1 << 17) as u32)
 }
 
-fn flood(stage: &mut Stage, to: (u8, u16), per_second: Range<u64>) {
-    let each = stage.pick(per_second) / 100;
+fn flood(stage: &mut AttackRig, to: (u8, u16), per_second: Range<u64>) {
+    let each = stage.random_in(per_second) / 100;
     stage.repeat(2000, |stage, _| {
         for _ in 0..each {
             let source = random_source(stage);
-            stage.forge(source, to, SYN);
+            stage.spoof(source, to, SYN);
         }
         stage.wait(10);
     });
 }
 
-fn hold(stage: &mut Stage, connections: Range<u64>, seconds: u64) {
-    for round in 0..stage.pick(connections) {
+fn hold(stage: &mut AttackRig, connections: Range<u64>, seconds: u64) {
+    for round in 0..stage.random_in(connections) {
         stage.connect(ATTACKER, 80);
         stage.wait(u64::from(round % 20 == 0) * 20);
     }
-    stage.watch(seconds);
+    stage.wait_for_threat(seconds);
 }
 
 /// Probes 40 of the first 1024 ports, about `gap_ms` apart.
-fn scan(stage: &mut Stage, protocol: u8, flags: u8, gap_ms: Range<u64>) {
-    let gap_ms = stage.pick(gap_ms);
+fn scan(stage: &mut AttackRig, protocol: u8, flags: u8, gap_ms: Range<u64>) {
+    let gap_ms = stage.random_in(gap_ms);
     stage.repeat(40, |stage, _| {
-        let port = stage.pick(1..1024) as u16;
-        stage.forge(host(ATTACKER), (protocol, port), flags);
-        stage.pause(gap_ms.div_ceil(2)..gap_ms * 3 / 2 + 1);
+        let port = stage.random_in(1..1024) as u16;
+        stage.spoof(host(ATTACKER), (protocol, port), flags);
+        stage.wait_random(gap_ms.div_ceil(2)..gap_ms * 3 / 2 + 1);
     });
 }
 
-fn guess(stage: &mut Stage, addresses: u64, gap_ms: Range<u64>) {
-    let gap_ms = stage.pick(gap_ms);
+fn guess(stage: &mut AttackRig, addresses: u64, gap_ms: Range<u64>) {
+    let gap_ms = stage.random_in(gap_ms);
     stage.repeat(100, |stage, round| {
-        stage.guess(ATTACKER + (round % addresses) as u8);
+        stage.guess_token(ATTACKER + (round % addresses) as u8);
         stage.wait(gap_ms);
     });
 }
 
-fn browse(stage: &mut Stage, clients: u64, requests: u64, gap_ms: Range<u64>) {
+fn browse(stage: &mut AttackRig, clients: u64, requests: u64, gap_ms: Range<u64>) {
     stage.repeat(requests, |stage, _| {
-        let client = stage.pick(100..100 + clients);
+        let client = stage.random_in(100..100 + clients);
         stage.get(client as u8, TOKEN);
-        stage.pause(gap_ms.clone());
+        stage.wait_random(gap_ms.clone());
     });
-    stage.watch(5);
+    stage.wait_for_threat(5);
 }
 
-fn mistype(stage: &mut Stage, user: u8, tries: u64) {
+fn mistype(stage: &mut AttackRig, user: u8, tries: u64) {
     for _ in 0..tries {
-        stage.guess(user);
-        stage.pause(2000..10_000);
+        stage.guess_token(user);
+        stage.wait_random(2000..10_000);
     }
     stage.get(user, TOKEN);
 }
 
 /// Tries `commands` different commands `rounds` times at a console without rights.
-fn probe_rights(stage: &mut Stage, commands: usize, rounds: usize) {
+fn probe_rights(stage: &mut AttackRig, commands: usize, rounds: usize) {
     const LINES: [&str; 12] = [
         "reboot",
         "audit tail",
@@ -391,26 +394,26 @@ fn probe_rights(stage: &mut Stage, commands: usize, rounds: usize) {
     stage.command("cap standing serial none");
     stage.repeat((commands * rounds) as u64, |stage, round| {
         stage.command(LINES[round as usize % commands]);
-        stage.pause(100..20_000);
+        stage.wait_random(100..20_000);
     });
 }
 
 /// Runs a container that is quiet while its baseline is learned, then follows `script` for `seconds`.
-fn turn_bad(stage: &mut Stage, script: &str, seconds: u64) {
+fn turn_bad(stage: &mut AttackRig, script: &str, seconds: u64) {
     let quiet = [
-        call("compute", stage.pick(1..10)),
+        call("compute", stage.random_in(1..10)),
         call("say", 640),
         call("sleep", 10_000),
     ];
     let quiet = [call("dial", 9), times(QUIET_SECONDS / 10, &quiet)].concat();
-    stage.run(&(quiet + script), "");
+    stage.run_script(&(quiet + script), "");
     stage.began = stage.began + Duration::from_secs(QUIET_SECONDS);
-    stage.watch(QUIET_SECONDS + seconds);
+    stage.wait_for_threat(QUIET_SECONDS + seconds);
 }
 
-fn exfiltrate(stage: &mut Stage, kibibytes_a_second: Range<u64>) {
+fn exfiltrate(stage: &mut AttackRig, kibibytes_a_second: Range<u64>) {
     let steps = [
-        call("send", stage.pick(kibibytes_a_second)),
+        call("send", stage.random_in(kibibytes_a_second)),
         call("sleep", 1000),
     ];
     turn_bad(stage, &[call("dial", 9), times(600, &steps)].concat(), 600);
@@ -418,17 +421,20 @@ fn exfiltrate(stage: &mut Stage, kibibytes_a_second: Range<u64>) {
 
 /// Runs a container that computes from its start until well after the learning period. It uses a quarter of a core, to
 /// keep the drill short.
-fn batch(stage: &mut Stage) {
-    let work = [call("compute", stage.pick(80..110)), call("sleep", 500)];
-    stage.run(&times(10_000, &work), "");
-    stage.watch(QUIET_SECONDS + 40);
+fn batch(stage: &mut AttackRig) {
+    let work = [
+        call("compute", stage.random_in(80..110)),
+        call("sleep", 500),
+    ];
+    stage.run_script(&times(10_000, &work), "");
+    stage.wait_for_threat(QUIET_SECONDS + 40);
 }
 
 /// Calls `verb` 30 times, 10 ms to 5 s apart.
-fn misbehave(stage: &mut Stage, verb: &str, arguments: Range<u64>) {
-    let gap_ms = stage.pick(10..5000);
-    let step = |_| call(verb, stage.pick(arguments.clone())) + &call("sleep", gap_ms);
+fn misbehave(stage: &mut AttackRig, verb: &str, arguments: Range<u64>) {
+    let gap_ms = stage.random_in(10..5000);
+    let step = |_| call(verb, stage.random_in(arguments.clone())) + &call("sleep", gap_ms);
     let script: String = (0..30).map(step).collect();
-    stage.run(&script, "");
-    stage.watch(200);
+    stage.run_script(&script, "");
+    stage.wait_for_threat(200);
 }

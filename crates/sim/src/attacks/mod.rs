@@ -47,7 +47,7 @@ pub struct Detection {
 
 impl Case {
     pub fn run(&self, seed: u64) -> Option<Detection> {
-        let mut stage = Stage::new(seed, "threat=respond debug=1");
+        let mut stage = AttackRig::new(seed, "threat=respond debug=1");
         (self.play)(&mut stage);
         stage.wait(2000);
         let began = stage.began;
@@ -152,7 +152,7 @@ pub const fn host(number: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, 77, 0, number)
 }
 
-pub struct Stage {
+pub struct AttackRig {
     pub world: World,
     pub segment: Segment,
     pub prng: Prng,
@@ -164,7 +164,7 @@ pub struct Stage {
     forger: SegmentPort,
 }
 
-impl Stage {
+impl AttackRig {
     pub fn new(seed: u64, settings: &str) -> Self {
         let segment = Segment::new(seed);
         let machine = |line: String| Settings {
@@ -191,7 +191,7 @@ impl Stage {
         }
     }
 
-    pub fn pick(&mut self, range: Range<u64>) -> u64 {
+    pub fn random_in(&mut self, range: Range<u64>) -> u64 {
         range.start + self.prng.below(range.end - range.start)
     }
 
@@ -200,8 +200,8 @@ impl Stage {
         self.world.run_with(&mut self.hosts, span, |_, _| false);
     }
 
-    pub fn pause(&mut self, milliseconds: Range<u64>) {
-        let milliseconds = self.pick(milliseconds);
+    pub fn wait_random(&mut self, milliseconds: Range<u64>) {
+        let milliseconds = self.random_in(milliseconds);
         self.wait(milliseconds);
     }
 
@@ -219,17 +219,17 @@ impl Stage {
     }
 
     /// Waits up to `seconds`, until the node reports a threat.
-    pub fn watch(&mut self, seconds: u64) {
+    pub fn wait_for_threat(&mut self, seconds: u64) {
         self.repeat(seconds, |stage, _| stage.wait(1000));
     }
 
     pub fn command(&mut self, line: &str) -> String {
-        self.world.ask(0, line).text
+        self.world.exec(0, line).text
     }
 
     /// Sends a packet without payload; `flags` are those of TCP.
-    pub fn forge(&mut self, source: Ipv4Addr, (protocol, port): (u8, u16), flags: u8) {
-        let from = self.pick(1024..65_536) as u16;
+    pub fn spoof(&mut self, source: Ipv4Addr, (protocol, port): (u8, u16), flags: u8) {
+        let from = self.random_in(1024..65_536) as u16;
         let mut segment = [from.to_be_bytes(), port.to_be_bytes()].concat();
         if protocol == TCP {
             segment.extend((self.prng.next_u64() as u32).to_be_bytes());
@@ -291,7 +291,7 @@ impl Stage {
         self.request(from, 80, &text)
     }
 
-    pub fn guess(&mut self, from: u8) -> Option<String> {
+    pub fn guess_token(&mut self, from: u8) -> Option<String> {
         let token = format!("{:x}", self.prng.next_u64());
         self.get(from, &token)
     }
@@ -304,7 +304,7 @@ impl Stage {
     }
 
     /// Runs `script` in the container `actor`. The script's verbs are defined in `actor.wat`.
-    pub fn run(&mut self, script: &str, options: &str) {
+    pub fn run_script(&mut self, script: &str, options: &str) {
         self.format_disk();
         let text = include_str!("actor.wat").replace("    SCRIPT", script);
         let program = wat::parse_str(text).map_err(|error| error.to_string());
@@ -313,7 +313,7 @@ impl Stage {
         let line = format!(
             "containers run actor.wasm --name actor -m 128K --connect 10.77.0.3:9 {options}"
         );
-        self.world.answer_of(0, &line);
+        self.world.exec_ok(0, &line);
         self.began = self.world.now();
     }
 }

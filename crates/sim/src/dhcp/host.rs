@@ -85,7 +85,7 @@ impl DhcpHost {
     }
 
     /// Broadcasts an ARP announcement for `address`.
-    pub fn claim(&mut self, address: Ipv4Addr) {
+    pub fn announce_address(&mut self, address: Ipv4Addr) {
         self.send_arp(1, address, BROADCAST, address);
     }
 
@@ -177,7 +177,7 @@ impl DhcpHost {
 impl Host for DhcpHost {
     fn poll(&mut self, now: Instant) {
         self.port.advance(now);
-        while let Some(bytes) = self.port.fetch() {
+        while let Some(bytes) = self.port.receive_bytes() {
             self.on_frame(now, &bytes);
         }
         while let Some(entry) = self.waiting.first_entry() {

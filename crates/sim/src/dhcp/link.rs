@@ -27,7 +27,7 @@ pub struct Link {
     now: Instant,
     prng: Prng,
     pub clients: Vec<DhcpClient>,
-    pub checkers: Vec<Checker>,
+    pub checkers: Vec<ClientChecker>,
     pub servers: Vec<DhcpServer>,
     static_hosts: Vec<StaticHost>,
     /// One in this many frames is lost or duplicated, respectively; 0 for none.
@@ -71,7 +71,7 @@ impl Link {
         let mut link = Self {
             now: Instant::from_nanos(1),
             prng,
-            checkers: all.iter().map(|_| Checker::default()).collect(),
+            checkers: all.iter().map(|_| ClientChecker::default()).collect(),
             clients: all,
             servers,
             static_hosts: Vec::new(),
@@ -120,7 +120,7 @@ impl Link {
     }
 
     /// Makes the static host announce `address` again.
-    pub fn claim(&mut self, address: Ipv4Addr) {
+    pub fn announce_address(&mut self, address: Ipv4Addr) {
         let static_hosts = self.static_hosts.clone();
         for host in static_hosts.iter().filter(|host| host.address == address) {
             self.arp(host.hardware_address, address, address);
@@ -291,7 +291,7 @@ impl Link {
 
 /// Observes one client and panics if it violates an invariant.
 #[derive(Default)]
-pub struct Checker {
+pub struct ClientChecker {
     pub configured: Option<Lease>,
     pub link_local: Option<Ipv4Addr>,
     /// Number of probes sent for each candidate address.
@@ -311,7 +311,7 @@ struct Sent {
     times: u32,
 }
 
-impl Checker {
+impl ClientChecker {
     /// Records that another host uses the address.
     pub fn on_conflict(&mut self, address: Ipv4Addr) {
         // Probing must start again.

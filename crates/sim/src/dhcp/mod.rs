@@ -6,7 +6,7 @@ mod server;
 
 pub use host::DhcpHost;
 pub(crate) use host::ipv4_packet;
-pub use link::Checker;
+pub use link::ClientChecker;
 pub use link::Link;
 pub use server::Fault;
 pub use server::{Binding, DhcpReply, DhcpServer};

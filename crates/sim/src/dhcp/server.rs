@@ -70,7 +70,7 @@ impl DhcpServer {
     }
 
     /// Forgets all clients, as if the server had lost its disk.
-    pub fn forget(&mut self) {
+    pub fn clear_bindings(&mut self) {
         self.bindings.clear();
     }
 

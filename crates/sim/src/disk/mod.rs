@@ -104,7 +104,7 @@ impl SimDisk {
     }
 
     /// Cuts the power once `mutation_count()` reaches `boundaries`. No request completes after that.
-    pub const fn cut_after(&mut self, boundaries: u64) {
+    pub const fn cut_power_after(&mut self, boundaries: u64) {
         self.cut_at = Some(boundaries);
     }
 
@@ -115,7 +115,7 @@ impl SimDisk {
     /// Cycles the power: each unflushed or in-flight write is kept, lost or torn.
     pub fn cut_power(&mut self) {
         for (_, request) in std::mem::take(&mut self.in_flight) {
-            if changes(request.operation) && self.is_in_range(&request) {
+            if is_write(request.operation) && self.is_in_range(&request) {
                 self.store.write(&request);
             }
         }
@@ -125,11 +125,11 @@ impl SimDisk {
     }
 
     /// Returns a copy in one of the states that a power cut now could leave.
-    pub fn after_cut(&self, seed: u64) -> Self {
+    pub fn clone_after_power_cut(&self, seed: u64) -> Self {
         let mut disk = Self::new(0, self.settings.clone(), seed);
         disk.store = self.store.clone();
         let in_flight = self.in_flight.iter().map(|(_, request)| request);
-        for request in in_flight.filter(|request| changes(request.operation)) {
+        for request in in_flight.filter(|request| is_write(request.operation)) {
             disk.store.write(request);
         }
         disk.cut_power();
@@ -237,7 +237,7 @@ impl SimDisk {
     }
 }
 
-const fn changes(operation: DiskOperation) -> bool {
+const fn is_write(operation: DiskOperation) -> bool {
     !matches!(operation, DiskOperation::Read | DiskOperation::Flush)
 }
 

@@ -4,12 +4,14 @@ use super::rig::{self, CurveShape, DrillFault, Plan, Record};
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Duration;
 use rayos_base::{cells, columns};
-use rayos_kernel::foresight::health::signals::Family;
-use rayos_kernel::foresight::health::watch::{FEATURE_COUNT, Features, MEANINGS, ONE, Weights};
+use rayos_kernel::foresight::health::signals::ModelFamily;
+use rayos_kernel::foresight::health::watch::{
+    FEATURE_COUNT, FEATURE_LABELS, FIXED_ONE, Features, Weights,
+};
 use std::fmt::Write;
 use std::ops::Range;
 
-pub const GRADUAL: [DrillFault; 7] = [
+pub const GRADUAL_FAULTS: [DrillFault; 7] = [
     DrillFault::ContainerLeak,
     DrillFault::KernelLeak,
     DrillFault::Files,
@@ -49,7 +51,7 @@ pub fn plan(fault: DrillFault, run: u64) -> Plan {
 }
 
 #[derive(Default)]
-pub struct Tally {
+pub struct DetectionStats {
     pub failures: u64,
     /// Lead time of each failure that had a warning.
     pub leads: Vec<u64>,
@@ -60,7 +62,7 @@ pub struct Tally {
     benign_seconds: u64,
 }
 
-impl Tally {
+impl DetectionStats {
     pub fn add(&mut self, fault: DrillFault, record: &Record) {
         let lead = |at: u64| record.seconds.saturating_sub(at);
         let is_true = |at: u64| record.has_failed && lead(at) < LEAD_SECONDS.end;
@@ -80,7 +82,7 @@ impl Tally {
         }
     }
 
-    pub fn in_time(&self) -> u64 {
+    pub fn timely_warnings(&self) -> u64 {
         self.leads
             .iter()
             .filter(|lead| LEAD_SECONDS.contains(lead))
@@ -93,10 +95,10 @@ impl Tally {
 }
 
 pub fn measure(report: &mut Report, runs: u64) -> Result<(), String> {
-    let mut faults = GRADUAL.map(|it| (it.signal().name(), Tally::default()));
-    let mut forms = CurveShape::BENIGN.map(|it| (it, Tally::default()));
-    let mut all = Tally::default();
-    for (fault, (_, own)) in GRADUAL.into_iter().zip(&mut faults) {
+    let mut faults = GRADUAL_FAULTS.map(|it| (it.signal().name(), DetectionStats::default()));
+    let mut forms = CurveShape::BENIGN.map(|it| (it, DetectionStats::default()));
+    let mut all = DetectionStats::default();
+    for (fault, (_, own)) in GRADUAL_FAULTS.into_iter().zip(&mut faults) {
         for plan in (0..runs).map(|run| plan(fault, run)) {
             let record = rig::run(plan)?;
             let form = forms
@@ -116,10 +118,10 @@ pub fn measure(report: &mut Report, runs: u64) -> Result<(), String> {
     for (name, mut it) in faults.into_iter().chain([("all", all)]) {
         it.leads.sort_unstable();
         let (warned, lead) = (it.leads.len() as u64, it.leads.get(it.leads.len() / 2));
-        let is_met = 5 * it.in_time() >= 4 * it.failures && warned >= 4 * it.false_alarms;
+        let is_met = 5 * it.timely_warnings() >= 4 * it.failures && warned >= 4 * it.false_alarms;
         let ratio = |of, to| Value::Ratio { of, to };
         table.row(cells! {
-            name, it.failures, ratio(it.in_time(), it.failures), ratio(warned, warned + it.false_alarms),
+            name, it.failures, ratio(it.timely_warnings(), it.failures), ratio(warned, warned + it.false_alarms),
             lead.map(|it| Duration::from_secs(*it)), it.false_alarms, super::verdict(is_met)
         });
     }
@@ -142,11 +144,11 @@ pub fn train() -> Result<String, String> {
          use super::watch::Weights;\n",
     );
     for (name, family) in [
-        ("FILLING", Family::Filling),
-        ("DEGRADING", Family::Degrading),
+        ("FILLING", ModelFamily::Filling),
+        ("DEGRADING", ModelFamily::Degrading),
     ] {
         let mut examples = Vec::new();
-        for fault in GRADUAL
+        for fault in GRADUAL_FAULTS
             .into_iter()
             .filter(|it| it.signal().family() == Some(family))
         {
@@ -168,9 +170,9 @@ pub fn train() -> Result<String, String> {
             "\n/// Weights fitted to {count} samples, of which {failing} preceded a failure."
         );
         let _ = writeln!(text, "#[rustfmt::skip]\npub const {name}: Weights = [");
-        for (weight, (feature, meaning)) in fit(&examples)
+        for (weight, (feature, meaning)) in fit_weights(&examples)
             .into_iter()
-            .zip([("bias", "always")].into_iter().chain(MEANINGS))
+            .zip([("bias", "always")].into_iter().chain(FEATURE_LABELS))
         {
             let _ = writeln!(text, "    {weight:5}, // {feature}: {meaning}");
         }
@@ -180,7 +182,7 @@ pub fn train() -> Result<String, String> {
 }
 
 /// Fits the weights. Each example pairs its features with whether a failure followed.
-pub fn fit(examples: &[(Features, bool)]) -> Weights {
+pub fn fit_weights(examples: &[(Features, bool)]) -> Weights {
     let mut weights = [0.0; SIZE];
     for _ in 0..ROUNDS {
         // The Hessian, with the gradient as its last column.
@@ -191,7 +193,7 @@ pub fn fit(examples: &[(Features, bool)]) -> Weights {
         for (features, has_failed) in examples {
             let inputs: [f64; SIZE] = std::array::from_fn(|index| match index {
                 0 => 1.0,
-                _ => features[index - 1] as f64 / ONE as f64,
+                _ => features[index - 1] as f64 / FIXED_ONE as f64,
             });
             let logit: f64 = inputs.iter().zip(weights).map(|(x, w)| x * w).sum();
             let chance = 1.0 / (1.0 + (-logit).exp());
@@ -231,11 +233,11 @@ mod tests {
 
     #[test]
     fn the_kernels_confidence_is_the_share_of_examples_that_failed() {
-        let (low, high) = ([0; FEATURE_COUNT], [ONE; FEATURE_COUNT]);
+        let (low, high) = ([0; FEATURE_COUNT], [FIXED_ONE; FEATURE_COUNT]);
         let examples: Vec<_> = (0..1000)
             .flat_map(|index| [(low, index % 10 == 0), (high, index % 5 != 0)])
             .collect();
-        let weights = fit(&examples);
+        let weights = fit_weights(&examples);
         assert!((confidence(&weights, &low) - 1000).abs() < 100);
         assert!((confidence(&weights, &high) - 8000).abs() < 100);
     }

@@ -7,7 +7,7 @@ use std::fmt::Write;
 pub const PAGES_MAX: u64 = 128;
 
 /// A program that grows its memory to each size in turn, pausing before each step. It traps if growing fails.
-pub fn growing(pages: impl Iterator<Item = u64>, pause_ms: u64) -> Result<Vec<u8>, String> {
+pub fn leaking_program(pages: impl Iterator<Item = u64>, pause_ms: u64) -> Result<Vec<u8>, String> {
     let (mut table, mut end) = (String::new(), 256);
     for size in pages {
         // Writing to a string cannot fail.
@@ -35,7 +35,7 @@ pub fn growing(pages: impl Iterator<Item = u64>, pause_ms: u64) -> Result<Vec<u8
 }
 
 /// A program of about `bytes` bytes, distinct for each `number`.
-pub fn padded(number: u64, bytes: u64) -> Result<Vec<u8>, String> {
+pub fn padded_program(number: u64, bytes: u64) -> Result<Vec<u8>, String> {
     let mut program = programs::compile("hello")?;
     // A custom section without a name; its size is in three bytes of LEB128.
     let size = [

@@ -1,6 +1,6 @@
 //! Compares the effects of the same faults with and without recovery.
 
-use super::detection::{GRADUAL, plan};
+use super::detection::{GRADUAL_FAULTS, plan};
 use super::programs::{self, PAGES_MAX};
 use super::rig::{self, DrillFault, Plan};
 use rayos_base::prng::Prng;
@@ -55,7 +55,7 @@ pub fn measure(report: &mut Report, runs: u64) -> Result<(), String> {
         add(&mut curable, if is_curable { sums } else { [0; 4] });
         rows.push((name, sums));
     }
-    let benign = GRADUAL
+    let benign = GRADUAL_FAULTS
         .into_iter()
         .flat_map(|it| (1..runs / 3).step_by(2).map(move |run| plan(it, run)));
     rows.extend([
@@ -78,7 +78,7 @@ pub fn measure(report: &mut Report, runs: u64) -> Result<(), String> {
 /// Counts crashes and planned restarts on one node. Four containers leak, reaching their limits in 10 minutes to 8
 /// hours; a fifth is healthy for 6 to 24 hours and then allocates too much at once.
 pub fn long_run(span: Duration, recover: &str) -> Result<(u64, u64), String> {
-    let mut world = rig::node(1, &format!("recover={recover}"), None, true);
+    let mut world = rig::boot_node(1, &format!("recover={recover}"), None, true);
     let mut prng = Prng::new(1);
     for (index, minutes) in [10..30, 30..90, 90..240, 240..480, 360..1440]
         .into_iter()
@@ -92,7 +92,7 @@ pub fn long_run(span: Duration, recover: &str) -> Result<(u64, u64), String> {
                 1
             }
         });
-        let program = programs::growing(pages, minutes * 60_000 / PAGES_MAX)?;
+        let program = programs::leaking_program(pages, minutes * 60_000 / PAGES_MAX)?;
         rig::start_container(&mut world, &format!("c{index}"), &program)?;
     }
     world.run_for(span);

@@ -18,7 +18,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_block::{IoOwner, IoPriority, IoRequest, IoTag, SubmitIo};
 use rayos_kernel::foresight::Foresight;
 use rayos_kernel::foresight::health::signals::{
-    FAILED_PER_MILLE_LIMIT, Family, HEAT_RANGE, LATENCY_LIMIT, Signal,
+    FAILED_PER_MILLE_LIMIT, HEAT_RANGE, LATENCY_LIMIT, ModelFamily, Signal,
 };
 use rayos_kernel::foresight::health::watch::Features;
 use rayos_kernel::storage::Storage;
@@ -107,7 +107,12 @@ struct Rig {
 }
 
 /// Creates a node that collects only the metrics that foresight needs, optionally with a formatted disk.
-pub fn node(seed: u64, settings: &str, segment: Option<&Segment>, is_formatted: bool) -> World {
+pub fn boot_node(
+    seed: u64,
+    settings: &str,
+    segment: Option<&Segment>,
+    is_formatted: bool,
+) -> World {
     let plain = DiskSettings {
         requests_max: 64,
         ..DiskSettings::default()
@@ -135,7 +140,7 @@ pub fn node(seed: u64, settings: &str, segment: Option<&Segment>, is_formatted: 
 
 pub fn start_container(world: &mut World, name: &str, program: &[u8]) -> Result<(), String> {
     world.put_file(0, &format!("{name}.wasm"), program)?;
-    world.answer_of(
+    world.exec_ok(
         0,
         &format!("containers run {name}.wasm --memory 8M --restart always"),
     );
@@ -196,13 +201,13 @@ impl Rig {
     fn new(plan: Plan) -> Result<Self, String> {
         let Plan { fault, seed, .. } = plan;
         let mut prng = Prng::new(seed);
-        let is_hard = fault.signal().family() == Some(Family::Filling);
+        let is_hard = fault.signal().family() == Some(ModelFamily::Filling);
         let (curve, segment) = (
-            Curve::draw(plan.form, is_hard, &mut prng),
+            Curve::random(plan.form, is_hard, &mut prng),
             Segment::new(seed),
         );
         let cable = (fault == DrillFault::PacketLoss).then_some(&segment);
-        let mut world = node(
+        let mut world = boot_node(
             seed,
             &format!("recover={}", plan.recover),
             cable,
@@ -212,7 +217,7 @@ impl Rig {
         world.run_for(Duration::from_secs(5));
         if fault == DrillFault::ContainerLeak {
             let pages = |second| (curve.level(second) * (PAGES_MAX + 1) as f64 + 1e-6) as u64;
-            let program = programs::growing((0..=curve.seconds()).map(pages), 1000)?;
+            let program = programs::leaking_program((0..=curve.seconds()).map(pages), 1000)?;
             start_container(&mut world, "grow", &program)?;
         }
         Ok(Self {
@@ -307,7 +312,7 @@ impl Rig {
         while self.file_count > wanted {
             self.file_count -= 1;
             self.world
-                .answer_of(0, &format!("rm p{}.bin", self.file_count));
+                .exec_ok(0, &format!("rm p{}.bin", self.file_count));
         }
         while self.file_count < wanted {
             let (number, is_image) = (self.file_count, self.plan.fault == DrillFault::Images);
@@ -315,10 +320,14 @@ impl Rig {
             let path = format!("p{}.bin", if is_image { 0 } else { number });
             let is_written = self
                 .world
-                .put_file(0, &path, &programs::padded(number, self.file_bytes)?)
+                .put_file(
+                    0,
+                    &path,
+                    &programs::padded_program(number, self.file_bytes)?,
+                )
                 .is_ok();
             let pull = format!("containers pull {path} build:{number}");
-            if !is_written || is_image && !self.world.ask(0, &pull).has_succeeded {
+            if !is_written || is_image && !self.world.exec(0, &pull).has_succeeded {
                 return Ok(false);
             }
         }
@@ -384,7 +393,7 @@ pub struct Curve {
 impl Curve {
     /// Draws a random curve. With `is_hard`, the resource fails when full; otherwise the level starts near 0 and fails
     /// at a random level of 60% or more.
-    pub fn draw(form: CurveShape, is_hard: bool, prng: &mut Prng) -> Self {
+    pub fn random(form: CurveShape, is_hard: bool, prng: &mut Prng) -> Self {
         let mut between =
             |low: f64, high: f64| low + (high - low) * prng.below(1000) as f64 / 1000.0;
         let (base, failing, benign) = match is_hard {

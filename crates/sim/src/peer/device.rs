@@ -16,7 +16,7 @@ impl Device for PortDevice {
     type TxToken<'a> = PortTxToken<'a>;
 
     fn receive(&mut self, _: Instant) -> Option<(PortRxToken, PortTxToken<'_>)> {
-        let arrived = PortRxToken(self.port.fetch()?);
+        let arrived = PortRxToken(self.port.receive_bytes()?);
         Some((arrived, PortTxToken(&mut self.port)))
     }
 

@@ -78,7 +78,7 @@ impl Round {
         });
         Box::new(Self {
             setting,
-            queue: BlockQueue::new(setting.policy.scheduler()),
+            queue: BlockQueue::new(setting.policy.new_scheduler()),
             disk: ModelDisk::new(setting.kind),
             // A fixed seed, so that all schedulers get the same requests.
             prng: Prng::new(1),
@@ -120,7 +120,7 @@ impl Round {
         while let Some(done) = rayos_base::disk::Disk::completed(&mut self.disk) {
             self.queue.on_done(self.now, done);
         }
-        while let Some(done) = self.queue.take_done() {
+        while let Some(done) = self.queue.take_completion() {
             rayos_base::invariant!(done.result.is_ok(), "a model has failed a request");
             self.on_done(&done.request);
         }
@@ -129,7 +129,7 @@ impl Round {
     /// Submits a stream's due requests.
     fn submit_due(&mut self, index: usize) {
         let stream = &self.setting.workload.streams()[index];
-        while self.queue.space() > 0 {
+        while self.queue.free_slots() > 0 {
             let state = &mut self.states[index];
             let arrived = match stream.pace {
                 Pace::AtOnce(max) if state.in_flight < max && state.next_at <= self.now => self.now,

@@ -108,7 +108,7 @@ impl SimTpm {
     }
 
     /// Extends a PCR without the kernel's knowledge.
-    pub fn extend_unseen(&mut self, pcr: usize, digest: &Digest) {
+    pub fn tamper_pcr(&mut self, pcr: usize, digest: &Digest) {
         self.pcrs[pcr] = sha256(&[&self.pcrs[pcr], digest]);
         self.update_counter += 1;
     }

@@ -36,7 +36,7 @@ impl Lab {
 
     /// Runs a command on the first node.
     pub fn run(&mut self, line: &str) -> String {
-        self.world.answer_of(0, line)
+        self.world.exec_ok(0, line)
     }
 
     pub fn wait_ms(&mut self, millis: u64) {

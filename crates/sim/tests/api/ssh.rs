@@ -34,7 +34,7 @@ fn dial(world: &mut World, peer: &mut Peer) -> SocketHandle {
 }
 
 fn field(world: &mut World, name: &str) -> String {
-    let status = world.answer_of(0, "ssh");
+    let status = world.exec_ok(0, "ssh");
     let value = status.lines().find_map(|line| line.strip_prefix(name));
     value
         .unwrap_or_else(|| panic!("no {name}: {status}"))
@@ -53,12 +53,12 @@ fn the_port_is_open_only_while_a_key_is_authorised() {
     let (mut world, lan) = boot("", 0);
     let mut peer = peer(&lan, 9);
     for (line, is_open) in [("ssh".into(), false), (format!("ssh add {KEY}"), true)] {
-        world.answer_of(0, &line);
+        world.exec_ok(0, &line);
         let socket = dial(&mut world, &mut peer);
         assert_eq!(peer.socket(socket).can_recv(), is_open, "{line}");
     }
     // An unauthenticated connection must not keep the port open.
-    world.answer_of(0, &format!("ssh remove {KEY}"));
+    world.exec_ok(0, &format!("ssh remove {KEY}"));
     let socket = dial(&mut world, &mut peer);
     assert!(!peer.socket(socket).can_recv());
     assert_eq!(field(&mut world, "state"), "off");
@@ -68,35 +68,35 @@ fn the_port_is_open_only_while_a_key_is_authorised() {
 fn a_restart_drops_the_clients_and_keeps_the_keys() {
     let (mut world, lan) = boot("", 0);
     let mut peer = peer(&lan, 9);
-    world.answer_of(0, &format!("ssh add {KEY}"));
+    world.exec_ok(0, &format!("ssh add {KEY}"));
     let (old, first) = (
         dial(&mut world, &mut peer),
         field(&mut world, "fingerprint"),
     );
     for service in ["ssh", "web", "web"] {
-        world.answer_of(0, &format!("recover run restart-subsystem {service}"));
+        world.exec_ok(0, &format!("recover run restart-subsystem {service}"));
     }
     let new = dial(&mut world, &mut peer);
     assert!(!peer.socket(old).is_open() && peer.socket(new).can_recv());
     assert_eq!(field(&mut world, "fingerprint"), first);
     assert_eq!(field(&mut world, "connections"), "1");
-    assert_contains(&world.ask(0, "net fetch http://10.77.0.1/").text, "RayOS");
+    assert_contains(&world.exec(0, "net fetch http://10.77.0.1/").text, "RayOS");
 }
 
 #[test]
 fn keys_and_the_host_key_survive_a_power_cut() {
     let (mut world, _) = boot("", 1);
-    world.answer_of(0, &format!("ssh add {KEY} me@home"));
+    world.exec_ok(0, &format!("ssh add {KEY} me@home"));
     let first = field(&mut world, "fingerprint");
     assert!(field(&mut world, "host key kept").starts_with("until the reboot"));
     world.format_disk(0, "disk0");
     reboot(&mut world);
     assert_eq!(field(&mut world, "fingerprint"), first);
-    assert!(world.answer_of(0, "ssh keys").contains("me@home"));
-    world.answer_of(0, &format!("ssh remove {KEY}"));
+    assert!(world.exec_ok(0, "ssh keys").contains("me@home"));
+    world.exec_ok(0, &format!("ssh remove {KEY}"));
     reboot(&mut world);
     assert_eq!(field(&mut world, "state"), "off");
-    world.answer_of(0, &format!("ssh add {KEY}"));
+    world.exec_ok(0, &format!("ssh add {KEY}"));
     assert_eq!(field(&mut world, "fingerprint"), first);
 }
 

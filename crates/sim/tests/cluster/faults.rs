@@ -34,7 +34,7 @@ fn wait(world: &mut World, seconds: u64) {
 }
 
 fn wall(skew: i64) -> WallTime {
-    WallTime::from_secs(WallTime::EARLIEST.as_secs() + (DAY + skew) as u64)
+    WallTime::from_secs(WallTime::EARLIEST_PLAUSIBLE.as_secs() + (DAY + skew) as u64)
 }
 
 /// Steps a node's wall clock, also for its later boots.
@@ -84,7 +84,7 @@ fn redis(world: &mut World, node: usize, line: &str) -> String {
 
 fn make_leader(world: &mut World, node: usize) {
     if !database(world, node).is_leader() {
-        world.answer_of(node, &format!("raft transfer {}", node + 1));
+        world.exec_ok(node, &format!("raft transfer {}", node + 1));
     }
 }
 
@@ -139,7 +139,7 @@ fn a_clock_that_steps_changes_no_ttl() {
 #[test]
 fn a_clock_that_steps_changes_no_ttl_in_a_shard() {
     let mut world = cluster(3);
-    world.answer_of(0, "shard split 0");
+    world.exec_ok(0, "shard split 0");
     wait(&mut world, 5);
     assert_steps_are_harmless(&mut world, 3);
 }
@@ -152,13 +152,13 @@ fn a_node_that_boots_an_hour_ahead_and_leads_expires_nothing_and_raises_an_alert
         make_leader(world, 0);
     });
     wait(&mut world, 45);
-    let clocks = world.answer_of(1, "raft clocks | json");
+    let clocks = world.exec_ok(1, "raft clocks | json");
     assert!(
         clocks.contains("36000") || clocks.contains("35999"),
         "{clocks}"
     );
-    assert!(world.answer_of(0, "status").contains("clock-skew"));
-    assert!(!world.answer_of(1, "status").contains("clock-skew"));
+    assert!(world.exec_ok(0, "status").contains("clock-skew"));
+    assert!(!world.exec_ok(1, "status").contains("clock-skew"));
 }
 
 #[test]
@@ -197,7 +197,7 @@ fn fragile_cluster(nodes: usize, fragile: usize) -> World {
     let mut world = cluster_with(nodes, |node, settings| {
         settings.failpoint = (node < fragile).then_some(crash_on_poison);
     });
-    world.answer_of(0, "kv set kept 1");
+    world.exec_ok(0, "kv set kept 1");
     make_leader(&mut world, 0);
     world
 }
@@ -214,7 +214,7 @@ fn skip(world: &mut World, nodes: usize) {
         panic!("{stopped:?}");
     };
     let line = format!("raft skip {index} {shard}");
-    let accepted = (0..nodes).filter(|node| world.ask(*node, &line).has_succeeded);
+    let accepted = (0..nodes).filter(|node| world.exec(*node, &line).has_succeeded);
     assert_eq!(accepted.count(), 1);
     wait(world, 2);
 }
@@ -227,7 +227,7 @@ fn an_entry_that_crashes_every_node_stops_only_the_store_and_can_be_skipped() {
         for node in 0..nodes {
             assert_eq!(world.panic_count(node), 2);
             for command in ["status", "log"] {
-                assert_contains(&world.answer_of(node, command), "crashed this node twice");
+                assert_contains(&world.exec_ok(node, command), "crashed this node twice");
             }
             assert!(redis(&mut world, node, "SET b 1").contains("has stopped"));
         }
@@ -244,7 +244,7 @@ fn an_entry_that_crashes_every_node_stops_only_the_store_and_can_be_skipped() {
 #[test]
 fn an_entry_of_a_shard_can_be_skipped() {
     let mut world = fragile_cluster(3, 3);
-    world.answer_of(0, "shard split 0");
+    world.exec_ok(0, "shard split 0");
     wait(&mut world, 5);
     for key in ["a", "b"] {
         poison(&mut world, key);
@@ -259,7 +259,7 @@ fn a_stopped_replica_of_a_shard_is_not_made_its_leader_again() {
         let mut world = cluster_with(3, |node, settings| {
             settings.failpoint = (node == fragile).then_some(crash_on_poison);
         });
-        world.answer_of(0, "shard split 0");
+        world.exec_ok(0, "shard split 0");
         wait(&mut world, 5);
         let healthy = (fragile + 1) % 3;
         try_redis(&mut world, healthy, "SET a poison");
@@ -272,7 +272,7 @@ fn a_stopped_replica_of_a_shard_is_not_made_its_leader_again() {
 #[test]
 fn expensive_reads_of_one_shard_do_not_delay_the_others() {
     let mut world = cluster(1);
-    world.answer_of(0, "shard split 0");
+    world.exec_ok(0, "shard split 0");
     wait(&mut world, 5);
     for (busy, other) in [("a", "b"), ("b", "a")] {
         let add = format!("SADD {busy} {}", "x".repeat(50_000));
@@ -307,7 +307,7 @@ fn a_node_that_has_applied_a_skipped_entry_stops() {
     wait(&mut world, 7);
     skip(&mut world, 2);
     wait(&mut world, 5);
-    assert_contains(&world.answer_of(2, "status"), "which the others skip");
+    assert_contains(&world.exec_ok(2, "status"), "which the others skip");
     assert!(redis(&mut world, 2, "EXISTS a").contains("has stopped"));
     world.restart(2);
     wait(&mut world, 3);
@@ -324,8 +324,8 @@ fn a_notary_that_crashes_twice_stays_off() {
     });
     power_cycle(&mut world, &[0]);
     assert_eq!(world.panic_count(0), 2);
-    assert!(world.answer_of(0, "status").contains("the notary crashed"));
-    assert_eq!(world.answer_of(0, "kv set a 1"), "OK\n");
+    assert!(world.exec_ok(0, "status").contains("the notary crashed"));
+    assert_eq!(world.exec_ok(0, "kv set a 1"), "OK\n");
 }
 
 #[test]

@@ -15,7 +15,7 @@ fn world() -> World {
 }
 
 fn error_of(world: &mut World, machine: usize, line: &str) -> String {
-    let answer = world.ask(machine, line);
+    let answer = world.exec(machine, line);
     assert!(!answer.has_succeeded, "{line}: {}", answer.text);
     answer.text
 }
@@ -23,21 +23,21 @@ fn error_of(world: &mut World, machine: usize, line: &str) -> String {
 #[test]
 fn a_token_from_any_member_works_once_at_any_member() {
     let mut world = world();
-    world.answer_of(0, "kv set greeting hello");
-    let line = world.answer_of(0, "raft token");
+    world.exec_ok(0, "kv set greeting hello");
+    let line = world.exec_ok(0, "raft token");
     let token = line
         .trim()
         .strip_prefix("raft join 10.77.0.1 ")
         .expect("the command");
     let join = format!("raft join 10.77.0.2 {token}");
     assert_eq!(
-        world.answer_of(2, &join),
+        world.exec_ok(2, &join),
         "joined the cluster; see raft nodes\n"
     );
-    assert_eq!(world.answer_of(2, "kv get greeting"), "hello\n");
+    assert_eq!(world.exec_ok(2, "kv get greeting"), "hello\n");
     let refused = error_of(&mut world, 3, line.trim());
     assert!(refused.contains("wrong, used or expired"), "{refused}");
-    let status = world.answer_of(0, "cluster status");
+    let status = world.exec_ok(0, "cluster status");
     let counted = status
         .lines()
         .find(|line| line.starts_with("tokens refused"));
@@ -52,16 +52,16 @@ fn a_token_from_any_member_works_once_at_any_member() {
 #[test]
 fn a_node_that_joined_stays_a_member_across_restarts() {
     let mut world = world();
-    let line = world.answer_of(1, "raft token");
-    world.answer_of(3, line.trim());
-    world.answer_of(0, "kv set greeting hello");
+    let line = world.exec_ok(1, "raft token");
+    world.exec_ok(3, line.trim());
+    world.exec_ok(0, "kv set greeting hello");
     for _ in 0..2 {
         // A snapshot replaces all older records.
-        world.answer_of(3, "kv backup all.kv force");
+        world.exec_ok(3, "kv backup all.kv force");
         world.run_for(SECOND);
         world.power_cycle(3);
         world.run_for(Duration::from_secs(2));
-        assert_eq!(world.answer_of(3, "kv get greeting"), "hello\n");
+        assert_eq!(world.exec_ok(3, "kv get greeting"), "hello\n");
     }
 }
 
@@ -96,14 +96,14 @@ fn a_failed_join_reports_its_reason() {
         assert!(answer.contains(reason), "{line}: {answer}");
     }
     // A revoked token.
-    let line = world.answer_of(0, "raft token");
-    let tokens = world.answer_of(1, "raft tokens");
+    let line = world.exec_ok(0, "raft token");
+    let tokens = world.exec_ok(1, "raft tokens");
     let id = tokens.lines().last().expect("one token");
-    world.answer_of(1, "kv backup all.kv");
-    world.answer_of(1, &format!("raft revoke {id}"));
+    world.exec_ok(1, "kv backup all.kv");
+    world.exec_ok(1, &format!("raft revoke {id}"));
     // Neither a client nor a restore can make the revoked token valid again.
-    world.answer_of(1, "raft restore all.kv force");
-    world.answer_of(1, &format!("kv set rayos:join:{id} good"));
+    world.exec_ok(1, "raft restore all.kv force");
+    world.exec_ok(1, &format!("kv set rayos:join:{id} good"));
     let answer = error_of(&mut world, 2, line.trim());
     assert!(answer.contains("wrong, used or expired"), "{answer}");
 }

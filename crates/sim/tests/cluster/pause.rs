@@ -16,7 +16,7 @@ fn cluster() -> World {
 }
 
 fn field(world: &mut World, node: usize, command: &str, key: &str) -> u64 {
-    let text = world.answer_of(node, &format!("{command} status | json"));
+    let text = world.exec_ok(node, &format!("{command} status | json"));
     let report: Value = serde_json::from_str(&text).unwrap();
     let mut blocks = report["report"].as_array().unwrap().iter();
     let value = blocks.find_map(|block| block["fields"][key].as_u64());
@@ -46,7 +46,7 @@ fn nodes_that_are_paused_together_keep_their_leader_and_their_peers() {
     }
     for node in 0..NODES {
         assert_eq!(field(&mut world, node, "raft", "term"), term);
-        let log = world.answer_of(node, "log");
+        let log = world.exec_ok(node, "log");
         assert!(!log.contains("does not answer"), "{log}");
     }
 }
@@ -57,7 +57,7 @@ fn in_flight_requests_survive_a_pause() {
     let view = field(&mut world, 0, "bft", "view");
     for node in 0..NODES {
         for line in ["kv set a 1\n", "kv get a\n", "bft append entry\n"] {
-            world.serial(node).take_arrived();
+            world.serial(node).take_output();
             world.feed(node, line.as_bytes());
             world.run_for(Duration::from_micros(20));
             pause_all(&mut world, node);
@@ -83,9 +83,9 @@ fn a_leader_that_dies_during_a_pause_is_replaced() {
 fn a_leader_that_is_paused_alone_is_replaced_and_reads_no_stale_value() {
     let mut world = cluster();
     let old = leader(&mut world, 0);
-    world.answer_of(old, "kv set a old");
+    world.exec_ok(old, "kv set a old");
     world.pause(old, PAUSE);
     world.run_for(SECOND);
-    world.answer_of((old + 1) % NODES, "kv set a new");
-    assert_eq!(world.answer_of(old, "kv get a"), "new\n");
+    world.exec_ok((old + 1) % NODES, "kv set a new");
+    assert_eq!(world.exec_ok(old, "kv get a"), "new\n");
 }

@@ -13,7 +13,7 @@ fn cluster() -> World {
 #[test]
 fn a_watch_shows_what_the_clients_of_other_nodes_change() {
     let mut world = cluster();
-    world.answer_of(1, "kv set greeting hello");
+    world.exec_ok(1, "kv set greeting hello");
     world.feed(0, b"kv watch g* 3\n");
     world.run_for(Duration::from_secs(1));
     for line in [
@@ -22,7 +22,7 @@ fn a_watch_shows_what_the_clients_of_other_nodes_change() {
         "kv del greeting",
         "kv set garden tree",
     ] {
-        world.answer_of(1, line);
+        world.exec_ok(1, line);
     }
     let answer = world.read_answer(0, Duration::from_secs(1));
     let answer = answer.expect("that was the third");
@@ -44,10 +44,10 @@ fn ctrl_c_ends_a_watch() {
     let mut world = cluster();
     assert!(
         world
-            .try_ask(0, "kv watch *", Duration::from_secs(60))
+            .try_exec(0, "kv watch *", Duration::from_secs(60))
             .is_none()
     );
     world.feed(0, b"\x03");
     world.run_for(Duration::from_secs(1));
-    assert_eq!(world.answer_of(0, "kv set a 1"), "OK\n");
+    assert_eq!(world.exec_ok(0, "kv set a 1"), "OK\n");
 }

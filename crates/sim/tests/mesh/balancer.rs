@@ -76,7 +76,7 @@ impl Load {
     }
 
     fn command(&mut self, line: &str) -> String {
-        self.world.answer_of(0, line)
+        self.world.exec_ok(0, line)
     }
 
     fn run_for(&mut self, span: Duration) {

@@ -101,7 +101,7 @@ fn drops_the_address_when_the_lease_expires() {
 fn drops_the_address_on_a_nak() {
     let mut link = one(4, None);
     let before = bind(&mut link);
-    link.servers[0].forget();
+    link.servers[0].clear_bindings();
     link.servers[0].fault = Some(Fault::NakStorm);
     assert!(link.run_until(HOUR, |link| address(link, 0).is_none()));
     assert!(sent(&link, DhcpMessageType::Nak) >= 1);
@@ -132,7 +132,7 @@ fn defends_its_address_once_and_yields_on_a_second_conflict() {
     link.add_static_host(1, own);
     link.run_for(SECOND);
     assert_eq!(address(&link, 0), Some(own));
-    link.claim(own);
+    link.announce_address(own);
     link.run_for(SECOND);
     assert_eq!((address(&link, 0), link.checkers[0].declines), (None, 1));
     assert!(link.run_until(MINUTE, |link| link.is_bound(0)));
@@ -238,7 +238,7 @@ fn uses_a_link_local_address_until_a_server_appears() {
     assert!(first.is_link_local());
     link.run_for(MINUTE);
     link.add_static_host(1, first);
-    link.claim(first);
+    link.announce_address(first);
     link.run_for(MINUTE);
     let second = link.checkers[0].link_local.expect("another one");
     assert_ne!(first, second);

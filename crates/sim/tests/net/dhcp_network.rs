@@ -46,17 +46,17 @@ impl Lab {
     }
 
     fn ask(&mut self, node: usize, command: &str) -> String {
-        let _ = self.world.serial(node).take_arrived();
+        let _ = self.world.serial(node).take_output();
         self.world.feed(node, format!("{command}\n").as_bytes());
         self.run_for(Duration::from_micros(10));
         let is_answered =
-            |world: &mut World, _: &DhcpHost| world.serial(node).arrived().ends_with(&[5]);
+            |world: &mut World, _: &DhcpHost| world.serial(node).output().ends_with(&[5]);
         let host = &mut self.host;
         assert!(
             host.run_until(&mut self.world, ANSWER_LIMIT, is_answered),
             "no answer to {command}"
         );
-        String::from_utf8(self.world.serial(node).take_arrived()).unwrap()
+        String::from_utf8(self.world.serial(node).take_output()).unwrap()
     }
 
     /// The leased addresses of a machine.
@@ -185,7 +185,7 @@ fn an_address_in_use_is_declined() {
     let own = addresses[0];
     lab.host.squatted.push(own);
     for _ in 0..3 {
-        lab.host.claim(own);
+        lab.host.announce_address(own);
         lab.run_for(seconds(1));
     }
     assert_ne!(lab.expect(0, 1, seconds(20)), [own]);

@@ -19,7 +19,7 @@ fn world(segment: &Segment, machines: u64) -> World {
 }
 
 fn ask(world: &mut World, node: usize, command: &str, within_secs: u64) -> String {
-    let answer = world.try_ask(node, command, Duration::from_secs(within_secs));
+    let answer = world.try_exec(node, command, Duration::from_secs(within_secs));
     answer.expect(command).text
 }
 
@@ -154,7 +154,7 @@ fn a_bad_wire_costs_replies_and_breaks_nothing() {
         assert_eq!(field(&output, "received"), "4", "seed {seed}: {output}");
         for node in 0..2 {
             assert_eq!(
-                world.machine(node).ports[0].outstanding(),
+                world.machine(node).ports[0].outstanding_frames(),
                 0,
                 "frames leaked"
             );

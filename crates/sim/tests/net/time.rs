@@ -29,7 +29,7 @@ fn with_server(settings: Settings, time: WallTime) -> (World, DhcpHost) {
 }
 
 fn lines(world: &mut World, command: &str) -> String {
-    let text = world.answer_of(0, command);
+    let text = world.exec_ok(0, command);
     let words = text
         .lines()
         .map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "));
@@ -38,7 +38,7 @@ fn lines(world: &mut World, command: &str) -> String {
 
 #[test]
 fn a_machine_without_a_clock_does_not_know_the_time_until_a_server_says_it() {
-    let time = WallTime::EARLIEST + Duration::from_secs(86_400);
+    let time = WallTime::EARLIEST_PLAUSIBLE + Duration::from_secs(86_400);
     let (mut world, mut host) = with_server(settings(None, ""), time);
     let output = lines(&mut world, "date");
     assert!(output.starts_with("time unknown\n"), "{output}");
@@ -67,7 +67,7 @@ fn a_machine_without_a_clock_does_not_know_the_time_until_a_server_says_it() {
 
 #[test]
 fn a_clock_that_is_a_little_off_is_slewed() {
-    let rtc = WallTime::EARLIEST;
+    let rtc = WallTime::EARLIEST_PLAUSIBLE;
     let (mut world, mut host) =
         with_server(settings(Some(rtc), ""), rtc + Duration::from_millis(100));
     host.run_for(&mut world, Duration::from_secs(10));
@@ -83,7 +83,8 @@ fn a_clock_that_is_a_little_off_is_slewed() {
 
 #[test]
 fn time_servers_of_a_lease_are_left_alone_when_the_configuration_says_so() {
-    let (mut world, mut host) = with_server(settings(None, "ntp=off"), WallTime::EARLIEST);
+    let (mut world, mut host) =
+        with_server(settings(None, "ntp=off"), WallTime::EARLIEST_PLAUSIBLE);
     host.run_for(&mut world, Duration::from_secs(60));
     assert_eq!(host.ntp_requests, 0);
     let output = lines(&mut world, "date");

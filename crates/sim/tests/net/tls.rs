@@ -35,7 +35,7 @@ fn tls(world: &mut World, node: usize) -> &Tls {
 
 #[track_caller]
 fn expect(world: &mut World, line: &str, part: &str) {
-    let answer = world.ask(0, line).text;
+    let answer = world.exec(0, line).text;
     let answer = answer.split_whitespace().collect::<Vec<_>>().join(" ");
     assert!(answer.contains(part), "{line}: {answer}");
 }
@@ -64,7 +64,7 @@ fn exchange(world: &mut World, peer: &mut Peer, socket: SocketHandle, bytes: &[u
 #[test]
 fn nodes_trust_their_own_cluster_and_no_other() {
     let (mut world, _) = cluster();
-    let roots = [0, 1, 2].map(|node| world.answer_of(node, "tls authority"));
+    let roots = [0, 1, 2].map(|node| world.exec_ok(node, "tls authority"));
     assert!(roots[0] == roots[1] && roots[0] != roots[2]);
     expect_fetch(&mut world, "https://10.77.0.2/", "status 200");
     expect_fetch(&mut world, "https://10.77.0.3/", "unknown authority");
@@ -74,18 +74,18 @@ fn nodes_trust_their_own_cluster_and_no_other() {
         "https://10.77.0.2:15443/",
         "rejected our certificate",
     );
-    world.answer_of(0, "mkdir tls");
+    world.exec_ok(0, "mkdir tls");
     world
         .put_file(0, "tls/roots.pem", roots[2].as_bytes())
         .unwrap();
-    world.answer_of(0, "tls reload");
+    world.exec_ok(0, "tls reload");
     expect_fetch(&mut world, "https://10.77.0.3/", "status 200");
     // A root trusted for servers does not authenticate cluster nodes.
-    world.answer_of(0, "mesh set web --tls cluster");
+    world.exec_ok(0, "mesh set web --tls cluster");
     for instance in ["10.77.0.2:80", "10.77.0.2:81", "10.77.0.3:80"] {
-        world.answer_of(0, &format!("mesh register web {instance}"));
+        world.exec_ok(0, &format!("mesh register web {instance}"));
     }
-    world.answer_of(0, "mesh route all --to web");
+    world.exec_ok(0, "mesh route all --to web");
     world.run_for(Duration::from_secs(8));
     expect(
         &mut world,
@@ -101,10 +101,10 @@ fn nodes_trust_their_own_cluster_and_no_other() {
 #[test]
 fn a_service_that_asks_for_tls_gets_no_old_connection_without_it() {
     let (mut world, _) = cluster();
-    world.answer_of(0, "mesh register web 10.77.0.2:80");
-    world.answer_of(0, "mesh route all --to web");
+    world.exec_ok(0, "mesh register web 10.77.0.2:80");
+    world.exec_ok(0, "mesh route all --to web");
     for (options, handshakes) in [("", 0), ("--tls cluster", 1), ("--tls cluster", 1)] {
-        world.answer_of(0, &format!("mesh set web --check none {options}"));
+        world.exec_ok(0, &format!("mesh set web --check none {options}"));
         expect_fetch(&mut world, "http://10.77.0.1:8000/", "status 200");
         assert_eq!(tls(&mut world, 0).counters.mutual, handshakes);
     }
@@ -115,11 +115,11 @@ fn a_container_on_another_node_is_reached_with_mutual_tls() {
     let (mut world, _) = cluster();
     let program = rayos_sim::programs::compile("web").unwrap();
     world.put_file(1, "web.wasm", &program).unwrap();
-    world.answer_of(1, "containers run web.wasm --port 8081 --memory 512K");
+    world.exec_ok(1, "containers run web.wasm --port 8081 --memory 512K");
     world.run_for(SECOND);
-    world.answer_of(0, "mesh set web --tls cluster --check none");
-    world.answer_of(0, "mesh register web 10.77.0.2:8081");
-    world.answer_of(0, "mesh route all --to web");
+    world.exec_ok(0, "mesh set web --tls cluster --check none");
+    world.exec_ok(0, "mesh register web 10.77.0.2:8081");
+    world.exec_ok(0, "mesh route all --to web");
     for _ in 0..2 {
         expect_fetch(&mut world, "http://10.77.0.1:8000/", "status 200");
     }
@@ -130,12 +130,12 @@ fn a_container_on_another_node_is_reached_with_mutual_tls() {
 #[test]
 fn new_identities_break_no_connection_between_nodes() {
     let (mut world, mut peer) = cluster();
-    world.answer_of(0, "lb create web 8080 --tls cluster --check none");
-    world.answer_of(0, "lb add web 10.77.0.2:80");
+    world.exec_ok(0, "lb create web 8080 --tls cluster --check none");
+    world.exec_ok(0, "lb add web 10.77.0.2:80");
     let mut sockets = Vec::new();
     for renewed in [0, 1, 0] {
         sockets.push(dial(&mut world, &mut peer, 8080));
-        world.answer_of(renewed, "tls reload");
+        world.exec_ok(renewed, "tls reload");
         for socket in &sockets {
             let answer = exchange(
                 &mut world,
@@ -161,8 +161,8 @@ fn new_identities_break_no_connection_between_nodes() {
 #[test]
 fn half_a_handshake_and_an_idle_connection_are_closed_in_time() {
     let (mut world, mut peer) = cluster();
-    world.answer_of(0, "lb create web 8080 --tls node2 --check none");
-    world.answer_of(0, "lb add web 10.77.0.2:443");
+    world.exec_ok(0, "lb create web 8080 --tls node2 --check none");
+    world.exec_ok(0, "lb add web 10.77.0.2:443");
     let [half, idle] = [443, 8080].map(|port| dial(&mut world, &mut peer, port));
     exchange(&mut world, &mut peer, half, &[22, 3, 1]);
     world.run_with(&mut peer, Duration::from_secs(11), |_, _| false);
@@ -180,14 +180,14 @@ fn a_single_node_keeps_its_authority_once_it_has_a_disk() {
         disks,
         ..Settings::default()
     });
-    let root = world.answer_of(0, "tls authority");
+    let root = world.exec_ok(0, "tls authority");
     expect(&mut world, "tls certificates", "lost at reboot");
     world.format_disk(0, "disk0");
     world.run_for(SECOND);
     expect(&mut world, "tls certificates", "tls/authority.secret");
     world.power_cycle(0);
-    assert_eq!(world.answer_of(0, "tls authority"), root);
-    world.answer_of(0, "put tls/web.pem nonsense");
+    assert_eq!(world.exec_ok(0, "tls authority"), root);
+    world.exec_ok(0, "put tls/web.pem nonsense");
     expect(
         &mut world,
         "tls reload",

@@ -115,7 +115,7 @@ fn a_report_of_any_length_goes_out_over_a_console_of_any_speed() {
         let fast = run(&mut world, b"limits --json").text;
         world.serial(0).set_speed(speed);
         let within = Duration::from_secs(1200);
-        let slow = world.try_ask(0, "limits --json", within);
+        let slow = world.try_exec(0, "limits --json", within);
         let slow = slow.expect("no answer").text;
         // The usage figures differ in a few digits.
         assert!(slow.len().abs_diff(fast.len()) < 100);

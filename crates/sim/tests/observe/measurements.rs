@@ -23,7 +23,7 @@ fn each_measurement_comes_once_and_its_name_means_one_thing() {
     let mut world = world_with_disks(vec![DiskSettings::ssd(64)]);
     world.format_disk(0, "disk0");
     world.run_for(Duration::from_secs(2));
-    assert_eq!(world.answer_of(0, "kv set a b").trim(), "OK");
+    assert_eq!(world.exec_ok(0, "kv set a b").trim(), "OK");
 
     let (mut seen, mut meanings) = (BTreeSet::new(), BTreeMap::new());
     let cx = world.kernel(0).cx();

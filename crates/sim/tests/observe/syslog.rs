@@ -16,7 +16,7 @@ fn no_record_of_a_burst_is_lost_during_address_resolution() {
     let segment = Segment::new(1);
     let mut world = World::single(lan_node(&segment, 1, DiskSettings::default(), ""));
     world.run_for(Duration::from_secs(3));
-    world.answer_of(0, "log syslog 10.77.0.2");
+    world.exec_ok(0, "log syslog 10.77.0.2");
     let address = Ipv4Addr::new(10, 77, 0, 2).into();
     let mut server = Peer::new(&segment, 1, &[(address, 24)], 1500);
     let mut capture = segment.join("capture");
@@ -29,7 +29,7 @@ fn no_record_of_a_burst_is_lost_during_address_resolution() {
     world.feed(0, b"\n");
     world.run_with(&mut server, Duration::from_secs(2), |_, _| false);
 
-    let mut frames: Vec<_> = std::iter::from_fn(|| capture.fetch()).collect();
+    let mut frames: Vec<_> = std::iter::from_fn(|| capture.receive_bytes()).collect();
     // Keep only the kernel's frames, because the server's ICMP errors contain copies of the datagrams.
     frames.retain(|it| it[6..12] == world.machine(0).ports[0].hardware_address());
     for number in 0..5 {

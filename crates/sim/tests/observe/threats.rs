@@ -2,23 +2,23 @@
 
 use rayos_base::machine::PowerAction;
 use rayos_base::time::Duration;
-use rayos_sim::attacks::{ATTACKS, BENIGN_CASES, SYN, Stage, TCP, TOKEN, call, host, times};
+use rayos_sim::attacks::{ATTACKS, AttackRig, BENIGN_CASES, SYN, TCP, TOKEN, call, host, times};
 use rayos_sim::segment::Segment;
 use rayos_sim::{Settings, World};
 
 #[track_caller]
-fn expect(stage: &mut Stage, line: &str, part: &str) {
+fn expect(stage: &mut AttackRig, line: &str, part: &str) {
     let text = stage.command(line);
     let words = text.split_whitespace().collect::<Vec<_>>().join(" ");
     assert!(words.contains(part), "{line}: {text}");
 }
 
-fn is_served(stage: &mut Stage, from: u8) -> bool {
+fn is_served(stage: &mut AttackRig, from: u8) -> bool {
     stage.get(from, "").is_some()
 }
 
-fn guess(stage: &mut Stage, from: u8, count: usize) {
-    (0..count).for_each(|_| drop(stage.guess(from)));
+fn guess(stage: &mut AttackRig, from: u8, count: usize) {
+    (0..count).for_each(|_| drop(stage.guess_token(from)));
 }
 
 #[test]
@@ -35,7 +35,7 @@ fn plain_attacks_are_detected_and_plain_use_is_not() {
 
 #[test]
 fn by_default_a_guesser_raises_an_alert_and_is_still_served() {
-    let mut stage = Stage::new(1, "");
+    let mut stage = AttackRig::new(1, "");
     stage.wait(3000);
     guess(&mut stage, 66, 12);
     expect(
@@ -46,14 +46,14 @@ fn by_default_a_guesser_raises_an_alert_and_is_still_served() {
     assert!(is_served(&mut stage, 66));
     stage.wait(6000);
     expect(&mut stage, "monitor alerts", "threat firing");
-    let mut stage = Stage::new(1, "threat=off");
+    let mut stage = AttackRig::new(1, "threat=off");
     guess(&mut stage, 66, 12);
     assert_eq!(stage.events().count(), 0);
 }
 
 #[test]
 fn a_guesser_is_blocked_until_that_is_undone_or_expires() {
-    let mut stage = Stage::new(1, "threat=respond");
+    let mut stage = AttackRig::new(1, "threat=respond");
     guess(&mut stage, 66, 10);
     assert!(!is_served(&mut stage, 66) && is_served(&mut stage, 67));
     expect(
@@ -77,7 +77,7 @@ fn a_guesser_is_blocked_until_that_is_undone_or_expires() {
 
 #[test]
 fn nobody_can_have_an_operator_a_gateway_or_a_forged_address_blocked() {
-    let mut stage = Stage::new(1, "threat=respond");
+    let mut stage = AttackRig::new(1, "threat=respond");
     assert_eq!(stage.get(50, TOKEN).unwrap(), "HTTP/1.1 200 OK");
     for (from, why) in [
         (50, "an operator has logged in"),
@@ -89,7 +89,7 @@ fn nobody_can_have_an_operator_a_gateway_or_a_forged_address_blocked() {
     }
     for packet in 0..6000 {
         let port = if packet % 2 == 0 { 80 } else { packet };
-        stage.forge(host(60 + (packet / 40) as u8), (TCP, port), SYN);
+        stage.spoof(host(60 + (packet / 40) as u8), (TCP, port), SYN);
         stage.wait(1);
     }
     expect(&mut stage, "threat events", "port-scan 10.77.0.60");
@@ -105,13 +105,13 @@ fn nobody_can_have_an_operator_a_gateway_or_a_forged_address_blocked() {
 fn a_node_of_the_cluster_is_never_blocked() {
     let mut world = World::new(Settings::founders(&Segment::new(0), 2, ""));
     world.run_for(Duration::from_secs(3));
-    let answer = world.ask(0, "threat respond block 10.77.0.2").text;
+    let answer = world.exec(0, "threat respond block 10.77.0.2").text;
     assert!(answer.contains("a node of the cluster"), "{answer}");
 }
 
 #[test]
 fn a_throttled_address_gets_fewer_connections_and_a_disconnected_one_loses_them() {
-    let mut stage = Stage::new(1, "");
+    let mut stage = AttackRig::new(1, "");
     let mut open = |responses: &[&str]| {
         for response in responses {
             stage.command(&format!("threat respond {response} 10.77.0.66"));
@@ -132,7 +132,7 @@ fn a_throttled_address_gets_fewer_connections_and_a_disconnected_one_loses_them(
 
 #[test]
 fn a_repeated_block_is_undone_by_its_first_number() {
-    let mut stage = Stage::new(1, "");
+    let mut stage = AttackRig::new(1, "");
     let block = "threat respond block 10.77.0.66";
     expect(&mut stage, block, "threat undo 1");
     expect(&mut stage, block, "threat undo 2");
@@ -143,7 +143,7 @@ fn a_repeated_block_is_undone_by_its_first_number() {
 
 #[test]
 fn a_lock_down_serves_only_operators_and_a_shutdown_can_be_undone() {
-    let mut stage = Stage::new(1, "");
+    let mut stage = AttackRig::new(1, "");
     stage.get(50, TOKEN);
     expect(&mut stage, "threat respond lock-down node", "threat undo 1");
     assert!(is_served(&mut stage, 50) && !is_served(&mut stage, 66));
@@ -167,16 +167,16 @@ fn a_container_is_paused_or_killed_unless_its_clients_may_be_the_cause() {
     let escape = times(10, &[call("look", 0)]);
     let mine = [call("sleep", 500), call("dial", 9), call("say", 512)].concat();
     for (script, state) in [(&escape, "paused"), (&mine, "stopped")] {
-        let mut stage = Stage::new(1, "threat=respond");
-        stage.run(script, "");
+        let mut stage = AttackRig::new(1, "threat=respond");
+        stage.run_script(script, "");
         stage.wait(1000);
         expect(&mut stage, "containers list", state);
         expect(&mut stage, "threat mode alert; threat undo 1", "undone");
         stage.wait(1000);
         expect(&mut stage, "containers list", "running");
     }
-    let mut stage = Stage::new(1, "threat=respond");
-    stage.run(&mine, "--port 8081");
+    let mut stage = AttackRig::new(1, "threat=respond");
+    stage.run_script(&mine, "--port 8081");
     stage.wait(1000);
     expect(
         &mut stage,
@@ -188,8 +188,8 @@ fn a_container_is_paused_or_killed_unless_its_clients_may_be_the_cause() {
 
 #[test]
 fn a_throttled_container_computes_a_fifth_of_the_time() {
-    let mut stage = Stage::new(1, "");
-    stage.run(&call("compute", 1 << 30), "");
+    let mut stage = AttackRig::new(1, "");
+    stage.run_script(&call("compute", 1 << 30), "");
     stage.command("threat respond throttle container:actor");
     stage.wait(60_000);
     let text = stage.command("threat baselines | match computing");

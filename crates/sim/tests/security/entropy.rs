@@ -15,7 +15,7 @@ fn keys_never_repeat_with_jitter_as_the_only_source() {
             entropy,
             ..Settings::default()
         });
-        assert!((0..100).all(|_| keys.insert(world.kernel(0).cx().seed())));
+        assert!((0..100).all(|_| keys.insert(world.kernel(0).cx().random_bytes())));
     }
 }
 
@@ -37,7 +37,7 @@ fn the_tpm_and_the_seed_of_the_last_boot_contribute() {
     });
     let sources = |world: &mut World| {
         world.run_for(Duration::from_secs(2));
-        let status = world.answer_of(0, "status");
+        let status = world.exec_ok(0, "status");
         let line = status
             .lines()
             .find(|line| line.starts_with("entropy"))

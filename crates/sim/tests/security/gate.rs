@@ -17,14 +17,14 @@ impl Rig {
     fn new() -> Self {
         let mut rig = Self(World::with_command_line("shell=framed debug=1"));
         rig.0.run_for(Duration::from_millis(50));
-        rig.0.serial(0).take_arrived();
+        rig.0.serial(0).take_output();
         rig
     }
 
     fn ask(&mut self, line: &str) -> Answer {
         self.0.feed(0, format!("{line}\n").as_bytes());
         self.0.run_for(Duration::from_secs(5));
-        let bytes = self.0.serial(0).take_arrived();
+        let bytes = self.0.serial(0).take_output();
         let answer = Decoder::default().answers(&bytes).into_iter().next();
         answer.unwrap_or_else(|| panic!("{line}: no answer"))
     }

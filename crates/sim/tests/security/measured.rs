@@ -35,7 +35,7 @@ impl Rig {
     fn maybe_ask(&mut self, line: &str, within: Duration) -> Option<Answer> {
         self.0.feed(0, format!("{line}\n").as_bytes());
         self.0.run_for(within);
-        let bytes = self.0.serial(0).take_arrived();
+        let bytes = self.0.serial(0).take_output();
         Decoder::default().answers(&bytes).into_iter().next()
     }
 
@@ -145,7 +145,7 @@ fn a_changed_policy_a_launch_and_an_anchor_are_measured() {
 fn an_extension_that_is_not_logged_is_named_by_its_register_and_the_event_before() {
     let mut rig = Rig::with_tpm();
     rig.ask("version");
-    rig.tpm().extend_unseen(8, &[7; 32]);
+    rig.tpm().tamper_pcr(8, &[7; 32]);
     let answer = rig.ask("tpm verify");
     assert!(!answer.has_succeeded);
     assert_contains(&answer.text, "PCR 8, \"rayos kernel-data");
@@ -279,7 +279,7 @@ fn thousands_of_programs_are_measured_and_only_a_full_log_blocks_launches() {
 #[test]
 fn pcrs_with_unlogged_extensions_are_not_attested() {
     let mut rig = Rig::with_tpm();
-    rig.tpm().extend_unseen(2, &[7; 32]);
+    rig.tpm().tamper_pcr(2, &[7; 32]);
     assert_contains(&rig.ask("tpm status | match state").text, "not attested");
     let requirement = "audit compliance | where requirement=boot-attested";
     assert!(rig.ask(requirement).text.contains("violated"));
@@ -313,13 +313,13 @@ fn waiting_for_a_slow_tpm_costs_few_ticks_and_nobody_is_let_in_meanwhile() {
     let machines = vec![machine(1, None), machine(2, Some(slow))];
     let mut rig = Rig(World::new(machines));
     rig.0.run_for(Duration::from_secs(2));
-    rig.0.serial(0).take_arrived();
+    rig.0.serial(0).take_output();
     let page = "net fetch http://10.77.0.2/";
     // The connection attempt either keeps retrying or is refused.
     let early = rig.maybe_ask(page, Duration::from_secs(3));
     assert!(early.is_none_or(|answer| !answer.has_succeeded));
     rig.0.run_for(Duration::from_secs(100));
-    rig.0.serial(0).take_arrived();
+    rig.0.serial(0).take_output();
     let later = rig.ask(page);
     assert!(later.has_succeeded, "{}", later.text);
     let ticks = rig.0.kernel(1).cx().tick.ticks;
@@ -396,7 +396,7 @@ fn a_tpm_that_was_extended_during_an_outage_is_not_attested() {
     rig.ask("version");
     rig.tpm().settings_mut().stalls_from = Some(0);
     rig.ask("audit anchor");
-    rig.tpm().extend_unseen(8, &[7; 32]);
+    rig.tpm().tamper_pcr(8, &[7; 32]);
     rig.tpm().settings_mut().stalls_from = None;
     rig.0.run_for(Duration::from_secs(40));
     assert!(rig.ask("tpm nv store").has_succeeded);

@@ -450,12 +450,12 @@ fn reading_at_ten_times_the_quota_is_refused_and_does_not_slow_the_next_tenant()
         world.run(Duration::from_secs(SECONDS + 1), |world| {
             disk.0.advance(world.now);
             let (now, handlers) = (world.now, &mut world.handlers);
-            queues.receive(now, &mut disk);
-            while let Some(done) = queues.take_done() {
+            queues.poll_completions(now, &mut disk);
+            while let Some(done) = queues.take_completion() {
                 world.loads.on_done(done, handlers);
             }
             world.loads.step_disks(now, handlers, &mut queues);
-            queues.send(now, &mut disk);
+            queues.dispatch(now, &mut disk);
         });
         if flood > 0 {
             let view = world.load_of(FLOODING);

@@ -26,10 +26,10 @@ impl Rig {
     }
 
     fn ask(&mut self, job: TpmJob) -> Result<TpmOutput, TpmError> {
-        let id = self.client.request(job).unwrap();
+        let id = self.client.submit(job).unwrap();
         for _ in 0..1000 {
             self.client.step(self.now, Some(&mut self.tpm));
-            if let Some((done, result)) = self.client.take_done() {
+            if let Some((done, result)) = self.client.take_result() {
                 assert_eq!(done, id);
                 return result;
             }
@@ -50,7 +50,7 @@ impl Rig {
     fn store(&mut self, owner: &str, data: u8) -> Result<TpmOutput, TpmError> {
         self.ask(TpmJob::NvStore {
             index: INDEX,
-            owner: Secret::parse_foreign(owner).ok(),
+            owner: Secret::parse_external(owner).ok(),
             data: [data; 256],
         })
     }

@@ -9,7 +9,7 @@ fn events(world: &mut World, line: &str) -> Vec<Event> {
     world.feed(0, line.as_bytes());
     world.run_for(Duration::from_secs(5));
     let mut decoder = Decoder::default();
-    let bytes = world.serial(0).take_arrived();
+    let bytes = world.serial(0).take_output();
     bytes
         .into_iter()
         .filter_map(|byte| decoder.push(byte))
@@ -42,6 +42,6 @@ fn poweroff_answers_before_it_cuts_the_power() {
     });
     assert!(has_acted);
     assert_eq!(world.machine(0).power_actions, [PowerAction::PowerOff]);
-    let arrived = world.serial(0).take_arrived();
+    let arrived = world.serial(0).take_output();
     assert_eq!(arrived, b"\x05\x02powering off\n\x030");
 }

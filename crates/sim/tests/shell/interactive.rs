@@ -43,7 +43,7 @@ impl Rig {
     pub fn run(&mut self, span: Duration) {
         self.world.run_for(span);
         for console in [SERIAL, SCREEN] {
-            let bytes = self.wire(console).take_arrived();
+            let bytes = self.wire(console).take_output();
             self.screens[console].feed(&bytes);
         }
     }

@@ -9,7 +9,7 @@ use std::path::Path;
 
 /// Runs a command, and parses each line of its answer as JSON.
 fn run(world: &mut World, line: &str) -> (Vec<serde_json::Value>, bool) {
-    let answer = world.ask(0, line);
+    let answer = world.exec(0, line);
     let parsed = answer.text.lines().map(|text| {
         serde_json::from_str(text).unwrap_or_else(|error| panic!("{line}: {error}: {text}"))
     });

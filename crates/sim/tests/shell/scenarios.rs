@@ -2,7 +2,7 @@
 //!
 //! `RAYOS_REWRITE=1` updates the expected output. `RAYOS_SCENARIO=WORD,WORD` selects files by path.
 
-use rayos_sim::scenario::{self, Only, Scenario, SimTarget};
+use rayos_sim::scenario::{self, Scenario, SimTarget, TargetKind};
 use std::path::{Path, PathBuf};
 
 #[test]
@@ -27,7 +27,7 @@ fn every_scenario_gets_its_answers() {
                 continue;
             }
         };
-        if scenario.only == Some(Only::Qemu) {
+        if scenario.only == Some(TargetKind::Qemu) {
             continue;
         }
         let outcome = scenario.run(&mut SimTarget::for_scenario(&scenario));

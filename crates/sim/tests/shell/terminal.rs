@@ -49,7 +49,7 @@ impl Rig {
 
     fn run(&mut self, span: Duration) {
         self.world.run_for(span);
-        let bytes = self.world.serial(0).take_arrived();
+        let bytes = self.world.serial(0).take_output();
         self.screen.feed(&bytes);
     }
 

@@ -35,12 +35,12 @@ impl Rig {
     fn run(&mut self, span: Duration) {
         self.world.run_for(span);
         let screen = self.world.machine(0).screen.as_mut().expect("there is one");
-        self.screen.feed(&screen.take_arrived());
+        self.screen.feed(&screen.take_output());
     }
 
     /// Runs a command on the serial line.
     fn ask(&mut self, line: &str) -> Answer {
-        let answer = self.world.ask(0, line);
+        let answer = self.world.exec(0, line);
         self.run(Duration::ZERO);
         answer
     }

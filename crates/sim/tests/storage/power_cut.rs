@@ -60,18 +60,18 @@ impl Rig {
     }
 
     fn type_in(&mut self, line: &str) {
-        self.world.serial(0).take_arrived();
+        self.world.serial(0).take_output();
         self.world.feed(0, format!("{line}\n").as_bytes());
     }
 
     fn answer(&mut self) -> Option<Answer> {
-        let bytes = self.world.serial(0).take_arrived();
+        let bytes = self.world.serial(0).take_output();
         self.decoder.answers(&bytes).into_iter().next()
     }
 
     /// Runs a command that must succeed, and parses its JSON output.
     fn ask(&mut self, line: &str) -> Value {
-        let answer = self.world.answer_of(0, line);
+        let answer = self.world.exec_ok(0, line);
         serde_json::from_str(&answer).expect("a document")
     }
 
@@ -127,7 +127,7 @@ fn lines(document: &Value) -> impl Iterator<Item = String> {
 
 /// Boots a second kernel on the disk state that a power cut now would leave.
 fn check_cut(rig: &mut Rig, seed: u64, state: &State, running: &StorageOperation) {
-    let disk = rig.world.machine(0).disks[0].after_cut(seed);
+    let disk = rig.world.machine(0).disks[0].clone_after_power_cut(seed);
     let mut later = Rig::new(Some(disk));
     later.wait_for_pool();
     let seen = later.read();
@@ -164,7 +164,7 @@ fn containers_follow_their_restart_policy_after_a_power_cut() {
         rig.ask(command);
     }
     rig.world.run_for(Duration::from_secs(1));
-    let disk = rig.world.machine(0).disks[0].after_cut(1);
+    let disk = rig.world.machine(0).disks[0].clone_after_power_cut(1);
     let mut later = Rig::new(Some(disk));
     later.wait_for_pool();
     later.world.run_for(Duration::from_secs(1));
@@ -195,14 +195,14 @@ fn nothing_acknowledged_is_lost_by_a_cut_at_any_write_for_any_seed() {
         let mut prng = Prng::new(seed);
         let (mut rig, mut state) = (Rig::fresh(), State::default());
         for _ in 0..OPERATIONS {
-            let operation = state.choose(&mut prng);
+            let operation = state.random_operation(&mut prng);
             rig.type_in(&operation.command());
             let answer = loop {
                 let before = rig.boundaries();
                 let mut is_over = false;
                 rig.world.run_until(ANSWER_TIMEOUT, |world| {
                     is_over = world.machine(0).disks[0].mutation_count() > before;
-                    is_over || !world.serial(0).arrived().is_empty()
+                    is_over || !world.serial(0).output().is_empty()
                 });
                 if let Some(answer) = rig.answer() {
                     break answer;

@@ -38,11 +38,11 @@ impl Rig {
 
     fn quiesce(&mut self) {
         self.0.run_for(Duration::from_secs(1));
-        self.0.serial(0).take_arrived();
+        self.0.serial(0).take_output();
     }
 
     fn ask_ok(&mut self, line: &str) -> String {
-        self.0.answer_of(0, line)
+        self.0.exec_ok(0, line)
     }
 
     fn pool_state(&mut self) -> String {
@@ -77,7 +77,7 @@ impl Rig {
     }
 
     fn get(&mut self, key: &str) -> Option<String> {
-        let answer = self.0.ask(0, &format!("storage get bag {key}"));
+        let answer = self.0.exec(0, &format!("storage get bag {key}"));
         answer.has_succeeded.then_some(answer.text)
     }
 
@@ -106,7 +106,7 @@ fn put_random(
         let line = format!("storage put bag {key} {value}");
         if index + 1 == puts {
             let within = Duration::from_micros(prng.below(3000));
-            return match rig.0.try_ask(0, &line, within) {
+            return match rig.0.try_exec(0, &line, within) {
                 Some(answer) if answer.has_succeeded => {
                     expected.insert(key, value);
                     None
@@ -135,7 +135,7 @@ fn each_disk_alone_holds_what_was_acknowledged_while_both_were_whole_for_any_see
         });
         // The pool must not start by itself: the missing disk was in sync when last seen, so it may hold newer data.
         rig.until("waits");
-        assert!(!rig.0.ask(0, "storage get bag first").has_succeeded);
+        assert!(!rig.0.exec(0, "storage get bag first").has_succeeded);
         rig.ask_ok("storage degraded");
         rig.until("degraded");
         rig.check(&expected, running.as_ref());
@@ -201,7 +201,7 @@ fn diverged_disks_are_never_mixed() {
     rig.until("waits");
     let status = rig.ask_ok("storage status");
     assert!(status.contains("used without each other"), "{status}");
-    assert!(!rig.0.ask(0, "storage degraded").has_succeeded);
+    assert!(!rig.0.exec(0, "storage degraded").has_succeeded);
 }
 
 #[test]
@@ -239,7 +239,7 @@ fn a_disk_that_dies_costs_nothing_that_was_acknowledged_for_any_seed() {
             let (key, value) = (format!("k{}", prng.below(KEYS)), prng.next_u64());
             if rig
                 .0
-                .ask(0, &format!("storage put bag {key} value-{value}"))
+                .exec(0, &format!("storage put bag {key} value-{value}"))
                 .has_succeeded
             {
                 expected.insert(key, format!("value-{value}"));

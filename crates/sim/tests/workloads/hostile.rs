@@ -7,7 +7,7 @@ use rayos_base::time::Duration;
 use rayos_kernel::workloads::containers::program::{Program, SliceOutcome};
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, World, hostile, programs};
-use rayos_wasi::{Errno, IMPORTS, InodeContent, InodeId, LinearMemory, WasiArguments, WasiStop};
+use rayos_wasi::{Errno, HostCall, IMPORTS, InodeContent, InodeId, WasiArguments, WasiStop};
 use std::collections::BTreeMap;
 
 struct Node(World);
@@ -20,7 +20,7 @@ impl Node {
         world.run_for(Duration::from_secs(1));
         let web = programs::compile("web").unwrap();
         world.put_file(0, "web.wasm", &web).unwrap();
-        world.answer_of(0, "containers run web.wasm --port 8081 --memory 1M");
+        world.exec_ok(0, "containers run web.wasm --port 8081 --memory 1M");
         Self(world)
     }
 
@@ -29,7 +29,7 @@ impl Node {
         let world = &mut self.0;
         world.put_file(0, "bad.wasm", module).unwrap();
         let options = hostile::OPTIONS;
-        let started = world.ask(
+        let started = world.exec(
             0,
             &format!("containers run bad.wasm --name {name} {options}"),
         );
@@ -37,23 +37,23 @@ impl Node {
             return Err(started.text);
         }
         world.run_for(time);
-        world.ask(0, &format!("containers stop {name}"));
-        let state = world.answer_of(0, &format!("containers inspect {name} | json"));
+        world.exec(0, &format!("containers stop {name}"));
+        let state = world.exec_ok(0, &format!("containers inspect {name} | json"));
         let state: serde_json::Value = serde_json::from_str(&state).unwrap();
         let ending = state["report"][0]["fields"]["ending"].as_str().unwrap();
         assert!(!ending.contains("error of RayOS"), "{name}: {module:02x?}");
         let beginning: String = ending.chars().take(20).collect();
-        let log = world.answer_of(0, "log tail 5");
+        let log = world.exec_ok(0, "log tail 5");
         assert!(
             log.contains(&format!("{name}: {beginning}")),
             "{ending}: {log}"
         );
-        world.answer_of(0, &format!("containers remove {name}"));
+        world.exec_ok(0, &format!("containers remove {name}"));
         Ok(ending.to_string())
     }
 
     fn expect_neighbour(&mut self) {
-        let page = self.0.answer_of(0, "net fetch http://127.0.0.1:8081/");
+        let page = self.0.exec_ok(0, "net fetch http://127.0.0.1:8081/");
         assert!(page.contains("200"), "{page}");
     }
 }
@@ -82,7 +82,7 @@ fn mutants_are_refused_or_end_with_a_reason() {
     };
     let mut node = Node::with_neighbour();
     let mut outcomes = BTreeMap::<&str, usize>::new();
-    for (round, bytes) in hostile::mutants().take(count).enumerate() {
+    for (round, bytes) in hostile::mutated_programs().take(count).enumerate() {
         let ending = node.run(&format!("m{round}"), &bytes, Duration::from_millis(3));
         let outcome = match ending.as_deref() {
             Ok("exited") => "exited",
@@ -139,7 +139,7 @@ fn no_arguments_make_a_function_of_wasi_panic() {
                 continue;
             }
             let arguments = WasiArguments::new(values.into_iter());
-            let outcome = (import.function)(&mut wasi, &mut LinearMemory(&mut memory), &arguments);
+            let outcome = (import.function)(&mut wasi, &mut HostCall::new(&mut memory, &arguments));
             faults += usize::from(outcome == Err(Errno::Fault.into()));
             successes += usize::from(outcome.is_ok());
         }
@@ -170,7 +170,7 @@ fn a_link_cannot_blow_a_path_up() {
     let stat = IMPORTS.iter().find(|it| it.name == "path_filestat_get");
     let arguments = WasiArguments::new([3, 1, 0, 1, 0].into_iter());
     let outcome =
-        (stat.unwrap().function)(&mut wasi, &mut LinearMemory(&mut [b'a'; 64]), &arguments);
+        (stat.unwrap().function)(&mut wasi, &mut HostCall::new(&mut [b'a'; 64], &arguments));
     assert_eq!(outcome, Err(WasiStop::Failed(Errno::NameTooLong)));
 }
 

@@ -22,14 +22,14 @@ impl Node {
             world
                 .put_file(0, "a.wasm", &programs::compile(name).unwrap())
                 .unwrap();
-            world.answer_of(0, &format!("containers pull a.wasm {name}"));
+            world.exec_ok(0, &format!("containers pull a.wasm {name}"));
         }
         Self(world)
     }
 
     #[track_caller]
     fn expect(&mut self, line: &str, part: &str) {
-        let answer = self.0.try_ask(0, line, Duration::from_secs(100)).unwrap();
+        let answer = self.0.try_exec(0, line, Duration::from_secs(100)).unwrap();
         let text = answer.text.split_whitespace().collect::<Vec<_>>().join(" ");
         assert!(text.contains(part), "{line}: {text}");
         self.0.run_for(Duration::from_millis(100));
@@ -117,7 +117,7 @@ fn status_warns_about_a_disk_key_of_zeros() {
     let mut node = Node::new("", Some(TpmSettings::default()));
     node.0.put_file(0, "key", b"value").unwrap();
     node.expect("containers secrets create key key", "stored");
-    assert!(!node.0.answer_of(0, "status").contains("all zeros"));
+    assert!(!node.0.exec_ok(0, "status").contains("all zeros"));
     let tpm = node.0.machine(0).tpm.as_mut().unwrap();
     tpm.nv_mut(NV_INDEX + KeySlot::Disk as u32).unwrap()[b"RAYOSKEY".len()..].fill(0);
     node.cut_power();
@@ -198,7 +198,7 @@ fn a_service_starts_after_those_that_it_depends_on() {
 #[test]
 fn the_back_off_of_a_container_that_cannot_start_stays_at_its_maximum() {
     let mut node = Node::new("", None);
-    node.0.ask(0, "schedule run sleep --secret missing");
+    node.0.exec(0, "schedule run sleep --secret missing");
     // The restart delays are 1, 2, 4, 8, 16, 32 and 60 seconds.
     node.0.run_for(Duration::from_secs(150));
     node.expect("containers inspect sleep-1", "restarts 7 ");
@@ -251,16 +251,11 @@ fn no_secret_is_stored_if_the_tpm_refuses_the_key() {
 #[test]
 fn a_service_without_ready_replicas_raises_an_alert_unless_it_is_scaled_to_zero() {
     let mut node = Node::new("", None);
-    node.0.ask(0, "schedule run sleep --memory 128K");
-    node.0.ask(0, "schedule run trap --memory 128K");
+    node.0.exec(0, "schedule run sleep --memory 128K");
+    node.0.exec(0, "schedule run trap --memory 128K");
     node.0.run_for(Duration::from_secs(75));
     node.expect("monitor alerts", "service-down service=trap firing");
-    node.0.answer_of(0, "schedule scale trap 0");
+    node.0.exec_ok(0, "schedule scale trap 0");
     node.0.run_for(Duration::from_secs(30));
-    assert!(
-        !node
-            .0
-            .answer_of(0, "monitor alerts")
-            .contains("service-down")
-    );
+    assert!(!node.0.exec_ok(0, "monitor alerts").contains("service-down"));
 }

@@ -32,7 +32,7 @@ pub enum Alpn {
 
 /// How a connection to a server is protected.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub enum Protection {
+pub enum TlsMode {
     #[default]
     None,
     /// TLS; the server must have a certificate for this name or address.
@@ -80,11 +80,11 @@ pub trait Streams {
     fn connect_with(
         &mut self,
         remote: Endpoint,
-        tls_mode: &Protection,
+        tls_mode: &TlsMode,
         _alpn: Alpn,
     ) -> Result<StreamId, ConnectError> {
         match tls_mode {
-            Protection::None => self.connect(remote),
+            TlsMode::None => self.connect(remote),
             _ => Err(ConnectError::Unreachable),
         }
     }
@@ -94,7 +94,7 @@ pub trait Streams {
     fn connect_http2(
         &mut self,
         _remote: Endpoint,
-        _tls_mode: &Protection,
+        _tls_mode: &TlsMode,
         _client: Option<IpAddr>,
     ) -> Result<StreamId, ConnectError> {
         Err(ConnectError::Unreachable)
@@ -108,8 +108,8 @@ pub trait Streams {
     fn set_no_delay(&mut self, id: StreamId);
 
     /// Whether the connection was opened with this mode. An accepted connection matches `None` only if it has no TLS.
-    fn has_tls_mode(&self, _id: StreamId, tls_mode: &Protection) -> bool {
-        *tls_mode == Protection::None
+    fn has_tls_mode(&self, _id: StreamId, tls_mode: &TlsMode) -> bool {
+        *tls_mode == TlsMode::None
     }
 
     fn state(&self, id: StreamId) -> StreamState;

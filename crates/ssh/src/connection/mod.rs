@@ -1,7 +1,7 @@
 //! The transport layer (RFC 4253) and user authentication.
 //!
 //! Limits: one packet of input; about `OUTPUT_BYTES` of output, beyond which nothing is read or accepted.
-//! Invariants: only key exchange messages are sent between our KEXINIT and our NEWKEYS; nothing is read while `Work` is
+//! Invariants: only key exchange messages are sent between our KEXINIT and our NEWKEYS; nothing is read while `CryptoJob` is
 //! outstanding.
 //!
 //! Public keys are the only authentication method (RFC 4252, section 7). The user name is ignored.
@@ -15,7 +15,7 @@ use crate::cipher::{Cipher, Direction, LENGTH_BYTES};
 use crate::exchange::{self, Hash, KexInput, KexOutput, Negotiated};
 use crate::keys::{Fingerprint, HostKey, SIGNATURES, UserKey};
 use crate::wire::{Reader, ReaderExt, Writer, number};
-use crate::work::{OperationResult, Outcome, Work};
+use crate::work::{CryptoJob, CryptoResult, OperationResult};
 use alloc::boxed::Box;
 use alloc::string::ToString;
 use alloc::sync::Arc;
@@ -99,7 +99,7 @@ pub struct Connection {
     is_strict: bool,
     pub(crate) rekey_bytes: u64,
     held: Vec<Writer>,
-    work: Option<Work>,
+    work: Option<CryptoJob>,
     is_waiting: bool,
     preauth_packets: u32,
     login: AuthState,
@@ -135,7 +135,7 @@ impl Connection {
     }
 
     /// Handshake progress, from 0 (no version received) to 4 (logged in).
-    pub fn progress(&self) -> u8 {
+    pub fn handshake_progress(&self) -> u8 {
         let has_shared = self.session_id.is_some() || self.is_waiting;
         let steps = [
             !self.version.is_empty(),
@@ -147,7 +147,7 @@ impl Connection {
     }
 
     /// The client's software version, such as `OpenSSH_9.2p1`; printable ASCII.
-    pub fn client(&self) -> &str {
+    pub fn client_version(&self) -> &str {
         let version = core::str::from_utf8(&self.version).unwrap_or_default();
         version.splitn(3, '-').nth(2).unwrap_or_default()
     }
@@ -198,7 +198,7 @@ impl Connection {
     }
 
     /// Takes the computation that the connection is waiting for.
-    pub fn take_work(&mut self) -> Option<Work> {
+    pub fn take_work(&mut self) -> Option<CryptoJob> {
         self.work.take()
     }
 
@@ -206,7 +206,7 @@ impl Connection {
         self.work.is_some()
     }
 
-    pub fn on_outcome(&mut self, outcome: Outcome) -> Result<Option<Event>, SshError> {
+    pub fn on_outcome(&mut self, outcome: CryptoResult) -> Result<Option<Event>, SshError> {
         self.is_waiting = false;
         match (outcome.0, &self.exchange) {
             (OperationResult::Verified(key, is_valid), _) => {
@@ -221,7 +221,7 @@ impl Connection {
     }
 
     /// Sends a keepalive; every client responds, if only to reject the request.
-    pub fn ping(&mut self) {
+    pub fn send_keepalive(&mut self) {
         self.send(
             Writer::new(number::GLOBAL_REQUEST)
                 .string("keepalive@openssh.com")
@@ -394,14 +394,14 @@ impl Connection {
     }
 
     fn wait_for(&mut self, operation: impl FnOnce() -> OperationResult + Send + 'static) {
-        (self.work, self.is_waiting) = (Some(Work(Box::new(operation))), true);
+        (self.work, self.is_waiting) = (Some(CryptoJob(Box::new(operation))), true);
     }
 
     fn on_kex_output(&mut self, output: KexOutput, negotiated: Negotiated) {
         let [inbound, outbound] = output.ciphers;
         self.send_now(&output.reply);
         self.send_now(&Writer::new(number::NEWKEYS));
-        self.outbound.switch(outbound, self.is_strict);
+        self.outbound.install_keys(outbound, self.is_strict);
         (self.session_id, self.exchange) = (Some(output.session_id), KexState::Switching(inbound));
         // Without this extension, clients would sign with RSA and SHA-1 (RFC 8308).
         if !self.is_encrypted && negotiated.supports_ext_info {
@@ -419,7 +419,7 @@ impl Connection {
         let KexState::Switching(cipher) = &mut self.exchange else {
             return Err(SshError::Unexpected);
         };
-        self.inbound.switch(mem::take(cipher), self.is_strict);
+        self.inbound.install_keys(mem::take(cipher), self.is_strict);
         self.exchange = KexState::Idle;
         Ok(mem::replace(&mut self.is_encrypted, true).then_some(Event::Rekeyed))
     }

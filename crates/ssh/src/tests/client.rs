@@ -145,11 +145,12 @@ impl Client {
             .string(point);
         let digest = rayos_base::digest::sha256(&[&transcript.0, &secret]);
         let session = *self.session.get_or_insert(digest);
-        let [outbound, inbound] = exchange::derive([self.cipher.1; 2], &secret, &digest, &session);
+        let [outbound, inbound] =
+            exchange::derive_ciphers([self.cipher.1; 2], &secret, &digest, &session);
         self.expect(number::NEWKEYS);
-        self.inbound.switch(inbound, true);
+        self.inbound.install_keys(inbound, true);
         self.send(Writer::new(number::NEWKEYS))?;
-        self.outbound.switch(outbound, true);
+        self.outbound.install_keys(outbound, true);
         Ok(())
     }
 

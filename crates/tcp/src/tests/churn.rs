@@ -107,7 +107,7 @@ fn events_are_delivered_once_and_in_order() {
     let mut sim = Simulation::new(4, LinkConditions::default());
     let (client, server) = sim.open();
     let block = sim.sides[0].fill(client, &[1; 50_000]);
-    assert!(block >= 256 * 1024 && sim.sides[0].writable(client) == 0);
+    assert!(block >= 256 * 1024 && sim.sides[0].write_space(client) == 0);
     sim.run_for(Duration::from_millis(500));
     let events = core::iter::from_fn(|| sim.sides[1].next_event(0)).collect::<Vec<_>>();
     assert_eq!(events, [(server, TcpEvent::Readable)]);

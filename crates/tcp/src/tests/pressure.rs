@@ -401,7 +401,9 @@ fn kill_matches_either_endpoint() {
     let all = [peer(1, 0), peer(1, 1), peer(2, 0)];
     assert!(all.into_iter().all(|it| server.open(it)));
     let mut kill = |text: &str| {
-        server.tcp.kill(ConnectionFilter::parse(text).unwrap());
+        server
+            .tcp
+            .kill_matching(ConnectionFilter::parse(text).unwrap());
         server.wait(MILLISECOND);
         all.map(|it| server.is_open(it))
     };

@@ -67,7 +67,7 @@ impl Peer {
             tcp.consume(self.id, count);
         }
         let status = tcp.status(self.id).unwrap();
-        assert_eq!(status.end.and_then(|end| end.error()), None);
+        assert_eq!(status.end.and_then(|end| end.error_message()), None);
         self.is_done = status.is_end_of_stream && status.is_flushed;
     }
 }

@@ -4,7 +4,7 @@ use rayos_base::time::Duration;
 
 /// Restricts a scenario to one kind of target (`# only: sim`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Only {
+pub enum TargetKind {
     Sim,
     Qemu,
 }
@@ -51,7 +51,7 @@ impl Item {
 pub struct Scenario {
     /// The file name, for messages.
     pub name: String,
-    pub only: Option<Only>,
+    pub only: Option<TargetKind>,
     /// Kernel command line in addition to `shell=framed`.
     pub command_line: String,
     /// Sizes of the simulated disks (`# disk: 24 MiB` for each); empty for the default disk.
@@ -115,8 +115,8 @@ impl Scenario {
     fn read_comment(&mut self, line: &str) -> Result<(), &'static str> {
         if let Some(target) = line.strip_prefix("# only: ") {
             self.only = Some(match target {
-                "sim" => Only::Sim,
-                "qemu" => Only::Qemu,
+                "sim" => TargetKind::Sim,
+                "qemu" => TargetKind::Qemu,
                 _ => return Err("a scenario is for sim or qemu only"),
             });
         }
@@ -162,7 +162,7 @@ mod tests {
     fn a_file_is_cut_into_steps_and_nothing_is_lost() {
         let text = "# only: sim\n# cmdline: debug=1\n> a b\n----\none\n\ntwo\n\n# note\n@ 150ms\n! cut 1 2\n> c\n----\n";
         let scenario = Scenario::parse("x", text).unwrap();
-        assert_eq!(scenario.only, Some(Only::Sim));
+        assert_eq!(scenario.only, Some(TargetKind::Sim));
         assert_eq!(scenario.command_line, "debug=1");
         let Item::Command(command) = &scenario.items[2] else {
             panic!("{:?}", scenario.items);

@@ -5,7 +5,7 @@
 mod file;
 mod matching;
 
-pub use file::{Command, Item, Only, Scenario};
+pub use file::{Command, Item, Scenario, TargetKind};
 pub use matching::{is_match, keep_placeholders};
 
 use crate::framed::Answer;

@@ -4,7 +4,7 @@
 
 use super::message::*;
 use super::schedule::KeySchedule;
-use super::{Alert, Progress};
+use super::{Alert, HandshakeOutput};
 use crate::{Config, TlsError};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -30,11 +30,11 @@ pub enum State {
     Done,
 }
 
-pub fn hello(
+pub fn send_client_hello(
     config: &Config,
     name: &str,
     parameters: &[u8],
-    progress: &mut Progress,
+    progress: &mut HandshakeOutput,
 ) -> Result<State, Alert> {
     let crypto = &config.provider.crypto;
     let shares: Result<Vec<_>, _> = crypto.kx_groups.iter().map(|it| it.start()).collect();
@@ -79,12 +79,12 @@ pub fn hello(
 }
 
 impl State {
-    pub fn next(
+    pub fn on_message(
         self,
         config: &Config,
         name: &str,
         received: &[u8],
-        progress: &mut Progress,
+        progress: &mut HandshakeOutput,
     ) -> Result<Self, Alert> {
         Ok(match self {
             Self::Hello(own, shares) => {
@@ -101,15 +101,15 @@ impl State {
                     return Err(Alert::NO_APPLICATION_PROTOCOL);
                 }
                 progress.peer_parameters = Some(extensions.get(TRANSPORT_PARAMETERS)?.0.to_vec());
-                schedule.add(received);
+                schedule.add_to_transcript(received);
                 Self::Certificate(schedule, false)
             }
             Self::Certificate(mut schedule, false) if received[0] == CERTIFICATE_REQUEST => {
-                schedule.add(received);
+                schedule.add_to_transcript(received);
                 Self::Certificate(schedule, true)
             }
             Self::Certificate(mut schedule, wants_certificate) => {
-                schedule.add(received);
+                schedule.add_to_transcript(received);
                 Self::Verify(
                     schedule,
                     wants_certificate,
@@ -118,7 +118,7 @@ impl State {
             }
             Self::Verify(mut schedule, wants_certificate, certificate) => {
                 check_signature(config, &certificate, &schedule.signed_text(), received)?;
-                schedule.add(received);
+                schedule.add_to_transcript(received);
                 Self::Finished(schedule, wants_certificate)
             }
             Self::Finished(mut schedule, wants_certificate) => {
@@ -126,9 +126,9 @@ impl State {
                 progress.application_keys = Some(schedule.application_keys());
                 if wants_certificate {
                     progress.outgoing[1] = message(CERTIFICATE, &[&[0], &length_prefixed(3, &[])]);
-                    schedule.add(&progress.outgoing[1]);
+                    schedule.add_to_transcript(&progress.outgoing[1]);
                 }
-                progress.outgoing[1].extend(schedule.finished());
+                progress.outgoing[1].extend(schedule.finished_message());
                 progress.is_complete = true;
                 Self::Done
             }
@@ -212,7 +212,7 @@ fn check_signature(
         .signature_verification_algorithms
         .mapping
         .iter();
-    let found = known.find(|(it, _)| u16::from(*it) == scheme && signs_handshakes(scheme));
+    let found = known.find(|(it, _)| u16::from(*it) == scheme && is_handshake_scheme(scheme));
     // A scheme may list several algorithms. Take the first, which uses the curve that the scheme names.
     let algorithm = found
         .and_then(|(_, it)| it.first())

@@ -1,6 +1,6 @@
 //! Packet and header protection (RFC 9001, 5 and 6).
 
-use super::schedule::{Suite, derive, own_first};
+use super::schedule::{Suite, derive, local_and_remote};
 use crate::provider::suites;
 use aes_gcm::aead::{AeadInOut, KeyInit};
 use aes_gcm::aes::cipher::BlockCipherEncrypt;
@@ -60,7 +60,7 @@ impl KeyPair {
         let secret = suite
             .hkdf_provider
             .extract_from_secret(Some(INITIAL_SALT), id);
-        let labels = own_first(is_client, [b"client in", b"server in"]);
+        let labels = local_and_remote(is_client, [b"client in", b"server in"]);
         let [local, remote] = labels.map(|label| Keys::new(suite, derive(&*secret, label, &[])));
         Self { local, remote }
     }
@@ -143,7 +143,7 @@ impl PacketKey {
     }
 
     /// Derives the key that replaces this one in a key update.
-    pub fn next(&self) -> Self {
+    pub fn next_generation(&self) -> Self {
         let from = self.suite.hkdf_provider.expander_for_okm(&self.secret);
         Self::new(self.suite, derive(&*from, b"quic ku", &[]))
     }
@@ -216,12 +216,17 @@ impl Secret {
 
 fn key<const BYTES: usize>(from: &dyn HkdfExpander, label: &[u8]) -> [u8; BYTES] {
     let mut bytes = [0; BYTES];
-    expand(from, label, &[], &mut bytes);
+    hkdf_expand_label(from, label, &[], &mut bytes);
     bytes
 }
 
 /// HKDF-Expand-Label (RFC 8446, 7.1).
-pub(super) fn expand(from: &dyn HkdfExpander, label: &[u8], context: &[u8], out: &mut [u8]) {
+pub(super) fn hkdf_expand_label(
+    from: &dyn HkdfExpander,
+    label: &[u8],
+    context: &[u8],
+    out: &mut [u8],
+) {
     let lengths = [0, out.len() as u8, 6 + label.len() as u8];
     let info = [
         &lengths[..],

@@ -84,7 +84,7 @@ impl<'a> Extensions<'a> {
     }
 }
 
-pub fn numbers(list: &[u8]) -> impl Iterator<Item = u16> {
+pub fn parse_u16_list(list: &[u8]) -> impl Iterator<Item = u16> {
     list.as_chunks().0.iter().map(|it| u16::from_be_bytes(*it))
 }
 
@@ -111,6 +111,6 @@ pub fn alpn_extension() -> Vec<u8> {
 }
 
 /// Whether `scheme` may sign a handshake. SHA-1 and RSA PKCS #1 may sign only certificates (RFC 8446, 4.2.3).
-pub const fn signs_handshakes(scheme: u16) -> bool {
+pub const fn is_handshake_scheme(scheme: u16) -> bool {
     matches!(scheme, 0x0403 | 0x0503 | 0x0603 | 0x0804..=0x0808)
 }

@@ -49,7 +49,7 @@ impl Alert {
 
 /// The output of one handshake step.
 #[derive(Default)]
-pub struct Progress {
+pub struct HandshakeOutput {
     /// Bytes to send at the Initial and Handshake levels.
     pub outgoing: [Vec<u8>; 2],
     pub handshake_keys: Option<KeyPair>,
@@ -94,10 +94,10 @@ impl Handshake {
 
     /// Processes the peer's next bytes at `level()`; a client starts with an empty slice. May take milliseconds. Drop
     /// the handshake after an error or completion.
-    pub fn advance(&mut self, config: &Config, bytes: &[u8]) -> Result<Progress, Alert> {
-        let mut progress = Progress::default();
+    pub fn advance(&mut self, config: &Config, bytes: &[u8]) -> Result<HandshakeOutput, Alert> {
+        let mut progress = HandshakeOutput::default();
         if let Side::Client(name, state @ client::State::Start) = &mut self.side {
-            *state = client::hello(config, name, &self.parameters, &mut progress)?;
+            *state = client::send_client_hello(config, name, &self.parameters, &mut progress)?;
         }
         self.incoming.extend_from_slice(bytes);
         while let [_, a, b, c, ..] = self.incoming[..] {
@@ -110,7 +110,7 @@ impl Handshake {
             };
             match &mut self.side {
                 Side::Server(state) => {
-                    *state = core::mem::take(state).next(
+                    *state = core::mem::take(state).on_message(
                         config,
                         &self.parameters,
                         message,
@@ -118,7 +118,8 @@ impl Handshake {
                     )?;
                 }
                 Side::Client(name, state) => {
-                    *state = core::mem::take(state).next(config, name, message, &mut progress)?;
+                    *state =
+                        core::mem::take(state).on_message(config, name, message, &mut progress)?;
                 }
             }
             self.incoming.drain(..length);

@@ -1,7 +1,7 @@
 //! The transcript and the secrets of a handshake (RFC 8446, 7.1).
 
 use super::Alert;
-use super::keys::{KeyPair, Keys, Secret, expand};
+use super::keys::{KeyPair, Keys, Secret, hkdf_expand_label};
 use super::message::{FINISHED, Reader, ReaderExt, message};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -30,7 +30,7 @@ impl KeySchedule {
         let salt = |from: &dyn HkdfExpander| derive(from, b"derived", hash.hash(&[]).as_ref());
         let early = hkdf.extract_from_zero_ikm(None);
         let handshake = hkdf.extract_from_secret(Some(salt(&*early).as_ref()), shared);
-        let labels = own_first(is_client, [b"c hs traffic", b"s hs traffic"]);
+        let labels = local_and_remote(is_client, [b"c hs traffic", b"s hs traffic"]);
         let transcript_hash = transcript.fork_finish();
         Self {
             suite,
@@ -41,7 +41,7 @@ impl KeySchedule {
         }
     }
 
-    pub fn add(&mut self, message: &[u8]) {
+    pub fn add_to_transcript(&mut self, message: &[u8]) {
         self.transcript.update(message);
     }
 
@@ -51,7 +51,7 @@ impl KeySchedule {
 
     /// Derives the application keys. Call this right after adding the server's Finished message.
     pub fn application_keys(&self) -> KeyPair {
-        let labels = own_first(self.is_client, [b"c ap traffic", b"s ap traffic"]);
+        let labels = local_and_remote(self.is_client, [b"c ap traffic", b"s ap traffic"]);
         let transcript_hash = self.transcript.fork_finish();
         self.keys(labels.map(|label| derive(&*self.master, label, transcript_hash.as_ref())))
     }
@@ -68,7 +68,7 @@ impl KeySchedule {
         [&[b' '; 64][..], purpose, transcript_hash.as_ref()].concat()
     }
 
-    pub fn finished(&self) -> Vec<u8> {
+    pub fn finished_message(&self) -> Vec<u8> {
         message(FINISHED, &[&self.verify_data(&self.secrets[0])])
     }
 
@@ -77,7 +77,7 @@ impl KeySchedule {
         if !Secret::constant_time_eq(verify_data, &self.verify_data(&self.secrets[1])) {
             return Err(Alert::DECRYPT_ERROR);
         }
-        self.add(message);
+        self.add_to_transcript(message);
         Ok(())
     }
 
@@ -91,7 +91,7 @@ impl KeySchedule {
     }
 }
 
-pub const fn own_first<T: Copy>(is_client: bool, [client, server]: [T; 2]) -> [T; 2] {
+pub const fn local_and_remote<T: Copy>(is_client: bool, [client, server]: [T; 2]) -> [T; 2] {
     match is_client {
         true => [client, server],
         false => [server, client],
@@ -102,6 +102,6 @@ pub const fn own_first<T: Copy>(is_client: bool, [client, server]: [T; 2]) -> [T
 pub fn derive(from: &dyn HkdfExpander, label: &[u8], context: &[u8]) -> OkmBlock {
     let mut bytes = [0; OkmBlock::MAX_LEN];
     let bytes = &mut bytes[..from.hash_len()];
-    expand(from, label, context, bytes);
+    hkdf_expand_label(from, label, context, bytes);
     OkmBlock::new(bytes)
 }

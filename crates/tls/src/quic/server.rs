@@ -2,7 +2,7 @@
 
 use super::message::*;
 use super::schedule::{KeySchedule, Suite};
-use super::{Alert, HTTP3, Progress};
+use super::{Alert, HTTP3, HandshakeOutput};
 use crate::Config;
 use alloc::vec::Vec;
 use rustls::SignatureScheme;
@@ -27,12 +27,12 @@ struct ClientHello<'a> {
 }
 
 impl State {
-    pub fn next(
+    pub fn on_message(
         self,
         config: &Config,
         parameters: &[u8],
         message: &[u8],
-        progress: &mut Progress,
+        progress: &mut HandshakeOutput,
     ) -> Result<Self, Alert> {
         let (mut hellos, chosen) = match self {
             Self::Start => (Vec::new(), None),
@@ -97,7 +97,7 @@ impl<'a> ClientHello<'a> {
         {}
         extensions.get(TRANSPORT_PARAMETERS)?;
         let mut own = config.provider.crypto.cipher_suites.iter();
-        let suite = own.find(|own| numbers(suites).any(|it| it == u16::from(own.suite())));
+        let suite = own.find(|own| parse_u16_list(suites).any(|it| it == u16::from(own.suite())));
         let suite = suite
             .and_then(|it| it.tls13())
             .ok_or(Alert::HANDSHAKE_FAILURE)?;
@@ -123,12 +123,12 @@ impl<'a> ClientHello<'a> {
         &self,
         config: &Config,
         hello: &[u8],
-        progress: &mut Progress,
+        progress: &mut HandshakeOutput,
     ) -> Result<State, Alert> {
         let offered = self.extensions.get(SUPPORTED_GROUPS)?.last_vector(2)?;
         let own = config.provider.crypto.kx_groups.iter();
         let mut own = own.map(|it| u16::from(it.name()));
-        let group = own.find(|own| numbers(offered).any(|it| it == *own));
+        let group = own.find(|own| parse_u16_list(offered).any(|it| it == *own));
         let group = group.ok_or(Alert::HANDSHAKE_FAILURE)?.to_be_bytes();
         let request = self.server_hello(&Sha256::digest(b"HelloRetryRequest").into(), &group);
         let hash = self.suite.common.hash_provider.hash(hello);
@@ -167,11 +167,13 @@ impl<'a> ClientHello<'a> {
         parameters: &[u8],
         schedule: &mut KeySchedule,
     ) -> Result<Vec<u8>, Alert> {
-        let schemes = numbers(self.extensions.get(SIGNATURE_ALGORITHMS)?.last_vector(2)?);
-        let schemes = schemes.filter(|it| signs_handshakes(*it));
+        let schemes = parse_u16_list(self.extensions.get(SIGNATURE_ALGORITHMS)?.last_vector(2)?);
+        let schemes = schemes.filter(|it| is_handshake_scheme(*it));
         let schemes: Vec<_> = schemes.map(SignatureScheme::from).collect();
         let name = self.server_name().map(str::to_ascii_lowercase);
-        let chain = config.resolver.choose(name.as_deref(), &schemes);
+        let chain = config
+            .resolver
+            .choose_certificate(name.as_deref(), &schemes);
         let signer = chain
             .key
             .choose_scheme(&schemes)
@@ -193,16 +195,16 @@ impl<'a> ClientHello<'a> {
             CERTIFICATE,
             &[&[0], &length_prefixed(3, &[&entries])],
         ));
-        schedule.add(&flight);
+        schedule.add_to_transcript(&flight);
         let signature = signer.sign(&schedule.signed_text());
         let signature = extension(
             signer.scheme().into(),
             &signature.map_err(|_| Alert::INTERNAL)?,
         );
         let verify = message(CERTIFICATE_VERIFY, &[&signature]);
-        schedule.add(&verify);
-        let finished = schedule.finished();
-        schedule.add(&finished);
+        schedule.add_to_transcript(&verify);
+        let finished = schedule.finished_message();
+        schedule.add_to_transcript(&finished);
         Ok([flight, verify, finished].concat())
     }
 }

@@ -48,7 +48,7 @@ fn chacha20_and_its_update_are_those_of_the_standard() {
     );
     let second = keys("1223504755036d556342ee9361d253421a826c9ecdf3c7148684b36b714881f9");
     assert_eq!(
-        first.packet.next().seal(0, &[], &mut []),
+        first.packet.next_generation().seal(0, &[], &mut []),
         second.packet.seal(0, &[], &mut [])
     );
 }

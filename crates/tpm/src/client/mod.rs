@@ -125,8 +125,8 @@ impl TpmClient {
         }
     }
 
-    /// Queues a job; `take_done` eventually returns its result.
-    pub fn request(&mut self, job: TpmJob) -> Result<TpmJobId, Full> {
+    /// Queues a job; `take_result` eventually returns its result.
+    pub fn submit(&mut self, job: TpmJob) -> Result<TpmJobId, Full> {
         let id = TpmJobId(self.last_id + 1);
         self.queue.push((id, job))?;
         self.last_id = id.0;
@@ -168,15 +168,15 @@ impl TpmClient {
     pub fn on_pause(&mut self, pause: Pause, port: &mut dyn TpmPort) {
         port.on_pause(pause);
         if let Some(running) = &mut self.running {
-            pause.postpone(&mut running.deadline);
+            pause.extend_deadline(&mut running.deadline);
         }
         if let Exchange::Abandoned { until } = &mut self.exchange {
-            pause.postpone(until);
+            pause.extend_deadline(until);
         }
     }
 
     /// The next finished job.
-    pub fn take_done(&mut self) -> Option<(TpmJobId, Result<TpmOutput, TpmError>)> {
+    pub fn take_result(&mut self) -> Option<(TpmJobId, Result<TpmOutput, TpmError>)> {
         self.fail_queued();
         self.done.take()
     }

@@ -6,7 +6,7 @@
 use super::job::{NvData, TpmError, TpmOutput};
 use super::procedure::Tpm;
 use crate::codec::codes::{ResponseCode, handle};
-use crate::codec::nv::{NvDefineSpace, NvPublic, NvRead, NvReadPublic, NvWrite, parse_public};
+use crate::codec::nv::{NvDefineSpace, NvPublic, NvRead, NvReadPublic, NvWrite, parse_nv_public};
 use crate::codec::packet::{Malformed, TpmCommand};
 use crate::codec::session::Authorisation::{self, EmptyPassword};
 use crate::codec::session::{Session, StartAuthSession};
@@ -125,7 +125,7 @@ pub(crate) async fn read_public(tpm: &Tpm, index: u32) -> Result<Option<NvPublic
         Err(TpmError::Refused { code, .. }) if code.kind() == ResponseCode::HANDLE => {
             return Ok(None);
         }
-        response => parse_public(response?.parts().parameters)?,
+        response => parse_nv_public(response?.parts().parameters)?,
     };
     if public.index != index {
         return Err(Malformed("NV index").into());

@@ -5,7 +5,7 @@
 
 use super::job::{Nonce, PcrReport, QuoteReport, TpmError, TpmOutput};
 use super::procedure::{Response, Tpm};
-use crate::codec::attest::{Attest, CreatePrimary, Quote, QuoteKey, SignedQuote};
+use crate::codec::attest::{CreatePrimary, Quote, QuoteInfo, QuoteKey, SignedQuote};
 use crate::codec::packet::Malformed;
 use crate::codec::pcr::{BankDigests, BankSet, PcrExtend, PcrRead, PcrSelection, PcrValues};
 use crate::codec::session::Authorisation::EmptyPassword;
@@ -15,7 +15,7 @@ use alloc::boxed::Box;
 use rayos_base::digest::sha256;
 
 /// The selection bitmap of PCRs 0 to 15.
-pub(crate) const SHOWN: u32 = (1 << PCRS_SHOWN) - 1;
+pub(crate) const SHOWN_PCRS_MASK: u32 = (1 << PCRS_SHOWN) - 1;
 /// Maximum read attempts; reading restarts when a PCR changes.
 const READS_MAX: u32 = 8;
 
@@ -26,10 +26,10 @@ pub(crate) async fn extend(
     active_banks: BankSet,
 ) -> Result<TpmOutput, TpmError> {
     // Require a digest for every active bank. Anyone could later extend a skipped bank with forged values.
-    if let Some(bank) = digests.missing(active_banks) {
+    if let Some(bank) = digests.first_missing_bank(active_banks) {
         return Err(TpmError::NoDigestFor(bank));
     }
-    let digests = digests.only(active_banks);
+    let digests = digests.restricted_to(active_banks);
     tpm.send_with(&PcrExtend { pcr, digests }, EmptyPassword)
         .await?;
     Ok(TpmOutput::Extended)
@@ -50,8 +50,8 @@ pub(crate) struct PcrCollector {
 
 impl PcrCollector {
     pub(crate) async fn read(&mut self, tpm: &Tpm) -> Result<&PcrReport, TpmError> {
-        while self.read_mask != SHOWN {
-            let selection = PcrSelection::sha256(SHOWN & !self.read_mask);
+        while self.read_mask != SHOWN_PCRS_MASK {
+            let selection = PcrSelection::sha256(SHOWN_PCRS_MASK & !self.read_mask);
             self.add(tpm.send(&PcrRead { selection }).await?.parts().parameters)?;
         }
         Ok(&self.report)
@@ -66,7 +66,7 @@ impl PcrCollector {
         if new == 0 {
             return Err(TpmError::NoSha256Bank);
         }
-        if new & !(SHOWN & !self.read_mask) != 0 {
+        if new & !(SHOWN_PCRS_MASK & !self.read_mask) != 0 {
             return Err(Malformed("PCR selection").into());
         }
         if self.read_mask != 0 && read.update_counter != self.report.update_counter {
@@ -109,7 +109,7 @@ async fn sign(tpm: &Tpm, created: &Response, nonce: Nonce) -> Result<TpmOutput, 
     let request = Quote {
         key: key.handle,
         nonce: &nonce,
-        selection: PcrSelection::sha256(SHOWN),
+        selection: PcrSelection::sha256(SHOWN_PCRS_MASK),
     };
     let (mut before, mut after) = (PcrCollector::default(), PcrCollector::default());
     loop {
@@ -121,7 +121,7 @@ async fn sign(tpm: &Tpm, created: &Response, nonce: Nonce) -> Result<TpmOutput, 
         let copied = copied.and(report.signature.extend_from_slice(quoted.signature));
         copied.map_err(|_| Malformed("quote"))?;
         let is_stable = pcrs == after.read(tpm).await?;
-        let attest = Attest::parse(quoted.message)?;
+        let attest = QuoteInfo::parse(quoted.message)?;
         if attest.nonce != request.nonce {
             return Err(Malformed("quote nonce").into());
         }

@@ -101,7 +101,7 @@ fn check_signature(signature: &[u8]) -> Result<(), Malformed> {
 
 /// The contents of a quote.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Attest<'a> {
+pub struct QuoteInfo<'a> {
     /// The qualified name of the key.
     pub signer: &'a [u8],
     pub nonce: &'a [u8],
@@ -115,7 +115,7 @@ pub struct Attest<'a> {
     pub pcr_digest: [u8; DIGEST_BYTES],
 }
 
-impl<'a> Attest<'a> {
+impl<'a> QuoteInfo<'a> {
     pub fn parse(message: &'a [u8]) -> Result<Self, Malformed> {
         let mut reader = Reader::new(message);
         if reader.u32("quote magic")? != GENERATED {

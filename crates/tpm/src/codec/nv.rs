@@ -127,7 +127,7 @@ impl TpmCommand<'_> for NvReadPublic {
 }
 
 /// Parses the response to `NvReadPublic`. If the index matches `NvPublic::owned`, also verifies its name.
-pub fn parse_public(parameters: &[u8]) -> Result<NvPublic, Malformed> {
+pub fn parse_nv_public(parameters: &[u8]) -> Result<NvPublic, Malformed> {
     let mut reader = Reader::new(parameters);
     let public = NvPublic::parse(reader.sized("NV description")?)?;
     let name = reader.sized("NV name")?;

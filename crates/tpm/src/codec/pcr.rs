@@ -161,7 +161,7 @@ impl BankSet {
         Self(self.0 | 1 << bank as u8)
     }
 
-    pub(crate) const fn has(self, bank: Bank) -> bool {
+    pub(crate) const fn contains(self, bank: Bank) -> bool {
         self.0 & 1 << bank as u8 != 0
     }
 
@@ -170,7 +170,7 @@ impl BankSet {
     }
 
     pub fn iter(self) -> impl Iterator<Item = Bank> {
-        BANKS.into_iter().filter(move |bank| self.has(*bank))
+        BANKS.into_iter().filter(move |bank| self.contains(*bank))
     }
 }
 
@@ -195,7 +195,7 @@ impl BankDigests {
             sha384: digest(Bank::Sha384, data),
             sha512: digest(Bank::Sha512, data),
         }
-        .only(banks)
+        .restricted_to(banks)
     }
 
     pub fn of(&self, bank: Bank) -> Option<&[u8]> {
@@ -208,17 +208,17 @@ impl BankDigests {
     }
 
     /// The digests for `banks` only.
-    pub(crate) fn only(&self, banks: BankSet) -> Self {
+    pub(crate) fn restricted_to(&self, banks: BankSet) -> Self {
         Self {
-            sha1: self.sha1.filter(|_| banks.has(Bank::Sha1)),
-            sha256: self.sha256.filter(|_| banks.has(Bank::Sha256)),
-            sha384: self.sha384.filter(|_| banks.has(Bank::Sha384)),
-            sha512: self.sha512.filter(|_| banks.has(Bank::Sha512)),
+            sha1: self.sha1.filter(|_| banks.contains(Bank::Sha1)),
+            sha256: self.sha256.filter(|_| banks.contains(Bank::Sha256)),
+            sha384: self.sha384.filter(|_| banks.contains(Bank::Sha384)),
+            sha512: self.sha512.filter(|_| banks.contains(Bank::Sha512)),
         }
     }
 
     /// The first of `banks` without a digest.
-    pub(crate) fn missing(&self, banks: BankSet) -> Option<Bank> {
+    pub(crate) fn first_missing_bank(&self, banks: BankSet) -> Option<Bank> {
         banks.iter().find(|bank| self.of(*bank).is_none())
     }
 

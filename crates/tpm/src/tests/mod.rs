@@ -193,7 +193,7 @@ fn command(bytes: usize) -> Vec<u8> {
 }
 
 /// A valid response that echoes the command, so that every byte is checked.
-fn echo(command: &[u8]) -> Vec<u8> {
+fn echo_response(command: &[u8]) -> Vec<u8> {
     let mut response = std::vec![0x80, 0x01];
     response.extend((10 + command.len() as u32).to_be_bytes());
     response.extend([0; 4]);
@@ -202,7 +202,7 @@ fn echo(command: &[u8]) -> Vec<u8> {
 }
 
 fn respond(command: &[u8], defect: Defect) -> Vec<u8> {
-    let mut response = echo(command);
+    let mut response = echo_response(command);
     if let Defect::Declares(length) = defect {
         response[2..6].copy_from_slice(&length.to_be_bytes());
     }

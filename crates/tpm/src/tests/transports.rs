@@ -15,7 +15,11 @@ fn commands_and_responses_of_every_length_arrive_intact() {
         let (model, mut port) = open(interface, Defect::None);
         for bytes in (10..140).chain([1000, 1900]) {
             let response = run(&mut *port, &model, START, &command(bytes)).result;
-            assert_eq!(response, Ok(echo(&command(bytes))), "{name} {bytes}");
+            assert_eq!(
+                response,
+                Ok(echo_response(&command(bytes))),
+                "{name} {bytes}"
+            );
             assert!(model.state().device.is_released());
         }
         let info = port.info();
@@ -87,7 +91,11 @@ fn assert_faults(interface: TpmInterface, cases: &[(Defect, TpmFault)]) {
         );
         model.state().defect = Defect::None;
         let healthy = run(&mut *port, &model, START + TIMEOUT, &command(40));
-        assert_eq!(healthy.result, Ok(echo(&command(40))), "{defect:?}");
+        assert_eq!(
+            healthy.result,
+            Ok(echo_response(&command(40))),
+            "{defect:?}"
+        );
         assert_eq!(port.info().faults, 1);
     }
 }
@@ -96,7 +104,7 @@ fn assert_faults(interface: TpmInterface, cases: &[(Defect, TpmFault)]) {
 fn the_response_arrives_if_it_is_truncated_once_or_the_device_never_goes_idle() {
     for (model, mut port) in [open(Tis, Defect::Short(1)), open(Crb, Defect::NeverIdle)] {
         let response = run(&mut *port, &model, START, &command(40)).result;
-        assert_eq!(response, Ok(echo(&command(40))));
+        assert_eq!(response, Ok(echo_response(&command(40))));
     }
 }
 
@@ -136,7 +144,7 @@ fn a_crb_fault_is_reported_and_the_next_command_succeeds() {
 #[test]
 fn device_removal_is_detected_in_every_phase() {
     let is_possible = |result: &Result<_, TpmFault>| match result {
-        Ok(response) => *response == echo(&command(40)),
+        Ok(response) => *response == echo_response(&command(40)),
         Err(fault) => *fault != TpmFault::Busy,
     };
     for after in 2..200 {

@@ -56,7 +56,7 @@ impl Reader<'_> {
         contents: &mut Contents,
     ) -> (u64, u64) {
         let page = self.block(pointer.block);
-        let checked = page::check(page, position, pointer, self.blocks);
+        let checked = page::verify_page(page, position, pointer, self.blocks);
         assert_eq!(checked, Ok(()), "page {pointer:?} at {position:?}");
         let (mut data, mut pages) = (0, 1);
         for index in 0..page::ENTRIES {

@@ -42,7 +42,7 @@ fn detach_waits_for_the_last_request() {
     }
     let volume = name("db");
     assert_eq!(rig.change(VolumeChange::Detach { volume }), Ok(()));
-    let answers = core::iter::from_fn(|| rig.volumes.next_done());
+    let answers = core::iter::from_fn(|| rig.volumes.next_completion());
     assert_eq!(answers.count(), 3);
 }
 
@@ -73,13 +73,13 @@ fn a_read_racing_with_writes_returns_a_written_value() {
             if rig.prng.one_in(2) {
                 rig.run_event();
             }
-            while let Some(done) = rig.volumes.next_done() {
+            while let Some(done) = rig.volumes.next_completion() {
                 check(&done, &values);
                 rig.data.extend(done.request.data);
             }
         }
         rig.run_until_idle();
-        while let Some(done) = rig.volumes.next_done() {
+        while let Some(done) = rig.volumes.next_completion() {
             check(&done, &values);
         }
         audit(&rig, 0);
@@ -88,7 +88,7 @@ fn a_read_racing_with_writes_returns_a_written_value() {
     }
 }
 
-fn check(done: &VolumeDone, values: &BTreeMap<u64, std::vec::Vec<u64>>) {
+fn check(done: &VolumeCompletion, values: &BTreeMap<u64, std::vec::Vec<u64>>) {
     let is_full = matches!(done.result, Err(VolumeError::NoSpace));
     assert!(done.result.is_ok() || is_full, "{:?}", done.result);
     let data = done.request.data.as_ref().expect("it comes back");
@@ -135,7 +135,7 @@ fn reusing_a_block_during_a_read_is_not_damage() {
         let submitted = rig.submit("db", write, 20 + round % 8, 1, Some(data));
         assert!(submitted.is_ok());
         let done = loop {
-            if let Some(done) = rig.volumes.next_done() {
+            if let Some(done) = rig.volumes.next_completion() {
                 break done;
             }
             run_event_except_reads(&mut rig);
@@ -185,7 +185,10 @@ impl Consoles {
 
     fn start(&mut self, command: VolumeCommand) -> PendingCommand {
         let (reply, answer) = channel();
-        assert_eq!(self.rig.volumes.start(reply, Box::new(command)), Ok(()));
+        assert_eq!(
+            self.rig.volumes.start_command(reply, Box::new(command)),
+            Ok(())
+        );
         answer
     }
 
@@ -193,7 +196,7 @@ impl Consoles {
     fn poll(&mut self, pending: &PendingCommand) -> Option<String> {
         let served = pending.try_recv()?.expect("it was not cancelled");
         let mut report = Report::new();
-        self.rig.volumes.report(&served, &mut report);
+        self.rig.volumes.report_command(&served, &mut report);
         if let Some(error) = report.error() {
             return Some(error.to_string());
         }

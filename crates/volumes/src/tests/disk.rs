@@ -4,7 +4,7 @@ use rayos_base::buffer::Buffer;
 use rayos_base::disk::{DiskError, DiskInfo, DiskOperation, SECTOR_BYTES};
 use rayos_base::prng::Prng;
 use rayos_base::time::Instant;
-use rayos_block::{IoDone, IoError, IoMemory, IoRequest, SubmitIo};
+use rayos_block::{IoCompletion, IoError, IoMemory, IoRequest, SubmitIo};
 use std::collections::{BTreeMap, VecDeque};
 use std::vec::Vec;
 
@@ -78,18 +78,18 @@ impl Disks {
     }
 
     /// Executes the waiting request at `index`.
-    pub(crate) fn execute(&mut self, index: usize) -> Option<IoDone> {
+    pub(crate) fn execute(&mut self, index: usize) -> Option<IoCompletion> {
         let mut request = self.waiting.remove(index)?;
         let image = &mut self.images[request.disk];
         let (first, end) = (request.sector, request.sector + request.sectors);
         if image.is_gone {
             let result = Err(IoError::Disk(DiskError::Gone));
-            return Some(IoDone { request, result });
+            return Some(IoCompletion { request, result });
         }
         let mut bad = image.bad_sectors.iter();
         if let Some(sector) = bad.find(|bad| (first..end).contains(bad)) {
             let result = Err(IoError::Disk(DiskError::Device { sector: *sector }));
-            return Some(IoDone { request, result });
+            return Some(IoCompletion { request, result });
         }
         let range = first as usize * SECTOR_BYTES..end as usize * SECTOR_BYTES;
         match (request.operation, request.data.as_mut()) {
@@ -102,7 +102,7 @@ impl Disks {
             (DiskOperation::Flush, _) => image.unflushed.clear(),
             _ => panic!("the volumes ask for reads, writes and flushes only"),
         }
-        Some(IoDone {
+        Some(IoCompletion {
             request,
             result: Ok(()),
         })

@@ -206,13 +206,13 @@ fn ten_thousand_damaged_pages_are_refused_or_walked_to_an_end() {
             page[at] ^= 1 << prng.below(8);
         }
         let position = page::PagePosition::root(levels);
-        let refused = page::check(&page, position, &tree.root, 256);
+        let refused = page::verify_page(&page, position, &tree.root, 256);
         assert!(refused.is_err(), "{seed} has the checksum of another page");
         let pointer = page::BlockPointer {
             crc: crc32c(&page),
             ..tree.root
         };
-        if page::check(&page, position, &pointer, 256).is_ok() {
+        if page::verify_page(&page, position, &pointer, 256).is_ok() {
             for index in 0..page::ENTRIES {
                 let entry = page::entry(&page, index);
                 assert!(entry.block < 256 && entry.birth <= pointer.birth);

@@ -193,7 +193,7 @@ fn disk_removal_at_any_point_completes_all_requests_and_corrupts_nothing() {
         assert!(!rig.volumes.is_mounted());
         assert_eq!(rig.volumes.next_deadline(), None);
         assert!(rig.volumes.poll_change(id).is_some());
-        let answers = core::iter::from_fn(|| rig.volumes.next_done());
+        let answers = core::iter::from_fn(|| rig.volumes.next_completion());
         assert_eq!(answers.count(), submitted);
         let mut used = 0;
         rig.volumes.visit_usages(&mut |usage| {

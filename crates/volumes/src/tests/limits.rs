@@ -73,7 +73,7 @@ fn an_attachment_is_exclusive_and_survives_a_power_cut() {
     let detach = VolumeChange::Detach { volume: name("db") };
     assert_eq!(rig.change(detach.clone()), Ok(()));
     assert!(
-        rig.volumes.next_done().is_some(),
+        rig.volumes.next_completion().is_some(),
         "its last request came first"
     );
     let none = VolumeError::NotAttached { name: name("db") };

@@ -293,8 +293,8 @@ impl Rig {
     }
 
     /// Runs until a request completes.
-    pub(crate) fn wait(&mut self) -> VolumeDone {
-        self.run_until(Volumes::next_done)
+    pub(crate) fn wait(&mut self) -> VolumeCompletion {
+        self.run_until(Volumes::next_completion)
     }
 
     pub(crate) fn run_until<T>(&mut self, mut poll: impl FnMut(&mut Volumes) -> Option<T>) -> T {

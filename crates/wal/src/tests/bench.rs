@@ -1,10 +1,10 @@
 //! A log on a disk in memory.
 
-use crate::{Log, LogError, LogId, LogSetup, LogState, Lsn, ReadEnd};
+use crate::{Log, LogError, LogId, LogReadOutcome, LogSetup, LogState, Lsn};
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::time::{Duration, Instant};
 use rayos_block::region::DiskRegion;
-use rayos_block::rig::Rig;
+use rayos_block::rig::RamDisks;
 use std::vec::Vec;
 
 pub(crate) const FIRST: u64 = 7;
@@ -12,7 +12,7 @@ pub(crate) const FIRST: u64 = 7;
 pub(crate) const BATCH: u64 = 4;
 
 pub(crate) struct Bench {
-    pub rig: Rig,
+    pub rig: RamDisks,
     pub log: Log,
     pub now: Instant,
     /// Records delivered by recovery.
@@ -49,17 +49,17 @@ pub(crate) fn format(disk: &mut [u8], sectors: u64, identity: u64) {
 impl Bench {
     /// A fresh log, opened.
     pub(crate) fn new(sectors: u64) -> Self {
-        let mut rig = Rig::new(&[FIRST + region_sectors(sectors) + 3]);
+        let mut rig = RamDisks::new(&[FIRST + region_sectors(sectors) + 3]);
         format(&mut rig.disks[0], sectors, 0x1234_5678_9abc);
         Self::opened(rig.disks.remove(0), Vec::new(), sectors)
     }
 
     /// Opens the log on `disk`, and runs recovery.
     pub(crate) fn opened(disk: Vec<u8>, bad_sectors: Vec<u64>, sectors: u64) -> Self {
-        let rig = Rig {
+        let rig = RamDisks {
             disks: std::vec![disk],
             bad_sectors,
-            ..Rig::default()
+            ..RamDisks::default()
         };
         let mut bench = Self::on(rig, sectors);
         bench.run_until_idle();
@@ -67,7 +67,7 @@ impl Bench {
     }
 
     /// Opens the log on the disk, without running recovery yet.
-    pub(crate) fn on(mut rig: Rig, sectors: u64) -> Self {
+    pub(crate) fn on(mut rig: RamDisks, sectors: u64) -> Self {
         let log = Log::open(&setup(sectors), &mut rig).expect("there is memory");
         Self {
             rig,
@@ -145,12 +145,16 @@ impl Bench {
         }
     }
 
-    pub(crate) fn read_all(&mut self, from: u64, through: u64) -> (Vec<(u64, Vec<u8>)>, ReadEnd) {
+    pub(crate) fn read_all(
+        &mut self,
+        from: u64,
+        through: u64,
+    ) -> (Vec<(u64, Vec<u8>)>, LogReadOutcome) {
         let mut read = Vec::new();
         self.log.read(Lsn(from), Lsn(through)).expect("a read");
         for _ in 0..10_000 {
             let visit = &mut |lsn: Lsn, bytes: &[u8]| read.push((lsn.0, bytes.to_vec()));
-            if let Some(end) = self.log.take_read(visit) {
+            if let Some(end) = self.log.poll_read(visit) {
                 return (read, end);
             }
             self.run_until_idle();

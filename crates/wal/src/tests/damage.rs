@@ -337,7 +337,7 @@ fn a_log_of_the_first_version_is_still_read_and_written() {
     bench.log.area = bench.log.area.with_copies(1);
     bench.log.superblock.copies = 1;
     bench.log.superblock.sectors = bench.log.area.sectors;
-    bench.log.seal();
+    bench.log.request_seal();
     bench.wait_for_seal();
     bench.append_each(30);
     let mut bench = bench.reopened();

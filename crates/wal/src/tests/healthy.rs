@@ -2,7 +2,7 @@
 
 use super::bench::{BATCH, Bench, record, records};
 use crate::limits::LOG_BUFFERS_MAX;
-use crate::{LogError, LogState, Lsn, ReadEnd};
+use crate::{LogError, LogReadOutcome, LogState, Lsn};
 use rayos_base::disk::{DiskOperation, SECTOR_BYTES};
 
 #[test]
@@ -195,11 +195,11 @@ fn old_records_are_read_back() {
     bench.log.checkpoint(Lsn(30)).expect("it is in the log");
     let (read, end) = bench.read_all(40, u64::MAX);
     assert_eq!(read, records(40..=200));
-    assert_eq!(end, ReadEnd::Through(Lsn(201)));
+    assert_eq!(end, LogReadOutcome::Through(Lsn(201)));
     let (read, end) = bench.read_all(149, 152);
     assert_eq!(
         (read, end),
-        (records(149..=152), ReadEnd::Through(Lsn(153)))
+        (records(149..=152), LogReadOutcome::Through(Lsn(153)))
     );
     assert_eq!(bench.log.read(Lsn(29), Lsn(40)), Err(LogError::OutOfRange));
     let (read, _) = bench.read_all(201, 300);
@@ -214,8 +214,8 @@ fn a_read_ends_when_the_log_is_truncated() {
     bench.log.truncate(Lsn(7)).expect("it is in the log");
     bench.run_until_idle();
     assert_eq!(
-        bench.log.take_read(&mut |_, _| {}),
-        Some(ReadEnd::Truncated)
+        bench.log.poll_read(&mut |_, _| {}),
+        Some(LogReadOutcome::Truncated)
     );
     assert_eq!(bench.log.view().next, Lsn(8));
 }
@@ -226,15 +226,15 @@ fn a_read_overtaken_by_a_checkpoint_reports_no_damage() {
     bench.log.read(Lsn(1), Lsn(10)).expect("a read");
     let mut got = 0;
     bench.run_until_idle();
-    assert_eq!(bench.log.take_read(&mut |_, _| got += 1), None);
+    assert_eq!(bench.log.poll_read(&mut |_, _| got += 1), None);
     for number in 11..=60 {
         bench.append(&record(number));
         bench.run_until_idle();
         let keep = Lsn(number - 1);
         bench.log.checkpoint(keep).expect("it is in the log");
     }
-    let end = bench.log.take_read(&mut |_, _| {});
-    assert_eq!((end, got < 10), (Some(ReadEnd::Compacted), true));
+    let end = bench.log.poll_read(&mut |_, _| {});
+    assert_eq!((end, got < 10), (Some(LogReadOutcome::Compacted), true));
 }
 
 #[test]
@@ -280,16 +280,16 @@ fn an_unsubmitted_read_reports_its_end_immediately() {
     bench.log.truncate(Lsn(7)).expect("it is in the log");
     assert!(bench.log.is_read_ready());
     assert_eq!(
-        bench.log.take_read(&mut |_, _| {}),
-        Some(ReadEnd::Truncated)
+        bench.log.poll_read(&mut |_, _| {}),
+        Some(LogReadOutcome::Truncated)
     );
     bench.run_until_idle();
     bench.log.read(Lsn(1), Lsn(7)).expect("a read");
     bench.rig.disks.clear();
     bench.step();
     assert!(bench.log.has_failed() && bench.log.is_read_ready());
-    let end = bench.log.take_read(&mut |_, _| {});
-    assert!(matches!(end, Some(ReadEnd::Failed(_))), "{end:?}");
+    let end = bench.log.poll_read(&mut |_, _| {});
+    assert!(matches!(end, Some(LogReadOutcome::Failed(_))), "{end:?}");
 }
 
 #[test]

@@ -4,8 +4,8 @@ use super::bench::{BATCH, Bench, record, records, setup};
 use crate::{DamagedPart, Log, LogError, LogState, Lsn};
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::{DiskError, DiskOperation};
-use rayos_block::rig::Rig;
-use rayos_block::{IoDone, IoError, IoMemory};
+use rayos_block::rig::RamDisks;
+use rayos_block::{IoCompletion, IoError, IoMemory};
 use std::vec::Vec;
 
 const SECTORS: u64 = 200;
@@ -100,7 +100,9 @@ fn nothing_is_durable_if_the_recovery_flush_fails() {
     };
     let result = Err(IoError::Disk(DiskError::Gone));
     let request = flush;
-    bench.log.on_done(bench.now, IoDone { request, result });
+    bench
+        .log
+        .on_done(bench.now, IoCompletion { request, result });
     assert_eq!(bench.state().name(), "failed");
     assert_eq!(bench.recovered, records(1..=3));
     assert_eq!(bench.log.durable().last_lsn(), Lsn(0));
@@ -115,7 +117,7 @@ struct LimitedMemory {
 impl IoMemory for LimitedMemory {
     fn take_buffer(&mut self, bytes: usize) -> Option<Buffer> {
         self.left = self.left.checked_sub(1)?;
-        Rig::default().take_buffer(bytes)
+        RamDisks::default().take_buffer(bytes)
     }
 
     fn release_buffer(&mut self, buffer: Buffer) {

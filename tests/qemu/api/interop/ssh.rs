@@ -34,11 +34,11 @@ fn openssh_logs_in_and_copies_files_whatever_other_clients_do() -> anyhow::Resul
     )?;
     let key = shell(&lab, "cut -d' ' -f2 ed25519.pub")?;
     let shape = lab
-        .shape()
+        .machine()
         .memory_mib(64)
         .setting(&format!("ssh-key={}", key.trim()));
     let mut guest = Guest::boot_with_disk(&lab, shape, 128)?;
-    let host_key = guest.ask("ssh")?.text("server", "host_key")?;
+    let host_key = guest.run("ssh")?.text("server", "host_key")?;
     fs::write(files.join("known_hosts"), format!("{GUEST} {host_key}\n"))?;
     let config = format!(
         "HostName {GUEST}\nBatchMode yes\nIdentitiesOnly yes\nUserKnownHostsFile known_hosts\nStrictHostKeyChecking yes\n\
@@ -69,7 +69,7 @@ fn openssh_logs_in_and_copies_files_whatever_other_clients_do() -> anyhow::Resul
         );
     }
     poll::until("all clients to be gone", WITHIN, || {
-        let mut usage = guest.usage()?.into_iter();
+        let mut usage = guest.limit_usage()?.into_iter();
         let is_left = |(name, used): (String, u64)| {
             name.starts_with("SSH_") && name != "SSH_KEYS_MAX" && used > 0
         };

@@ -17,7 +17,7 @@ use xtask::kernel::{self, Build};
 use xtask::namespace::Namespace;
 use xtask::process;
 use xtask::session::{SerialLine, Session};
-use xtask::workspace::Scratch;
+use xtask::workspace::TempDir;
 
 use super::pvh_disk::{self, MEMORY_MIB};
 use crate::sched::selftest;
@@ -46,21 +46,21 @@ fn configuration(model: &str, serial: &TcpListener) -> Result<String> {
 struct Bochs {
     child: process::KillOnDrop,
     serial: TcpListener,
-    scratch: Scratch,
+    scratch: TempDir,
     /// Keeps Bochs off the network: its only windowless display is a VNC server that listens on all addresses.
     _namespace: Namespace,
 }
 
 impl Bochs {
     fn start(model: &str) -> Result<Bochs> {
-        let scratch = Scratch::new()?;
+        let scratch = TempDir::new()?;
         let directory = scratch.path();
         let kernel = fs::read(kernel::ensure(Build::Release)?)?;
         let disk = pvh_disk::build(&kernel, "shell=framed-json")?;
         fs::write(directory.join("disk"), disk)?;
 
         let namespace = Namespace::new()?;
-        let serial = namespace.within(|| TcpListener::bind("127.0.0.1:0"))??;
+        let serial = namespace.run_inside(|| TcpListener::bind("127.0.0.1:0"))??;
         serial.set_nonblocking(true)?;
         fs::write(directory.join("bochsrc"), configuration(model, &serial)?)?;
         // Debian's build starts in its debugger.
@@ -74,7 +74,7 @@ impl Bochs {
             .stdout(log.try_clone()?)
             .stderr(log);
         Ok(Bochs {
-            child: process::spawn_from_lasting_thread(command)?,
+            child: process::spawn_long_lived(command)?,
             serial,
             scratch,
             _namespace: namespace,
@@ -113,7 +113,7 @@ impl Bochs {
 }
 
 fn run_self_tests(session: &mut Session, vendor: &str) -> Result<()> {
-    let cpu = Report::ask(session, "cpu")?;
+    let cpu = Report::query(session, "cpu")?;
     ensure!(cpu.fields("processor")?["vendor"] == vendor, "{cpu:?}");
     ensure!(cpu.number("processor", "cores_online")? == 2, "{cpu:?}");
     for test in ["exceptions", "wakeups 200", "preemption 1"] {

@@ -12,9 +12,9 @@ use rayos_tests::{form, screen};
 use xtask::deadline::Deadline;
 use xtask::image;
 use xtask::kernel::{self, Build};
-use xtask::qemu::{Boot, Exit, Machine, Medium, Payload, Shape, UEFI_MIN_MIB};
+use xtask::qemu::{Boot, BootSource, Exit, Machine, Medium, QemuConfig, UEFI_MIN_MIB};
 use xtask::session::{PROMPT, SerialLine, Session, Terminal};
-use xtask::workspace::Scratch;
+use xtask::workspace::TempDir;
 
 /// Time allowed for a boot. It is enough to emulate the firmware and the kernel while other tests run.
 const BOOT_WITHIN: Duration = Duration::from_secs(180);
@@ -25,15 +25,15 @@ const MEMORY_MIB: [u32; 2] = [64, 6 * 1024];
 const CORES: [u32; 2] = [1, 8];
 const PROCESSORS: [&str; 3] = ["Nehalem", "EPYC", "max"];
 
-fn stick(boot: Boot, memory_mib: u32, cores: u32, processor: &str) -> Shape {
-    Shape::new(boot)
+fn stick(boot: Boot, memory_mib: u32, cores: u32, processor: &str) -> QemuConfig {
+    QemuConfig::new(boot)
         .medium(Medium::UsbStorage)
         .memory_mib(memory_mib)
         .cores(cores)
         .processor(processor)
 }
 
-fn name(shape: &Shape) -> String {
+fn name(shape: &QemuConfig) -> String {
     format!(
         "{:?}-{:?}-{}mib-{}cores-{}",
         shape.boot, shape.medium, shape.memory_mib, shape.cores, shape.processor
@@ -41,7 +41,7 @@ fn name(shape: &Shape) -> String {
 }
 
 /// Boots the machine, runs the same command over the serial line and on the screen console, and powers off.
-fn serves_both_shells(shape: &Shape) -> anyhow::Result<()> {
+fn serves_both_shells(shape: &QemuConfig) -> anyhow::Result<()> {
     let name = name(shape);
     let mut session = Session::boot_within(shape, BOOT_WITHIN)?;
     let answer = session.run("version")?;
@@ -84,7 +84,7 @@ fn serves_both_shells(shape: &Shape) -> anyhow::Result<()> {
     )?;
 
     ensure!(session.run("poweroff")?.ok, "poweroff failed");
-    let ending = session.wait_for_end(END_WITHIN)?;
+    let ending = session.wait_for_exit(END_WITHIN)?;
     ensure!(
         ending.exit == Exit::Success,
         "the machine ended with {ending:?}"
@@ -93,13 +93,14 @@ fn serves_both_shells(shape: &Shape) -> anyhow::Result<()> {
 }
 
 /// Runs every shape and fails with the name of each one that did not work.
-fn all_serve_both_shells(shapes: &[Shape]) {
+fn all_serve_both_shells(shapes: &[QemuConfig]) {
     form::check_each(shapes, serves_both_shells);
 }
 
 fn every_combination(boot: Boot, medium: Medium) {
-    if form::skips("every combination takes minutes; `cargo xtask test --interop --long` runs them")
-    {
+    if form::skip_unless_long(
+        "every combination takes minutes; `cargo xtask test --interop --long` runs them",
+    ) {
         return;
     }
     let mut shapes = Vec::new();
@@ -157,7 +158,7 @@ fn the_uefi_image_boots_from_a_disk_in_every_combination() {
 struct EditedImage {
     firmware: Firmware,
     image: PathBuf,
-    _scratch: Scratch,
+    _scratch: TempDir,
 }
 
 impl EditedImage {
@@ -167,7 +168,7 @@ impl EditedImage {
         settings: &str,
         change: impl FnOnce(&Path, Firmware) -> anyhow::Result<()>,
     ) -> anyhow::Result<EditedImage> {
-        let scratch = Scratch::new()?;
+        let scratch = TempDir::new()?;
         let images = image::for_boot(&kernel::ensure(Build::Release)?, settings)?;
         let image = scratch.path().join("stick.img");
         fs::copy(firmware.image(&images), &image)?;
@@ -185,8 +186,12 @@ impl EditedImage {
         } else {
             Boot::Uefi
         };
-        let payload = Payload::Image(self.image.clone());
-        let machine = Machine::start(&Shape::new(boot), &payload, Deadline::after(BOOT_WITHIN))?;
+        let payload = BootSource::Image(self.image.clone());
+        let machine = Machine::start(
+            &QemuConfig::new(boot),
+            &payload,
+            Deadline::after(BOOT_WITHIN),
+        )?;
         SerialLine::to_machine(machine)
     }
 

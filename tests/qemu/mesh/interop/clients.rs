@@ -35,7 +35,7 @@ fn stock_clients_reach_stock_servers_in_every_protocol() -> anyhow::Result<()> {
     let lab = Lab::new()?;
     // When its socket is full, curl 7.88 may send a part of an HTTP/2 upload twice.
     let send_buffers = "4096 4194304 4194304";
-    lab.within(|| Ok(fs::write("/proc/sys/net/ipv4/tcp_wmem", send_buffers)?))?;
+    lab.in_namespace(|| Ok(fs::write("/proc/sys/net/ipv4/tcp_wmem", send_buffers)?))?;
     let _servers = start_servers(&lab)?;
     let mut guest = start_node(&lab)?;
     for version in ["--http1.1", HTTP2] {
@@ -49,7 +49,7 @@ fn stock_clients_reach_stock_servers_in_every_protocol() -> anyhow::Result<()> {
         check_load(&lab, service)?;
     }
     super::tls::check(&lab, &mut guest)?;
-    let report = guest.ask("mesh http2")?;
+    let report = guest.run("mesh http2")?;
     for counter in [
         "malformed_messages",
         "protocol_errors",
@@ -61,11 +61,11 @@ fn stock_clients_reach_stock_servers_in_every_protocol() -> anyhow::Result<()> {
     }
     check_conformance(&lab)?;
     // Health checks would keep a connection open.
-    guest.ask("mesh set nginx2")?;
+    guest.run("mesh set nginx2")?;
     check_browser(&lab)?;
     poll::until("all memory of HTTP/2 to be free", WITHIN, || {
         let unused = ("HTTP2_MEMORY_BYTES_MAX".to_string(), 0);
-        Ok(guest.usage()?.contains(&unused).then_some(()))
+        Ok(guest.limit_usage()?.contains(&unused).then_some(()))
     })?;
     guest.check_health()
 }
@@ -95,17 +95,17 @@ fn large_text() -> String {
 }
 
 fn start_node(lab: &Lab) -> anyhow::Result<Guest> {
-    let shape = lab.shape().setting(&format!("token={TOKEN}"));
+    let shape = lab.machine().setting(&format!("token={TOKEN}"));
     let mut guest = Guest::boot_with_disk(lab, shape.memory_mib(256), 64)?;
     for (name, port, options) in SERVICES {
         poll::until(&format!("the server of {name}"), WITHIN, || {
-            lab.within(|| Ok(TcpStream::connect((HOST, port)).ok()))
+            lab.in_namespace(|| Ok(TcpStream::connect((HOST, port)).ok()))
         })?;
-        guest.ask(&format!("mesh set {name} {options}"))?;
-        guest.ask(&format!("mesh register {name} {HOST}:{port}"))?;
+        guest.run(&format!("mesh set {name} {options}"))?;
+        guest.run(&format!("mesh register {name} {HOST}:{port}"))?;
     }
     for (service, path) in [("grpc", "/Echo"), ("socket", "/socket"), ("node", "/")] {
-        guest.ask(&format!(
+        guest.run(&format!(
             "mesh route {service} --host {GUEST} --path {path} --to {service}"
         ))?;
     }
@@ -189,7 +189,7 @@ fn check_load(lab: &Lab, service: &str) -> anyhow::Result<()> {
 fn check_browser(lab: &Lab) -> anyhow::Result<()> {
     // npm has no network in the lab.
     browser::install()?;
-    lab.within(|| {
+    lab.in_namespace(|| {
         let mut browser = Browser::open_at(&format!("http://{GUEST}"))?;
         assert_eq!(
             browser.run(&format!("echo http://{GUEST}:8000/"))?,

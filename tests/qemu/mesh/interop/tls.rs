@@ -17,7 +17,7 @@ pub fn check(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
         "openssl req -x509 -noenc -subj /CN=secure -newkey ed25519 -keyout secure.key -out roots.pem \
          -addext subjectAltName=DNS:secure.test -addext basicConstraints=CA:FALSE",
     )?;
-    guest.save_authority(lab)?;
+    guest.save_ca_certificate(lab)?;
     for version in ["1.1", "2"] {
         for (service, path) in [
             ("nginx", "large"),
@@ -65,15 +65,15 @@ fn check_instance(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
         "node",
         ["clients/tls/http2.mjs".into(), files],
     )?;
-    server.expect("listening", WITHIN)?;
+    server.wait_for_log("listening", WITHIN)?;
     guest.trust_roots(9001)?;
-    guest.ask("mesh set secure --protocol http2 --tls secure.test")?;
-    guest.ask(&format!("mesh register secure {HOST}:9443"))?;
+    guest.run("mesh set secure --protocol http2 --tls secure.test")?;
+    guest.run(&format!("mesh register secure {HOST}:9443"))?;
     assert_eq!(
         curl(lab, "secure", " -H 'X-Forwarded-Proto: http'")?,
         "https https",
         "{}",
-        guest.attempt("tls")?.1
+        guest.try_run("tls")?.1
     );
     Ok(())
 }

@@ -32,7 +32,7 @@ fn stock_programs_find_the_node_and_give_it_names_and_the_time() -> anyhow::Resu
         ["clients/quic/instance.py", &files],
     )?;
     let settings = format!("ntp={HOST} ntp-key=7:{KEY} dns={HOST} dns-tls=dns.test");
-    let mut guest = Guest::boot_with_disk(&lab, lab.shape().setting(&settings), 64)?;
+    let mut guest = Guest::boot_with_disk(&lab, lab.machine().setting(&settings), 64)?;
 
     let mut zeroconf = Server::start(
         &lab,
@@ -40,9 +40,9 @@ fn stock_programs_find_the_node_and_give_it_names_and_the_time() -> anyhow::Resu
         "/usr/bin/python3",
         ["clients/names/mdns.py", &host],
     )?;
-    zeroconf.expect(&format!("found {GUEST}"), WITHIN)?;
-    ensure!(guest.ask("net mdns")?.number("mdns", "conflicts")? > 0);
-    guest.save_authority(&lab)?;
+    zeroconf.wait_for_log(&format!("found {GUEST}"), WITHIN)?;
+    ensure!(guest.run("net mdns")?.number("mdns", "conflicts")? > 0);
+    guest.save_ca_certificate(&lab)?;
     let curl = |url| {
         shell(
             &lab,
@@ -55,17 +55,17 @@ fn stock_programs_find_the_node_and_give_it_names_and_the_time() -> anyhow::Resu
         "it answers for another host's name"
     );
 
-    unbound.expect("start of service", WITHIN)?;
-    pages.expect("listening", WITHIN)?;
+    unbound.wait_for_log("start of service", WITHIN)?;
+    pages.wait_for_log("listening", WITHIN)?;
     ensure!(
-        !guest.attempt("net dns host.lab.example")?.0,
+        !guest.try_run("net dns host.lab.example")?.0,
         "it trusts an unknown server"
     );
     guest.trust_roots(9000)?;
     guest.expect_output("net dns host.lab.example", "192.0.2.7")?;
 
     guest.wait_for_output("date", "synchronized, authenticated")?;
-    ensure!(!guest.attempt("status")?.1.contains(KEY));
+    ensure!(!guest.try_run("status")?.1.contains(KEY));
     guest.check_health()
 }
 

@@ -68,13 +68,13 @@ fn other_implementations_get_every_byte_over_http3() -> anyhow::Result<()> {
         ["clients/quic/instance.py", &files],
     )?;
     let shape = lab
-        .shape()
+        .machine()
         .memory_mib(256)
         .setting("token=correct-horse-battery");
     let mut guest = Guest::boot_with_disk(&lab, shape, 64)?;
-    instance.expect("listening", WITHIN)?;
-    guest.ask(&format!("mesh register web {HOST}:9000"))?;
-    guest.save_authority(&lab)?;
+    instance.wait_for_log("listening", WITHIN)?;
+    guest.run(&format!("mesh register web {HOST}:9000"))?;
+    guest.save_ca_certificate(&lab)?;
     let mut results = vec![
         ("Alt-Svc", check_alt_svc(&lab)),
         ("aioquic", shell(&lab, &python).map(drop)),
@@ -87,7 +87,7 @@ fn other_implementations_get_every_byte_over_http3() -> anyhow::Result<()> {
         }
         results.push((name, download(&lab, &mut guest, options, counter)));
     }
-    let report = guest.ask("net quic")?;
+    let report = guest.run("net quic")?;
     println!("{:?} {:?}", report.fields("quic")?, report.fields("http3")?);
     results.push(("fetch", check_fetches(&lab, &mut guest)));
     results.retain(|(_, result)| result.is_err());
@@ -104,7 +104,7 @@ fn check_block(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
     namespace.ip(&format!("addr add {ATTACKER}/{PREFIX_LEN} dev {BRIDGE}"))?;
     namespace.ip(&format!("route add {GUEST} dev {BRIDGE} src {ATTACKER}"))?;
     download(lab, guest, "", "handshakes")?;
-    guest.ask(&format!("threat respond block {ATTACKER}"))?;
+    guest.run(&format!("threat respond block {ATTACKER}"))?;
     let blocked = download(lab, guest, "--handshake-timeout=2s", "handshakes");
     ensure!(blocked.is_err(), "a blocked host got the file");
     Ok(())
@@ -118,14 +118,14 @@ fn check_multiplexing(lab: &Lab) -> anyhow::Result<()> {
 }
 
 fn download(lab: &Lab, guest: &mut Guest, options: &str, counter: &str) -> anyhow::Result<()> {
-    let before = guest.ask("net quic")?.number("quic", counter)?;
+    let before = guest.run("net quic")?.number("quic", counter)?;
     let client = ngtcp2(&format!("-q --download=got {options}"), "large");
     shell(
         lab,
         &format!("rm -f got/large; {client}; cmp got/large large"),
     )?;
     ensure!(
-        guest.ask("net quic")?.number("quic", counter)? > before,
+        guest.run("net quic")?.number("quic", counter)? > before,
         "{counter} did not rise"
     );
     Ok(())

@@ -34,12 +34,12 @@ fn other_implementations_and_hostile_clients_get_the_right_answers() -> anyhow::
         ["clients/tls/server.py".into(), files],
     )?;
     let shape = lab
-        .shape()
+        .machine()
         .memory_mib(64)
         .setting(&format!("token={TOKEN}"));
     let mut guest = Guest::boot_with_disk(&lab, shape, 64)?;
-    server.expect("listening", WITHIN)?;
-    guest.save_authority(&lab)?;
+    server.wait_for_log("listening", WITHIN)?;
+    guest.save_ca_certificate(&lab)?;
     check_algorithms(&lab)?;
     // Even a node this small serves HTTP/3.
     let client = format!(
@@ -57,14 +57,14 @@ fn other_implementations_and_hostile_clients_get_the_right_answers() -> anyhow::
         &format!("python3 $clients/tls/client.py {GUEST} ca.pem {TOKEN}"),
     )?;
     scan(&lab)?;
-    let report = guest.ask("tls")?;
+    let report = guest.run("tls")?;
     println!("{:?}", report.fields("tls")?);
     for counter in ["resumed", "failed", "broken", "evicted"] {
         ensure!(report.number("tls", counter)? > 0, "{counter} is 0");
     }
     poll::until("all memory of TLS to be free", WITHIN, || {
         let unused = ("TLS_BYTES_MAX".to_string(), 0);
-        Ok(guest.usage()?.contains(&unused).then_some(()))
+        Ok(guest.limit_usage()?.contains(&unused).then_some(()))
     })?;
     guest.check_health()
 }
@@ -123,13 +123,13 @@ fn check_certificates(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
         .iter()
         .flat_map(|(name, ..)| [format!("{name}.crt"), format!("{name}.key")]);
     for file in files.chain(["roots.pem".into()]) {
-        guest.ask(&format!(
+        guest.run(&format!(
             "net fetch http://{HOST}:9000/{file} -o tls/{file}"
         ))?;
     }
-    guest.ask("tls reload")?;
+    guest.run("tls reload")?;
     // A reload with a mismatched key must fail, and leave the previous certificate in use.
-    guest.ask("cp tls/p256.key tls/rsa.key")?;
+    guest.run("cp tls/p256.key tls/rsa.key")?;
     guest.expect_error("tls reload", "tls/rsa.crt: the key does not match")?;
     for (name, _, port) in KEYS {
         for host in [format!("{name}.test"), format!("WWW.{name}.test")] {
@@ -138,13 +138,13 @@ fn check_certificates(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
                 &format!("-CAfile roots.pem -servername {host} -verify_hostname {host}"),
             )?;
         }
-        guest.ask(&format!(
+        guest.run(&format!(
             "net fetch https://{HOST}:{port}/rsa.key -o tls/rsa.key"
         ))?;
     }
-    guest.ask(&format!("net fetch https://{HOST}:9010/large -o large"))?;
+    guest.run(&format!("net fetch https://{HOST}:9010/large -o large"))?;
     let sum = shell(lab, "sha256sum large")?;
-    ensure!(guest.attempt("sum large")?.1.contains(&sum[..64]));
+    ensure!(guest.try_run("sum large")?.1.contains(&sum[..64]));
     guest.expect_error(
         &format!("net fetch https://{HOST}:9002/"),
         "does not support TLS 1.3",
@@ -166,18 +166,18 @@ fn check_proxies(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
             9001,
         ),
     ] {
-        guest.ask(&format!("lb create {name} {options}"))?;
-        guest.ask(&format!("lb add {name} {HOST}:{port}"))?;
+        guest.run(&format!("lb create {name} {options}"))?;
+        guest.run(&format!("lb add {name} {HOST}:{port}"))?;
     }
-    guest.ask("mesh set web --tls rsa.test")?;
-    guest.ask(&format!("mesh register web {HOST}:9013"))?;
+    guest.run("mesh set web --tls rsa.test")?;
+    guest.run(&format!("mesh register web {HOST}:9013"))?;
     let curl = format!("curl -sS --cacert ca.pem --resolve web.mesh:8443:{GUEST} -o got");
     let get = |server: &str| shell(lab, &format!("{curl} {server}/large; cmp got large"));
     get(&format!("https://{GUEST}:7440"))?;
     get(&format!("http://{GUEST}:7441"))?;
     get("https://web.mesh:8443")?;
     ensure!(get(&format!("http://{GUEST}:7442")).is_err());
-    let (_, status) = guest.attempt("tls")?;
+    let (_, status) = guest.try_run("tls")?;
     ensure!(status.contains("not valid for this name"), "{status}");
     Ok(())
 }

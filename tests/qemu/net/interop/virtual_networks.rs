@@ -12,9 +12,9 @@ use rayos_tests::lab::{BRIDGE, HOST, Lab};
 use rayos_tests::poll;
 use xtask::deadline::Deadline;
 use xtask::linux;
-use xtask::qemu::devices::{Backend, Device};
-use xtask::qemu::{Boot, Machine, Payload, Shape};
-use xtask_bench::with_servers;
+use xtask::qemu::devices::{Device, NetBackend};
+use xtask::qemu::{Boot, BootSource, Machine, QemuConfig};
+use xtask_bench::linux_with_servers;
 
 const WITHIN: Duration = Duration::from_secs(180);
 const PAGE_LINES: u32 = 30_000;
@@ -49,20 +49,20 @@ fn serve(lab: &Lab) -> anyhow::Result<[Server; 2]> {
 
 impl Side {
     fn boot(lab: &Lab, name: char, number: u8) -> anyhow::Result<Side> {
-        let mut shape = Shape::new(Boot::Pvh).cores(1);
+        let mut shape = QemuConfig::new(Boot::Pvh).cores(1);
         for card in 0..4 {
             let tap = format!("{name}{card}");
             lab.namespace().add_tap(&tap)?;
             let mut device = Device::network(
                 &format!("net{card}"),
-                Backend::Tap(tap),
+                NetBackend::Tap(tap),
                 &format!("52:54:00:00:0{name}:0{card}"),
             );
             // Without offloads, the node has to segment and compute checksums itself, and the host verifies them.
             if (name, card) == ('b', 3) {
                 device = device.feature("csum", false).feature("guest_csum", false);
             }
-            shape = shape.virtio(device);
+            shape = shape.with_device(device);
         }
         let shape = shape.in_namespace(lab.namespace().file());
         let node =
@@ -81,9 +81,9 @@ impl Side {
 
     /// Puts the host into a new network `n`.
     fn join(&mut self, options: &str, address: &str, mtu: u16) -> anyhow::Result<()> {
-        self.node.attempt("network delete n")?;
+        self.node.try_run("network delete n")?;
         self.node
-            .ask(&format!("network create n --uplink eth3 {options}"))?;
+            .run(&format!("network create n --uplink eth3 {options}"))?;
         let tap = &self.tap;
         run(&self.host, &format!("ip addr flush {tap}; ip link set {tap} mtu {mtu}; ip addr add {address}/24 dev {tap}")).map(drop)
     }
@@ -115,20 +115,20 @@ fn bridge(_: &Lab, [a, b]: &mut [Side; 2]) -> anyhow::Result<()> {
     b.join("--uplink eth0", "10.1.0.2", 1500)?;
     a.reach("10.1.0.2")?;
     b.reach("10.1.0.1")?;
-    let copied = a.node.ask("netio")?.number("data path", "copied_bytes")?;
+    let copied = a.node.run("netio")?.number("data path", "copied_bytes")?;
     ensure!(
         copied < 20_000,
         "{copied} bytes were copied, more than broadcasts explain"
     );
-    let bench = a.node.ask("netio bench")?;
+    let bench = a.node.run("netio bench")?;
     ensure!(
         bench.number("per packet", "copied_bytes")? == 0
             && bench.number("per packet", "parse_ns")? > 0
     );
-    let offloads = b.node.ask("netio offloads | where offload=TSO")?;
+    let offloads = b.node.run("netio offloads | where offload=TSO")?;
     ensure!(offloads.column("offloads", "used")? == [true, true, true, false]);
     for state in ["on", "off"] {
-        a.node.ask(&format!("netio poll eth3 {state}"))?;
+        a.node.run(&format!("netio poll eth3 {state}"))?;
         a.ping("10.1.0.2")?;
     }
     Ok(())
@@ -146,8 +146,8 @@ fn vxlan(lab: &Lab, [a, b]: &mut [Side; 2]) -> anyhow::Result<()> {
         (b, "10.2.0.2", "10.77.0.2"),
     ] {
         side.join("--overlay 42", address, 1450)?;
-        side.node.ask(&format!("network peers add n {other}"))?;
-        side.node.ask(&format!("network peers add n {HOST}"))?;
+        side.node.run(&format!("network peers add n {other}"))?;
+        side.node.run(&format!("network peers add n {HOST}"))?;
         side.reach("10.2.0.9")?;
     }
     a.reach("10.2.0.2")
@@ -156,7 +156,7 @@ fn vxlan(lab: &Lab, [a, b]: &mut [Side; 2]) -> anyhow::Result<()> {
 fn nat(lab: &Lab, [a, b]: &mut [Side; 2]) -> anyhow::Result<()> {
     for side in [&mut *a, &mut *b] {
         side.join("--nat", "10.88.0.2", 1500)?;
-        side.node.ask("network mirror n on")?;
+        side.node.run("network mirror n on")?;
         let output = run(
             &side.host,
             &format!(
@@ -171,13 +171,13 @@ fn nat(lab: &Lab, [a, b]: &mut [Side; 2]) -> anyhow::Result<()> {
         )?;
         ensure!(output.contains("10.88.0.2"), "{output}");
         side.ping("10.88.0.1")?;
-        side.node.ask("network nat add tcp 8080 10.88.0.2:8080")?;
-        side.node.ask("network nat add tcp 5201 10.88.0.2:5201")?;
+        side.node.run("network nat add tcp 8080 10.88.0.2:8080")?;
+        side.node.run("network nat add tcp 5201 10.88.0.2:5201")?;
     }
     let directory = lab.scratch().path();
     std::fs::write(
         directory.join("digits"),
-        a.node.ask("network capture n")?.lines("")?.join("\n"),
+        a.node.run("network capture n")?.lines("")?.join("\n"),
     )?;
     rayos_tests::lab::shell(lab, "basenc -d --base16 digits > mirror")?;
     dissect(lab, "mirror", &["dhcp", "dns", "icmp"])?;
@@ -191,9 +191,9 @@ fn trunk(lab: &Lab, [a, b]: &mut [Side; 2]) -> anyhow::Result<()> {
     let commands = format!(
         "{}; ip link add link eth0 name ten type vlan id 10; ip addr add 10.3.0.9/24 dev ten; ip link set ten up
         seq {PAGE_LINES} > /page; httpd -p 8080 -h /; exec /usr/bin/iperf3 -s",
-        linux::load_modules(linux::SWITCH_MODULES)
+        linux::insmod_script(linux::SWITCH_MODULES)
     );
-    let guest = with_servers("trunk", &["/usr/bin/iperf3"], &commands, |root| {
+    let guest = linux_with_servers("trunk", &["/usr/bin/iperf3"], &commands, |root| {
         linux::copy_modules(
             root,
             &linux::kernel_version().unwrap_or_default(),
@@ -201,19 +201,19 @@ fn trunk(lab: &Lab, [a, b]: &mut [Side; 2]) -> anyhow::Result<()> {
         )
     })?;
     let shape = lab
-        .shape()
+        .machine()
         .cores(1)
         .setting("quiet net.ifnames=0 random.trust_cpu=on address=10.77.0.9/24");
-    let shape = shape.device(&["-initrd", &guest.initramfs.to_string_lossy()]);
+    let shape = shape.qemu_args(&["-initrd", &guest.initramfs.to_string_lossy()]);
     let _guest = Machine::start(
         &shape,
-        &Payload::Kernel(guest.kernel),
+        &BootSource::Kernel(guest.kernel),
         Deadline::after(WITHIN),
     )?;
     for (side, address) in [(&mut *a, "10.3.0.1"), (&mut *b, "10.3.0.2")] {
         side.join("", address, 1500)?;
-        side.node.ask("network connect n eth3 --access 10")?;
-        side.node.ask("network connect n eth0 --trunk 10,20")?;
+        side.node.run("network connect n eth3 --access 10")?;
+        side.node.run("network connect n eth0 --trunk 10,20")?;
         side.reach("10.3.0.9")?;
     }
     a.reach("10.3.0.2")
@@ -223,7 +223,7 @@ fn expect_one_blocked_port(sides: &mut [Side; 2]) -> anyhow::Result<()> {
     poll::until("a settled tree", WITHIN, || {
         let mut roles = Vec::new();
         for side in &mut *sides {
-            let report = side.node.ask("network stp | where state!=forwarding")?;
+            let report = side.node.run("network stp | where state!=forwarding")?;
             roles.extend(report.column("ports", "role")?.into_iter().cloned());
         }
         Ok((roles == ["alternate"]).then_some(()))
@@ -304,12 +304,12 @@ fn hosts_behind_two_nodes_reach_each_other_and_linux_in_every_kind_of_network() 
         "dumpcap",
         ["-q", "-ia0", "-ia1", "-ia2", "-w", &file.to_string_lossy()],
     )?;
-    capture.expect("File:", WITHIN)?;
+    capture.wait_for_log("File:", WITHIN)?;
     for part in [bridge, vxlan, nat, trunk, spanning_tree] {
         part(&lab, &mut sides).with_context(|| {
             let describe = |side: &mut Side| {
                 ["network ports", "network stp", "netio"]
-                    .map(|it| side.node.attempt(it).unwrap_or_default().1)
+                    .map(|it| side.node.try_run(it).unwrap_or_default().1)
             };
             sides.each_mut().map(describe).as_flattened().join("\n")
         })?;

@@ -14,7 +14,7 @@ use rayos_tests::tpm::{diary, tampering};
 use rayos_tests::xtask_binary;
 use serde_json::Value;
 use xtask::kernel::{self, Build};
-use xtask::workspace::Scratch;
+use xtask::workspace::TempDir;
 use xtask_attest::bank::Bank;
 use xtask_attest::event_log::EventLog;
 use xtask_attest::judgement::Verdict;
@@ -23,7 +23,7 @@ use xtask_attest::{Attestation, Options, tools};
 const CALL_WITHIN: std::time::Duration = std::time::Duration::from_secs(300);
 
 /// Parses command-line options, adding a private TPM state and output directory.
-fn options(arguments: &str, scratch: &Scratch) -> Options {
+fn options(arguments: &str, scratch: &TempDir) -> Options {
     let (state, out) = (scratch.path().join("state"), scratch.path().join("out"));
     let paths = format!("--tpm-state {} --out {}", state.display(), out.display());
     let arguments = ["attest"].into_iter().chain(arguments.split_whitespace());
@@ -52,16 +52,16 @@ fn cases() -> Vec<String> {
 
 /// Attests a machine and cross-checks its event log with tpm2-tools and swtpm's command log.
 fn attest_and_cross_check(arguments: &str) -> anyhow::Result<Attestation> {
-    let scratch = Scratch::new()?;
+    let scratch = TempDir::new()?;
     let command_log = scratch.path().join("diary");
-    let attestation = xtask_attest::attest_shaped(&options(arguments, &scratch), |mut shape| {
+    let attestation = xtask_attest::attest_with(&options(arguments, &scratch), |mut shape| {
         if let Some(tpm) = &mut shape.tpm {
             tpm.log_file = Some(command_log.clone());
         }
         shape
     })?;
     let judgement = &attestation.judgement;
-    ensure!(judgement.holds(), "{:#}", judgement.to_json());
+    ensure!(judgement.is_ok(), "{:#}", judgement.to_json());
     let computed = tools::replay(&attestation.files)?;
     let logged = diary::read(&command_log)?;
     let log = EventLog::parse(&attestation.evidence.log)?;
@@ -93,7 +93,7 @@ fn third_party_tools_accept_quote_and_log_and_all_is_as_built() {
 
 #[test]
 fn no_changed_byte_of_a_machines_quote_is_accepted() {
-    let scratch = Scratch::new().unwrap();
+    let scratch = TempDir::new().unwrap();
     let attestation = xtask_attest::attest(&options("", &scratch)).unwrap();
     let changes = tampering::every_changed_byte_is_refused(&attestation.evidence).unwrap();
     assert!(changes > 700, "{changes}");
@@ -101,7 +101,7 @@ fn no_changed_byte_of_a_machines_quote_is_accepted() {
 
 #[test]
 fn a_quote_is_rejected_for_another_nonce() {
-    let scratch = Scratch::new().unwrap();
+    let scratch = TempDir::new().unwrap();
     let attestation =
         xtask_attest::attest(&options("--nonce 00112233445566778899", &scratch)).unwrap();
     assert_eq!(attestation.evidence.nonce.len(), 10);
@@ -135,7 +135,7 @@ fn a_changed_byte_of_the_kernel_is_found_and_named() {
         (KernelSection::ReadOnlyData, "kernel-code"),
         (KernelSection::Data, "kernel-data"),
     ] {
-        let scratch = Scratch::new().unwrap();
+        let scratch = TempDir::new().unwrap();
         let mut options = options("", &scratch);
         options.kernel = Some(spoiled_kernel::write(&built, section, scratch.path()).unwrap());
         let (named, verdict) = difference(&options).unwrap();
@@ -150,7 +150,7 @@ fn a_changed_byte_of_the_kernel_is_found_and_named() {
 #[test]
 fn a_changed_byte_of_the_kernel_in_an_image_is_found_by_the_firmware_too() {
     let built = kernel::ensure(Build::Release).unwrap();
-    let scratch = Scratch::new().unwrap();
+    let scratch = TempDir::new().unwrap();
     let mut options = options("--boot uefi", &scratch);
     let corrupted = spoiled_kernel::write(&built, KernelSection::ReadOnlyData, scratch.path());
     options.kernel = Some(corrupted.unwrap());
@@ -163,7 +163,7 @@ fn a_changed_byte_of_the_kernel_in_an_image_is_found_by_the_firmware_too() {
     assert_eq!(different, ["kernel-code", "kernel-file"]);
 }
 
-fn file(scratch: &Scratch, name: &str, content: &[u8]) -> PathBuf {
+fn file(scratch: &TempDir, name: &str, content: &[u8]) -> PathBuf {
     let path = scratch.path().join(name);
     fs::write(&path, content).unwrap();
     path
@@ -175,7 +175,7 @@ fn a_changed_byte_of_the_ram_disk_is_found_and_named() {
         (&b"keymap=de\n"[..], &b"keymap=fr\n"[..]),
         (b"\x1f\x8b binary \xff", b"\x1f\x8b binarz \xff"),
     ] {
-        let scratch = Scratch::new().unwrap();
+        let scratch = TempDir::new().unwrap();
         let mut options = options("", &scratch);
         options.initrd = Some(file(&scratch, "expected", expected));
         options.boot_initrd = Some(file(&scratch, "booted", booted));
@@ -186,7 +186,7 @@ fn a_changed_byte_of_the_ram_disk_is_found_and_named() {
 
 #[test]
 fn a_changed_letter_of_the_command_line_is_found_and_named() {
-    let scratch = Scratch::new().unwrap();
+    let scratch = TempDir::new().unwrap();
     let mut options = options("", &scratch);
     options.cmdline = "log=info".to_string();
     options.boot_cmdline = Some("log=warn".to_string());
@@ -195,7 +195,7 @@ fn a_changed_letter_of_the_command_line_is_found_and_named() {
 
 #[test]
 fn a_changed_token_is_found_and_neither_token_leaks() {
-    let scratch = Scratch::new().unwrap();
+    let scratch = TempDir::new().unwrap();
     let mut options = options("", &scratch);
     options.cmdline = "token=correct-horse".to_string();
     options.boot_cmdline = Some("token=another-horse".to_string());
@@ -230,7 +230,7 @@ fn call(arguments: &[&str], out: &Path) -> anyhow::Result<(Option<i32>, Value)> 
 
 #[test]
 fn the_command_exits_with_0_only_if_all_checks_pass() {
-    let scratch = Scratch::new().unwrap();
+    let scratch = TempDir::new().unwrap();
     let (status, document) = call(&["--nonce", "c0ffee"], scratch.path()).unwrap();
     assert_eq!(
         (status, &document["ok"]),

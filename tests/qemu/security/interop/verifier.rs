@@ -2,33 +2,33 @@
 
 use rayos_tests::form;
 use rayos_tests::tpm::{diary, stand_in, tampering};
-use xtask::workspace::Scratch;
+use xtask::workspace::TempDir;
 use xtask_attest::bank::Bank;
 use xtask_attest::event_log::EventLog;
 use xtask_attest::evidence::Evidence;
-use xtask_attest::golden::Measured;
-use xtask_attest::judgement::{Judgement, Verdict};
+use xtask_attest::golden::MeasuredValue;
+use xtask_attest::judgement::{Appraisal, Verdict};
 use xtask_attest::tools;
 
 const NONCE: [u8; 32] = [0x5a; 32];
 
-fn verify(evidence: &Evidence) -> Judgement {
-    let scratch = Scratch::new().unwrap();
+fn verify(evidence: &Evidence) -> Appraisal {
+    let scratch = TempDir::new().unwrap();
     let files = evidence.write(scratch.path()).unwrap();
-    Judgement::of(evidence, &files, &stand_in::golden()).unwrap()
+    Appraisal::of(evidence, &files, &stand_in::golden()).unwrap()
 }
 
 #[test]
 fn evidence_from_independent_tools_is_accepted() {
-    let state = Scratch::new().unwrap();
+    let state = TempDir::new().unwrap();
     let (evidence, _tools) = stand_in::evidence(state.path(), None, &NONCE).unwrap();
     let judgement = verify(&evidence);
-    assert!(judgement.holds(), "{judgement:?}");
+    assert!(judgement.is_ok(), "{judgement:?}");
 }
 
 #[test]
 fn every_changed_byte_of_a_quote_is_refused() {
-    let state = Scratch::new().unwrap();
+    let state = TempDir::new().unwrap();
     let (evidence, _tools) = stand_in::evidence(state.path(), None, &NONCE).unwrap();
     let changes = tampering::every_changed_byte_is_refused(&evidence).unwrap();
     assert!(changes > 700, "{changes}");
@@ -36,7 +36,7 @@ fn every_changed_byte_of_a_quote_is_refused() {
 
 #[test]
 fn four_readers_agree_on_the_registers_of_every_bank() {
-    let scratch = Scratch::new().unwrap();
+    let scratch = TempDir::new().unwrap();
     let state = scratch.path().join("state");
     let diary = scratch.path().join("diary");
     let (evidence, tools) = stand_in::evidence(&state, Some(&diary), &NONCE).unwrap();
@@ -70,7 +70,7 @@ fn matters(at: usize) -> bool {
 
 #[test]
 fn a_log_with_a_changed_bit_is_rejected() {
-    let state = Scratch::new().unwrap();
+    let state = TempDir::new().unwrap();
     let (evidence, _tools) = stand_in::evidence(state.path(), None, &NONCE).unwrap();
     let bytes: Vec<usize> = (0..evidence.log.len()).filter(|at| matters(*at)).collect();
     let step = if form::is_long() { 1 } else { 11 };
@@ -78,19 +78,19 @@ fn a_log_with_a_changed_bit_is_rejected() {
         let mut changed = evidence.clone();
         changed.log[at] ^= 1 << (at % 8);
         let judgement = verify(&changed);
-        assert!(!judgement.holds(), "byte {at} does not matter");
+        assert!(!judgement.is_ok(), "byte {at} does not matter");
     }
 }
 
 #[test]
 fn a_mismatch_with_the_build_is_named_and_the_evidence_stays_valid() {
-    let state = Scratch::new().unwrap();
+    let state = TempDir::new().unwrap();
     let (evidence, _tools) = stand_in::evidence(state.path(), None, &NONCE).unwrap();
-    let scratch = Scratch::new().unwrap();
+    let scratch = TempDir::new().unwrap();
     let files = evidence.write(scratch.path()).unwrap();
     let mut golden = stand_in::golden();
-    golden.0[2].measured = Measured::Text("sha256=bb bytes=7".to_string());
-    let judgement = Judgement::of(&evidence, &files, &golden).unwrap();
+    golden.0[2].measured = MeasuredValue::Text("sha256=bb bytes=7".to_string());
+    let judgement = Appraisal::of(&evidence, &files, &golden).unwrap();
     assert!(judgement.checks.iter().all(|check| check.problem.is_none()));
     let different: Vec<_> = judgement
         .items

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use rayos_tests::panic_report::PanicReport;
 use rayos_tests::{form, screen};
-use xtask::qemu::{Boot, Machine, Shape};
+use xtask::qemu::{Boot, Machine, QemuConfig};
 use xtask::session::{PROMPT, Terminal};
 
 const BOOT_WITHIN: Duration = Duration::from_secs(180);
@@ -22,7 +22,7 @@ struct Rig {
 
 impl Rig {
     fn new(boot: Boot, settings: &str) -> anyhow::Result<Rig> {
-        let shape = Shape::new(boot).setting(settings);
+        let shape = QemuConfig::new(boot).setting(settings);
         let mut terminal = Terminal::boot(&shape, BOOT_WITHIN)?;
         terminal.expect(PROMPT, BOOT_WITHIN)?;
         let name = format!("{boot:?}").to_lowercase();
@@ -72,9 +72,9 @@ fn consoles_are_independent(boot: Boot) -> anyhow::Result<()> {
         "the serial line's typing is on the screen:\n{shown}"
     );
     ensure!(
-        rig.terminal.unread().is_empty(),
+        rig.terminal.unread_output().is_empty(),
         "the screen's typing is on the serial line: {:?}",
-        rig.terminal.unread()
+        rig.terminal.unread_output()
     );
 
     rig.type_on_serial_line("\r")?;

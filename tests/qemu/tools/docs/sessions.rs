@@ -7,8 +7,8 @@ use clap::{Args, FromArgMatches};
 use rayos_sim::scenario::is_match;
 use rayos_tests::book::Block;
 use rayos_tests::{shown, xtask_binary};
-use xtask::session::{Failure, Session};
-use xtask::shape_options::ShapeOptions;
+use xtask::session::{Session, SessionError};
+use xtask::shape_options::MachineOptions;
 
 use super::{COMMAND_WITHIN, assert_no_problems, blocks};
 
@@ -52,7 +52,7 @@ fn repeat(block: &Block) -> anyhow::Result<()> {
     if !greeting.is_empty() {
         check_greeting(options.context("a greeting follows a command")?, &greeting)?;
     }
-    let shape = parse_options(options.unwrap_or(""))?.equipped_shape()?;
+    let shape = parse_options(options.unwrap_or(""))?.machine_with_devices()?;
     let mut session = Session::boot(&shape)?;
     for exchange in &exchanges {
         let real = answer(&mut session, exchange)?;
@@ -86,7 +86,7 @@ fn answer(session: &mut Session, exchange: &Exchange) -> anyhow::Result<String> 
         .any(|line| line.starts_with("panic: "));
     if shows_panic {
         match session.wait_until_ready(PANIC_WITHIN) {
-            Err(Failure::Panicked { report, .. }) => text.push_str(&report.replace('\r', "")),
+            Err(SessionError::Panicked { report, .. }) => text.push_str(&report.replace('\r', "")),
             Err(failure) => bail!(failure),
             Ok(()) => bail!("the kernel does not panic"),
         }
@@ -115,11 +115,11 @@ fn check_greeting(options: &str, greeting: &[String]) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn parse_options(options: &str) -> anyhow::Result<ShapeOptions> {
-    let command = ShapeOptions::augment_args(clap::Command::new("run"));
+fn parse_options(options: &str) -> anyhow::Result<MachineOptions> {
+    let command = MachineOptions::augment_args(clap::Command::new("run"));
     let words = ["run".to_string()].into_iter().chain(words(options));
     let matches = command.try_get_matches_from(words)?;
-    Ok(ShapeOptions::from_arg_matches(&matches)?)
+    Ok(MachineOptions::from_arg_matches(&matches)?)
 }
 
 /// Splits at whitespace, except within single quotes.

@@ -16,7 +16,7 @@ impl Client {
         let address = ([10, 78, 0, host], 80).into();
         let stream = poll::until("the guest to answer ARP", WITHIN, || {
             // Linux gives up on a neighbour after three seconds, and the guest may still be booting.
-            lab.within(|| match TcpStream::connect_timeout(&address, WITHIN) {
+            lab.in_namespace(|| match TcpStream::connect_timeout(&address, WITHIN) {
                 Err(error) if error.kind() == ErrorKind::HostUnreachable => Ok(None),
                 result => Ok(Some(result?)),
             })
@@ -39,7 +39,7 @@ impl Client {
     pub fn request_during(&mut self, from: &mut Node, command: &str) -> Result<()> {
         let (mut count, mut longest) = (self.get()?, Duration::ZERO);
         std::thread::scope(|scope| {
-            let moving = scope.spawn(|| from.attempt(command));
+            let moving = scope.spawn(|| from.try_run(command));
             while !moving.is_finished() {
                 let begun = Instant::now();
                 count += 1;
@@ -55,7 +55,7 @@ impl Client {
 }
 
 /// Boots `N` nodes, each with its first NIC on the lab's bridge and its second on a private bridge.
-pub fn cluster<const N: usize>(system: System, settings: &str) -> Result<(Lab, [Node; N])> {
+pub fn cluster<const N: usize>(system: GuestOs, settings: &str) -> Result<(Lab, [Node; N])> {
     let lab = Lab::new()?;
     lab.add_address("10.78.0.1")?;
     // The host's default address clashes with that of the first node.
@@ -64,7 +64,7 @@ pub fn cluster<const N: usize>(system: System, settings: &str) -> Result<(Lab, [
     lab.namespace()
         .ip("link add lan up type bridge mcast_snooping 0")?;
     let boot = |node: u8| {
-        let mut shape = Shape::new(Boot::Pvh)
+        let mut shape = QemuConfig::new(Boot::Pvh)
             .cores(1)
             .memory_mib(384)
             .in_namespace(lab.namespace().file());
@@ -73,9 +73,9 @@ pub fn cluster<const N: usize>(system: System, settings: &str) -> Result<(Lab, [
             lab.namespace().add_tap(&tap)?;
             lab.namespace()
                 .ip(&format!("link set {tap} master {bridge}"))?;
-            shape = shape.virtio(Device::network(
+            shape = shape.with_device(Device::network(
                 &format!("net{port}"),
-                Backend::Tap(tap),
+                NetBackend::Tap(tap),
                 &format!("52:54:00:00:0{port}:0{node}"),
             ));
         }
@@ -93,7 +93,7 @@ pub fn cluster<const N: usize>(system: System, settings: &str) -> Result<(Lab, [
 
 #[test]
 fn a_web_server_is_cloned_saved_and_moved_with_its_disk_and_connections() -> Result<()> {
-    let (lab, [mut first, mut second]) = cluster(System::Small, "")?;
+    let (lab, [mut first, mut second]) = cluster(GuestOs::Small, "")?;
     first.run_all(&[
         "storage create web block 8M",
         "scalability zone create shop",
@@ -111,7 +111,7 @@ fn a_web_server_is_cloned_saved_and_moved_with_its_disk_and_connections() -> Res
     first.run_all(&["compress level fast", "compress run"])?;
     for host in 10..13 {
         let begun = Instant::now();
-        first.ask(&format!("vm clone web copy mac=0200000000{host:02x}"))?;
+        first.run(&format!("vm clone web copy mac=0200000000{host:02x}"))?;
         first.expect_log("copy", "address")?;
         assert_eq!(Client::connect(&lab, host)?.get()?, 2);
         println!("a clone answers after {:?}", begun.elapsed());
@@ -127,7 +127,7 @@ fn a_web_server_is_cloned_saved_and_moved_with_its_disk_and_connections() -> Res
     ])?;
     assert_eq!(Client::connect(&lab, 9)?.get()?, 2);
     first.run_in_guest("web", "write 3")?;
-    first.ask("vm kill web")?;
+    first.run("vm kill web")?;
     first.expect_error("vm restore web web", "no complete snapshot")?;
     first.expect_error("vm restore web spoilt", "damaged")?;
     first.run_all(&["vm restore web saved", "scalability rule add web deny GPU"])?;
@@ -139,8 +139,8 @@ fn a_web_server_is_cloned_saved_and_moved_with_its_disk_and_connections() -> Res
         "storage create web block 1M",
     ])?;
     first.expect_error("vm migrate web 2", "already")?;
-    second.ask("storage delete web")?;
-    first.ask("compress run")?;
+    second.run("storage delete web")?;
+    first.run("compress run")?;
     client.request_during(&mut first, "vm migrate web 2")?;
     first.expect_nothing_left()?;
     second.expect("scalability policies web", "deny GPU")?;
@@ -166,19 +166,19 @@ fn a_web_server_is_cloned_saved_and_moved_with_its_disk_and_connections() -> Res
 fn an_idle_machine_still_answers_after_its_memory_was_compressed() -> Result<()> {
     let lab = Lab::new()?;
     lab.add_address("10.78.0.1")?;
-    let mut node = Node::boot(lab.shape().cores(1), System::Small)?;
+    let mut node = Node::boot(lab.machine().cores(1), GuestOs::Small)?;
     node.start(
         "web",
         &format!("{SMALL} mac=020000000009 cmdline=subnet=10.78.0.0"),
     )?;
     node.expect_log("web", "address")?;
-    node.ask("compress level best")?;
+    node.run("compress level best")?;
     let mut clients = Vec::new();
     // Vary the delay, so that some frames arrive during compression on both fast and slow hosts.
     for delay_ms in [10, 20, 40, 80, 160, 320] {
         std::thread::scope(|scope| {
-            let compressing = scope.spawn(|| node.ask("compress run").map(drop));
-            poll::hold(Duration::from_millis(delay_ms));
+            let compressing = scope.spawn(|| node.run("compress run").map(drop));
+            poll::prolong_fault(Duration::from_millis(delay_ms));
             clients.push(Client::connect(&lab, 9)?);
             compressing.join().expect("it does not panic")
         })?;

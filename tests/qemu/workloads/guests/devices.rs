@@ -6,9 +6,9 @@ use super::*;
 
 #[test]
 fn devices_serve_honest_drivers_and_outlast_hostile_ones() -> Result<()> {
-    let mut node = Node::with_disk(with_screen(shape()), System::Small, 64 << 20)?;
+    let mut node = Node::with_disk(with_screen(shape()), GuestOs::Small, 64 << 20)?;
     for name in ["good", "evil"] {
-        node.ask(&format!("storage create {name} block 8M"))?;
+        node.run(&format!("storage create {name} block 8M"))?;
         node.start(name, &format!("{SMALL} disk={name} display=320x200"))?;
         node.expect_log(name, "/24")?;
     }
@@ -17,7 +17,7 @@ fn devices_serve_honest_drivers_and_outlast_hostile_ones() -> Result<()> {
     attack(&mut node)?;
     assert_eq!(node.run_in_guest("good", "read")?, "7");
     assert_eq!(node.run_in_guest("good", "write 8")?, "written");
-    node.ask("threat respond quarantine vm:evil")?;
+    node.run("threat respond quarantine vm:evil")?;
     node.expect("vm list | match evil", "paused")?;
     node.run_all(&["threat respond kill vm:evil", "vm type good exit"])?;
     node.expect_nothing_left()?;
@@ -60,16 +60,16 @@ fn use_devices(node: &mut Node) -> Result<()> {
         node.run_in_guest("good", "random")?,
         node.run_in_guest("good", "random")?
     );
-    node.ask("vm type good ask")?;
+    node.run("vm type good ask")?;
     node.expect_log("good", "type a line")?;
-    node.ask("vm type good by virtio")?;
+    node.run("vm type good by virtio")?;
     node.expect_log("good", "ask: by virtio.")?;
     node.expect("device audit", "by virtio")?;
     node.press("f12")?;
     node.expect_pixels([0x12, 0x34, 0x56], |count| count == 320 * 200)?;
     node.press("a")?;
     node.expect_log("good", "key 30")?;
-    node.ask("vm display")?;
+    node.run("vm display")?;
     screen::wait_for_text(
         node.session.machine().context("no machine")?,
         &["uptime", "rayos>"],
@@ -77,7 +77,7 @@ fn use_devices(node: &mut Node) -> Result<()> {
         WITHIN,
     )?;
     for mib in [10, 16] {
-        node.ask(&format!("vm balloon good {mib}"))?;
+        node.run(&format!("vm balloon good {mib}"))?;
         node.expect(
             "vm stats good",
             &format!("\"reserved_bytes\":{}", mib << 20),
@@ -107,9 +107,9 @@ fn deny_devices(node: &mut Node) -> Result<()> {
         ("limit gpu-queue 0", "draw"),
     ];
     for (rule, line) in denials {
-        node.ask(&format!("scalability rule add good {rule}"))?;
+        node.run(&format!("scalability rule add good {rule}"))?;
         assert_eq!(node.run_in_guest("good", line)?, "IoError", "{rule}");
-        node.ask("scalability rule remove good 1")?;
+        node.run("scalability rule remove good 1")?;
     }
     node.run_all(&[
         "scalability rule add good deny INPUT",
@@ -126,18 +126,18 @@ fn attack(node: &mut Node) -> Result<()> {
     let count = if form::is_long() { 100_000 } else { 1000 };
     let address = node.expect_log("good", "address ")?;
     let address = address.split('/').next().unwrap_or_default();
-    node.ask(&format!("vm type evil hostile {count}"))?;
+    node.run(&format!("vm type evil hostile {count}"))?;
     poll::until("the end of the attack", 8 * WITHIN, || {
         node.press("c")?;
         node.ping(address)?;
         assert_eq!(node.run_in_guest("good", "read")?, "7");
         ensure!(
-            node.attempt("vm stats evil")?.1.contains("running"),
+            node.try_run("vm stats evil")?.1.contains("running"),
             "{}",
-            node.attempt("vm logs evil 2")?.1
+            node.try_run("vm logs evil 2")?.1
         );
         Ok(node
-            .attempt("vm logs evil 999 | match survived")?
+            .try_run("vm logs evil 999 | match survived")?
             .1
             .contains("survived.")
             .then_some(()))
@@ -154,12 +154,12 @@ fn attack(node: &mut Node) -> Result<()> {
         7
     );
     node.expect("threat events | match device-errors", "vm:evil")?;
-    assert!(!node.attempt("threat events")?.1.contains("vm:good"));
-    node.ask("vm type evil fault")?;
+    assert!(!node.try_run("threat events")?.1.contains("vm:good"));
+    node.run("vm type evil fault")?;
     node.expect("vm list", "triple fault")?;
     node.expect("vm start evil", "started")?;
     node.expect_log("evil", "/24")?;
     assert_eq!(node.run_in_guest("evil", "fill")?, "128 chunks");
-    node.ask("vm type evil spin")?;
+    node.run("vm type evil spin")?;
     node.ping(address)
 }

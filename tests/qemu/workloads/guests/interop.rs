@@ -4,7 +4,7 @@ use std::io::Write;
 use std::net::TcpStream;
 
 use rayos_tests::{form, screen};
-use xtask::linux::MARKER;
+use xtask::linux::INIT_MARKER;
 use xtask::serve_once::serve_once;
 
 use super::copies::{Client, cluster};
@@ -17,19 +17,19 @@ const QUIET: &str = "'cmdline=console=ttyS0 quiet cryptomgr.notests'";
 fn a_stock_linux_boots_answers_and_leaves_nothing() -> Result<()> {
     let mut node = Node::boot(
         shape().cores(if form::is_long() { 3 } else { 2 }),
-        System::Debian,
+        GuestOs::Debian,
     )?;
-    node.ask("storage create files block 16M")?;
+    node.run("storage create files block 16M")?;
     node.start("one", &format!("{LINUX} {QUIET} cpus=2 disk=files"))?;
-    node.expect_log("one", MARKER)?;
-    node.ask("vm type one 'echo $(nproc) of $(uname -s), $(head -c 99 /dev/hwrng | wc -c) >/dev/hvc0; sleep 1'")?;
+    node.expect_log("one", INIT_MARKER)?;
+    node.run("vm type one 'echo $(nproc) of $(uname -s), $(head -c 99 /dev/hwrng | wc -c) >/dev/hvc0; sleep 1'")?;
     node.expect_log("one", "2 of Linux, 99\",\"/ #")?;
     fetch_and_ping(&mut node, "one")?;
-    node.ask("vm type one 'mke2fs -b 4096 -F /dev/vda; mount -t ext4 /dev/vda /mnt; echo kept $((6 * 7)) > /mnt/a; umount /mnt; echo status $?'")?;
+    node.run("vm type one 'mke2fs -b 4096 -F /dev/vda; mount -t ext4 /dev/vda /mnt; echo kept $((6 * 7)) > /mnt/a; umount /mnt; echo status $?'")?;
     node.expect_log("one", "status 0")?;
 
-    println!("{}", node.attempt("vm clone one two")?.1);
-    node.ask("vm type two '/connect again; mount -t ext4 /dev/vda /mnt; cat /mnt/a'")?;
+    println!("{}", node.try_run("vm clone one two")?.1);
+    node.run("vm type two '/connect again; mount -t ext4 /dev/vda /mnt; cat /mnt/a'")?;
     node.expect_log("two", "kept 42")?;
     fetch_and_ping(&mut node, "two")?;
     node.run_all(&["vm kill two", "vm balloon one 112M"])?;
@@ -41,28 +41,30 @@ fn a_stock_linux_boots_answers_and_leaves_nothing() -> Result<()> {
             "vm kill one",
             "vm restore one saved",
         ])?;
-        node.ask("vm type one 'sleep 10; echo woke $?'")?;
+        node.run("vm type one 'sleep 10; echo woke $?'")?;
         node.expect_log("one", "woke 0")?;
-        node.ask("vm type one reboot -f")?;
-        node.expect_log("one", MARKER)?;
+        node.run("vm type one reboot -f")?;
+        node.expect_log("one", INIT_MARKER)?;
     }
-    node.ask("vm stop one")?;
+    node.run("vm stop one")?;
     node.expect("vm list", "powered off")?;
     node.expect_nothing_left()
 }
 
 #[test]
 fn a_person_reaches_the_shell_of_linux_by_telnet() -> Result<()> {
-    if form::skips("it boots one more Linux; `cargo xtask test --interop --long` runs it") {
+    if form::skip_unless_long(
+        "it boots one more Linux; `cargo xtask test --interop --long` runs it",
+    ) {
         return Ok(());
     }
-    let (lab, [mut node, _]) = cluster(System::Debian, "")?;
+    let (lab, [mut node, _]) = cluster(GuestOs::Debian, "")?;
     node.start(
         "one",
         &format!("{LINUX} 'cmdline=console=ttyS0 quiet telnet=1 address=10.78.0.9/24'"),
     )?;
-    node.expect_log("one", MARKER)?;
-    let mut stream = lab.within(|| {
+    node.expect_log("one", INIT_MARKER)?;
+    let mut stream = lab.in_namespace(|| {
         Ok(TcpStream::connect_timeout(
             &([10, 78, 0, 9], 23).into(),
             WITHIN,
@@ -75,29 +77,29 @@ fn a_person_reaches_the_shell_of_linux_by_telnet() -> Result<()> {
 /// Compresses and moves the guest's pages, on which the rest of the test then runs.
 fn compress(node: &mut Node) -> Result<()> {
     let level = std::env::var("RAYOS_LEVEL").unwrap_or("fast".into());
-    node.ask("vm type one 'md5sum /bin/busybox >/sum; echo summed $?'")?;
+    node.run("vm type one 'md5sum /bin/busybox >/sum; echo summed $?'")?;
     node.expect_log("one", "summed 0")?;
     node.run_all(&["vm pause one", &format!("compress level {level}")])?;
-    let (run, status) = (node.ask("compress run")?, node.ask("compress")?);
+    let (run, status) = (node.run("compress run")?, node.run("compress")?);
     let saved = status.number("compression", "original_bytes")?
         - status.number("compression", "pool_bytes")?;
     let percent = 100 * saved / (4096 * run.number("pages", "seen")?);
     println!(
         "{percent}% saved: {:?} {}",
         run.fields("pages")?,
-        node.attempt("compress stats")?.1
+        node.try_run("compress stats")?.1
     );
     ensure!(percent >= 40);
-    node.ask("vm resume one")?;
-    ensure!(node.ask("mem defrag")?.number("pages", "moved")? > 0);
-    node.ask("vm type one 'md5sum -c /sum; echo intact $?'")?;
+    node.run("vm resume one")?;
+    ensure!(node.run("mem defrag")?.number("pages", "moved")? > 0);
+    node.run("vm type one 'md5sum -c /sum; echo intact $?'")?;
     node.expect_log("one", "intact 0").map(drop)
 }
 
 /// Checks that the guest has its own address on the node's network.
 fn fetch_and_ping(node: &mut Node, name: &str) -> Result<()> {
     let (port, _) = serve_once(b"a page for a guest".to_vec())?;
-    node.ask(&format!(
+    node.run(&format!(
         "vm type {name} 'wget -q -O - http://10.0.2.2:{port}/'"
     ))?;
     node.expect_log(name, "a page for a guest")?;
@@ -107,14 +109,14 @@ fn fetch_and_ping(node: &mut Node, name: &str) -> Result<()> {
 
 #[test]
 fn the_display_shows_the_console_of_linux_and_a_drawing() -> Result<()> {
-    if form::skips(
+    if form::skip_unless_long(
         "it fetches Debian's generic kernel; `cargo xtask test --interop --long` runs it",
     ) {
         return Ok(());
     }
-    let mut node = Node::boot(with_screen(shape()), System::Graphical)?;
+    let mut node = Node::boot(with_screen(shape()), GuestOs::Graphical)?;
     node.start("one", &format!("{LINUX} mem=192 display=1024x768 'cmdline=console=ttyS0 quiet cryptomgr.notests pci=off'"))?;
-    node.expect_log("one", MARKER)?;
+    node.expect_log("one", INIT_MARKER)?;
     node.press("f12")?;
     screen::type_line(node.session.machine().context("no machine")?, "paint")?;
     let drawn = node.expect_pixels([255, 64, 1], |count| count >= 128);
@@ -128,10 +130,10 @@ fn the_display_shows_the_console_of_linux_and_a_drawing() -> Result<()> {
 #[test]
 fn linux_moves_while_it_serves() -> Result<()> {
     const SERVER: &str = r#"while read a && read b; do printf "HTTP/1.1 200 OK\nContent-Length: 11\n\n%10d\n" $((n += 1)); done"#;
-    if form::skips("it takes a minute; `cargo xtask test --interop --long` runs it") {
+    if form::skip_unless_long("it takes a minute; `cargo xtask test --interop --long` runs it") {
         return Ok(());
     }
-    let (lab, [mut first, mut second]) = cluster(System::Debian, "")?;
+    let (lab, [mut first, mut second]) = cluster(GuestOs::Debian, "")?;
     first.start(
         "web",
         &format!(
@@ -145,27 +147,29 @@ fn linux_moves_while_it_serves() -> Result<()> {
     ])?;
     let mut client = poll::until("the server", WITHIN, || Ok(Client::connect(&lab, 9).ok()))?;
     client.request_during(&mut first, "vm migrate web 2")?;
-    second.ask("vm stop web")?;
+    second.run("vm stop web")?;
     first.expect_nothing_left()
 }
 
 #[test]
 fn a_network_with_nat_gives_linux_an_address_a_name_and_a_way_out() -> Result<()> {
-    if form::skips("it boots one more Linux; `cargo xtask test --interop --long` runs it") {
+    if form::skip_unless_long(
+        "it boots one more Linux; `cargo xtask test --interop --long` runs it",
+    ) {
         return Ok(());
     }
-    let mut node = Node::boot(shape(), System::Debian)?;
+    let mut node = Node::boot(shape(), GuestOs::Debian)?;
     node.run_all(&["network create web --nat", "network mirror web on"])?;
     node.start(
         "one",
         "kernel=vmlinuz initrd=initrd net=web 'cmdline=console=ttyS0 quiet'",
     )?;
-    node.expect_log("one", MARKER)?;
+    node.expect_log("one", INIT_MARKER)?;
     node.ping("10.88.0.2")?;
-    node.ask("vm type one 'nslookup one.web.internal'")?;
+    node.run("vm type one 'nslookup one.web.internal'")?;
     node.expect_log("one", "Address: 10.88.0.2")?;
     let (port, _serving) = serve_once(vec![b'x'; 345_678])?;
-    node.ask(&format!(
+    node.run(&format!(
         "vm type one 'wget -q -O - http://10.0.2.2:{port}/ | wc -c'"
     ))?;
     node.expect_log("one", "345678")?;

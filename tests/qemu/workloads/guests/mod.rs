@@ -13,10 +13,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::poll;
-use xtask::guest::{self, DISK_BYTES, System};
-use xtask::qemu::devices::{Backend, Device, Role};
-use xtask::qemu::{Boot, Shape};
-use xtask::workspace::Scratch;
+use xtask::guest::{self, DISK_BYTES, GuestOs};
+use xtask::qemu::devices::{Device, DeviceKind, NetBackend};
+use xtask::qemu::{Boot, QemuConfig};
+use xtask::workspace::TempDir;
 
 const WITHIN: Duration = Duration::from_secs(180);
 const SMALL: &str = "kernel=vmlinuz mem=16 net=eth0";
@@ -24,8 +24,8 @@ const SMALL: &str = "kernel=vmlinuz mem=16 net=eth0";
 /// A node whose disk has the files of a guest.
 struct Node {
     shell: Guest,
-    shape: Shape,
-    scratch: Scratch,
+    shape: QemuConfig,
+    scratch: TempDir,
 }
 
 impl Deref for Node {
@@ -42,31 +42,31 @@ impl DerefMut for Node {
     }
 }
 
-fn shape() -> Shape {
-    Shape::new(Boot::Pvh)
+fn shape() -> QemuConfig {
+    QemuConfig::new(Boot::Pvh)
         .memory_mib(512)
-        .virtio(Device::user_network())
+        .with_device(Device::user_network())
 }
 
-fn with_screen(shape: Shape) -> Shape {
+fn with_screen(shape: QemuConfig) -> QemuConfig {
     shape
-        .virtio(Device::new("gpu0", Role::Display))
-        .virtio(Device::new("keyboard0", Role::Keyboard))
+        .with_device(Device::new("gpu0", DeviceKind::Display))
+        .with_device(Device::new("keyboard0", DeviceKind::Keyboard))
 }
 
 impl Node {
-    fn boot(shape: Shape, system: System) -> Result<Self> {
+    fn boot(shape: QemuConfig, system: GuestOs) -> Result<Self> {
         Self::with_disk(shape, system, DISK_BYTES)
     }
 
-    fn with_disk(shape: Shape, system: System, bytes: u64) -> Result<Self> {
-        let scratch = Scratch::new()?;
+    fn with_disk(shape: QemuConfig, system: GuestOs, bytes: u64) -> Result<Self> {
+        let scratch = TempDir::new()?;
         let image = scratch.path().join("disk.img");
-        guest::make(system, scratch.path())?;
+        guest::write_files(system, scratch.path())?;
         guest::make_disk(&image, bytes, scratch.path(), shape.build, &[])?;
-        let shape = shape.virtio(Device::disk(image));
+        let shape = shape.with_device(Device::disk(image));
         let mut shell = Guest::boot_plain(&shape)?;
-        shell.expect_files()?;
+        shell.wait_for_file_system()?;
         Ok(Self {
             shell,
             shape,
@@ -77,7 +77,7 @@ impl Node {
     fn run_all(&mut self, commands: &[&str]) -> Result<()> {
         commands
             .iter()
-            .try_for_each(|command| self.ask(command).map(drop))
+            .try_for_each(|command| self.run(command).map(drop))
     }
 
     fn start(&mut self, name: &str, options: &str) -> Result<()> {
@@ -91,10 +91,10 @@ impl Node {
     fn expect(&mut self, command: &str, text: &str) -> Result<String> {
         let mut output = String::new();
         let found = poll::until(&format!("{text:?} in {command}"), WITHIN, || {
-            output = self.attempt(command)?.1;
+            output = self.try_run(command)?.1;
             Ok(output.rsplit_once(text).map(|(_, rest)| rest.to_string()))
         });
-        found.with_context(|| format!("{output}{:?}", self.attempt("vm list")))
+        found.with_context(|| format!("{output}{:?}", self.try_run("vm list")))
     }
 
     fn expect_log(&mut self, name: &str, text: &str) -> Result<String> {
@@ -104,9 +104,9 @@ impl Node {
     /// Sends a command to the guest program and returns its response.
     fn run_in_guest(&mut self, name: &str, line: &str) -> Result<String> {
         // Send a marker first, so that an earlier response is not mistaken for this one.
-        self.ask(&format!("vm type {name} mark"))?;
+        self.run(&format!("vm type {name} mark"))?;
         self.expect(&format!("vm logs {name} 1"), "unknown command.")?;
-        self.ask(&format!("vm type {name} {line}"))?;
+        self.run(&format!("vm type {name} {line}"))?;
         poll::until(line, WITHIN, || {
             let rest = self.expect(&format!("vm logs {name} 1"), &format!("{line}: "))?;
             Ok(rest.split_once('.').map(|(answer, _)| answer.into()))
@@ -114,7 +114,7 @@ impl Node {
     }
 
     fn numbers(&mut self, command: &str, table: &str, column: &str) -> Result<Vec<u64>> {
-        self.ask(command)?.numbers(table, column)
+        self.run(command)?.numbers(table, column)
     }
 
     fn ping(&mut self, address: &str) -> Result<()> {
@@ -131,7 +131,7 @@ impl Node {
             "BLOCK_TENANT_REQUESTS_MAX",
             "INPUT_TENANT_EVENTS_MAX",
         ];
-        for (name, used) in self.usage()? {
+        for (name, used) in self.limit_usage()? {
             ensure!(
                 used == 0 || !held.contains(&&*name),
                 "{used} of {name} are left"

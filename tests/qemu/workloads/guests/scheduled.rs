@@ -18,7 +18,7 @@ fn hosting_node(node: &mut Node) -> Result<usize> {
 
 #[test]
 fn a_machine_is_placed_migrates_in_a_drain_and_is_replaced_when_its_node_dies() -> Result<()> {
-    let (lab, mut nodes) = cluster::<3>(System::Small, "founders=3")?;
+    let (lab, mut nodes) = cluster::<3>(GuestOs::Small, "founders=3")?;
     let web = format!("schedule vm web {SMALL} mac=020000000009 cmdline=subnet=10.78.0.0");
     nodes[0].expect(&web, "\"ok\":true")?;
     nodes[0].run_all(&[
@@ -44,7 +44,7 @@ fn a_machine_is_placed_migrates_in_a_drain_and_is_replaced_when_its_node_dies() 
     nodes[second].expect_error("vm migrate web-1 1", "belongs to the scheduler")?;
 
     let count = client.get()?;
-    let (_, output) = nodes[0].attempt(&format!("schedule drain {}", second + 1))?;
+    let (_, output) = nodes[0].try_run(&format!("schedule drain {}", second + 1))?;
     ensure!(
         output.contains("draining") && !output.contains("replaced"),
         "{output}"
@@ -66,6 +66,6 @@ fn a_machine_is_placed_migrates_in_a_drain_and_is_replaced_when_its_node_dies() 
     println!("its replacement answers after {:?}", begun.elapsed());
     nodes[third].qmp().resume()?;
     nodes[third].expect_nothing_left()?;
-    nodes[last].ask("schedule remove web")?;
+    nodes[last].run("schedule remove web")?;
     nodes[last].expect_nothing_left()
 }

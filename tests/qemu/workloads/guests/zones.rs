@@ -8,10 +8,10 @@ use super::*;
 
 #[test]
 fn sixty_four_machines_follow_their_zones_and_come_back_after_a_reboot() -> Result<()> {
-    let mut node = Node::boot(shape().memory_mib(2048), System::Small)?;
-    node.ask("scalability zone create z1")?;
+    let mut node = Node::boot(shape().memory_mib(2048), GuestOs::Small)?;
+    node.run("scalability zone create z1")?;
     for zone in 2..=16 {
-        node.ask(&format!("scalability zone create z{zone} z{}", zone / 2))?;
+        node.run(&format!("scalability zone create z{zone} z{}", zone / 2))?;
     }
     let begun = Instant::now();
     for number in 100..164 {
@@ -35,15 +35,15 @@ fn sixty_four_machines_follow_their_zones_and_come_back_after_a_reboot() -> Resu
     node.expect_error("vm create more kernel=k", "too many")?;
     node.expect_error("scalability zone create more", "too many")?;
 
-    node.ask("vm pause m100")?;
+    node.run("vm pause m100")?;
     let filters = if form::is_long() { 2047 } else { 513 };
     for port in 1..=filters {
-        node.ask(&format!(
+        node.run(&format!(
             "scalability rule add z{} filter deny tcp port {port}",
             port % 16 + 1
         ))?;
     }
-    node.ask("vm resume m100")?;
+    node.run("vm resume m100")?;
     node.expect(
         "log warn",
         &format!("m100 missed changes 1 to {};", filters - 512),
@@ -54,7 +54,7 @@ fn sixty_four_machines_follow_their_zones_and_come_back_after_a_reboot() -> Resu
     ])?;
     println!("{}", node.expect("scalability", "\"machines_behind\":0,")?);
     assert_eq!(
-        node.attempt("scalability vms")?.1.matches("NET|").count(),
+        node.try_run("scalability vms")?.1.matches("NET|").count(),
         4
     );
     node.ping("10.0.2.111")?;
@@ -65,7 +65,7 @@ fn sixty_four_machines_follow_their_zones_and_come_back_after_a_reboot() -> Resu
         "poweroff",
     ])?;
 
-    node.session.wait_for_end(WITHIN)?;
+    node.session.wait_for_exit(WITHIN)?;
     node.shell = Guest::boot_plain(&node.shape)?;
     node.expect(
         "scalability",
@@ -75,22 +75,22 @@ fn sixty_four_machines_follow_their_zones_and_come_back_after_a_reboot() -> Resu
         ),
     )?;
     node.expect_error("net ping 10.0.2.111 1", "0 received")?;
-    node.ask("scalability rule remove m111 1")?;
+    node.run("scalability rule remove m111 1")?;
     ping_all(&mut node)
 }
 
 /// Time is counted in instructions, so the load of the host does not matter.
 #[test]
 fn a_machine_over_its_quotas_costs_its_neighbour_less_than_a_tenth() -> Result<()> {
-    if form::skips("it counts instructions; `cargo xtask test --long` runs it") {
+    if form::skip_unless_long("it counts instructions; `cargo xtask test --long` runs it") {
         return Ok(());
     }
     let mut node = Node::boot(
-        shape().cores(1).device(&["-icount", "shift=1,sleep=on"]),
-        System::Small,
+        shape().cores(1).qemu_args(&["-icount", "shift=1,sleep=on"]),
+        GuestOs::Small,
     )?;
     for name in ["good", "greedy"] {
-        node.ask(&format!("storage create {name} block 8M"))?;
+        node.run(&format!("storage create {name} block 8M"))?;
         node.start(
             name,
             &format!("{SMALL} disk={name} display=320x200 cmdline=subnet=10.9.9.0"),
@@ -105,7 +105,7 @@ fn a_machine_over_its_quotas_costs_its_neighbour_less_than_a_tenth() -> Result<(
         "gpu-memory 64K",
     ];
     for quota in quotas {
-        node.ask(&format!("scalability rule add greedy limit {quota}"))?;
+        node.run(&format!("scalability rule add greedy limit {quota}"))?;
     }
     let work = |node: &mut Node| -> Result<Vec<f64>> {
         Ok(node
@@ -114,17 +114,17 @@ fn a_machine_over_its_quotas_costs_its_neighbour_less_than_a_tenth() -> Result<(
             .map(str::parse)
             .collect::<Result<_, _>>()?)
     };
-    node.ask("vm pause greedy")?;
+    node.run("vm pause greedy")?;
     let alone = work(&mut node)?;
     node.run_all(&["vm resume greedy", "vm type greedy greedy"])?;
-    let tenant = node.ask("vm stats greedy")?.number("machine", "tenant")?;
+    let tenant = node.run("vm stats greedy")?.number("machine", "tenant")?;
     poll::until("a denial of each quota", WITHIN, || {
         let denied = node.numbers(&format!("device quota {tenant}"), "quotas", "denied")?;
         Ok((denied.iter().filter(|count| **count > 0).count() == quotas.len()).then_some(()))
     })?;
     println!("sums, reads, frames: {alone:?} alone");
     println!("{:?} beside the greedy machine", work(&mut node)?);
-    node.ask("scalability rule add greedy limit cpu 2")?;
+    node.run("scalability rule add greedy limit cpu 2")?;
     let beside = work(&mut node)?;
     println!("{beside:?} when that has 2 % of the core");
     assert!(
@@ -138,17 +138,17 @@ fn a_machine_over_its_quotas_costs_its_neighbour_less_than_a_tenth() -> Result<(
 
 #[test]
 fn a_virtual_processor_runs_in_its_real_time_task() -> Result<()> {
-    let mut node = Node::boot(shape(), System::Small)?;
+    let mut node = Node::boot(shape(), GuestOs::Small)?;
     node.run_all(&[
         "rt isolate 1",
         "rt create task --vm small --policy sporadic --budget 5ms",
     ])?;
-    node.ask("storage create small block 8M")?;
+    node.run("storage create small block 8M")?;
     node.start("small", &format!("{SMALL} disk=small"))?;
     node.expect_log("small", "address")?;
     node.run_in_guest("small", "write 1")?;
     node.expect("io stats", "real-time")?;
-    node.ask("vm type small spin")?;
+    node.run("vm type small spin")?;
     crate::sched::real_time::wait_for_counter(&mut node, "task", "throttled", 100)?;
     node.run_all(&["rt delete task", "vm pause small"])
 }

@@ -7,13 +7,13 @@ use anyhow::{Context, ensure};
 use rayos_base::digest::{Hex, sha256};
 use rayos_sim::{hostile, programs};
 use rayos_tests::lab::blank_image;
-use rayos_tests::lab::containers::{Node, compiled};
+use rayos_tests::lab::containers::{ContainerNode, compile_module};
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::{form, poll};
 use xtask::compile;
 use xtask::qemu::devices::Device;
-use xtask::qemu::{Boot, Shape};
-use xtask::workspace::Scratch;
+use xtask::qemu::{Boot, QemuConfig};
+use xtask::workspace::TempDir;
 
 use crate::storage::files::fetch;
 
@@ -27,36 +27,36 @@ const ENDS: [(&str, &str); 3] = [
 
 /// A cell of the container's row in `containers`.
 fn column(guest: &mut Guest, name: &str, column: &str) -> anyhow::Result<String> {
-    let report = guest.ask("containers")?;
+    let report = guest.run("containers")?;
     let value = report.cell("containers", "name", name, column)?;
     Ok(value.as_str().context("not a text")?.to_string())
 }
 
 #[test]
 fn a_compiled_program_that_fails_harms_nobody() -> anyhow::Result<()> {
-    let scratch = Scratch::new()?;
+    let scratch = TempDir::new()?;
     let mut codes = Vec::new();
     let mut digests = Vec::new();
     for name in ENDS.map(|(name, _)| name).into_iter().chain(["spin"]) {
         let module = programs::compile(name).map_err(anyhow::Error::msg)?;
-        let compiled = compiled(&scratch, name, &module)?;
+        let compiled = compile_module(&scratch, name, &module)?;
         codes.push((name, fs::read(&compiled.path)?));
         digests.push(compiled.setting.replace("native=", ""));
     }
     let image = blank_image(&scratch, 64)?;
-    let shape = Shape::new(Boot::Pvh)
+    let shape = QemuConfig::new(Boot::Pvh)
         .setting(&format!("native={}", digests.join(",")))
-        .virtio(Device::disk(image))
-        .virtio(Device::user_network());
+        .with_device(Device::disk(image))
+        .with_device(Device::user_network());
     let mut guest = Guest::boot_plain(&shape)?;
     guest.format_disk()?;
     for (name, code) in &codes {
         fetch(&mut guest, &format!("{name}.native"), code)?;
     }
     // An endless program runs alongside the others.
-    guest.ask("containers run spin.native")?;
+    guest.run("containers run spin.native")?;
     for (name, end) in ENDS {
-        guest.ask(&format!("containers run {name}.native"))?;
+        guest.run(&format!("containers run {name}.native"))?;
         let ended = poll::until(&format!("the end of {name}"), WITHIN, || {
             let ending = column(&mut guest, name, "ending")?;
             Ok((!ending.is_empty()).then_some(ending))
@@ -65,7 +65,7 @@ fn a_compiled_program_that_fails_harms_nobody() -> anyhow::Result<()> {
         ensure!(column(&mut guest, name, "engine")? == "native");
     }
     ensure!(column(&mut guest, "spin", "state")? == "running");
-    guest.ask("containers stop spin")?;
+    guest.run("containers stop spin")?;
     // Code whose digest is not trusted.
     fetch(
         &mut guest,
@@ -97,14 +97,14 @@ const COUNTING: &str = "(local f64 i64) (loop (br_if 0 (f64.eq
 
 #[test]
 fn preempted_programs_keep_their_registers_and_can_be_stopped() -> anyhow::Result<()> {
-    let scratch = Scratch::new()?;
+    let scratch = TempDir::new()?;
     let codes = ENDLESS
         .iter()
-        .map(|(name, body)| compiled(&scratch, name, &hostile::module(body)));
-    let mut node = Node::boot_compiled(&codes.collect::<Result<Vec<_>, _>>()?)?;
+        .map(|(name, body)| compile_module(&scratch, name, &hostile::module(body)));
+    let mut node = ContainerNode::boot_compiled(&codes.collect::<Result<Vec<_>, _>>()?)?;
     node.run("tree", "often", "")?;
     for _ in form::cases(vec![(); 20], || vec![(); 300]) {
-        node.guest.ask("containers restart often")?;
+        node.guest.run("containers restart often")?;
     }
     let mut areas = Vec::new();
     for _ in 0..2 {
@@ -113,14 +113,17 @@ fn preempted_programs_keep_their_registers_and_can_be_stopped() -> anyhow::Resul
         }
         for (name, _) in ENDLESS {
             poll::until(&format!("many slices of {name}"), WITHIN, || {
-                Ok((node.cell(name, "busy_ns")?.as_u64() > Some(100_000_000)).then_some(()))
+                Ok(
+                    (node.container_field(name, "busy_ns")?.as_u64() > Some(100_000_000))
+                        .then_some(()),
+                )
             })?;
-            node.guest.ask(&format!("containers stop {name}"))?;
-            node.guest.ask(&format!("containers remove {name}"))?;
+            node.guest.run(&format!("containers stop {name}"))?;
+            node.guest.run(&format!("containers remove {name}"))?;
         }
         areas.extend(
             node.guest
-                .usage()?
+                .limit_usage()?
                 .into_iter()
                 .find(|it| it.0 == "PROGRAM_AREAS_MAX"),
         );
@@ -152,27 +155,28 @@ fn stand_in_compiler(code: &[u8]) -> anyhow::Result<Vec<u8>> {
 
 #[test]
 fn cached_code_is_measured_and_used_only_if_this_node_made_it() -> anyhow::Result<()> {
-    let (scratch, module) = (Scratch::new()?, hostile::module(""));
-    let own = compiled(&scratch, "hello", &module)?.path;
-    let compiler = compiled(&scratch, "compiler", &stand_in_compiler(&fs::read(&own)?)?)?;
+    let (scratch, module) = (TempDir::new()?, hostile::module(""));
+    let own = compile_module(&scratch, "hello", &module)?.path;
+    let compiler = compile_module(&scratch, "compiler", &stand_in_compiler(&fs::read(&own)?)?)?;
     let settings = compiler
         .setting
         .replace("native=", "disk-key=correct-horse compiler=");
-    let mut node = Node::boot_with("native", &settings, &[own.with_extension("wasm")])?;
+    let mut node = ContainerNode::boot_with("native", &settings, &[own.with_extension("wasm")])?;
     node.put_file("compiler.bin", &fs::read(compiler.path)?)?;
-    let foreign = fs::read(compiled(&scratch, "evil", &hostile::module("unreachable"))?.path)?;
+    let foreign =
+        fs::read(compile_module(&scratch, "evil", &hostile::module("unreachable"))?.path)?;
     let path = format!("images/{}.code", Hex(&sha256(&[&module])));
     node.put_file(&path, &[foreign, vec![0; 16]].concat())?;
     for (name, is_cached) in [("first", false), ("second", true)] {
         node.cut_power()?;
         node.run("hello", name, "")?;
         ensure!(node.wait_for_exit(name)? == "exited");
-        let (_, log) = node.guest.attempt("log | match compiler")?;
+        let (_, log) = node.guest.try_run("log | match compiler")?;
         let is_logged = ["not from this node", " bytes"].map(|it| log.contains(it));
         ensure!(is_logged == [!is_cached; 2], "{log}");
-        let (_, events) = node.guest.attempt("tpm log")?;
+        let (_, events) = node.guest.try_run("tpm log")?;
         ensure!(
-            events.contains(&compile::setting("code sha256", &fs::read(&own)?)),
+            events.contains(&compile::trust_setting("code sha256", &fs::read(&own)?)),
             "{events}"
         );
     }

@@ -11,7 +11,7 @@ use std::{fs, thread};
 use anyhow::{Context, anyhow, ensure};
 use rayos_tests::form;
 use xtask::demo::Demo;
-use xtask::workspace::Scratch;
+use xtask::workspace::TempDir;
 use xtask::{compile, examples, migratable};
 
 const ENGINES: [&str; 2] = ["interpreted", "compiled"];
@@ -31,7 +31,7 @@ fn boot_with(program: &Path) -> anyhow::Result<Demo> {
 /// Waits until exactly `count` containers exist and are ready, none on node `excluded`. Returns the first one's node.
 fn wait_until_ready(demo: &mut Demo, count: usize, excluded: u8) -> anyhow::Result<u8> {
     let mut node = None;
-    demo.until("the containers are ready", |demo| {
+    demo.wait_until("the containers are ready", |demo| {
         let rows = demo.rows("schedule containers")?;
         node = rows.first().and_then(|it| it["node"].as_u64());
         Ok(rows.len() == count
@@ -67,7 +67,7 @@ impl History {
     fn wait_for_heartbeats(&self, demo: &mut Demo) -> anyhow::Result<()> {
         let length = || self.0.lock().unwrap().len();
         let wanted = length() + 10;
-        demo.until("the witness beats", |_| Ok(length() >= wanted))
+        demo.wait_until("the witness beats", |_| Ok(length() >= wanted))
             .map(drop)
     }
 
@@ -90,7 +90,7 @@ impl History {
 #[test]
 fn an_exclusive_container_never_runs_twice_when_it_migrates_or_its_node_fails() -> anyhow::Result<()>
 {
-    let (scratch, history) = (Scratch::new()?, History::default());
+    let (scratch, history) = (TempDir::new()?, History::default());
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let (port, recorder) = (listener.local_addr()?.port().to_string(), history.clone());
     thread::spawn(move || recorder.record(listener));
@@ -103,30 +103,30 @@ fn an_exclusive_container_never_runs_twice_when_it_migrates_or_its_node_fails() 
     let run = |engine| format!("schedule run {engine} --name one --connect 10.0.2.2:{port}");
     for engine in ENGINES {
         // The service is not exclusive, so a busy host cannot cause a restart through a lost lease.
-        demo.ask(&run(engine))?;
+        demo.run(&run(engine))?;
         let node = wait_until_ready(demo, 1, 0)?;
         history.wait_for_heartbeats(demo)?;
         let starts = history.starts();
         print!(
             "{engine}: {}",
-            demo.ask(&format!("schedule migrate one {}", node % 3 + 1))?
+            demo.run(&format!("schedule migrate one {}", node % 3 + 1))?
         );
         history.wait_for_heartbeats(demo)?;
         ensure!(
             history.starts() == starts,
             "{engine}: it has lost its count"
         );
-        demo.ask("schedule remove one")?;
+        demo.run("schedule remove one")?;
         wait_until_ready(demo, 0, 0)?;
     }
-    demo.ask(&format!("{} --exclusive", run("compiled")))?;
+    demo.run(&format!("{} --exclusive", run("compiled")))?;
     for is_crash in form::cases(vec![false, true], || [false, true].repeat(3)) {
         fail_its_node(demo, is_crash)?;
         history.wait_for_heartbeats(demo)?;
     }
     ensure!(!history.shows_two_at_once(), "{:?}", history.0);
-    demo.ask("schedule scale one 2")?;
-    demo.until("the history shows two when there are two", |_| {
+    demo.run("schedule scale one 2")?;
+    demo.wait_until("the history shows two when there are two", |_| {
         Ok(history.shows_two_at_once())
     })?;
     Ok(())
@@ -135,8 +135,8 @@ fn an_exclusive_container_never_runs_twice_when_it_migrates_or_its_node_fails() 
 /// Kills the container's node or cuts it off, waits for the replacement, and brings the node back.
 fn fail_its_node(demo: &mut Demo, is_crash: bool) -> anyhow::Result<()> {
     let node = wait_until_ready(demo, 1, 0)?;
-    demo.until("all nodes have the image", |demo| {
-        Ok(!demo.ask("schedule why one | json")?.contains("false"))
+    demo.wait_until("all nodes have the image", |demo| {
+        Ok(!demo.run("schedule why one | json")?.contains("false"))
     })?;
     let began = Instant::now();
     demo.at = node % 3 + 1;
@@ -154,7 +154,7 @@ fn fail_its_node(demo: &mut Demo, is_crash: bool) -> anyhow::Result<()> {
     if is_crash {
         demo.cluster.start(&[node])?;
     }
-    demo.until("the node is back", |demo| {
+    demo.wait_until("the node is back", |demo| {
         Ok(demo
             .rows("schedule nodes")?
             .iter()
@@ -193,20 +193,20 @@ fn run_client(
 
 #[test]
 fn a_web_server_pauses_for_at_most_100_ms_and_keeps_its_connection() -> anyhow::Result<()> {
-    if form::skips("the pause of migrations is measured on a quiet host") {
+    if form::skip_unless_long("the pause of migrations is measured on a quiet host") {
         return Ok(());
     }
-    let scratch = Scratch::new()?;
+    let scratch = TempDir::new()?;
     let demo = &mut boot_with(&examples::build("examples/counter.c", scratch.path())?)?;
     let mut slowest = Duration::ZERO;
     for (engine, mebibytes) in ENGINES.iter().flat_map(|it| [(it, 1), (it, 4)]).rev() {
-        demo.ask(&format!(
+        demo.run(&format!(
             "schedule run {engine} --name one --expose 80 --memory 5M -- {mebibytes}"
         ))?;
         let first = wait_until_ready(demo, 1, 0)?;
         let stream = TcpStream::connect((
             "127.0.0.1",
-            demo.cluster.port(1, 8000).context("the mesh's port")?,
+            demo.cluster.host_port(1, 8000).context("the mesh's port")?,
         ))?;
         stream.set_read_timeout(Some(Duration::from_secs(60)))?;
         let (mut count, mut pauses, mut waits) = (0, Vec::new(), Vec::new());
@@ -215,7 +215,7 @@ fn a_web_server_pauses_for_at_most_100_ms_and_keeps_its_connection() -> anyhow::
             let is_over = AtomicBool::new(false);
             waits.push(thread::scope(|scope| {
                 let client = scope.spawn(|| run_client(&stream, &mut count, &is_over));
-                let answer = demo.ask(&format!("schedule migrate one {node}"));
+                let answer = demo.run(&format!("schedule migrate one {node}"));
                 is_over.store(true, Relaxed);
                 answer.and(client.join().unwrap())
             })?);
@@ -231,7 +231,7 @@ fn a_web_server_pauses_for_at_most_100_ms_and_keeps_its_connection() -> anyhow::
             "{engine}, {mebibytes} MiB, {count} requests: pauses {pauses:.0?}, slowest requests {waits:.0?}"
         );
         slowest = pauses.into_iter().fold(slowest, Duration::max);
-        demo.ask("schedule remove one")?;
+        demo.run("schedule remove one")?;
         wait_until_ready(demo, 0, 0)?;
     }
     ensure!(
@@ -243,7 +243,7 @@ fn a_web_server_pauses_for_at_most_100_ms_and_keeps_its_connection() -> anyhow::
 
 #[test]
 fn hundreds_of_containers_are_placed_at_once() -> anyhow::Result<()> {
-    if form::skips("the rate of placements is measured on a quiet host") {
+    if form::skip_unless_long("the rate of placements is measured on a quiet host") {
         return Ok(());
     }
     let demo = &mut Demo::boot("")?;
@@ -252,20 +252,20 @@ fn hundreds_of_containers_are_placed_at_once() -> anyhow::Result<()> {
         rayos_sim::programs::compile("web").map_err(|why| anyhow!(why))?,
     )?;
     for service in 0..12 {
-        demo.ask(&format!(
+        demo.run(&format!(
             "schedule run one --name s{service} --expose 80 --memory 64K"
         ))?;
     }
     wait_until_ready(demo, 12, 0)?;
     let began = Instant::now();
     for service in 0..12 {
-        demo.ask(&format!("schedule scale s{service} 30"))?;
+        demo.run(&format!("schedule scale s{service} 30"))?;
     }
     for (what, command, column) in [
         ("placed", "schedule nodes", "containers"),
         ("ready", "schedule status", "ready"),
     ] {
-        demo.until(what, |demo| {
+        demo.wait_until(what, |demo| {
             Ok(demo
                 .rows(command)?
                 .iter()

@@ -91,7 +91,7 @@ fn tamper(lab: &Lab, digest: &str, change: fn(&mut Vec<u8>)) -> anyhow::Result<(
 }
 
 fn expect(guest: &mut Guest, line: &str, text: &str) -> anyhow::Result<()> {
-    let (_, output) = guest.attempt(&format!("containers {line}"))?;
+    let (_, output) = guest.try_run(&format!("containers {line}"))?;
     ensure!(output.contains(text), "{line}: {output}");
     Ok(())
 }
@@ -117,8 +117,8 @@ fn start_servers(lab: &Lab) -> anyhow::Result<[Server; 2]> {
             &record,
         ],
     )?;
-    registry.expect("listening on", WITHIN)?;
-    names.expect("started", WITHIN)?;
+    registry.wait_for_log("listening on", WITHIN)?;
+    names.wait_for_log("started", WITHIN)?;
     Ok([registry, names])
 }
 
@@ -139,7 +139,7 @@ fn pull(lab: &Lab, guest: &mut Guest, module: &[u8]) -> anyhow::Result<()> {
     let image = "registry.test:5000/team/dial";
     let pinned = entry["digest"].as_str().unwrap_or_default();
     let stored = digest(module).replace(':', " ");
-    guest.ask(&format!(
+    guest.run(&format!(
         "containers create {image}:1 --connect registry.test:5000"
     ))?;
     expect(guest, "exec dial registry.test 5000", "200 OK")?;
@@ -209,8 +209,8 @@ fn log_in(lab: &Lab, guest: &mut Guest, module: &[u8]) -> anyhow::Result<()> {
         ),
     )?;
     let mut registry = Server::start(lab, "private", "docker-registry", ["serve", &config])?;
-    registry.expect("listening on", WITHIN)?;
-    let listener = lab.within(|| Ok(TcpListener::bind((HOST, 5002))?))?;
+    registry.wait_for_log("listening on", WITHIN)?;
+    let listener = lab.in_namespace(|| Ok(TcpListener::bind((HOST, 5002))?))?;
     std::thread::spawn(move || {
         listener.incoming().take(2).try_for_each(|stream| {
             let (mut stream, mut request) = (stream?, [0; 4096]);
@@ -250,7 +250,7 @@ fn serve(lab: &Lab, guest: &mut Guest, module: &[u8]) -> anyhow::Result<()> {
     )?;
     let upload = || put(lab, &format!("{node}/images/more"), TOKEN, module);
     upload()?;
-    guest.ask("cap standing api none")?;
+    guest.run("cap standing api none")?;
     ensure!(upload().is_err_and(|error| error.to_string().contains("permission denied")));
     Ok(())
 }
@@ -263,7 +263,7 @@ fn an_image_is_pulled_only_if_it_matches_its_digest() -> anyhow::Result<()> {
     // A 256 KiB custom section makes the module larger than any buffer on the path.
     module.extend([0, 0x80, 0x80, 0x10]);
     module.extend((0..1 << 18).map(|index| (index % 251) as u8));
-    let shape = lab.shape().setting("token=correct-horse");
+    let shape = lab.machine().setting("token=correct-horse");
     let mut guest = Guest::boot_with_disk(&lab, shape, 64)?;
     log_in(&lab, &mut guest, &module)?;
     pull(&lab, &mut guest, &module)?;

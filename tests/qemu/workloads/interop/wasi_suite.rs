@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, ensure};
 use rayos_kernel::config::limits::NATIVE_PROGRAMS_MAX;
 use rayos_tests::form;
-use rayos_tests::lab::containers::Node;
+use rayos_tests::lab::containers::ContainerNode;
 use serde_json::Value;
-use xtask::workspace::Scratch;
+use xtask::workspace::TempDir;
 
 /// Everything below a folder, parents first.
 fn walk(folder: &Path) -> anyhow::Result<Vec<PathBuf>> {
@@ -44,7 +44,7 @@ fn stripped(module: &[u8]) -> Vec<u8> {
 }
 
 /// Copies a test's files to a volume, and returns the option that mounts it.
-fn volume(node: &mut Node, root: &Path, name: &str) -> anyhow::Result<String> {
+fn volume(node: &mut ContainerNode, root: &Path, name: &str) -> anyhow::Result<String> {
     let mut paths = walk(root)?;
     // Skip hidden files such as `.keep`, which only git needs.
     paths.retain(|it| {
@@ -54,18 +54,18 @@ fn volume(node: &mut Node, root: &Path, name: &str) -> anyhow::Result<String> {
     if paths.is_empty() {
         return Ok(String::new());
     }
-    node.guest.ask(&format!("mkdir {name}"))?;
+    node.guest.run(&format!("mkdir {name}"))?;
     for path in paths {
         let to = Path::new(name).join(path.strip_prefix(root)?);
         match path.is_dir() {
-            true => drop(node.guest.ask(&format!("mkdir {}", to.display()))?),
+            true => drop(node.guest.run(&format!("mkdir {}", to.display()))?),
             false => node.put_file(&to.to_string_lossy(), &fs::read(&path)?)?,
         }
     }
     Ok(format!("--volume {name}:/"))
 }
 
-fn run_test(node: &mut Node, test: &Path, name: &str) -> anyhow::Result<()> {
+fn run_test(node: &mut ContainerNode, test: &Path, name: &str) -> anyhow::Result<()> {
     let wanted = fs::read_to_string(test.with_extension("json"));
     let wanted: Value = serde_json::from_str(wanted.as_deref().unwrap_or("{}"))?;
     let mut options = match wanted["root"].as_str() {
@@ -81,7 +81,7 @@ fn run_test(node: &mut Node, test: &Path, name: &str) -> anyhow::Result<()> {
     }
     node.run(name, name, &options)?;
     let (ending, stdout) = (node.wait_for_exit(name)?, node.logs(name)?);
-    node.guest.ask(&format!("containers remove {name}"))?;
+    node.guest.run(&format!("containers remove {name}"))?;
     let expected = match wanted["exit_code"].as_u64() {
         None | Some(0) => "exited".to_string(),
         Some(code) => format!("exit code {code}"),
@@ -101,14 +101,14 @@ fn run(engine: &'static str) -> anyhow::Result<()> {
         it.extension() == Some("wasm".as_ref()) && it.iter().any(|it| it == "wasm32-wasip1")
     });
     ensure!(!tests.is_empty(), "no tests below {}", folder.display());
-    let (scratch, mut passed, mut failures) = (Scratch::new()?, 0, Vec::new());
+    let (scratch, mut passed, mut failures) = (TempDir::new()?, 0, Vec::new());
     for batch in tests.chunks(NATIVE_PROGRAMS_MAX) {
         let mut files = Vec::new();
         for (index, test) in batch.iter().enumerate() {
             files.push(scratch.path().join(format!("test{index}.wasm")));
             fs::write(&files[index], stripped(&fs::read(test)?))?;
         }
-        let mut node = Node::boot(engine, &files)?;
+        let mut node = ContainerNode::boot(engine, &files)?;
         for (index, test) in batch.iter().enumerate() {
             let title = test.file_stem().context("no name")?.to_string_lossy();
             match run_test(&mut node, test, &format!("test{index}")) {

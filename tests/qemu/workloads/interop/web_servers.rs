@@ -6,11 +6,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use rayos_tests::lab::containers::{Node, TIMEOUT};
+use rayos_tests::lab::containers::{ContainerNode, TIMEOUT};
 use rayos_tests::lab::{GUEST, Lab};
 use rayos_tests::{form, poll};
 use xtask::examples;
-use xtask::workspace::Scratch;
+use xtask::workspace::TempDir;
 
 const LANGUAGES: [(&str, &str); 4] = [
     ("c", "C"),
@@ -57,7 +57,7 @@ fn request(port: u16) -> anyhow::Result<TcpStream> {
 
 /// Total requests per second, with one request always outstanding on each server.
 fn rate(lab: &Lab) -> anyhow::Result<f64> {
-    lab.within(|| {
+    lab.in_namespace(|| {
         let (begun, mut answered) = (Instant::now(), 0.0);
         let mut open = std::collections::VecDeque::new();
         for server in servers() {
@@ -77,14 +77,14 @@ fn rate(lab: &Lab) -> anyhow::Result<f64> {
 }
 
 /// Returns the servers' relative throughput while the offender runs, and the offender's run time in seconds.
-fn relative_throughput(node: &mut Node, name: &str) -> anyhow::Result<(f64, f64)> {
+fn relative_throughput(node: &mut ContainerNode, name: &str) -> anyhow::Result<(f64, f64)> {
     let (mut pairs, mut ran) = ([(0.0, 0.0); WINDOWS], 0.0);
     for (with, without) in &mut pairs {
         *without = rate(&node.lab)?;
         let begun = Instant::now();
-        node.guest.ask(&format!("containers resume {name}"))?;
+        node.guest.run(&format!("containers resume {name}"))?;
         *with = rate(&node.lab)?;
-        node.guest.ask(&format!("containers pause {name}"))?;
+        node.guest.run(&format!("containers pause {name}"))?;
         ran += begun.elapsed().as_secs_f64();
     }
     pairs.sort_by(|a, b| (a.0 / a.1).total_cmp(&(b.0 / b.1)));
@@ -97,23 +97,23 @@ fn relative_throughput(node: &mut Node, name: &str) -> anyhow::Result<(f64, f64)
 }
 
 /// Checks that a program that hogs `resource` is held to its limit; returns the servers' relative throughput.
-fn run_offender(node: &mut Node, resource: &str) -> anyhow::Result<f64> {
+fn run_offender(node: &mut ContainerNode, resource: &str) -> anyhow::Result<f64> {
     let begun = Instant::now();
     node.run(
         "greedy-c",
         resource,
         &format!("{LIMITS} --port {GREEDY_PORT} -- {resource}"),
     )?;
-    node.guest.ask(&format!("containers pause {resource}"))?;
+    node.guest.run(&format!("containers pause {resource}"))?;
     let before = begun.elapsed().as_secs_f64();
-    let stream = node.lab.within(|| request(GREEDY_PORT))?;
+    let stream = node.lab.in_namespace(|| request(GREEDY_PORT))?;
     let reader = std::io::BufReader::new(stream.try_clone()?);
     let download = thread::spawn(move || reader.bytes().map_while(Result::ok).count());
     let (ratio, ran) = relative_throughput(node, resource)?;
     stream.shutdown(Shutdown::Both)?;
     let bytes = download.join().ok().context("the client broke")? as f64;
     let busy = node
-        .cell(resource, "busy_ns")?
+        .container_field(resource, "busy_ns")?
         .as_f64()
         .context("no time")?
         / 1e9;
@@ -129,7 +129,7 @@ fn run_offender(node: &mut Node, resource: &str) -> anyhow::Result<f64> {
     };
     println!("{resource}: the offender got {got:.1} {unit}");
     ensure!(allowed.contains(&got), "{resource} is not held");
-    node.guest.ask(&format!("containers stop {resource}"))?;
+    node.guest.run(&format!("containers stop {resource}"))?;
     Ok(ratio)
 }
 
@@ -149,7 +149,7 @@ fn expect_in_browser(lab: &Lab, server: &Server) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn expect_policies(node: &mut Node) -> anyhow::Result<()> {
+fn expect_policies(node: &mut ContainerNode) -> anyhow::Result<()> {
     for Server {
         name,
         policy,
@@ -164,10 +164,13 @@ fn expect_policies(node: &mut Node) -> anyhow::Result<()> {
             "running"
         };
         poll::until(&format!("{name} to be {state}"), TIMEOUT, || {
-            Ok(node.cell(&name, "state").ok().filter(|it| it == state))
+            Ok(node
+                .container_field(&name, "state")
+                .ok()
+                .filter(|it| it == state))
         })?;
         if policy == "never" {
-            node.guest.ask(&format!("containers start {name}"))?;
+            node.guest.run(&format!("containers start {name}"))?;
         }
         ensure!(node.curl(port, "/", &[])?.contains(&page), "{name}");
     }
@@ -176,12 +179,12 @@ fn expect_policies(node: &mut Node) -> anyhow::Result<()> {
 
 #[test]
 fn twelve_servers_outlast_offenders_and_a_power_cut() -> anyhow::Result<()> {
-    if form::skips(
+    if form::skip_unless_long(
         "it fetches compilers and measures for minutes; `cargo xtask test --interop --long` runs it",
     ) {
         return Ok(());
     }
-    let scratch = Scratch::new()?;
+    let scratch = TempDir::new()?;
     let mut modules = vec![examples::build("tests/programs/greedy.c", scratch.path())?];
     for (extension, _) in LANGUAGES {
         modules.push(examples::build(
@@ -189,7 +192,7 @@ fn twelve_servers_outlast_offenders_and_a_power_cut() -> anyhow::Result<()> {
             scratch.path(),
         )?);
     }
-    let mut node = Node::boot("native", &modules)?;
+    let mut node = ContainerNode::boot("native", &modules)?;
     for Server {
         image,
         name,

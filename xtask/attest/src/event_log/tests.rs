@@ -43,7 +43,7 @@ fn a_register_is_the_hash_of_what_it_was_and_the_digest() {
     assert_eq!(log.banks, [Bank::Sha1, Bank::Sha256]);
     assert_eq!(log.events.len(), 2);
     assert_eq!(
-        log.events[1].own_text(),
+        log.events[1].rayos_text(),
         Some("kernel-code sha256=00 bytes=1")
     );
     let digest = Bank::Sha256.hash(&[b"rayos kernel-code sha256=00 bytes=1"]);

@@ -54,13 +54,13 @@ impl Log {
     }
 }
 
-fn golden() -> Golden {
-    let text = |name, pcr, text: &str| Expected {
+fn golden() -> GoldenValues {
+    let text = |name, pcr, text: &str| ExpectedMeasurement {
         name,
         pcr,
-        measured: Measured::Text(text.to_string()),
+        measured: MeasuredValue::Text(text.to_string()),
     };
-    Golden(vec![
+    GoldenValues(vec![
         text("kernel-code", 8, "sha256=aa bytes=1"),
         text("token", 4, "none"),
     ])
@@ -129,12 +129,12 @@ fn unexpected_events_are_reported() {
 fn a_file_that_firmware_measured_must_be_the_built_one_in_every_bank() {
     let digests = |content: &[u8]| Bank::ALL.map(|bank| (bank, bank.hash(&[content]))).to_vec();
     let built = digests(b"kernel");
-    let expected = Expected {
+    let expected = ExpectedMeasurement {
         name: KERNEL_FILE,
         pcr: 8,
-        measured: Measured::Digests(built.clone()),
+        measured: MeasuredValue::Digests(built.clone()),
     };
-    let golden = Golden(vec![expected]);
+    let golden = GoldenValues(vec![expected]);
     for lying in [None, Some(0), Some(3)] {
         let mut measured = built.clone();
         if let Some(index) = lying {

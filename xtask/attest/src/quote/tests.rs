@@ -28,21 +28,21 @@ fn a_quote_of_another_program_is_read() {
     let quote = Quote::parse(&message).unwrap();
     assert_eq!(quote.nonce, bytes(NONCE));
     assert_eq!(quote.selection, [(0x000b, (0..16).collect())]);
-    assert_eq!(quote.problem(&bytes(NONCE), &registers()), None);
+    assert_eq!(quote.find_mismatch(&bytes(NONCE), &registers()), None);
 }
 
 #[test]
 fn a_quote_is_only_about_its_own_nonce_and_registers() {
     let message = bytes(MESSAGE);
     let quote = Quote::parse(&message).unwrap();
-    let problem = quote.problem(b"another", &registers()).unwrap();
+    let problem = quote.find_mismatch(b"another", &registers()).unwrap();
     assert!(problem.contains("nonce"), "{problem}");
     let mut others = registers();
     others[15].1[31] = 1;
-    let problem = quote.problem(&bytes(NONCE), &others).unwrap();
+    let problem = quote.find_mismatch(&bytes(NONCE), &others).unwrap();
     assert!(problem.contains("other values"), "{problem}");
     others.pop();
-    let problem = quote.problem(&bytes(NONCE), &others).unwrap();
+    let problem = quote.find_mismatch(&bytes(NONCE), &others).unwrap();
     assert!(problem.contains("other registers"), "{problem}");
 }
 

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use xtask::namespace::Namespace;
-use xtask::workspace::Scratch;
+use xtask::workspace::TempDir;
 
 use super::comparison::{Bench, Comparison, Contender, Sample};
 use super::net::guest::GUEST;
@@ -38,7 +38,7 @@ struct System {
 type Measure = fn(&System, &mut Node, &Namespace) -> anyhow::Result<f64>;
 
 pub fn bench() -> anyhow::Result<Bench> {
-    let scratch = Scratch::new().context("cannot create a temporary directory")?;
+    let scratch = TempDir::new().context("cannot create a temporary directory")?;
     let modules = programs::modules(scratch.path())?;
     let rayos = Rc::new(RefCell::new(Node::boot_rayos(
         &modules,
@@ -163,7 +163,7 @@ fn start_many(system: &System, node: &mut Node, namespace: &Namespace) -> anyhow
     ports
         .clone()
         .try_for_each(|port| node.start_server(system.runtime, port))?;
-    namespace.within(|| ports.try_for_each(|port| first_answer(port).map(drop)))??;
+    namespace.run_inside(|| ports.try_for_each(|port| first_answer(port).map(drop)))??;
     let took = begun.elapsed();
     system
         .bytes_each
@@ -179,7 +179,7 @@ fn bytes_each(system: &System, _: &mut Node, _: &Namespace) -> anyhow::Result<f6
 fn start(system: &System, node: &mut Node, namespace: &Namespace) -> anyhow::Result<f64> {
     let begun = Instant::now();
     node.start_server(system.runtime, FIRST_PORT)?;
-    let answered = namespace.within(|| first_answer(FIRST_PORT))??;
+    let answered = namespace.run_inside(|| first_answer(FIRST_PORT))??;
     Ok((answered - begun).as_secs_f64())
 }
 

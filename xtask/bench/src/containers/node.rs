@@ -74,7 +74,7 @@ impl Node {
             .memory_mib(memory_mib)
             .setting(&format!("ip={GUEST}/{PREFIX_LEN} {token} {settings}"))
             .setting(&compile::trust_all(&codes))
-            .virtio(Device::disk(image.path()));
+            .with_device(Device::disk(image.path()));
         let mut guest = Guest::boot_rayos(shape)?;
         guest.format_disk()?;
         for ((name, _), code) in modules.iter().zip(&codes) {
@@ -95,11 +95,11 @@ impl Node {
 
     pub fn boot_linux(modules: &[(&str, PathBuf)]) -> anyhow::Result<(Node, Namespace)> {
         let namespace = network()?;
-        let linux = linux_guest::with_servers("containers", &[], SHELL, |root| {
+        let linux = linux_guest::linux_with_servers("containers", &[], SHELL, |root| {
             for (name, module) in modules {
                 fs::copy(module, root.join(format!("{name}.wasm")))?;
             }
-            programs::fill_linux(root)
+            programs::install_linux_programs(root)
         })?;
         let shape = shape(&namespace)
             .memory_mib(MEMORY_MIB)

@@ -27,7 +27,7 @@ pub fn modules(directory: &Path) -> anyhow::Result<Vec<(&'static str, PathBuf)>>
 }
 
 /// Puts the native programs into Linux's root.
-pub fn fill_linux(root: &Path) -> anyhow::Result<()> {
+pub fn install_linux_programs(root: &Path) -> anyhow::Result<()> {
     let sources = workspace::root().join("xtask/bench/src/containers");
     let library = examples::python_package(WASMTIME)?.join("wasmtime/linux-x86_64/_libwasmtime.so");
     linux::copy_with_libraries(root, &library)?;

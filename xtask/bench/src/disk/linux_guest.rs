@@ -25,7 +25,7 @@ done
 "#;
 
 pub fn prepare() -> anyhow::Result<linux::Guest> {
-    let modules = linux::with_hardware(linux::DISK_MODULES);
+    let modules = linux::with_hardware_drivers(linux::DISK_MODULES);
     linux::Guest::with_initramfs(|version| {
         linux::make_initramfs(
             "initramfs-disk",

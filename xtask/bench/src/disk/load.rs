@@ -89,7 +89,7 @@ fn rate_in_terse(output: &str) -> Option<f64> {
 }
 
 /// Checks that RayOS sees the fresh image as blank.
-pub fn check_rayos(guest: &mut Guest) -> anyhow::Result<()> {
+pub fn check_disk_is_blank(guest: &mut Guest) -> anyhow::Result<()> {
     // Without a confirmation code, this command formats nothing. It only waits until the disk has been probed.
     guest.run_rayos("storage format disk0", TIMEOUT)?;
     let document = guest.run_rayos("storage status", TIMEOUT)?;

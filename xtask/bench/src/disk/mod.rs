@@ -8,8 +8,8 @@ use std::cell::RefCell;
 use std::path::Path;
 use std::rc::Rc;
 
-use xtask::qemu::devices::{Device, Model};
-use xtask::qemu::{Boot, Shape};
+use xtask::qemu::devices::{Device, HardwareModel};
+use xtask::qemu::{Boot, QemuConfig};
 
 use super::comparison::{Bench, Comparison, Contender};
 use super::guest::Guest;
@@ -26,7 +26,7 @@ const FASTER: RatioTarget = RatioTarget::AtLeast(1.0);
 pub fn bench() -> anyhow::Result<Bench> {
     let ours = Image::in_cache("rayos.img", DISK_MIB)?;
     let mut rayos = Guest::boot_rayos(shape(ours.path()))?;
-    load::check_rayos(&mut rayos)?;
+    load::check_disk_is_blank(&mut rayos)?;
     rayos.pause()?;
     let guest = linux_guest::prepare()?;
     let theirs = Image::in_cache("linux.img", DISK_MIB)?;
@@ -49,7 +49,7 @@ pub fn bench() -> anyhow::Result<Bench> {
         unit: Unit::PerSecond("requests"),
         promise: FASTER,
     });
-    let device = Model::chosen_disk().map_or("virtio-blk-pci", |it| it.device);
+    let device = HardwareModel::disk_from_env().map_or("virtio-blk-pci", |it| it.device);
     Ok(Bench {
         name: "disk",
         notes: vec![
@@ -72,9 +72,9 @@ impl AsMut<Guest> for DiskGuest {
     }
 }
 
-fn shape(image: &Path) -> Shape {
-    Shape::new(Boot::Pvh)
+fn shape(image: &Path) -> QemuConfig {
+    QemuConfig::new(Boot::Pvh)
         .cores(1)
         .memory_mib(MEMORY_MIB)
-        .virtio(Device::disk(image))
+        .with_device(Device::disk(image))
 }

@@ -8,12 +8,12 @@ use std::time::Duration;
 use anyhow::ensure;
 use xtask::deadline::Deadline;
 use xtask::namespace::Namespace;
-use xtask::qemu::devices::{Backend, Device};
-use xtask::qemu::{Boot, Shape};
+use xtask::qemu::devices::{Device, NetBackend};
+use xtask::qemu::{Boot, QemuConfig};
 use xtask::{linux, process};
 
 use crate::guest::Guest;
-use crate::net::linux_guest::{MARKER, with_servers};
+use crate::net::linux_guest::{MARKER, linux_with_servers};
 
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 const RULES: u32 = 2048;
@@ -103,9 +103,9 @@ pub fn prepare_linux() -> anyhow::Result<linux::Guest> {
     let modules = [linux::SWITCH_MODULES, linux::FLOWTABLE_MODULES].concat();
     let commands = format!(
         "{}\n{LINUX_SETUP}\necho {MARKER}\nexec sleep 1000000",
-        linux::load_modules(&modules)
+        linux::insmod_script(&modules)
     );
-    with_servers(
+    linux_with_servers(
         "forward",
         &["/usr/sbin/ip", "/usr/sbin/nft"],
         &commands,
@@ -154,7 +154,7 @@ pub struct Forwarder {
 impl Forwarder {
     pub fn boot(way: ForwardingMode, linux: &linux::Guest) -> anyhow::Result<Forwarder> {
         let sides = [Namespace::new()?, Namespace::new()?];
-        let mut shape = Shape::new(Boot::Pvh)
+        let mut shape = QemuConfig::new(Boot::Pvh)
             .cores(if way == ForwardingMode::OwnCore { 2 } else { 1 })
             .in_namespace(sides[0].file());
         for card in 0..2 {
@@ -162,14 +162,14 @@ impl Forwarder {
             let (name, address) = (format!("net{card}"), format!("52:54:00:00:00:0{card}"));
             let device = if way == ForwardingMode::OwnCore {
                 sides[0].add_tap_with(&tap, "multi_queue")?;
-                Device::network(&name, Backend::QueuedTap(tap, 2), &address)
+                Device::network(&name, NetBackend::QueuedTap(tap, 2), &address)
                     .with_property("mq")
                     .with_property("rss")
             } else {
                 sides[0].add_tap(&tap)?;
-                Device::network(&name, Backend::Tap(tap), &address)
+                Device::network(&name, NetBackend::Tap(tap), &address)
             };
-            shape = shape.virtio(
+            shape = shape.with_device(
                 DISABLED_OFFLOADS
                     .iter()
                     .fold(device, |it, name| it.feature(name, false)),

@@ -52,8 +52,8 @@ fn bind(address: Ipv4Addr, port: u16) -> anyhow::Result<UdpSocket> {
 impl<'a> Traffic<'a> {
     /// Sends one reply per flow. A flowtable needs the reply, and a switch learns addresses from it.
     pub fn open(forwarder: &'a Forwarder, load: Load) -> anyhow::Result<Self> {
-        let sender = forwarder.sides[0].within(|| bind(Ipv4Addr::UNSPECIFIED, PORT))??;
-        let receiver = forwarder.sides[1].within(|| {
+        let sender = forwarder.sides[0].run_inside(|| bind(Ipv4Addr::UNSPECIFIED, PORT))??;
+        let receiver = forwarder.sides[1].run_inside(|| {
             for flow in (0..load.flows).map(target) {
                 let socket = bind(*flow.ip(), PORT)?;
                 sender.send_to(&[0], flow)?;
@@ -113,8 +113,9 @@ impl<'a> Traffic<'a> {
 
     /// The P99 one-way latency of the highest class while full-size frames flood the lowest class.
     pub fn latency(&self, per_second: f64, flood_per_second: f64) -> anyhow::Result<f64> {
-        let flooder = self.forwarder.sides[0].within(|| bind(Ipv4Addr::UNSPECIFIED, 0))??;
-        let _sink = self.forwarder.sides[1].within(|| bind(Ipv4Addr::UNSPECIFIED, PORT + 1))??;
+        let flooder = self.forwarder.sides[0].run_inside(|| bind(Ipv4Addr::UNSPECIFIED, 0))??;
+        let _sink =
+            self.forwarder.sides[1].run_inside(|| bind(Ipv4Addr::UNSPECIFIED, PORT + 1))??;
         sockopt::set_ip_tos(&flooder, LOWEST)?;
         sockopt::set_ip_tos(&self.sender, HIGHEST)?;
         sockopt::set_socket_recv_buffer_size_force(&self.receiver, 16 << 20)?;

@@ -8,7 +8,7 @@ use anyhow::{Context, ensure};
 use serde_json::json;
 use xtask::deadline::Deadline;
 use xtask::outcome::Outcome;
-use xtask::workspace::{self, Scratch};
+use xtask::workspace::{self, TempDir};
 use xtask::{examples, process};
 
 use crate::containers::node::{DISK_MIB, Node, Runtime};
@@ -24,7 +24,7 @@ const PORT: u16 = 20_000;
 const SETTINGS: &str = "heap-debug=trace store=open";
 
 pub fn command() -> anyhow::Result<ExitCode> {
-    let (scratch, target) = (Scratch::new()?, workspace::target().join("allocators"));
+    let (scratch, target) = (TempDir::new()?, workspace::target().join("allocators"));
     let modules = [(
         "handler",
         examples::build("examples/handler.c", scratch.path())?,

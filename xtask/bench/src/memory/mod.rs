@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use xtask::examples::{self, run_checked};
-use xtask::linux::{self, MARKER, ZRAM_MODULES};
-use xtask::qemu::{Boot, Shape};
-use xtask::workspace::{self, Scratch};
+use xtask::linux::{self, INIT_MARKER, ZRAM_MODULES};
+use xtask::qemu::{Boot, QemuConfig};
+use xtask::workspace::{self, TempDir};
 
 use super::comparison::{Bench, Comparison, Contender};
 use super::containers::node::{DISK_MIB, Node};
@@ -38,7 +38,7 @@ while read -r line; do eval "$line"; echo '<done>'; done"#;
 type Measure = fn(&mut Guest) -> anyhow::Result<f64>;
 
 pub fn bench() -> anyhow::Result<Bench> {
-    let scratch = Scratch::new()?;
+    let scratch = TempDir::new()?;
     let modules = [("pages", examples::build(PAGES_SOURCE, scratch.path())?)];
     let linux = Node::paused(boot_linux()?, None)?;
     let (rayos, _network) = Node::boot_rayos(
@@ -86,8 +86,8 @@ fn boot_linux() -> anyhow::Result<Guest> {
     };
     let initramfs =
         linux::make_initramfs("initramfs-zram", &version, &[], ZRAM_MODULES, INIT, fill)?;
-    let shape = Shape::new(Boot::Pvh).cores(1).memory_mib(MEMORY_MIB);
-    Guest::boot_linux(shape, &kernel, &initramfs, MARKER)
+    let shape = QemuConfig::new(Boot::Pvh).cores(1).memory_mib(MEMORY_MIB);
+    Guest::boot_linux(shape, &kernel, &initramfs, INIT_MARKER)
 }
 
 /// Runs the `rayos` or `linux` command, depending on the guest, once per program. `#` is replaced by the program's

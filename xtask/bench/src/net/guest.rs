@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use anyhow::Context;
 use xtask::namespace::Namespace;
-use xtask::qemu::devices::{Backend, Device, HARDWARE_ADDRESS};
-use xtask::qemu::{Boot, Shape};
+use xtask::qemu::devices::{Device, HARDWARE_ADDRESS, NetBackend};
+use xtask::qemu::{Boot, QemuConfig};
 
 use super::load;
 use crate::disk::image::Image;
@@ -37,11 +37,14 @@ impl TapGuest {
     /// Creates a network, has `boot` start a machine on it, and pauses the machine.
     pub fn boot(
         image: Option<Image>,
-        boot: impl FnOnce(Shape, &Namespace) -> anyhow::Result<Guest>,
+        boot: impl FnOnce(QemuConfig, &Namespace) -> anyhow::Result<Guest>,
     ) -> anyhow::Result<TapGuest> {
         let namespace = network()?;
         let disk = image.iter().map(|it| Device::disk(it.path()));
-        let mut guest = boot(disk.fold(shape(&namespace), Shape::virtio), &namespace)?;
+        let mut guest = boot(
+            disk.fold(shape(&namespace), QemuConfig::with_device),
+            &namespace,
+        )?;
         guest.pause()?;
         Ok(TapGuest {
             guest,
@@ -51,7 +54,7 @@ impl TapGuest {
     }
 
     /// Boots a RayOS that recycles receive buffers unread and never replies.
-    pub fn boot_limit() -> anyhow::Result<TapGuest> {
+    pub fn boot_baseline() -> anyhow::Result<TapGuest> {
         TapGuest::boot(None, |shape, namespace| {
             let mut guest = Guest::boot_rayos(shape.setting("ip=off"))?;
             guest.run_rayos(
@@ -70,7 +73,7 @@ impl TapGuest {
         &self,
         work: impl FnOnce() -> anyhow::Result<T> + Send,
     ) -> anyhow::Result<T> {
-        self.namespace.within(work)?
+        self.namespace.run_inside(work)?
     }
 
     /// How many frames RayOS's data path has taken.
@@ -83,7 +86,9 @@ impl TapGuest {
     /// The number of datagrams that the guest's discard service has received.
     pub fn discarded_datagrams(&mut self) -> anyhow::Result<u64> {
         if !self.guest.is_rayos() {
-            return self.namespace.within(|| load::query_discard_count(GUEST))?;
+            return self
+                .namespace
+                .run_inside(|| load::query_discard_count(GUEST))?;
         }
         let document = self.guest.run_rayos("net services", COMMAND_TIMEOUT)?;
         let count = table(&document, "services")
@@ -101,13 +106,13 @@ pub fn network() -> anyhow::Result<Namespace> {
 }
 
 /// The configuration of a machine on the network of `namespace`.
-pub fn shape(namespace: &Namespace) -> Shape {
-    Shape::new(Boot::Pvh)
+pub fn shape(namespace: &Namespace) -> QemuConfig {
+    QemuConfig::new(Boot::Pvh)
         .cores(1)
         .in_namespace(Path::new(namespace.file()))
-        .virtio(Device::network(
+        .with_device(Device::network(
             "net0",
-            Backend::Tap(TAP.to_string()),
+            NetBackend::Tap(TAP.to_string()),
             HARDWARE_ADDRESS,
         ))
 }

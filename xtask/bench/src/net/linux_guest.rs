@@ -52,20 +52,20 @@ http {
 ";
 
 pub fn prepare() -> anyhow::Result<linux::Guest> {
-    with_servers("network", &[NGINX], SERVERS, |root| {
+    linux_with_servers("network", &[NGINX], SERVERS, |root| {
         fs::write(root.join("nginx.conf"), NGINX_CONF)?;
         compile_services(&root.join("services"))
     })
 }
 
 /// Builds a guest that starts `programs` with `commands`. `fill` adds the files that the programs need.
-pub fn with_servers(
+pub fn linux_with_servers(
     name: &str,
     programs: &[&str],
     commands: &str,
     fill: impl FnOnce(&Path) -> anyhow::Result<()>,
 ) -> anyhow::Result<linux::Guest> {
-    let modules = linux::with_hardware(linux::NETWORK_MODULES);
+    let modules = linux::with_hardware_drivers(linux::NETWORK_MODULES);
     let name = format!("initramfs-{name}");
     let init = INIT.replace("SERVERS", commands);
     let fill = |root: &Path| {

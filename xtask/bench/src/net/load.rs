@@ -96,7 +96,7 @@ pub fn latency(address: Ipv4Addr, percent: u32) -> anyhow::Result<f64> {
 }
 
 /// Datagrams per second that reach a guest program under overload.
-pub fn flood(
+pub fn udp_flood_rate(
     guest: &mut TapGuest,
     count: fn(&mut TapGuest) -> anyhow::Result<u64>,
 ) -> anyhow::Result<f64> {

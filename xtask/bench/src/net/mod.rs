@@ -8,7 +8,7 @@ mod services;
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use xtask::qemu::devices::Model;
+use xtask::qemu::devices::HardwareModel;
 
 use super::comparison::{Bench, Comparison, Contender};
 use super::guest::Guest;
@@ -31,7 +31,7 @@ const FLOOD: Task = Task {
     conditions: "UDP into the guest, flooded",
     unit: Unit::PerSecond("packets"),
     promise: FASTER,
-    measure: |guest| load::flood(guest, TapGuest::discarded_datagrams),
+    measure: |guest| load::udp_flood_rate(guest, TapGuest::discarded_datagrams),
 };
 
 const TASKS: &[Task] = &[
@@ -85,7 +85,7 @@ pub fn bench() -> anyhow::Result<Bench> {
     let ours = TapGuest::boot(None, |shape, namespace| {
         let settings = format!("ip={GUEST}/{PREFIX_LEN} services=discard,echo,chargen");
         let guest = Guest::boot_rayos(shape.setting(&settings))?;
-        page_bytes = namespace.within(|| load::page_bytes(GUEST))??;
+        page_bytes = namespace.run_inside(|| load::page_bytes(GUEST))??;
         Ok(guest)
     })?;
     let linux = linux_guest::prepare()?;
@@ -95,9 +95,9 @@ pub fn bench() -> anyhow::Result<Bench> {
         let shape = shape.setting(&settings);
         Guest::boot_linux(shape, &linux.kernel, &linux.initramfs, linux_guest::MARKER)
     })?;
-    let guests = [ours, peer, TapGuest::boot_limit()?];
+    let guests = [ours, peer, TapGuest::boot_baseline()?];
     let [ours, peer, limit] = guests.map(|it| Rc::new(RefCell::new(it)));
-    let card = Model::chosen_card();
+    let card = HardwareModel::nic_from_env();
     let comparisons = TASKS.iter().map(|task| Comparison {
         conditions: task.conditions.to_string(),
         ours: Contender::of_guest("RayOS", &ours, task.measure),
@@ -114,7 +114,7 @@ pub fn bench() -> anyhow::Result<Bench> {
         conditions: FLOOD.conditions.to_string(),
         ours: Contender::of_guest("RayOS", &ours, FLOOD.measure),
         peer: Contender::of_guest("the limit", &limit, |it| {
-            load::flood(it, TapGuest::received_frames)
+            load::udp_flood_rate(it, TapGuest::received_frames)
         }),
         unit: FLOOD.unit,
         promise: RatioTarget::AtLeast(0.8),

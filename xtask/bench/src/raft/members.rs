@@ -6,12 +6,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::Context;
-use xtask::cluster::{Cluster, NetworkFaults, Plan, Switch};
+use xtask::cluster::{Cluster, ClusterConfig, NetworkFaults, Switch};
 use xtask::qemu::{Machine, forward};
-use xtask::workspace::Scratch;
+use xtask::workspace::TempDir;
 
 use super::linux_guest::{self, PrepareFn};
-use super::writers::{self, Dialect};
+use super::writers::{self, WriteProtocol};
 use super::{DISK_MIB, MEMORY_MIB, Metric, NamedSystem, Report, SystemUnderTest, compare};
 use crate::comparison::Comparison;
 use crate::disk::image::Image;
@@ -41,7 +41,7 @@ const VALUES: &[Metric] = &[
 
 pub fn comparisons() -> anyhow::Result<Vec<Comparison>> {
     let rayos = boot_rayos(MEMBERS, plan)?;
-    let (linux, etcd) = boot_etcd(Dialect::Etcd, plan)?;
+    let (linux, etcd) = boot_etcd(WriteProtocol::Etcd, plan)?;
     let ours: NamedSystem<Clients> = ("RayOS".to_string(), Rc::new(RefCell::new(rayos)));
     let name = format!("etcd on Linux {}", linux.version);
     let peer: NamedSystem<Clients> = (name, Rc::new(RefCell::new(etcd)));
@@ -56,7 +56,7 @@ pub fn comparisons() -> anyhow::Result<Vec<Comparison>> {
 pub struct Members {
     // The guests, which must be dropped before the switch and the disks.
     guests: Guests,
-    dialect: Dialect,
+    dialect: WriteProtocol,
     ports: Vec<SocketAddr>,
     shards: usize,
     /// Command line of the first guest.
@@ -70,21 +70,27 @@ enum Guests {
     Linux(Vec<Guest>),
 }
 
-type Planner = fn(u8, &str, PrepareFn<'_>) -> anyhow::Result<(Plan, Disks)>;
+type Planner = fn(u8, &str, PrepareFn<'_>) -> anyhow::Result<(ClusterConfig, Disks)>;
 
 pub fn boot_rayos(nodes: u8, plan: Planner) -> anyhow::Result<Members> {
     let (plan, disks) = plan(nodes, &format!("founders={nodes} store=open"), &|_| Ok(()))?;
     let cluster = Cluster::boot(&plan)?;
     let ports = cluster
         .node_numbers()
-        .map(|node| cluster.port(node, REDIS_PORT));
+        .map(|node| cluster.host_port(node, REDIS_PORT));
     let ports = ports.collect::<Option<Vec<u16>>>();
     let ports = ports.context("a node has no port")?;
-    Members::start(Guests::RayOs(cluster), Dialect::Redis, ports, None, disks)
+    Members::start(
+        Guests::RayOs(cluster),
+        WriteProtocol::Redis,
+        ports,
+        None,
+        disks,
+    )
 }
 
 pub fn boot_etcd(
-    dialect: Dialect,
+    dialect: WriteProtocol,
     plan: Planner,
 ) -> anyhow::Result<(xtask::linux::Guest, Members)> {
     let linux = linux_guest::prepare("etcd", SERVER, SERVE, &|_| Ok(()))?;
@@ -95,7 +101,7 @@ pub fn boot_etcd(
 pub fn boot_linux(
     linux: &xtask::linux::Guest,
     nodes: u8,
-    dialect: Dialect,
+    dialect: WriteProtocol,
     port: u16,
     plan: Planner,
 ) -> anyhow::Result<Members> {
@@ -124,12 +130,16 @@ pub fn boot_linux(
 /// The disks of the members, below a directory that outlives them.
 pub struct Disks {
     _images: Vec<Image>,
-    directory: Scratch,
+    directory: TempDir,
 }
 
 /// Plans identical machines for every system, calling `prepare` on each disk.
-pub fn plan(nodes: u8, settings: &str, prepare: PrepareFn<'_>) -> anyhow::Result<(Plan, Disks)> {
-    let directory = Scratch::new().context("cannot create a temporary directory")?;
+pub fn plan(
+    nodes: u8,
+    settings: &str,
+    prepare: PrepareFn<'_>,
+) -> anyhow::Result<(ClusterConfig, Disks)> {
+    let directory = TempDir::new().context("cannot create a temporary directory")?;
     let mut images = Vec::new();
     for node in 1..=nodes {
         let node_directory = directory.path().join(format!("node{node}"));
@@ -145,8 +155,8 @@ pub fn sparse_plan(
     nodes: u8,
     settings: &str,
     prepare: PrepareFn<'_>,
-) -> anyhow::Result<(Plan, Disks)> {
-    let directory = Scratch::new().context("cannot create a temporary directory")?;
+) -> anyhow::Result<(ClusterConfig, Disks)> {
+    let directory = TempDir::new().context("cannot create a temporary directory")?;
     for node in 1..=nodes {
         let node_directory = directory.path().join(format!("node{node}"));
         std::fs::create_dir(&node_directory)?;
@@ -157,8 +167,13 @@ pub fn sparse_plan(
     Ok(plan_with(nodes, settings, directory, Vec::new()))
 }
 
-fn plan_with(nodes: u8, settings: &str, directory: Scratch, images: Vec<Image>) -> (Plan, Disks) {
-    let mut plan = Plan::new(nodes);
+fn plan_with(
+    nodes: u8,
+    settings: &str,
+    directory: TempDir,
+    images: Vec<Image>,
+) -> (ClusterConfig, Disks) {
+    let mut plan = ClusterConfig::new(nodes);
     plan.machine = plan.machine.memory_mib(MEMORY_MIB).setting(settings);
     plan.disks = Some(directory.path().to_path_buf());
     let disks = Disks {
@@ -172,7 +187,7 @@ impl Members {
     /// Waits until every member accepts writes, then pauses them.
     fn start(
         guests: Guests,
-        dialect: Dialect,
+        dialect: WriteProtocol,
         ports: Vec<u16>,
         switch: Option<Switch>,
         disks: Disks,
@@ -193,7 +208,7 @@ impl Members {
             Guests::RayOs(_) => WRITES_FOR,
             Guests::Linux(_) => WARM_UP_FOR,
         };
-        let _ = writers::write(dialect, &members.ports, WARM_UP_CLIENTS, span);
+        let _ = writers::run_writers(dialect, &members.ports, WARM_UP_CLIENTS, span);
         let mut command_lines = Vec::new();
         members.each(|machine| {
             command_lines.push(machine.command_line().to_string());
@@ -234,9 +249,9 @@ impl Members {
         Ok(())
     }
 
-    pub fn load(
+    pub fn run_load(
         &mut self,
-        dialect: Dialect,
+        dialect: WriteProtocol,
         clients: Clients,
         span: Duration,
         shards: usize,
@@ -244,7 +259,7 @@ impl Members {
         self.each(|machine| machine.qmp().resume())?;
         // The members were paused one by one, so they may need to elect a leader first.
         let ready = self.wait().and_then(|()| self.resize(shards));
-        let report = ready.and_then(|()| writers::write(dialect, &self.ports, clients, span));
+        let report = ready.and_then(|()| writers::run_writers(dialect, &self.ports, clients, span));
         self.each(|machine| machine.qmp().pause())?;
         report
     }
@@ -252,7 +267,7 @@ impl Members {
 
 impl SystemUnderTest<Clients> for Members {
     fn measure(&mut self, clients: &Clients) -> anyhow::Result<Report> {
-        self.load(self.dialect, *clients, WRITES_FOR, 1)
+        self.run_load(self.dialect, *clients, WRITES_FOR, 1)
     }
 
     fn command_line(&self) -> String {

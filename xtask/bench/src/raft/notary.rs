@@ -9,7 +9,7 @@ use anyhow::Context;
 use xtask::cluster::Cluster;
 
 use super::members::{Disks, plan};
-use super::writers::{self, Dialect};
+use super::writers::{self, WriteProtocol};
 use super::{Metric, NamedSystem, Report, SystemUnderTest, compare};
 use crate::comparison::Bench;
 use crate::quantity::RatioTarget;
@@ -42,7 +42,7 @@ struct Nodes {
 /// One of the replicated services on the nodes.
 struct ReplicatedService {
     nodes: Rc<RefCell<Nodes>>,
-    dialect: Dialect,
+    dialect: WriteProtocol,
 }
 
 pub fn bench() -> anyhow::Result<Bench> {
@@ -51,7 +51,7 @@ pub fn bench() -> anyhow::Result<Bench> {
     let cluster = Cluster::boot(&plan)?;
     let ports = cluster
         .node_numbers()
-        .map(|node| cluster.port(node, HTTP_PORT));
+        .map(|node| cluster.host_port(node, HTTP_PORT));
     let ports = ports.collect::<Option<Vec<u16>>>();
     let ports = ports.context("a node has no port")?.into_iter();
     let nodes = Rc::new(RefCell::new(Nodes {
@@ -62,7 +62,7 @@ pub fn bench() -> anyhow::Result<Bench> {
         _disks: disks,
     }));
     let party = |name: &str, command| -> anyhow::Result<NamedSystem<Clients>> {
-        let dialect = Dialect::Command(command);
+        let dialect = WriteProtocol::Command(command);
         let nodes = nodes.clone();
         for port in &nodes.borrow().ports {
             writers::wait_until_served(dialect, *port)?;
@@ -86,7 +86,7 @@ pub fn bench() -> anyhow::Result<Bench> {
 impl SystemUnderTest<Clients> for ReplicatedService {
     fn measure(&mut self, clients: &Clients) -> anyhow::Result<Report> {
         let nodes = self.nodes.borrow();
-        writers::write(self.dialect, &nodes.ports, *clients, WRITES_FOR)
+        writers::run_writers(self.dialect, &nodes.ports, *clients, WRITES_FOR)
     }
 
     fn command_line(&self) -> String {

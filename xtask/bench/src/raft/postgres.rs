@@ -8,7 +8,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use xtask::workspace::Scratch;
+use xtask::workspace::TempDir;
 use xtask::{doctor, linux, process};
 
 use super::linux_guest;
@@ -22,7 +22,7 @@ const SETUP: &str = "CREATE TABLE IF NOT EXISTS kv (k text PRIMARY KEY, v text);
 pub fn guest() -> anyhow::Result<linux::Guest> {
     let (home, scratch) = (
         doctor::postgres_home().context("PostgreSQL is not installed")?,
-        Scratch::new()?,
+        TempDir::new()?,
     );
     let (server, data) = (home.join("bin/postgres"), scratch.path().join("database"));
     let mut command = Command::new(home.join("bin/initdb"));

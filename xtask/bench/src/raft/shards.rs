@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::members::{Members, boot_etcd, boot_linux, boot_rayos, sparse_plan};
-use super::writers::Dialect;
+use super::writers::WriteProtocol;
 use super::{Metric, NamedSystem, Report, SystemUnderTest, compare, postgres};
 use crate::comparison::Bench;
 use crate::quantity::RatioTarget;
@@ -18,9 +18,9 @@ const SHOWN: &[Metric] = &[Metric::rate("commits", RatioTarget::Nothing)];
 const AHEAD: &[Metric] = &[Metric::rate("commits", RatioTarget::AtLeast(1.0))];
 
 /// A cluster and its clients' protocol. The load parameter is the number of shards.
-struct Workload(Rc<RefCell<Members>>, Dialect);
+struct Workload(Rc<RefCell<Members>>, WriteProtocol);
 
-fn party(name: &str, members: &Rc<RefCell<Members>>, dialect: Dialect) -> NamedSystem<usize> {
+fn party(name: &str, members: &Rc<RefCell<Members>>, dialect: WriteProtocol) -> NamedSystem<usize> {
     (
         name.into(),
         Rc::new(RefCell::new(Workload(members.clone(), dialect))),
@@ -32,21 +32,25 @@ pub fn bench() -> anyhow::Result<Bench> {
     let postgres = boot_linux(
         &postgres::guest()?,
         1,
-        Dialect::PostgresPairs,
+        WriteProtocol::PostgresPairs,
         postgres::PORT,
         sparse_plan,
     )?;
-    let postgres = party("PostgreSQL", &shared(postgres), Dialect::PostgresPairs);
+    let postgres = party(
+        "PostgreSQL",
+        &shared(postgres),
+        WriteProtocol::PostgresPairs,
+    );
     let etcd = party(
         "etcd",
-        &shared(boot_etcd(Dialect::EtcdPairs, sparse_plan)?.1),
-        Dialect::EtcdPairs,
+        &shared(boot_etcd(WriteProtocol::EtcdPairs, sparse_plan)?.1),
+        WriteProtocol::EtcdPairs,
     );
     let mut comparisons = Vec::new();
     for (nodes, peer) in [(1, Some(postgres)), (3, Some(etcd)), (5, None)] {
         let members = shared(boot_rayos(nodes, sparse_plan)?);
-        let pairs = party("RayOS transactions", &members, Dialect::RedisPairs);
-        let writes = party("RayOS writes", &members, Dialect::Redis);
+        let pairs = party("RayOS transactions", &members, WriteProtocol::RedisPairs);
+        let writes = party("RayOS writes", &members, WriteProtocol::Redis);
         for shards in [1, 4, 16] {
             let conditions = format!("nodes {nodes}, shards {shards}");
             comparisons.extend(compare(&conditions, shards, &pairs, &writes, SHOWN));
@@ -66,7 +70,7 @@ impl SystemUnderTest<usize> for Workload {
     fn measure(&mut self, shards: &usize) -> anyhow::Result<Report> {
         self.0
             .borrow_mut()
-            .load(self.1, CLIENTS, WRITES_FOR, *shards)
+            .run_load(self.1, CLIENTS, WRITES_FOR, *shards)
     }
 
     fn command_line(&self) -> String {

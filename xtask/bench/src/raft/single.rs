@@ -8,16 +8,16 @@ use std::time::Duration;
 use anyhow::Context;
 use xtask::namespace::Namespace;
 use xtask::process;
-use xtask::qemu::Shape;
+use xtask::qemu::QemuConfig;
 
 use super::linux_guest;
-use super::writers::{self, Dialect};
+use super::writers::{self, WriteProtocol};
 use super::{DISK_MIB, MEMORY_MIB, NamedSystem, Report, SystemUnderTest, compare};
 use crate::comparison::Comparison;
 use crate::disk::image::Image;
 use crate::guest::Guest;
 use crate::net::guest::{GUEST, PREFIX_LEN, TapGuest};
-use crate::runs::NO_WORSE;
+use crate::runs::PARITY_METRICS;
 
 pub const NOTE: &str = "One node: each guest has a network namespace of its own on this host with a tap, in which `redis-benchmark` runs with 50 connections, 5,000 keys and values of 3 bytes, and a raw image of its own, written once before. Redis has `appendonly yes` and `appendfsync always` on ext4. The guest that is not measured stands still.";
 
@@ -69,7 +69,7 @@ pub fn comparisons() -> anyhow::Result<Vec<Comparison>> {
     let peer: NamedSystem<Load> = (name, Rc::new(RefCell::new(redis)));
     let comparisons = LOADS.iter().flat_map(|load| {
         let conditions = format!("one node, {}, pipeline {}", load.command, load.pipeline);
-        compare(&conditions, *load, &ours, &peer, NO_WORSE)
+        compare(&conditions, *load, &ours, &peer, PARITY_METRICS)
     });
     Ok(comparisons.collect())
 }
@@ -77,13 +77,15 @@ pub fn comparisons() -> anyhow::Result<Vec<Comparison>> {
 /// Boots a guest and pauses it once it accepts writes.
 fn boot(
     name: &str,
-    start: impl FnOnce(Shape, &Path) -> anyhow::Result<Guest>,
+    start: impl FnOnce(QemuConfig, &Path) -> anyhow::Result<Guest>,
 ) -> anyhow::Result<TapGuest> {
     let image = Image::in_cache(name, DISK_MIB)?;
     let path = image.path().to_path_buf();
     TapGuest::boot(Some(image), |shape, namespace| {
         let guest = start(shape.memory_mib(MEMORY_MIB), &path)?;
-        namespace.within(|| writers::wait_until_served(Dialect::Redis, (GUEST, PORT).into()))??;
+        namespace.run_inside(|| {
+            writers::wait_until_served(WriteProtocol::Redis, (GUEST, PORT).into())
+        })??;
         Ok(guest)
     })
 }

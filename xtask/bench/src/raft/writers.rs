@@ -22,7 +22,7 @@ pub const VALUE: [u8; 256] = [b'v'; 256];
 const KEYS_PER_CLIENT: u32 = 100;
 
 #[derive(Clone, Copy, Debug)]
-pub enum Dialect {
+pub enum WriteProtocol {
     Redis,
     Etcd,
     /// The `Pairs` dialects write two keys in one transaction.
@@ -43,17 +43,17 @@ enum Client {
 }
 
 impl Client {
-    fn connect(dialect: Dialect, address: SocketAddr) -> anyhow::Result<Client> {
+    fn connect(dialect: WriteProtocol, address: SocketAddr) -> anyhow::Result<Client> {
         let stream = TcpStream::connect_timeout(&address, IDLE_TIMEOUT)?;
         stream.set_read_timeout(Some(IDLE_TIMEOUT))?;
         stream.set_nodelay(true)?;
         let mut client = match dialect {
-            Dialect::Redis => Client::Redis(BufReader::new(stream)),
-            Dialect::RedisPairs => Client::RedisPairs(BufReader::new(stream)),
-            Dialect::EtcdPairs => Client::EtcdPairs(grpc::Client::over(stream)?),
-            Dialect::PostgresPairs => Client::PostgresPairs(postgres::Client::over(stream)?),
-            Dialect::Command(command) => Client::Command(BufReader::new(stream), command),
-            Dialect::Etcd => Client::Etcd(grpc::Client::over(stream)?),
+            WriteProtocol::Redis => Client::Redis(BufReader::new(stream)),
+            WriteProtocol::RedisPairs => Client::RedisPairs(BufReader::new(stream)),
+            WriteProtocol::EtcdPairs => Client::EtcdPairs(grpc::Client::over(stream)?),
+            WriteProtocol::PostgresPairs => Client::PostgresPairs(postgres::Client::over(stream)?),
+            WriteProtocol::Command(command) => Client::Command(BufReader::new(stream), command),
+            WriteProtocol::Etcd => Client::Etcd(grpc::Client::over(stream)?),
         };
         // QEMU's user network accepts few connections at once, so wait for a reply to confirm this connection.
         client.put("first")?;
@@ -101,7 +101,7 @@ fn run(stream: &mut BufReader<TcpStream>, command: &str, key: &str) -> anyhow::R
 }
 
 /// Waits until `address` acknowledges a write.
-pub fn wait_until_served(dialect: Dialect, address: SocketAddr) -> anyhow::Result<()> {
+pub fn wait_until_served(dialect: WriteProtocol, address: SocketAddr) -> anyhow::Result<()> {
     let deadline = Deadline::after(READY_TIMEOUT);
     loop {
         match Client::connect(dialect, address) {
@@ -116,8 +116,8 @@ pub fn wait_until_served(dialect: Dialect, address: SocketAddr) -> anyhow::Resul
 }
 
 /// Runs `clients` writers, spread over `addresses`, for `span`.
-pub fn write(
-    dialect: Dialect,
+pub fn run_writers(
+    dialect: WriteProtocol,
     addresses: &[SocketAddr],
     clients: usize,
     span: Duration,

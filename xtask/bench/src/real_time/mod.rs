@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, ensure};
 use xtask::examples::run_checked;
 use xtask::linux;
-use xtask::qemu::Shape;
+use xtask::qemu::QemuConfig;
 use xtask::workspace;
 
 use super::comparison::{Bench, Comparison, Contender};
@@ -77,12 +77,12 @@ pub fn bench(seconds: u32, shift: u8) -> Result<Bench> {
     let initramfs = make_initramfs(&version, &modules)?;
     let ours = RealTimeGuest::boot("rt-rayos.img", |shape| {
         let settings = format!("ip={GUEST}/{PREFIX_LEN} services=echo");
-        Guest::boot_rayos(shape.device(&clock).setting(&settings))
+        Guest::boot_rayos(shape.qemu_args(&clock).setting(&settings))
     })?;
     let peer = RealTimeGuest::boot("rt-linux.img", |shape| {
         let settings =
             format!("net.ifnames=0 mitigations=off cryptomgr.notests address={GUEST}/{PREFIX_LEN}");
-        let shape = shape.device(&clock).setting(&settings);
+        let shape = shape.qemu_args(&clock).setting(&settings);
         Guest::boot_linux(shape, &kernel, &initramfs, READY)
     })?;
     let contender = |name: &str, guest, measure: Measure| {
@@ -144,7 +144,10 @@ impl AsMut<Guest> for RealTimeGuest {
 }
 
 impl RealTimeGuest {
-    fn boot(disk: &str, boot: impl FnOnce(Shape) -> Result<Guest>) -> Result<Rc<RefCell<Self>>> {
+    fn boot(
+        disk: &str,
+        boot: impl FnOnce(QemuConfig) -> Result<Guest>,
+    ) -> Result<Rc<RefCell<Self>>> {
         let tap = TapGuest::boot(Some(Image::in_cache(disk, 18)?), |shape, _| boot(shape))?;
         Ok(Rc::new(RefCell::new(Self { tap, average: None })))
     }
@@ -154,7 +157,7 @@ impl RealTimeGuest {
         let stream = self
             .tap
             .namespace
-            .within(|| TcpStream::connect_timeout(&(GUEST, 7).into(), TIMEOUT))??;
+            .run_inside(|| TcpStream::connect_timeout(&(GUEST, 7).into(), TIMEOUT))??;
         let is_over = AtomicBool::new(false);
         let (figures, echoed) = std::thread::scope(|scope| {
             let traffic = scope.spawn(|| keep_busy(stream, &is_over));

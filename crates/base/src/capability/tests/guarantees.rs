@@ -67,9 +67,9 @@ fn at_boot_only_operators_and_the_kernel_hold_capabilities() {
             Subject::Anonymous => false,
         };
         for capability in Capability::ALL {
-            let found = grants.explain(at(0), &CapabilityRequest::of(subject, capability));
+            let found = grants.access_basis(at(0), &CapabilityRequest::of(subject, capability));
             assert_eq!(found.is_ok(), holds_all, "{subject} {capability:?}");
-            let is_fast = grants.allows(subject, capability.into());
+            let is_fast = grants.allows_unconstrained(subject, capability.into());
             let is_cached = capability != Capability::Administer;
             assert_eq!(is_fast, holds_all && is_cached, "{subject} {capability:?}");
         }
@@ -92,8 +92,8 @@ fn a_right_expires_on_time_with_or_without_a_tick() {
     assert_eq!(expired.count(), 1);
     // A tick of the loop is enough to expire a right, even if no request arrives.
     grants.grant(at(20), BY, &grant_to(1, 10)).unwrap();
-    grants.on_time(at(30));
-    assert!(!grants.allows(tenant(1), NET));
+    grants.expire_rights(at(30));
+    assert!(!grants.allows_unconstrained(tenant(1), NET));
 }
 
 #[test]
@@ -109,12 +109,14 @@ fn revoking_a_right_ends_exactly_its_delegation_tree() {
     let aside = grants.delegate(at(0), tenant(5), other, &grant_to(4, 50));
     assert_eq!(grants.descendant_count(root), 3);
     grants.revoke(at(1), BY, second.unwrap()).unwrap();
-    assert!(grants.allows(tenant(1), NET) && !grants.allows(tenant(2), NET));
-    assert!(!grants.allows(tenant(3), NET));
+    assert!(
+        grants.allows_unconstrained(tenant(1), NET) && !grants.allows_unconstrained(tenant(2), NET)
+    );
+    assert!(!grants.allows_unconstrained(tenant(3), NET));
     // Tenant 4 still holds NET through the other chain.
-    assert!(grants.allows(tenant(4), NET));
+    assert!(grants.allows_unconstrained(tenant(4), NET));
     grants.revoke(at(1), BY, other).unwrap();
-    assert!(!grants.allows(tenant(4), NET) && grants.find(aside.unwrap()).is_none());
+    assert!(!grants.allows_unconstrained(tenant(4), NET) && grants.find(aside.unwrap()).is_none());
     let ended = grants
         .events()
         .filter(|event| event.kind == CapabilityEventKind::Revoke);
@@ -217,14 +219,14 @@ fn bandwidth_allows_a_one_second_burst_and_reports_when_to_retry() {
 #[test]
 fn the_policy_overrides_rights_without_removing_them() {
     let mut grants = Grants::new();
-    grants.set_mandatory(BY, CapabilitySet::ALL.without(NET));
-    assert!(!grants.allows(BY, NET));
+    grants.set_policy_limit(BY, CapabilitySet::ALL.without(NET));
+    assert!(!grants.allows_unconstrained(BY, NET));
     let request = CapabilityRequest::of(BY, Capability::Net);
     assert_eq!(grants.check(at(0), &request), Err(CapabilityDenial::Policy));
     grants.grant(at(0), BY, &grant_to(0, 10)).unwrap();
     assert_eq!(grants.check(at(0), &request), Err(CapabilityDenial::Policy));
-    grants.set_mandatory(BY, CapabilitySet::ALL);
-    assert!(grants.allows(BY, NET));
+    grants.set_policy_limit(BY, CapabilitySet::ALL);
+    assert!(grants.allows_unconstrained(BY, NET));
 }
 
 #[test]
@@ -241,7 +243,7 @@ fn the_last_administrator_cannot_be_removed() {
     let without = CapabilitySet::ALL.without(Capability::Administer.into());
     let set = grants.set_standing(at(0), *last, *last, without);
     assert_eq!(set, Err(GrantError::LastAdministrator));
-    assert_eq!(grants.standing(*last), CapabilitySet::ALL);
+    assert_eq!(grants.standing_capabilities(*last), CapabilitySet::ALL);
     // A temporary ADMIN grant does not count as another administrator.
     let admin = GrantRequest {
         to: others[0],
@@ -284,7 +286,7 @@ fn full_tables_report_distinct_errors_and_leak_nothing() {
     grants.revoke(at(0), BY, 200).unwrap();
     grants.grant(at(0), BY, &grant_to(1, 100)).unwrap();
     // All rights expire together, which frees every slot.
-    grants.on_time(at(100));
+    grants.expire_rights(at(100));
     assert_eq!(grants.rights().count(), 0);
     assert!(grants.grant(at(100), BY, &limited).is_ok());
 }

@@ -42,7 +42,7 @@ impl Rig {
         let grants = Grants::new();
         let mut standing = [CapabilitySet::NONE; _];
         for subject in Subject::all() {
-            standing[subject.index()] = grants.standing(subject);
+            standing[subject.index()] = grants.standing_capabilities(subject);
         }
         Self {
             prng: Prng::new(11),
@@ -208,8 +208,8 @@ impl Rig {
                 if held.contains(capability) {
                     continue;
                 }
-                assert!(!self.grants.allows(subject, capability.into()));
-                assert!(self.grants.explain(self.now, &request).is_err());
+                assert!(!self.grants.allows_unconstrained(subject, capability.into()));
+                assert!(self.grants.access_basis(self.now, &request).is_err());
                 assert!(self.grants.check(self.now, &request).is_err());
                 self.record("kept out after a revoke");
             }
@@ -288,7 +288,7 @@ impl Rig {
     fn explain(&mut self) {
         let request = self.request();
         let (actual, model) = (
-            self.grants.explain(self.now, &request),
+            self.grants.access_basis(self.now, &request),
             self.model.explain(self.now, &request),
         );
         assert_eq!(actual, model, "{request:?}");
@@ -326,7 +326,7 @@ impl Rig {
             true => CapabilitySet::from_bits(self.prng.below(1 << 9) as u16),
             false => CapabilitySet::ALL,
         };
-        self.grants.set_mandatory(subject, allowed);
+        self.grants.set_policy_limit(subject, allowed);
         self.model.set_mandatory(subject, allowed);
         self.record("set mandatory");
     }
@@ -347,7 +347,7 @@ impl Rig {
         self.record("time");
         if self.prng.one_in(2) {
             let expired = self.model.expired;
-            self.grants.on_time(self.now);
+            self.grants.expire_rights(self.now);
             self.model.on_time(self.now);
             if self.model.expired > expired {
                 self.record("expire");
@@ -365,7 +365,7 @@ impl Rig {
     }
 
     fn compare_all(&mut self) {
-        self.grants.on_time(self.now);
+        self.grants.expire_rights(self.now);
         self.model.on_time(self.now);
         self.compare_words();
         assert_eq!(self.grants.version(), self.model.version);

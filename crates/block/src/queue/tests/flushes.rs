@@ -114,7 +114,7 @@ fn a_failed_flush_fails_the_next_flush_of_other_writers() {
         queue.submit(at(1), flush(IoOwner::Volume)).unwrap();
         queue.step(at(1), Some(&mut disk));
         complete(&mut queue, &mut disk, Err(error));
-        let failed = queue.take_done().unwrap();
+        let failed = queue.take_completion().unwrap();
         assert_eq!(failed.result, Err(IoError::Disk(error)));
         let pending = flush(IoOwner::Volume);
         assert_eq!(result_of(&mut queue, &mut disk, pending), Ok(()));

@@ -132,7 +132,7 @@ impl Disk for FakeDisk {
 }
 
 fn queue() -> BlockQueue {
-    BlockQueue::new(IoPolicy::Noop.scheduler())
+    BlockQueue::new(IoPolicy::Noop.new_scheduler())
 }
 
 fn at(millis: u64) -> Instant {
@@ -143,7 +143,7 @@ fn request(operation: DiskOperation, number: u64, sector: u64, sectors: u64) -> 
     let has_data = matches!(operation, Read | Write);
     let bytes = sectors as usize * SECTOR_BYTES;
     let data = has_data.then(|| Buffer::new(vec![number as u8; bytes].leak(), 0));
-    let mut request = IoRequest::kernel(IoOwner::Bench(None), 0, operation, sector, sectors);
+    let mut request = IoRequest::for_kernel(IoOwner::Bench(None), 0, operation, sector, sectors);
     (request.tag.number, request.data) = (number, data);
     request
 }
@@ -160,13 +160,13 @@ fn flush(owner: IoOwner) -> IoRequest {
 }
 
 /// Completes all requests in order and returns the results.
-fn complete_all(queue: &mut BlockQueue, disk: &mut FakeDisk, now: Instant) -> Vec<IoDone> {
+fn complete_all(queue: &mut BlockQueue, disk: &mut FakeDisk, now: Instant) -> Vec<IoCompletion> {
     let mut ended = Vec::new();
     for _ in 0..10_000 {
         queue.step(now, Some(disk));
         disk.complete(0);
         disk.reap(queue, now);
-        ended.extend(core::iter::from_fn(|| queue.take_done()));
+        ended.extend(core::iter::from_fn(|| queue.take_completion()));
         if queue.slots.used() == 0 {
             break;
         }
@@ -244,11 +244,11 @@ fn without_its_disk_everything_ends_and_a_full_queue_refuses() {
     let (error, _) = queue.submit(at(0), flush(IoOwner::Log)).unwrap_err();
     assert_eq!((error, queue.usage().refused), (IoError::Full, Some(1)));
     queue.step(at(0), None);
-    let ended: Vec<_> = core::iter::from_fn(|| queue.take_done()).collect();
+    let ended: Vec<_> = core::iter::from_fn(|| queue.take_completion()).collect();
     let gone = Err(IoError::Disk(DiskError::Gone));
     assert!(ended.iter().all(|done| done.result == gone));
     assert_eq!(
-        (ended.len(), queue.space()),
+        (ended.len(), queue.free_slots()),
         (IO_REQUESTS_MAX, IO_REQUESTS_MAX)
     );
 }
@@ -257,7 +257,7 @@ fn without_its_disk_everything_ends_and_a_full_queue_refuses() {
 fn a_tenant_over_its_bandwidth_waits_and_others_do_not() {
     let (mut queue, mut disk) = (queue(), FakeDisk::new());
     let tenant = Tenant::new(2).unwrap();
-    queue.limits_mut().set(at(0), tenant, Some(1 << 20));
+    queue.limits_mut().set_limit(at(0), tenant, Some(1 << 20));
     let read = |number: u64, tenant| read_by(tenant, number, number * 1024, 1024);
     // Each read is 512 KiB: two fit in the burst, and then one is admitted every 500 ms.
     for number in 0..4 {
@@ -276,7 +276,7 @@ fn a_tenant_over_its_bandwidth_waits_and_others_do_not() {
     assert_eq!(queue.view().throttled, 2);
     queue.step(due.max(at(500)), Some(&mut disk));
     assert_eq!(queue.view().throttled, 1);
-    queue.limits_mut().set(at(501), tenant, None);
+    queue.limits_mut().set_limit(at(501), tenant, None);
     assert_eq!(complete_all(&mut queue, &mut disk, at(502)).len(), 5);
 }
 
@@ -323,7 +323,7 @@ fn no_scheduler_can_starve_a_request_beyond_the_bound() {
         queue.step(now, Some(&mut disk));
         disk.complete(0);
         disk.reap(&mut queue, now);
-        while let Some(done) = queue.take_done() {
+        while let Some(done) = queue.take_completion() {
             if done.request.tag.number == 0 {
                 first_ended_at = Some(now);
             }
@@ -339,7 +339,7 @@ fn every_request_completes_once_despite_errors_resets_and_scheduler_changes() {
     for seed in 0..200 {
         let mut prng = Prng::new(seed);
         let policy = IoPolicy::ALL[seed as usize % 12];
-        let mut queue = BlockQueue::new(policy.scheduler());
+        let mut queue = BlockQueue::new(policy.new_scheduler());
         let mut disk = FakeDisk::new();
         disk.requests_max = 1 + prng.below(8) as usize;
         disk.bad = (0..4).map(|_| prng.below(256)).collect();
@@ -366,7 +366,7 @@ fn every_request_completes_once_despite_errors_resets_and_scheduler_changes() {
             }
             if prng.one_in(50) {
                 let policy = IoPolicy::ALL[prng.below(12) as usize];
-                queue.set_scheduler(now, policy.scheduler());
+                queue.set_scheduler(now, policy.new_scheduler());
             }
             if prng.one_in(50) {
                 queue.set_depth(1 + prng.below(64) as usize);
@@ -380,7 +380,7 @@ fn every_request_completes_once_despite_errors_resets_and_scheduler_changes() {
                 }
             }
             disk.reap(&mut queue, now);
-            while let Some(done) = queue.take_done() {
+            while let Some(done) = queue.take_completion() {
                 assert!(out.remove(&done.request.tag.number), "seed {seed}");
                 let is_transfer = matches!(done.request.operation, Read | Write);
                 assert_eq!(done.request.data.is_some(), is_transfer, "seed {seed}");
@@ -392,6 +392,6 @@ fn every_request_completes_once_despite_errors_resets_and_scheduler_changes() {
             assert!(out.remove(&done.request.tag.number), "seed {seed}");
         }
         assert!(out.is_empty(), "seed {seed}: {out:?}");
-        assert_eq!(queue.space(), IO_REQUESTS_MAX);
+        assert_eq!(queue.free_slots(), IO_REQUESTS_MAX);
     }
 }

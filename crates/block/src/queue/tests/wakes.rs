@@ -11,7 +11,7 @@ fn a_rejected_request_completes_at_once() {
     queue.step(at(0), Some(&mut disk));
     // The disk rejected the request and will not complete it, so the queue must ask for a tick itself.
     assert_eq!(queue.next_deadline(at(0)), Some(at(0)));
-    let done = queue.take_done().unwrap();
+    let done = queue.take_completion().unwrap();
     let error = DiskError::OutOfRange { sector: SECTORS };
     assert_eq!(done.result, Err(IoError::Disk(error)));
     assert_eq!(queue.next_deadline(at(0)), None);
@@ -21,7 +21,7 @@ fn a_rejected_request_completes_at_once() {
 fn without_a_disk_nothing_is_due() {
     let (mut queue, mut disk) = (queue(), FakeDisk::new());
     let tenant = Tenant::new(1).unwrap();
-    queue.limits_mut().set(at(0), tenant, Some(1));
+    queue.limits_mut().set_limit(at(0), tenant, Some(1));
     for number in 0..3 {
         let read = read_by(tenant, number, 0, 2048);
         queue.submit(at(0), read).unwrap();
@@ -29,9 +29,9 @@ fn without_a_disk_nothing_is_due() {
     disk.refuses = Some(DiskError::Busy);
     queue.step(at(1), Some(&mut disk));
     queue.step(at(2), None);
-    while queue.take_done().is_some() {}
+    while queue.take_completion().is_some() {}
     assert_eq!(queue.next_deadline(at(9)), None);
-    queue.limits_mut().set(at(10), tenant, Some(2));
+    queue.limits_mut().set_limit(at(10), tenant, Some(2));
     queue.step(at(10), None);
     assert_eq!(queue.next_deadline(at(10)), None);
 }
@@ -93,11 +93,11 @@ fn adjacent_reads_and_writes_are_not_merged() {
 /// Time spent throttled is not time spent waiting for the disk.
 #[test]
 fn throttling_does_not_make_a_request_overdue() {
-    let mut queue = BlockQueue::new(IoPolicy::MqDeadline.scheduler());
+    let mut queue = BlockQueue::new(IoPolicy::MqDeadline.new_scheduler());
     let mut disk = FakeDisk::new();
     queue.set_depth(1);
     let tenant = Tenant::new(1).unwrap();
-    queue.limits_mut().set(at(0), tenant, Some(128 << 10));
+    queue.limits_mut().set_limit(at(0), tenant, Some(128 << 10));
     for number in 0..3 {
         let read = read_by(tenant, number, 64 + number * 1100, 1024);
         queue.submit(at(0), read).unwrap();
@@ -123,7 +123,7 @@ fn throttling_does_not_make_a_request_overdue() {
 fn a_tenant_is_not_charged_when_the_queue_is_full() {
     let (mut queue, mut disk) = (queue(), FakeDisk::new());
     let tenant = Tenant::new(1).unwrap();
-    queue.limits_mut().set(at(0), tenant, Some(1 << 20));
+    queue.limits_mut().set_limit(at(0), tenant, Some(1 << 20));
     for number in 0..IO_REQUESTS_MAX as u64 {
         let read = request(Read, number, number * 2, 1);
         queue.submit(at(0), read).unwrap();
@@ -192,7 +192,7 @@ fn the_scheduler_sees_correct_latencies_and_in_flight_counts() {
 #[test]
 fn merged_writes_count_once_against_the_depth() {
     for policy in [IoPolicy::MqDeadline, IoPolicy::Kyber] {
-        let (mut queue, mut disk) = (BlockQueue::new(policy.scheduler()), FakeDisk::new());
+        let (mut queue, mut disk) = (BlockQueue::new(policy.new_scheduler()), FakeDisk::new());
         queue.set_depth(8);
         for number in 0..64 {
             // Four runs of sixteen adjacent writes.
@@ -258,7 +258,7 @@ fn the_scheduler_deadline_is_ignored_while_the_disk_is_saturated() {
 fn a_tenants_own_requests_do_not_overtake_each_other_at_its_limit() {
     let (mut queue, mut disk) = (queue(), FakeDisk::new());
     let tenant = Tenant::new(1).unwrap();
-    queue.limits_mut().set(at(0), tenant, Some(1 << 20));
+    queue.limits_mut().set_limit(at(0), tenant, Some(1 << 20));
     for (number, sectors) in [(0, 1024), (1, 2048), (2, 8), (3, 8)] {
         let read = read_by(tenant, number, 64, sectors);
         queue.submit(at(0), read).unwrap();
@@ -271,7 +271,9 @@ fn a_tenants_own_requests_do_not_overtake_each_other_at_its_limit() {
         queue.step(now, Some(&mut disk));
         disk.complete(0);
         disk.reap(&mut queue, now);
-        ended.extend(core::iter::from_fn(|| queue.take_done()).map(|it| it.request.tag.number));
+        ended.extend(
+            core::iter::from_fn(|| queue.take_completion()).map(|it| it.request.tag.number),
+        );
         // With no completion pending, only the queue's deadline can cause a tick.
         match queue.next_deadline(now).filter(|next| *next > now) {
             Some(next) => now = next,

@@ -109,7 +109,7 @@ fn no_request_is_lost_or_doubled_whatever_happens() {
     for policy in IoPolicy::ALL {
         for seed in 0..20 {
             let mut simulation = Simulation::new(seed);
-            let mut scheduler = policy.scheduler();
+            let mut scheduler = policy.new_scheduler();
             for _ in 0..3_000 {
                 simulation.now =
                     simulation.now + Duration::from_micros(simulation.prng.below(3_000));
@@ -130,7 +130,7 @@ fn no_request_is_lost_or_doubled_whatever_happens() {
                     }
                     11 if simulation.prng.one_in(50) => {
                         let other = IoPolicy::ALL[simulation.prng.below(12) as usize];
-                        let mut fresh = other.scheduler();
+                        let mut fresh = other.new_scheduler();
                         while let Some(waiting) = scheduler.drain() {
                             fresh.add(simulation.now, waiting);
                         }
@@ -152,7 +152,7 @@ fn no_request_is_lost_or_doubled_whatever_happens() {
 #[test]
 fn requests_are_drained_in_arrival_order() {
     for policy in IoPolicy::ALL {
-        let mut scheduler = policy.scheduler();
+        let mut scheduler = policy.new_scheduler();
         let mut prng = Prng::new(8);
         let slots = [40, 3, 200, 7, 90, 1];
         for slot in slots {
@@ -171,7 +171,7 @@ fn only_sstf_can_starve_a_request() {
             continue;
         }
         let mut simulation = Simulation::new(99);
-        let mut scheduler = policy.scheduler();
+        let mut scheduler = policy.new_scheduler();
         let mut longest = Duration::ZERO;
         for millis in 0..60_000 {
             simulation.now = at(millis);
@@ -200,7 +200,7 @@ fn only_sstf_can_starve_a_request() {
 fn all_requests_are_served_once_arrivals_stop() {
     for policy in IoPolicy::ALL {
         let mut simulation = Simulation::new(5);
-        let mut scheduler = policy.scheduler();
+        let mut scheduler = policy.new_scheduler();
         for _ in 0..IO_REQUESTS_MAX {
             simulation.add(scheduler.as_mut());
         }
@@ -227,7 +227,7 @@ fn each_has_a_name_of_its_own_and_is_found_by_it() {
     for policy in IoPolicy::ALL {
         assert_eq!(IoPolicy::parse(policy.name()), Some(policy));
         assert!(!policy.description().is_empty());
-        assert_eq!(policy.scheduler().merges(), policy != IoPolicy::Fcfs);
+        assert_eq!(policy.new_scheduler().merges(), policy != IoPolicy::Fcfs);
     }
     assert_eq!(IoPolicy::parse("cfqq"), None);
     assert_eq!(IoPolicy::NAMES[3], "c-scan");

@@ -12,7 +12,7 @@ fn after_a_run(
     step: WaitingIo,
     think_millis: u64,
 ) -> (Box<dyn IoScheduler>, u64) {
-    let mut scheduler = policy.scheduler();
+    let mut scheduler = policy.new_scheduler();
     let mut now = 0;
     for index in 0..12 {
         now += think_millis;
@@ -57,7 +57,7 @@ fn the_disk_does_not_idle_for_a_writer_or_a_slow_reader() {
 #[test]
 fn starved_requests_get_one_pick_in_eight() {
     for policy in SHARING {
-        let mut scheduler = policy.scheduler();
+        let mut scheduler = policy.new_scheduler();
         for slot in 0..100 {
             let low = read_by(slot, 1, IoPriority::IDLE);
             scheduler.add(at(0), low);
@@ -72,7 +72,7 @@ fn starved_requests_get_one_pick_in_eight() {
 
 /// The longest run of consecutive requests served for each flow.
 fn longest_runs(policy: IoPolicy, readers: &[WaitingIo], takes: Duration, stride: u64) -> Vec<u64> {
-    let mut scheduler = policy.scheduler();
+    let mut scheduler = policy.new_scheduler();
     let mut now = Instant::ZERO;
     let mut longest = vec![0; readers.len()];
     let mut next = vec![0; readers.len()];
@@ -136,7 +136,7 @@ fn bfq_ends_the_turn_of_a_slow_flow() {
 
 #[test]
 fn cfq_takes_from_the_next_slice_what_the_last_one_overran() {
-    let mut cfq = IoPolicy::Cfq.scheduler();
+    let mut cfq = IoPolicy::Cfq.new_scheduler();
     for slot in 0..40 {
         let one = read_by(slot, 1 + slot % 2, IoPriority::DEFAULT);
         cfq.add(at(0), one);
@@ -165,7 +165,7 @@ fn cfq_takes_from_the_next_slice_what_the_last_one_overran() {
 #[test]
 fn a_flow_completes_its_sweep_before_starting_again() {
     for policy in SHARING {
-        let mut scheduler = policy.scheduler();
+        let mut scheduler = policy.new_scheduler();
         for (slot, sector) in [(0, 100), (1, 500), (2, 900)] {
             scheduler.add(at(0), read(slot, sector));
         }

@@ -160,7 +160,7 @@ fn no_bytes_move_the_cursor_out_of_the_grid() {
             if prng.one_in(10) {
                 terminal
                     .grid_mut()
-                    .move_view(prng.below(2_000) as isize - 1_000);
+                    .scroll_view(prng.below(2_000) as isize - 1_000);
             }
             assert!(terminal.cursor().0 < rows, "round {round}");
             if let Some((row, column)) = terminal.visible_cursor() {

@@ -1,6 +1,6 @@
 //! Connects a register model to its driver, and injects faults.
 
-use crate::devices::platform::{Platform, Signal, Signals};
+use crate::devices::platform::{PendingInterrupts, Platform, Signal};
 use crate::pci::config::SharedRegisters;
 use crate::pci::msi::MsiMessage;
 use rayos_base::log::Level;
@@ -219,10 +219,10 @@ impl Platform for Board {
         None
     }
     fn unmask_line(&mut self, _: u8) {}
-    fn take_signals(&mut self) -> Signals {
-        Signals {
+    fn take_signals(&mut self) -> PendingInterrupts {
+        PendingInterrupts {
             queues: std::mem::take(&mut self.lock().0.is_interrupting).into(),
-            ..Signals::default()
+            ..PendingInterrupts::default()
         }
     }
     fn log(&self, _: Instant, _: Level, text: core::fmt::Arguments<'_>) {

@@ -160,7 +160,7 @@ impl Pc {
              }| {
                 let is_probed = devices.controllers.iter().all(|it| it.host.is_probed());
                 is_probed
-                    && devices.are_started()
+                    && devices.is_scan_complete()
                     && !devices.has_changes
                     && buffers.len() == BUFFERS
             },

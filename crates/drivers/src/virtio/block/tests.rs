@@ -245,7 +245,7 @@ fn invalid_completions_are_reported_and_buffers_are_returned() {
         let done = driver.completed().unwrap();
         assert_eq!(done.result, Err(DiskError::Gone));
         assert!(!done.request.data.is_empty());
-        error.field()
+        error.field_name()
     };
     // The device writes nothing, then data without a status, and then undefined statuses.
     assert_eq!(error(&[]), "request length");
@@ -261,7 +261,7 @@ fn invalid_completions_are_reported_and_buffers_are_returned() {
 fn rejects_an_invalid_configuration() {
     let all = SIZE_MAX | BLOCK_SIZE | DISCARD | WRITE_ZEROES;
     let refused = |changes: &[_]| match attached(disk(all, changes)) {
-        Err(StartError::Protocol(error)) => error.field(),
+        Err(StartError::Protocol(error)) => error.field_name(),
         Err(error) => panic!("{error}"),
         Ok(_) => "nothing",
     };
@@ -308,7 +308,7 @@ fn a_request_timeout_is_a_protocol_error() {
     let deadline = driver.next_deadline().unwrap();
     assert_eq!(deadline, Instant::ZERO + REQUEST_TIMEOUT);
     let error = driver.poll(deadline, DeviceEvent::default()).unwrap_err();
-    assert_eq!(error.field(), "request age in seconds");
+    assert_eq!(error.field_name(), "request age in seconds");
 }
 
 #[test]

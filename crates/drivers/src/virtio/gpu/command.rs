@@ -114,7 +114,7 @@ impl GpuCommand {
     }
 
     /// Parses the response; `bytes` is the part that the device says it has written.
-    pub(crate) fn parse(&self, bytes: &[u8]) -> Result<GpuResponse, ProtocolError> {
+    pub(crate) fn parse_response(&self, bytes: &[u8]) -> Result<GpuResponse, ProtocolError> {
         let word = |at: usize| match bytes.get(at..).and_then(|rest| rest.first_chunk()) {
             Some(word) => Ok::<_, ProtocolError>(u32::from_le_bytes(*word)),
             None => invalid("GPU answer length", bytes.len() as u64),
@@ -215,11 +215,11 @@ mod tests {
 
     #[test]
     fn rejects_invalid_responses() {
-        let parse = |bytes: &[u8]| GpuCommand::DisplayInfo.parse(bytes);
+        let parse = |bytes: &[u8]| GpuCommand::DisplayInfo.parse_response(bytes);
         let size = GpuResponse::Display(Some(SIZE));
         assert_eq!(parse(&display(0x500, 0x320, 1)), Ok(size));
         assert_eq!(parse(&display(0, 0, 0)), Ok(GpuResponse::Display(None)));
-        let field = |bytes: &[u8]| parse(bytes).unwrap_err().field();
+        let field = |bytes: &[u8]| parse(bytes).unwrap_err().field_name();
         assert_eq!(field(&display(0, 5, 1)), "display width");
         assert_eq!(field(&display(5, 0, 1)), "display height");
         assert_eq!(field(&display(u32::MAX, 5, 1)), "display width");
@@ -227,14 +227,14 @@ mod tests {
         assert_eq!(field(&[]), "GPU answer length");
         assert_eq!(field(&[0; 24]), "GPU answer");
         let flush = GpuCommand::Unref { resource: 1 };
-        assert!(flush.parse(&display(5, 5, 1)).is_err());
+        assert!(flush.parse_response(&display(5, 5, 1)).is_err());
         let mut full = [0; 24];
         full[..4].copy_from_slice(&OUT_OF_MEMORY.to_le_bytes());
         let create = GpuCommand::Create {
             resource: 1,
             size: SIZE,
         };
-        assert_eq!(create.parse(&full), Ok(GpuResponse::NoMemory));
-        assert!(flush.parse(&full).is_err());
+        assert_eq!(create.parse_response(&full), Ok(GpuResponse::NoMemory));
+        assert!(flush.parse_response(&full).is_err());
     }
 }

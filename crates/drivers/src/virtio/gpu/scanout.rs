@@ -79,7 +79,7 @@ impl Scanout {
         queue: Virtqueue,
     ) -> Result<Self, StartError> {
         let memory = SharedMemory::allocate(GPU_COMMANDS_MAX * SLOT_BYTES)?;
-        transport::finish(transport.as_mut());
+        transport::set_driver_ok(transport.as_mut());
         Ok(Self {
             transport,
             queue,
@@ -149,7 +149,7 @@ impl Scanout {
             let bytes = &mut bytes[..length];
             self.memory
                 .read_bytes(index * SLOT_BYTES + RESPONSE_AT, bytes);
-            self.on_response(command, command.parse(bytes)?);
+            self.on_response(command, command.parse_response(bytes)?);
         }
         Ok(())
     }

@@ -305,13 +305,13 @@ fn protocol_errors_name_their_field() {
     let field = |width, height, response: Option<(u32, usize)>| {
         let mut rig = Rig::new(Host::new(width, height));
         let Some((status, length)) = response else {
-            return rig.run_until_idle(false).unwrap_err().field();
+            return rig.run_until_idle(false).unwrap_err().field_name();
         };
         let request = rig.host.device.take(0).unwrap();
         let mut bytes = std::vec![0; 408];
         bytes[..4].copy_from_slice(&status.to_le_bytes());
         rig.host.device.complete(0, &request, &bytes[..length]);
-        rig.run_until_idle(false).unwrap_err().field()
+        rig.run_until_idle(false).unwrap_err().field_name()
     };
     assert_eq!(field(0, 600, None), "display width");
     assert_eq!(field(800, 0, None), "display height");
@@ -326,6 +326,6 @@ fn protocol_errors_name_their_field() {
         let Err(StartError::Protocol(error)) = result else {
             panic!("{scanouts} scan-outs");
         };
-        assert_eq!(error.field(), "number of scan-outs");
+        assert_eq!(error.field_name(), "number of scan-outs");
     }
 }

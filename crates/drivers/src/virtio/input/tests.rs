@@ -80,7 +80,7 @@ fn a_wrong_event_length_is_a_protocol_error() {
         let (device, mut driver) = rig();
         device.serve(0, bytes).unwrap();
         let error = poll(&mut driver).unwrap_err();
-        assert_eq!(error.field(), "input event length");
+        assert_eq!(error.field_name(), "input event length");
         driver.stop();
         driver.reclaim();
         assert!(Driver::input(&mut driver).is_none());

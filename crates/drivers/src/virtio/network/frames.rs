@@ -77,7 +77,7 @@ pub(crate) struct BufferPlan {
 impl BufferPlan {
     /// Halves the counts until the buffers fit in a fifth of the free memory. Drops the large buffers if the minimum
     /// counts do not fit.
-    pub(crate) fn fit(mut self, free_bytes: u64) -> Self {
+    pub(crate) fn shrink_to_fit(mut self, free_bytes: u64) -> Self {
         const COUNT_MIN: usize = 16;
         let budget = free_bytes / 5;
         while self.bytes() > budget && self.receive > COUNT_MIN {
@@ -144,13 +144,13 @@ impl FramePools {
     }
 
     /// Sets the number of buffers that the receive queue still needs.
-    pub(crate) const fn set_wanted(&mut self, wanted: usize) {
+    pub(crate) const fn reserve_for_rx(&mut self, wanted: usize) {
         self.wanted = wanted;
     }
 
     /// A buffer for the receive queue.
     #[inline]
-    pub(crate) fn take_to_receive(&mut self) -> Option<Buffer> {
+    pub(crate) fn take_rx_buffer(&mut self) -> Option<Buffer> {
         let pool = match self.receives_large {
             true => &mut self.large,
             false => &mut self.small,
@@ -159,7 +159,7 @@ impl FramePools {
     }
 
     /// Allocates a transmit frame of `bytes` bytes, without using a buffer that the receive queue needs.
-    pub(crate) fn take_to_send(&mut self, bytes: usize) -> Option<Frame> {
+    pub(crate) fn take_tx_frame(&mut self, bytes: usize) -> Option<Frame> {
         let needed = FRAME_START + bytes;
         let is_small = needed <= self.small.bytes;
         let (pool, is_shared) = match is_small {

@@ -48,7 +48,7 @@ pub(crate) const fn checksums(header: &[u8; BYTES]) -> ChecksumStatus {
 
 /// The offloads that are still pending on a received frame.
 #[inline]
-pub(crate) fn pending(header: &[u8; BYTES]) -> Offload {
+pub(crate) fn pending_offload(header: &[u8; BYTES]) -> Offload {
     if header[0] & NEEDS_CHECKSUM == 0 {
         return Offload::None;
     }
@@ -93,7 +93,7 @@ mod tests {
         };
         let expected = [1, 4, 74, 0, 0xa0, 0x05, 54, 0, 16, 0, 0, 0];
         assert_eq!(emitted(segments), expected);
-        assert_eq!(pending(&expected), segments);
+        assert_eq!(pending_offload(&expected), segments);
     }
 
     #[test]

@@ -12,7 +12,7 @@ mod header;
 mod queues;
 mod settings;
 
-use super::transport::{ProtocolError, finish};
+use super::transport::{ProtocolError, set_driver_ok};
 use crate::devices::driver::{DeviceEvent, Driver};
 use crate::limits::{
     FORWARDING_CORES_MAX, NETWORK_PORTS_MAX, NETWORK_SEND_FRAMES_MAX, NETWORK_SEND_SEGMENTS_MAX,
@@ -136,7 +136,7 @@ impl ExtraQueuePairs {
     }
 
     /// Whether a command is ready to be sent.
-    pub(crate) fn is_due(&self) -> bool {
+    pub(crate) fn has_pending_command(&self) -> bool {
         self.is_changed
             && self
                 .control
@@ -170,7 +170,7 @@ impl ExtraQueuePairs {
             let wanted = self.all.iter().take(self.wanted);
             let ready = wanted.take_while(|it| it.with(NetworkCard::fill)).count();
             if ready != core::mem::replace(&mut self.steered, ready) {
-                send(queue, memory, &command(settings, ready as u16));
+                send(queue, memory, &steering_command(settings, ready as u16));
                 queue.enable_interrupt()?;
                 queue.flush(device);
             }
@@ -216,17 +216,17 @@ impl NetworkCard {
         let device = transport.as_mut();
         let free_bytes = memory::free_bytes().saturating_add(self.frames.bytes());
         let offered = device.offered_features();
-        let mut plan = Self::plan(offered).fit(free_bytes);
+        let mut plan = Self::plan(offered).shrink_to_fit(free_bytes);
         let settings = VirtioNetConfig::negotiate(device, offered, plan.receives_large)?;
         plan.packet_bytes = settings.mtu;
-        plan = plan.fit(free_bytes);
+        plan = plan.shrink_to_fit(free_bytes);
         plan.receives_large &= settings.has_lro();
         plan.sends_large &= settings.has_tso();
         self.frames.prepare(&plan)?;
         let receiver = VirtioRxQueue::start(device, &settings, 0, plan.receive)?;
         let sender = VirtioTxQueue::start(device, &settings, 0)?;
         self.pairs.start(device, &settings, self.facts)?;
-        finish(device);
+        set_driver_ok(device);
         self.facts.hardware_address = settings.hardware_address;
         self.facts.mtu = settings.mtu;
         self.facts.is_link_up = settings.is_link_up;
@@ -288,7 +288,7 @@ impl NetworkCard {
             send_small: 0,
             send_large: 0,
         };
-        let fitted = plan.fit(memory::free_bytes().saturating_add(self.frames.bytes()));
+        let fitted = plan.shrink_to_fit(memory::free_bytes().saturating_add(self.frames.bytes()));
         let plan = BufferPlan {
             receive: fitted.receive,
             ..plan
@@ -345,7 +345,7 @@ impl Driver for NetworkCard {
         session.receiver.publish(session.transport.as_mut());
         let has_received = session.receiver.prepare_sleep()?;
         let has_sent = session.sender.prepare_sleep()?;
-        Ok(has_received || has_sent || self.pairs.is_due())
+        Ok(has_received || has_sent || self.pairs.has_pending_command())
     }
 
     fn stop(&mut self) {
@@ -360,7 +360,7 @@ impl Driver for NetworkCard {
         if let Some(mut session) = self.session.take() {
             session.receiver.drain(&mut self.frames);
             session.sender.drain(&mut self.frames);
-            self.frames.set_wanted(0);
+            self.frames.reserve_for_rx(0);
         }
         self.pairs.reclaim();
     }
@@ -399,11 +399,11 @@ impl NetworkPort for NetworkCard {
     }
 
     fn take_frame(&mut self, bytes: usize) -> Option<Frame> {
-        self.frames.take_to_send(bytes).or_else(|| {
+        self.frames.take_tx_frame(bytes).or_else(|| {
             // Reclaiming the buffers of sent frames may free a suitable buffer.
             self.reclaim_sent();
             let session = Self::running(&mut self.session)?;
-            let frame = self.frames.take_to_send(bytes);
+            let frame = self.frames.take_tx_frame(bytes);
             session.sender.is_awaited = frame.is_none();
             frame
         })
@@ -499,7 +499,7 @@ impl NetworkPort for NetworkCard {
 
 /// Builds the steering command. With RSS, IP traffic goes to the additional pairs and other traffic to the first pair.
 /// Without RSS, the device chooses among all pairs.
-fn command(settings: &VirtioNetConfig, extra_pairs: u16) -> Vec<u8> {
+fn steering_command(settings: &VirtioNetConfig, extra_pairs: u16) -> Vec<u8> {
     let Some(rss) = settings.rss else {
         return [[CLASS_PAIRS, SET_PAIRS], (extra_pairs + 1).to_le_bytes()].concat();
     };

@@ -74,7 +74,7 @@ impl VirtioRxQueue {
     /// Adds free buffers until the queue has enough.
     pub(crate) fn refill(&mut self, frames: &mut FramePools) {
         while !self.is_full()
-            && let Some(buffer) = frames.take_to_receive()
+            && let Some(buffer) = frames.take_rx_buffer()
         {
             let region = DmaRegion {
                 device_address: buffer.device_address() + HEADER_START as u64,
@@ -92,7 +92,7 @@ impl VirtioRxQueue {
         let missing = self
             .target
             .saturating_sub(usize::from(self.queue.in_flight()) + self.lent);
-        frames.set_wanted(missing);
+        frames.reserve_for_rx(missing);
     }
 
     /// Publishes new buffers once there is a batch of them.
@@ -106,7 +106,7 @@ impl VirtioRxQueue {
         if self.unpublished > 0 {
             self.unpublished = 0;
             self.queue
-                .flush_as(transport, self.notified.clone().map(|it| 2 * it));
+                .flush_and_notify(transport, self.notified.clone().map(|it| 2 * it));
         }
     }
 
@@ -130,8 +130,12 @@ impl VirtioRxQueue {
             }
             let raw_header = buffer.bytes()[HEADER_START..].first_chunk();
             let raw_header = raw_header.filter(|_| self.reports_checksums);
-            let state = raw_header
-                .map(|raw_header| (header::checksums(raw_header), header::pending(raw_header)));
+            let state = raw_header.map(|raw_header| {
+                (
+                    header::checksums(raw_header),
+                    header::pending_offload(raw_header),
+                )
+            });
             let mut frame = Frame::new(buffer, FRAME_START..end);
             (frame.checksums, frame.pending) = state.unwrap_or_default();
             counters.received_frames += 1;

@@ -217,7 +217,7 @@ fn rejects_an_invalid_configuration() {
         let device = FakeDevice::new(features, config, sizes);
         let mut card = NetworkCard::new(0).unwrap();
         match card.attach(device.transport(), NOW) {
-            Err(StartError::Protocol(error)) => error.field(),
+            Err(StartError::Protocol(error)) => error.field_name(),
             other => panic!("{other:?}"),
         }
     };
@@ -237,7 +237,9 @@ fn rejects_an_invalid_configuration() {
     unstable.state().is_config_unstable = true;
     let mut card = NetworkCard::new(0).unwrap();
     let error = card.attach(unstable.transport(), NOW).unwrap_err();
-    assert!(matches!(error, StartError::Protocol(error) if error.field() == "config generation"));
+    assert!(
+        matches!(error, StartError::Protocol(error) if error.field_name() == "config generation")
+    );
 }
 
 #[test]
@@ -270,7 +272,7 @@ fn a_protocol_error_stops_the_port_until_reattached_and_leaks_nothing() {
     device.push_used(0, 4_000, 60);
     assert!(card.receive().is_none());
     let error = card.poll(NOW, DeviceEvent::default()).unwrap_err();
-    assert_eq!(error.field(), "used id");
+    assert_eq!(error.field_name(), "used id");
     let refused = card.take_frame(60).unwrap();
     card.transmit(refused, Offload::None);
     assert_eq!(card.counters().send_refused, 1);
@@ -313,10 +315,10 @@ fn a_small_machine_gets_fewer_buffers_and_a_tiny_one_small_ones() {
         send_small: 256,
         send_large: 64,
     };
-    assert_eq!(plan.fit(1 << 30), plan);
-    let small = plan.fit(50 << 20);
+    assert_eq!(plan.shrink_to_fit(1 << 30), plan);
+    let small = plan.shrink_to_fit(50 << 20);
     assert!(small.receives_large && small.receive < 256);
-    let tiny = plan.fit(2 << 20);
+    let tiny = plan.shrink_to_fit(2 << 20);
     assert!(!tiny.receives_large && !tiny.sends_large && tiny.receive >= 16);
 }
 

@@ -10,7 +10,7 @@ use crate::line::{
 };
 use crate::parse::{ParsedLine, TokenBuffer};
 use rayos_base::time::{Duration, Instant};
-use rayos_base::width::text_cells;
+use rayos_base::width::display_width;
 use std::boxed::Box;
 use std::string::{String, ToString};
 use terminal::Terminal;
@@ -189,19 +189,19 @@ impl Rig {
         let editor = &self.editor;
         let prompt = editor.shown_prompt();
         let (before, after) = self.terminal.around_cursor();
-        assert_eq!(text_cells(&before), self.terminal.cursor());
+        assert_eq!(display_width(&before), self.terminal.cursor());
         let (line_before, line_after) = editor.line().split_at(editor.cursor());
         let complain =
             || panic!("{prompt:?} {line_before:?} {line_after:?} is shown as {before:?} {after:?}");
         // The last column stays empty.
         let space = self.columns - 1;
-        let is_prompt_shown = text_cells(&prompt) + 8 <= space;
+        let is_prompt_shown = display_width(&prompt) + 8 <= space;
         let prompt = if is_prompt_shown { &*prompt } else { "" };
         let Some(shown_before) = before.strip_prefix(prompt) else {
             return complain();
         };
         let after = after.trim_end();
-        let is_whole = text_cells(editor.line()) + text_cells(prompt) <= space;
+        let is_whole = display_width(editor.line()) + display_width(prompt) <= space;
         let is_start_shown = shown_before == line_before;
         let is_end_shown = after == line_after.trim_end();
         if is_whole {
@@ -220,7 +220,7 @@ impl Rig {
             complain();
         }
         assert!(before.len() + after.len() > 0 && !(is_start_shown && is_end_shown));
-        let cells = text_cells(&before) + text_cells(after);
+        let cells = display_width(&before) + display_width(after);
         assert!(cells <= space, "{before:?} {after:?} fill {cells} cells");
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Supports only basic sequences; tests compare its rows with the editor's state.
 
-use rayos_base::width::char_cells;
+use rayos_base::width::char_width;
 use std::collections::VecDeque;
 use std::string::String;
 use std::vec;
@@ -154,7 +154,7 @@ impl Terminal {
     fn print(&mut self, character: char) {
         assert!(!character.is_control(), "{character:?} was printed");
         assert!(!self.is_in_corner, "{character:?} was printed in a corner");
-        let width = char_cells(character);
+        let width = char_width(character);
         if width == 0 {
             return self.join(character);
         }

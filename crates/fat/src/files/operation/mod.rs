@@ -237,7 +237,9 @@ impl FileOperation {
         }
         self.phase = match self.phase {
             Phase::Freeing(_) | Phase::Ended => Phase::Ended,
-            _ if self.new_chain.first != 0 => Phase::Freeing(ChainToFree::of(&self.new_chain)),
+            _ if self.new_chain.first != 0 => {
+                Phase::Freeing(ChainToFree::unpublished(&self.new_chain))
+            }
             _ => Phase::Ended,
         };
         self.new_chain = NewChain::default();
@@ -308,7 +310,7 @@ impl FileOperation {
             Phase::Seeking(..) => self.seek(cx)?,
             Phase::Appending(..) => self.append(cx)?,
             Phase::CheckingEmpty(item, walk) => {
-                if walk.next(cx.fat)?.is_some() {
+                if walk.next_entry(cx.fat)?.is_some() {
                     return Err(FatError::NotEmpty.into());
                 }
                 self.phase = Phase::Removing(item.clone());
@@ -367,7 +369,7 @@ impl FileOperation {
 
     /// Restarts an append because another operation has created the file meanwhile.
     fn restart_append(&mut self) -> Phase {
-        let freeing = ChainToFree::of(&self.new_chain);
+        let freeing = ChainToFree::unpublished(&self.new_chain);
         (self.new_chain, self.committed_chain) = (NewChain::default(), NewChain::default());
         (self.is_prepared, self.restarts) = (false, true);
         self.fill();
@@ -435,7 +437,7 @@ impl FileOperation {
             {
                 return Err(FatError::NotFound);
             }
-            FatLookupResult::Absent(_) => name.check_new()?,
+            FatLookupResult::Absent(_) => name.check_creatable()?,
             FatLookupResult::Present(_) => {}
         }
         self.phase = match (&self.request.action, found) {
@@ -555,7 +557,7 @@ impl FileOperation {
             if is_full {
                 return Ok(());
             }
-            match walk.next(cx.fat)? {
+            match walk.next_entry(cx.fat)? {
                 Some(item) => self.push_entry(&item),
                 None => self.phase = Phase::Ended,
             }
@@ -572,7 +574,7 @@ impl FileOperation {
             let (is_sum, hasher) = (self.request.action == FileAction::Sum, &mut self.hasher);
             let has_space = is_sum || *filled + SECTOR_BYTES <= buffer.capacity();
             let has_more = (has_space || reading.is_at_end())
-                && reading.next(cx.fat, &mut |chunk| {
+                && reading.read_chunk(cx.fat, &mut |chunk| {
                     if is_sum {
                         return hasher.update(chunk);
                     }
@@ -661,14 +663,14 @@ impl FileOperation {
                 return Ok(());
             };
             let clusters = item.size.div_ceil(cx.fat.geometry.cluster_bytes());
-            if chain.walked() == clusters {
+            if chain.clusters_walked() == clusters {
                 *last = chain.cluster;
             }
             // Follow the chain to its end to rule out a cycle.
             if chain.advance(cx.fat)? {
                 continue;
             }
-            if chain.walked() < clusters {
+            if chain.clusters_walked() < clusters {
                 let cluster = chain.cluster;
                 return Err(FatError::BrokenChain { cluster }.into());
             }

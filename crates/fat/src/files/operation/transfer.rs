@@ -148,7 +148,7 @@ impl FileOperation {
             {
                 return Err(FatError::NotFound);
             }
-            FatLookupResult::Absent(_) => name.check_new()?,
+            FatLookupResult::Absent(_) => name.check_creatable()?,
         }
         if matches!(self.request.action, FileAction::Move { .. }) {
             return Ok(Phase::Moving(parent, name, found));

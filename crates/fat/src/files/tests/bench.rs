@@ -10,7 +10,7 @@ use rayos_base::report::{Report, Value};
 use rayos_base::time::Instant;
 use rayos_block::SubmitIo;
 use rayos_block::region::DiskRegion;
-use rayos_block::rig::Rig;
+use rayos_block::rig::RamDisks;
 use std::string::String;
 use std::vec;
 use std::vec::Vec;
@@ -31,7 +31,7 @@ pub(crate) enum DiskEvent {
 pub(crate) struct Bench {
     pub events: Vec<DiskEvent>,
     pub files: Files,
-    pub rig: Rig,
+    pub rig: RamDisks,
     pub region: DiskRegion,
 }
 
@@ -42,14 +42,14 @@ pub(crate) fn format(kind: FatType) -> FatFormat {
         FatType::Fat16 => (6000, 1),
         FatType::Fat32 => (3000, 1),
     };
-    FatFormat::of(kind, per_cluster, sectors, FIRST, 0x1234_5678)
+    FatFormat::with_type(kind, per_cluster, sectors, FIRST, 0x1234_5678)
 }
 
 impl Bench {
     pub(crate) fn new(kind: FatType) -> Self {
         let format = format(kind);
         let sectors = format.sectors();
-        let mut rig = Rig::new(&[FIRST + sectors + 3]);
+        let mut rig = RamDisks::new(&[FIRST + sectors + 3]);
         for sector in 0..format.metadata_sectors() {
             let mut bytes = [0; 512];
             format.fill(sector, &mut bytes);
@@ -60,7 +60,7 @@ impl Bench {
     }
 
     /// Mounts an existing volume.
-    pub(crate) fn on(mut rig: Rig, sectors: u64) -> Self {
+    pub(crate) fn on(mut rig: RamDisks, sectors: u64) -> Self {
         let region = DiskRegion {
             disk: 0,
             first: FIRST,
@@ -145,7 +145,7 @@ impl Bench {
         let mut report = Report::new();
         for _ in 0..STEPS_MAX {
             self.step();
-            if self.files.show(id, &mut report) {
+            if self.files.poll_output(id, &mut report) {
                 return match report.error() {
                     Some(error) => Err(error.into()),
                     None => Ok(text(&report)),

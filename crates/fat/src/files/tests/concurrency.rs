@@ -11,7 +11,7 @@ use rayos_base::prng::Prng;
 use rayos_base::report::Report;
 use rayos_base::seeds::seeds;
 use rayos_base::time::Instant;
-use rayos_block::{IoDone, IoError};
+use rayos_block::{IoCompletion, IoError};
 use std::format;
 use std::string::String;
 use std::{vec, vec::Vec};
@@ -97,11 +97,11 @@ fn steps(bench: &mut Bench, is_busy: bool) -> usize {
         }
         bench.step();
         if let Some(writing) = other
-            && bench.files.show(writing, &mut Report::new())
+            && bench.files.poll_output(writing, &mut Report::new())
         {
             other = None;
         }
-        if bench.files.show(id, &mut report) {
+        if bench.files.poll_output(id, &mut report) {
             let digest = rayos_base::digest::sha256(&[&noise(300_000)]);
             let digest = format!("{}", rayos_base::digest::Hex(&digest));
             assert!(super::bench::text(&report).contains(&digest));
@@ -197,7 +197,7 @@ fn unplug(bench: &mut Bench, is_known_first: bool) {
         let result = Err(IoError::NoDisk);
         bench
             .files
-            .on_done(Instant::ZERO, IoDone { request, result });
+            .on_done(Instant::ZERO, IoCompletion { request, result });
     }
     bench.files.unmount();
 }
@@ -285,7 +285,7 @@ fn advance(bench: &mut Bench, prng: &mut Prng, open: &mut Vec<(FileId, bool)>) {
             }
             return bench.files.outcome(*id).is_none();
         }
-        !bench.files.show(*id, &mut Report::new())
+        !bench.files.poll_output(*id, &mut Report::new())
     });
 }
 

@@ -7,7 +7,7 @@ use super::errors::slot;
 use crate::FatType;
 use rayos_base::prng::Prng;
 use rayos_base::seeds::short_or_long;
-use rayos_block::rig::Rig;
+use rayos_block::rig::RamDisks;
 use std::format;
 use std::string::String;
 use std::vec::Vec;
@@ -220,7 +220,7 @@ fn fuzz(kind: FatType, seeds: core::ops::Range<u64>) {
     let original = Original::new(kind);
     for seed in seeds.step_by(short_or_long(5, 1)) {
         let mut prng = Prng::new(seed);
-        let mut rig = Rig::new(&[1]);
+        let mut rig = RamDisks::new(&[1]);
         rig.disks = [original.damaged(&mut prng)].into();
         let mut bench = Bench::on(rig, original.sectors);
         exercise(&mut bench, &mut prng);

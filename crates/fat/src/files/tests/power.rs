@@ -5,7 +5,7 @@ use super::bench::{Bench, DiskEvent, FIRST, noise};
 use super::checker::{Contents, check};
 use crate::FatType;
 use rayos_base::prng::Prng;
-use rayos_block::rig::Rig;
+use rayos_block::rig::RamDisks;
 use std::boxed::Box;
 use std::collections::BTreeMap;
 use std::format;
@@ -202,7 +202,7 @@ fn expect_allowed(contents: &Contents, recording: &Recording, events: usize) {
 
 /// Mounts the disk after a cut; checks that lost clusters are freed and the volume is usable.
 fn check_recovery(disk: &[u8], recording: &Recording, events: usize) {
-    let mut rig = Rig::new(&[1]);
+    let mut rig = RamDisks::new(&[1]);
     rig.disks = vec![disk.to_vec()];
     let mut bench = Bench::on(rig, recording.bench.region.sectors);
     bench.run_until_idle();

@@ -56,14 +56,14 @@ pub fn bus(input: &[u8]) -> Option<()> {
     };
     let (mut windows, mut mapped) = (assign::BridgeWindows::new(), None);
     let map = &mut |_, bytes| Ok(Script::registers(bytes, &[]));
-    enumerate::visit_all(bus, &mut |function| {
+    enumerate::visit_functions(bus, &mut |function| {
         let capabilities = Capabilities::read(bus, &function);
         enable_msi(bus, &function, &capabilities, &message);
         let (placed, mut sized) = (
             bars::read_assigned(bus, &function),
             bars::read_and_size(bus, &function),
         );
-        assign::assign(bus, &function, &mut sized, &windows, &|_, _| None);
+        assign::assign_bars(bus, &function, &mut sized, &windows, &|_, _| None);
         for bars in [placed, sized] {
             let table = MsixTable::find(&function, &capabilities, &bars, map);
             let virtio = PciTransport::find(&capabilities, &bars, map);
@@ -74,7 +74,7 @@ pub fn bus(input: &[u8]) -> Option<()> {
         if let Some(mut slot) = HotPlugSlot::find(bus, &function, &capabilities) {
             slot.enable_events(bus);
             accepted(slot.poll(bus, Instant::ZERO));
-            windows = assign::windows_of(bus, &function);
+            windows = assign::bridge_windows(bus, &function);
         }
     });
     mapped

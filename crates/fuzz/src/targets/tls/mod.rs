@@ -5,7 +5,7 @@ mod null_cipher;
 use crate::{Harness, accepted, messages, padded};
 use rayos_http::websocket::base64;
 use rayos_tls::quic::Handshake;
-use rayos_tls::{Alpn, Authority, Buffers, Certificate, Config, Provider, Role, Roots};
+use rayos_tls::{Alpn, Authority, Certificate, Config, Provider, Role, TlsBuffers, TrustedRoots};
 use std::sync::{LazyLock, OnceLock};
 
 pub const HARNESSES: &[(&str, Harness)] = &[
@@ -39,14 +39,14 @@ fn new_config(provider: &Provider) -> Option<Config> {
         &["node".into(), "10.0.0.2".into()][..],
         Vec::new(),
         None,
-        Roots::public(),
+        TrustedRoots::mozilla(),
     )
     .ok()
 }
 
 fn endpoint(input: &[u8], role: &Role) -> Option<()> {
-    let mut connection = config()?.begin(role, PEER.into()).ok()?;
-    let mut buffers = Buffers::default();
+    let mut connection = config()?.new_connection(role, PEER.into()).ok()?;
+    let mut buffers = TlsBuffers::default();
     for message in messages(input) {
         buffers.incoming.extend(message);
         connection.receive(&mut buffers).ok()?;
@@ -62,7 +62,7 @@ fn session(mut input: &[u8]) -> Option<()> {
     let choose = |all: &[_]| {
         all.get(mode & 3)
             .copied()
-            .unwrap_or_else(|| null_cipher::replacing(all[0]))
+            .unwrap_or_else(|| null_cipher::null_suite(all[0]))
     };
     let config = new_config(&OWN.with(|it| it.for_fuzzing(choose)))?;
     let roles = match mode & 4 {
@@ -81,9 +81,9 @@ fn session(mut input: &[u8]) -> Option<()> {
 /// Each message describes one turn with an action, a 16-bit offset into that side's flight, and some bytes. Five
 /// undisturbed turns follow. Returns `Some` if the handshake completes and all application data arrives.
 fn talk(config: &Config, roles: &[Role; 2], input: &[u8], is_encrypted: bool) -> Option<()> {
-    let begin = |side: usize| config.begin(&roles[side], PEER.into()).ok();
+    let begin = |side: usize| config.new_connection(&roles[side], PEER.into()).ok();
     let mut connections = [begin(0)?, begin(1)?];
-    let (mut buffers, mut sent) = <([Buffers; 2], [Vec<u8>; 2])>::default();
+    let (mut buffers, mut sent) = <([TlsBuffers; 2], [Vec<u8>; 2])>::default();
     for (turn, message) in messages(input).take(64).chain([&[][..]; 5]).enumerate() {
         let (side, peer) = (turn % 2, 1 - turn % 2);
         let (connection, own) = (&mut connections[side], &mut buffers[side]);
@@ -104,7 +104,7 @@ fn talk(config: &Config, roles: &[Role; 2], input: &[u8], is_encrypted: bool) ->
                 connection.send(bytes, own).ok()?;
                 sent[side].extend(bytes);
             }
-            2 => connection.finish(own).ok()?,
+            2 => connection.send_close_notify(own).ok()?,
             3 => own.outgoing[at..]
                 .iter_mut()
                 .zip(bytes)
@@ -137,7 +137,7 @@ fn quic(input: &[u8], server_name: Option<Box<str>>) -> Option<()> {
 }
 
 fn pem(input: &[u8]) -> Option<()> {
-    accepted(Roots::public().with_pem(input));
+    accepted(TrustedRoots::mozilla().with_pem(input));
     accepted(Certificate::from_pem(input, &PROVIDER))
 }
 

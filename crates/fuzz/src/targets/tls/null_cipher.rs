@@ -11,7 +11,7 @@ use std::sync::OnceLock;
 struct Null;
 
 /// Returns a null cipher suite with the ID and hash of `suite`. Every call must pass the same `suite`.
-pub fn replacing(suite: SupportedCipherSuite) -> SupportedCipherSuite {
+pub fn null_suite(suite: SupportedCipherSuite) -> SupportedCipherSuite {
     static SUITE: OnceLock<Tls13CipherSuite> = OnceLock::new();
     let SupportedCipherSuite::Tls13(suite) = suite;
     SupportedCipherSuite::Tls13(SUITE.get_or_init(|| Tls13CipherSuite {

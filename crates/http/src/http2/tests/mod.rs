@@ -8,7 +8,7 @@ use super::frame::{self, END_HEADERS, HEADERS, Http2Frame, PREFACE, SETTINGS, re
 use super::{Http2, hpack};
 use rayos_base::time::Instant;
 use rayos_socket::packet::Endpoint;
-use rayos_socket::stream::Protection;
+use rayos_socket::stream::TlsMode;
 use rayos_socket::stream::memory::MemoryStreams;
 use rayos_socket::stream::{StreamId, Streams};
 use std::string::String;
@@ -99,7 +99,7 @@ impl Rig {
         };
         let client = Some([10, 0, 0, host].into());
         self.above()
-            .connect_http2(server, &Protection::None, client)
+            .connect_http2(server, &TlsMode::None, client)
             .ok()
     }
 

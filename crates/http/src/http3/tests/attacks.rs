@@ -45,7 +45,7 @@ fn headers(fields: &[(&str, &str)]) -> Vec<u8> {
 impl Rig {
     /// Delivers these frames to the server as if the client had sent them.
     fn inject(&mut self, payload: &[u8]) -> Option<&'static str> {
-        let mut packet = self.sides[CLIENT].quic.forge(payload).unwrap();
+        let mut packet = self.sides[CLIENT].quic.forge_packet(payload).unwrap();
         self.deliver(SERVER, self.client_address, &mut packet);
         self.sides[SERVER].step();
         self.sides[SERVER].quic.connections().next()?.failure()
@@ -184,10 +184,14 @@ fn a_bad_request_or_a_lack_of_memory_costs_only_that_request() {
         None
     );
     assert_eq!(rig.sides[SERVER].counters.malformed_messages, 1);
-    rig.sides[SERVER].quic.shared.memory.set_spare(0);
+    rig.sides[SERVER].quic.shared.memory.set_spare_bytes(0);
     assert_eq!(rig.inject(&stream_frame(4, &headers(&[]), true)), None);
     assert_eq!(rig.counters(SERVER).out_of_memory, 1);
-    rig.sides[SERVER].quic.shared.memory.set_spare(usize::MAX);
+    rig.sides[SERVER]
+        .quic
+        .shared
+        .memory
+        .set_spare_bytes(usize::MAX);
     let request = headers(&[("x-new", "1")]);
     assert_eq!(rig.inject(&stream_frame(8, &request, false)), None);
     let (id, mut text) = (rig.streams(SERVER).accept(SERVICE).unwrap(), Vec::new());

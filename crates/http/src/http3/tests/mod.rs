@@ -10,9 +10,9 @@ use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::Endpoint;
 use rayos_socket::stream::memory::MemoryStreams;
-use rayos_socket::stream::{Alpn, Protection};
+use rayos_socket::stream::{Alpn, TlsMode};
 use rayos_socket::stream::{StreamState, Streams};
-use rayos_tls::{Authority, Config, Provider, Roots};
+use rayos_tls::{Authority, Config, Provider, TrustedRoots};
 use std::vec::Vec;
 
 const CLIENT: usize = 0;
@@ -60,7 +60,7 @@ impl Rig {
                 &names[..],
                 Vec::new(),
                 None,
-                Roots::public(),
+                TrustedRoots::mozilla(),
             )
             .unwrap(),
             prng: Prng::new(seed),
@@ -82,7 +82,7 @@ impl Rig {
     }
 
     fn connect(&mut self, name: &str) -> StreamId {
-        let tls_mode = Protection::Tls(name.into());
+        let tls_mode = TlsMode::Tls(name.into());
         self.streams(CLIENT)
             .connect_with(at(2, 443), &tls_mode, Alpn::Http3)
             .unwrap()

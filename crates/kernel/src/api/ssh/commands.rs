@@ -12,7 +12,7 @@ use rayos_ssh::Fingerprint;
 const COMMENT_CHARACTERS_MAX: usize = 48;
 const KEY: Argument = required("KEY", ArgumentKind::Text);
 
-pub const COMMANDS: CommandTable = &[command(
+pub(super) const COMMANDS: CommandTable = &[command(
     Group::Network,
     "ssh",
     "show the SSH server and manage its keys",
@@ -48,7 +48,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         };
         fields
             .text("fingerprint", &server.host.fingerprint().to_string())
-            .text("host_key", &server.host.public_line())
+            .text("host_key", &server.host.to_openssh())
             .text("host_key_kept", persistence);
     }
     report.fields("clients").counters(&ssh.counters);
@@ -71,7 +71,7 @@ fn sessions(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
         for (kind, view) in channels.chain(idle) {
             table.row(cells! {
                 client.number, Value::Format(format_args!("{}", client.peer)), client.connected_at, kind,
-                view.received_bytes, view.sent_bytes, client.connection.client(), Value::Format(format_args!("{key}"))
+                view.received_bytes, view.sent_bytes, client.connection.client_version(), Value::Format(format_args!("{key}"))
             });
         }
     }

@@ -25,7 +25,7 @@ use rayos_base::evidence::{self, Suspect, SuspectAction};
 use rayos_base::fixed::Text;
 use rayos_base::job::JobOptions;
 use rayos_base::log::Level;
-use rayos_base::measurement::Visit;
+use rayos_base::measurement::MeasurementVisitor;
 use rayos_base::metric::Usage;
 use rayos_base::offenders::client_prefix;
 use rayos_base::oneshot::Receiver;
@@ -50,7 +50,7 @@ limits! {
 }
 const _: () = assert!(SSH_OPEN_FILES_MAX < rayos_fat::limits::FILE_WORKS_MAX);
 
-pub const ENTRY: SubsystemEntry = SubsystemEntry {
+pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Security", "Storage", "Network", "Cluster"],
     commands: &[commands::COMMANDS],
     limits: &[LIMITS],
@@ -108,7 +108,7 @@ enum State {
 }
 
 #[derive(Default)]
-pub struct Ssh {
+pub(crate) struct Ssh {
     keys: Vec<AuthorizedKey>,
     /// Seed of the host key, once there is one.
     seed: Option<Digest>,
@@ -117,7 +117,7 @@ pub struct Ssh {
     state: State,
     ports: ServicePorts,
     /// Running cryptographic jobs, each with its client's number.
-    jobs: Vec<(u64, Receiver<rayos_ssh::Outcome>)>,
+    jobs: Vec<(u64, Receiver<rayos_ssh::CryptoResult>)>,
     transfers: SftpTransfers,
     is_powering_off: bool,
     counters: SshCounters,
@@ -191,7 +191,7 @@ impl Ssh {
     }
 
     fn open(&mut self, cx: &mut KernelContext) -> Result<State, &'static str> {
-        let random = cx.seed();
+        let random = cx.random_bytes();
         let derived = cluster_seed(cx).filter(|_| !self.is_restored);
         let host = HostKey::new(self.seed.get_or_insert(derived.unwrap_or(random)));
         cx.is_unsaved = true;
@@ -225,13 +225,13 @@ impl Ssh {
         });
         cx.with(|network: &mut Network, cx| {
             network.with_open_streams(step.now, &self.ports, |streams| {
-                let mut random = || fits_heap(cx, SESSION_BYTES).then(|| cx.seed());
+                let mut random = || fits_heap(cx, SESSION_BYTES).then(|| cx.random_bytes());
                 server.step(streams, &mut random, &mut step);
             });
         });
         while self.jobs.len() < SSH_JOBS_MAX
             && cx.jobs.has_capacity()
-            && let Some((number, work)) = server.take_work()
+            && let Some((number, work)) = server.take_crypto_work()
         {
             match cx.start_job(JobOptions::normal(KEY_EXCHANGE_COST), move || work.run()) {
                 Ok(receiver) => self.jobs.push((number, receiver)),
@@ -265,7 +265,7 @@ impl Ssh {
             }
             SshNotice::Line(key, line) => {
                 let key = Text::<20>::format(format_args!("{key}"));
-                TrailEvent::line_at(Subject::Ssh, &key, &line)
+                TrailEvent::session_line(Subject::Ssh, &key, &line)
             }
             SshNotice::Failed(from, error) => {
                 return cx.write_log(Level::Debug, "ssh", format_args!("{from}: {error}"));
@@ -294,16 +294,18 @@ impl Ssh {
             !matches!(program, Program::Sftp) || self.transfers.count() <= SSH_SESSIONS_MAX;
         if !has_capacity
             || !fits_heap(cx, bytes)
-            || server.admit(&pipe, cx.spare_bytes() >= bytes).is_none()
+            || server
+                .admit_session(&pipe, cx.spare_bytes() >= bytes)
+                .is_none()
         {
             self.counters.refused += 1;
-            return server::refuse(
+            return server::refuse_session(
                 &pipe,
                 "too many sessions, or too little memory; try again later",
             );
         }
         if matches!(&program, Program::Command(line) if line.starts_with("scp ")) {
-            return server::refuse(
+            return server::refuse_session(
                 &pipe,
                 "scp must use SFTP; omit -O, or add -s before OpenSSH 9",
             );
@@ -380,12 +382,12 @@ impl Subsystem for Ssh {
         });
         visit(&usage!(SSH_KEYS_MAX, used: self.keys.len()));
         visit(&usage!(SSH_SESSIONS_MAX, used: sessions, refused: self.counters.refused));
-        visit(&usage!(SSH_STRANGERS_MAX, used: unauthenticated).ring());
-        visit(&usage!(SSH_JOBS_MAX, used: self.jobs.len()).ring());
-        visit(&usage!(SSH_OPEN_FILES_MAX, used: self.transfers.open_files()).ring());
+        visit(&usage!(SSH_STRANGERS_MAX, used: unauthenticated).evicting());
+        visit(&usage!(SSH_JOBS_MAX, used: self.jobs.len()).evicting());
+        visit(&usage!(SSH_OPEN_FILES_MAX, used: self.transfers.open_files()).evicting());
     }
 
-    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
         self.counters.visit(&[], visit);
     }
 

@@ -19,7 +19,8 @@ use rayos_base::verdict::Verdict;
 use rayos_socket::fairness;
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 use rayos_ssh::{
-    Connection, Event, Fingerprint, HostKey, Outcome, Program, Size, SshError, Stream, Work,
+    Connection, CryptoJob, CryptoResult, Event, Fingerprint, HostKey, Program, Size, SshError,
+    Stream,
 };
 
 /// The maximum number of connections accepted per step. It is small so that a flood cannot evict a client that has not
@@ -38,7 +39,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 const READS_PER_STEP: usize = 16;
 const READ_BYTES_PER_STEP: usize = 32 * 1024;
 
-pub struct SshServer {
+pub(super) struct SshServer {
     pub host: Arc<HostKey>,
     pub clients: Vec<SshClient>,
     /// Whether each of the last two steps made progress, in which case more may follow.
@@ -46,7 +47,7 @@ pub struct SshServer {
 }
 
 impl SshServer {
-    pub const fn new(host: Arc<HostKey>) -> Self {
+    pub(super) const fn new(host: Arc<HostKey>) -> Self {
         Self {
             host,
             clients: Vec::new(),
@@ -55,7 +56,7 @@ impl SshServer {
     }
 
     /// Accepts and serves clients. `random` must return `None` if there is no memory for another connection.
-    pub fn step(
+    pub(super) fn step(
         &mut self,
         streams: &mut dyn Streams,
         random: &mut dyn FnMut() -> Option<Digest>,
@@ -76,7 +77,7 @@ impl SshServer {
         self.has_progressed = [has_progressed, self.has_progressed[0]];
     }
 
-    pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
+    pub(super) fn next_deadline(&self, now: Instant) -> Option<Instant> {
         match self.has_progressed.contains(&true) {
             true => Some(now),
             false => self.clients.iter().map(SshClient::deadline).min(),
@@ -132,7 +133,7 @@ impl SshServer {
         let victim = unauthenticated.min_by_key(|(_, it)| {
             (
                 Reverse(self.unauthenticated_from(it)),
-                it.connection.progress(),
+                it.connection.handshake_progress(),
                 it.number,
             )
         });
@@ -154,7 +155,7 @@ impl SshServer {
     }
 
     /// Takes a pending job and its client's number. Prefers the address with the fewest unauthenticated clients.
-    pub fn take_work(&mut self) -> Option<(u64, Work)> {
+    pub(super) fn take_crypto_work(&mut self) -> Option<(u64, CryptoJob)> {
         let waiting = self
             .clients
             .iter()
@@ -167,10 +168,10 @@ impl SshServer {
     }
 
     /// Passes a job's outcome to its client. `outcome` is `None` if the work could not be run.
-    pub fn on_outcome(
+    pub(super) fn on_outcome(
         &mut self,
         number: u64,
-        outcome: Option<Outcome>,
+        outcome: Option<CryptoResult>,
         cx: &mut SshStepContext<'_>,
     ) {
         let Some(index) = self.clients.iter().position(|it| it.number == number) else {
@@ -188,7 +189,11 @@ impl SshServer {
 
     /// Admits a new session, or returns `None` if it must be refused. When memory is low, each key is limited to one
     /// session.
-    pub fn admit(&mut self, pipe: &SharedPipe, has_spare_memory: bool) -> Option<()> {
+    pub(super) fn admit_session(
+        &mut self,
+        pipe: &SharedPipe,
+        has_spare_memory: bool,
+    ) -> Option<()> {
         let (client, channel) = self
             .clients
             .iter()
@@ -245,17 +250,17 @@ impl SshServer {
             .sum()
     }
 
-    pub fn unauthenticated_count(&self) -> usize {
+    pub(super) fn unauthenticated_count(&self) -> usize {
         self.clients.iter().filter(|it| it.key.is_none()).count()
     }
 
-    pub fn sessions_running(&self) -> usize {
+    pub(super) fn sessions_running(&self) -> usize {
         self.clients.iter().map(SshClient::session_count).sum()
     }
 }
 
 /// State shared by all clients during one step.
-pub struct SshStepContext<'a> {
+pub(super) struct SshStepContext<'a> {
     pub now: Instant,
     pub is_authorized: &'a dyn Fn(&Fingerprint) -> bool,
     pub has_keys: bool,
@@ -265,7 +270,7 @@ pub struct SshStepContext<'a> {
     pub notices: &'a mut Vec<SshNotice>,
 }
 
-pub enum SshNotice {
+pub(super) enum SshNotice {
     LoggedIn(IpAddr, Fingerprint),
     Refused(IpAddr),
     /// The client left without logging in. The fingerprint is that of its first rejected key.
@@ -278,7 +283,7 @@ pub enum SshNotice {
 
 /// Why a connection ends.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum SshCloseReason {
+pub(super) enum SshCloseReason {
     PeerClosed,
     Failed(SshError),
     TimedOut,
@@ -290,7 +295,7 @@ pub enum SshCloseReason {
     PowerOff,
 }
 
-pub struct SshClient {
+pub(super) struct SshClient {
     pub number: u64,
     pub peer: IpAddr,
     pub connection: Box<Connection>,
@@ -307,7 +312,7 @@ pub struct SshClient {
 }
 
 /// An SSH channel on which a program has been started.
-pub struct SessionChannel {
+pub(super) struct SessionChannel {
     pub pipe: SharedPipe,
     pub kind: &'static str,
     pub is_admitted: bool,
@@ -319,7 +324,7 @@ pub struct SessionChannel {
 }
 
 impl SshClient {
-    pub fn new(
+    pub(super) fn new(
         number: u64,
         stream: StreamId,
         peer: IpAddr,
@@ -341,7 +346,7 @@ impl SshClient {
         }
     }
 
-    pub fn deadline(&self) -> Instant {
+    pub(super) fn deadline(&self) -> Instant {
         let stalls = self.channels.iter().filter_map(SessionChannel::deadline);
         stalls.fold(self.own_deadline(), Instant::min)
     }
@@ -355,7 +360,7 @@ impl SshClient {
     }
 
     /// Returns whether any progress was made.
-    pub fn step(
+    pub(super) fn step(
         &mut self,
         streams: &mut dyn Streams,
         cx: &mut SshStepContext<'_>,
@@ -403,7 +408,7 @@ impl SshClient {
                 return Err(SshCloseReason::TimedOut);
             }
             self.is_pinged = true;
-            self.connection.ping();
+            self.connection.send_keepalive();
         }
         Ok(())
     }
@@ -443,7 +448,7 @@ impl SshClient {
         count > 0
     }
 
-    pub fn on_outcome(&mut self, outcome: Option<Outcome>) -> Option<Event> {
+    pub(super) fn on_outcome(&mut self, outcome: Option<CryptoResult>) -> Option<Event> {
         match outcome.map(|it| self.connection.on_outcome(it)) {
             None => self.close_reason = Some(SshCloseReason::Full),
             Some(Ok(event)) => return event,
@@ -453,18 +458,18 @@ impl SshClient {
     }
 
     /// 1 if the client is logged in and not about to be closed, else 0.
-    pub fn login_count(&self) -> usize {
+    pub(super) fn login_count(&self) -> usize {
         usize::from(self.key.is_some() && self.close_reason.is_none())
     }
 
     /// Sessions that were admitted and have not ended.
-    pub fn session_count(&self) -> usize {
+    pub(super) fn session_count(&self) -> usize {
         let is_running =
             |it: &&SessionChannel| it.is_admitted && it.pipe.borrow().verdict.is_none();
         self.channels.iter().filter(is_running).count()
     }
 
-    pub fn on_event(&mut self, event: Event, cx: &mut SshStepContext<'_>) {
+    pub(super) fn on_event(&mut self, event: Event, cx: &mut SshStepContext<'_>) {
         match event {
             Event::LoggedIn(key) => {
                 self.key = Some(key);
@@ -479,7 +484,7 @@ impl SshClient {
             Event::Rekeyed => cx.counters.rekeys += 1,
             Event::Started(channel, program, size) => {
                 let session = SessionChannel::new(channel, &program, cx.now);
-                session.pipe.borrow_mut().size = size.and_then(usable);
+                session.pipe.borrow_mut().size = size.and_then(usable_terminal_size);
                 cx.notices.push(SshNotice::Started(
                     session.pipe.clone(),
                     program,
@@ -488,7 +493,7 @@ impl SshClient {
                 self.channels.push(session);
             }
             Event::Resized(channel, size) => self.with_channel(channel, |session| {
-                session.pipe.borrow_mut().size = usable(size)
+                session.pipe.borrow_mut().size = usable_terminal_size(size)
             }),
             Event::Data(channel, bytes) => {
                 self.with_channel(channel, |session| session.on_data(&bytes))
@@ -507,7 +512,7 @@ impl SshClient {
         }
     }
 
-    pub fn close(
+    pub(super) fn close(
         &mut self,
         reason: SshCloseReason,
         streams: &mut dyn Streams,
@@ -637,7 +642,7 @@ impl Drop for SessionChannel {
 }
 
 /// Rejects a session before it starts.
-pub fn refuse(pipe: &SharedPipe, reason: &str) {
+pub(super) fn refuse_session(pipe: &SharedPipe, reason: &str) {
     let mut pipe = pipe.borrow_mut();
     pipe.errors
         .extend(format!("error: {reason}\r\n").as_bytes());
@@ -656,7 +661,7 @@ const fn exit_status(verdict: Verdict) -> u32 {
 }
 
 /// Restricts the size to the range that the line editor accepts.
-fn usable(size: Size) -> Option<(u16, u16)> {
+fn usable_terminal_size(size: Size) -> Option<(u16, u16)> {
     let [columns, rows] = [size.columns, size.rows].map(|it| it.min(1000) as u16);
     (columns >= 10 && rows >= 2).then_some((columns, rows))
 }

@@ -327,7 +327,7 @@ fn no_response_or_record_contains_the_token() {
         rig.send_from(HOST, "GET /api/v1/mem?token=correct-horse", TOKEN, ""),
     ];
     let mut shown: String = responses.concat();
-    for record in rig.server.records() {
+    for record in rig.server.recent_requests() {
         shown += &format!("{record:?}");
     }
     assert!(!shown.contains("correct-horse"), "{shown}");

@@ -19,7 +19,7 @@ fn rig() -> Rig {
 fn watch(rig: &mut Rig) -> StreamId {
     let client = rig.dial(HOST, WATCH);
     while let Some((slot, _)) = rig.api.live.next_pending() {
-        rig.api.live.admit(slot, true);
+        rig.api.live.set_authorized(slot, true);
     }
     rig.step();
     client
@@ -113,7 +113,7 @@ fn watching_requires_read_permission() {
     let client = rig.dial(HOST, WATCH);
     let (slot, subject) = rig.api.live.next_pending().unwrap();
     assert_eq!(subject, Subject::Anonymous);
-    rig.api.live.admit(slot, false);
+    rig.api.live.set_authorized(slot, false);
     rig.step();
     assert!(body(&rig.read(client)).starts_with("event: refused\n"));
     assert_eq!(rig.api.live.usage().used, Some(0));

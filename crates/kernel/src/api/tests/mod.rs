@@ -22,8 +22,8 @@ use rayos_socket::stream::{StreamId, Streams};
 use std::string::String;
 use std::vec::Vec;
 
-pub const HOST: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 2, 2));
-pub const OTHER_HOST: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 7));
+pub(super) const HOST: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 2, 2));
+pub(super) const OTHER_HOST: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 7));
 
 /// A subsystem's route.
 const PAGE: CommandRoute = CommandRoute {
@@ -38,7 +38,7 @@ const METRICS: CommandRoute = CommandRoute {
 };
 
 /// Produces the fake shell's response: a body and a verdict digit.
-pub type Responder = fn(&str, Caller) -> Option<(String, u8)>;
+pub(super) type Responder = fn(&str, Caller) -> Option<(String, u8)>;
 
 #[derive(Default)]
 struct FakeShell {
@@ -47,7 +47,7 @@ struct FakeShell {
     output: Vec<u8>,
 }
 
-pub struct Rig {
+pub(super) struct Rig {
     pub now: Instant,
     pub server: HttpServer,
     pub api: Api,
@@ -65,11 +65,11 @@ pub struct Rig {
 
 impl Rig {
     /// Creates a rig with the setting `api=open`.
-    pub fn new(token: &str, respond: Responder) -> Self {
+    pub(super) fn new(token: &str, respond: Responder) -> Self {
         Self::with_access(token, true, respond)
     }
 
-    pub fn with_access(token: &str, is_open: bool, respond: Responder) -> Self {
+    pub(super) fn with_access(token: &str, is_open: bool, respond: Responder) -> Self {
         let mut hosts = HostNames::new();
         hosts.push(Text::truncated("rayos.example.com")).unwrap();
         let api = Api::new(
@@ -92,14 +92,14 @@ impl Rig {
         }
     }
 
-    pub fn step(&mut self) {
+    pub(super) fn step(&mut self) {
         for _ in 0..50 {
             self.api.on_time(self.now);
             self.api.step_terminals(self.now, &mut self.streams);
             self.server
                 .step(self.now, &mut self.streams, &mut self.api, &mut self.spans);
             self.files
-                .extend(self.api.take_files().map(|(_, file)| file.len()));
+                .extend(self.api.take_uploads().map(|(_, file)| file.len()));
             self.api
                 .live
                 .step(self.now, &mut self.streams, &self.history);
@@ -114,7 +114,7 @@ impl Rig {
         let shell = &mut self.shells[index];
         let Some(console) = self.api.console(index) else {
             *shell = FakeShell::default();
-            return self.api.on_session_left(index);
+            return self.api.on_session_reset(index);
         };
         if !shell.has_prompted {
             shell.has_prompted = true;
@@ -138,16 +138,16 @@ impl Rig {
         shell.output.drain(..taken);
     }
 
-    pub fn wait(&mut self, seconds: u64) {
+    pub(super) fn wait(&mut self, seconds: u64) {
         self.now = self.now + Duration::from_secs(seconds);
         self.step();
     }
 
-    pub fn dial(&mut self, from: IpAddr, request: &str) -> StreamId {
+    pub(super) fn dial(&mut self, from: IpAddr, request: &str) -> StreamId {
         self.dial_at(HTTP_PORT, from, request)
     }
 
-    pub fn dial_at(&mut self, port: u16, from: IpAddr, request: &str) -> StreamId {
+    pub(super) fn dial_at(&mut self, port: u16, from: IpAddr, request: &str) -> StreamId {
         let client = self.streams.dial_from(from, port);
         assert_eq!(
             self.streams.write(client, request.as_bytes()),
@@ -157,13 +157,13 @@ impl Rig {
         client
     }
 
-    pub fn read(&mut self, client: StreamId) -> String {
+    pub(super) fn read(&mut self, client: StreamId) -> String {
         self.step();
         String::from_utf8(self.streams.take(client)).unwrap()
     }
 
     /// Sends a request and returns the whole response.
-    pub fn send_from(
+    pub(super) fn send_from(
         &mut self,
         from: IpAddr,
         request_line: &str,
@@ -181,12 +181,12 @@ impl Rig {
         response
     }
 
-    pub fn send(&mut self, request_line: &str) -> String {
+    pub(super) fn send(&mut self, request_line: &str) -> String {
         self.send_from(HOST, request_line, "", "")
     }
 }
 
-pub fn status(response: &str) -> u16 {
+pub(super) fn status(response: &str) -> u16 {
     let code = response
         .strip_prefix("HTTP/1.1 ")
         .and_then(|rest| rest.get(..3));
@@ -195,6 +195,6 @@ pub fn status(response: &str) -> u16 {
         .unwrap()
 }
 
-pub fn body(response: &str) -> &str {
+pub(super) fn body(response: &str) -> &str {
     response.split_once("\r\n\r\n").unwrap().1
 }

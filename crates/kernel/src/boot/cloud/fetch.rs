@@ -2,7 +2,7 @@
 //!
 //! Limits: `TIMEOUT` for all disks together.
 
-use super::settings::translate;
+use super::settings::to_settings;
 use super::volume;
 use crate::sched;
 use crate::subsystem::Machine;
@@ -28,7 +28,7 @@ pub fn fetch(machine: &mut dyn Machine) -> Result<Vec<String>, &'static str> {
         let Some(sectors) = machine.disk(index).map(|disk| disk.info().sectors) else {
             continue;
         };
-        let found = volume::read(sectors, &mut |sector| {
+        let found = volume::read_files(sectors, &mut |sector| {
             let disk = machine.disk(index)?;
             let request = DiskRequest {
                 tag: u64::MAX,
@@ -54,7 +54,7 @@ pub fn fetch(machine: &mut dyn Machine) -> Result<Vec<String>, &'static str> {
             None
         });
         if let Some(files) = found {
-            return translate(&files?);
+            return to_settings(&files?);
         }
     }
     match buffer {

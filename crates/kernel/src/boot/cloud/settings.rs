@@ -19,15 +19,15 @@ const PATH_BYTES_MAX: usize = 128;
 const SCALARS_MAX: usize = 2048;
 
 /// Translates the files into a list of settings, in which later settings override earlier ones.
-pub fn translate([meta, network, user]: &NoCloudFiles) -> Result<Vec<String>, &'static str> {
+pub fn to_settings([meta, network, user]: &NoCloudFiles) -> Result<Vec<String>, &'static str> {
     let user = user.trim_start_matches('\u{feff}');
     if !user.trim().is_empty() && !user.starts_with("#cloud-config") {
         return Err("user-data does not begin with #cloud-config; the disk is ignored");
     }
-    let (meta, user) = (scalars(meta), scalars(user));
+    let (meta, user) = (yaml_scalars(meta), yaml_scalars(user));
     let name = find(&user, "hostname").or(find(&meta, "local-hostname"));
     let mut settings: Vec<_> = name.map(|it| ("name", it.into())).into_iter().collect();
-    settings.extend(network_settings(&scalars(network)));
+    settings.extend(network_settings(&yaml_scalars(network)));
     settings.extend(ssh_keys(&user).map(|key| ("ssh-key", key.into())));
     for (path, value) in &user {
         let Some(key) = path.strip_prefix("rayos/") else {
@@ -57,17 +57,17 @@ pub fn translate([meta, network, user]: &NoCloudFiles) -> Result<Vec<String>, &'
 }
 
 /// Returns the key (second field) of each `ssh_authorized_keys` line. Options before the key are not supported.
-fn ssh_keys<'a>(user: &Scalars<'a>) -> impl Iterator<Item = &'a str> {
+fn ssh_keys<'a>(user: &YamlScalars<'a>) -> impl Iterator<Item = &'a str> {
     let lines = subtree(user, "ssh_authorized_keys").into_iter();
     lines.map(|(_, line)| line.split_whitespace().nth(1).unwrap_or_default())
 }
 
-fn find<'a>(all: &Scalars<'a>, path: &str) -> Option<&'a str> {
+fn find<'a>(all: &YamlScalars<'a>, path: &str) -> Option<&'a str> {
     all.iter().find(|it| it.0 == path).map(|it| it.1)
 }
 
 /// The scalars under `start`, with that prefix removed from their paths.
-fn subtree<'a>(all: &Scalars<'a>, start: &str) -> Scalars<'a> {
+fn subtree<'a>(all: &YamlScalars<'a>, start: &str) -> YamlScalars<'a> {
     let inner = |(path, value): &(String, &'a str)| {
         Some((path.strip_prefix(start)?.strip_prefix('/')?.into(), *value))
     };
@@ -75,8 +75,8 @@ fn subtree<'a>(all: &Scalars<'a>, start: &str) -> Scalars<'a> {
 }
 
 /// The members of a list or a map, in their order.
-fn members<'a>(all: &Scalars<'a>, path: &str) -> Vec<Scalars<'a>> {
-    let (mut members, mut last) = (Vec::<Scalars<'a>>::new(), String::new());
+fn members<'a>(all: &YamlScalars<'a>, path: &str) -> Vec<YamlScalars<'a>> {
+    let (mut members, mut last) = (Vec::<YamlScalars<'a>>::new(), String::new());
     for (path, value) in subtree(all, path) {
         let (name, inner) = path.split_once('/').unwrap_or((&path, ""));
         match members.last_mut().filter(|_| name == last) {
@@ -89,7 +89,7 @@ fn members<'a>(all: &Scalars<'a>, path: &str) -> Vec<Scalars<'a>> {
 }
 
 /// Settings for the first interface, from version 1 or 2 of cloud-init's format.
-fn network_settings(all: &Scalars<'_>) -> Vec<(&'static str, String)> {
+fn network_settings(all: &YamlScalars<'_>) -> Vec<(&'static str, String)> {
     let wrapped = subtree(all, "network");
     let all = if wrapped.is_empty() { all } else { &wrapped };
     let config = members(all, "config");
@@ -131,7 +131,7 @@ fn network_settings(all: &Scalars<'_>) -> Vec<(&'static str, String)> {
 }
 
 /// Returns the value for the `ip` setting, if the interface or subnet is configured for IPv4.
-fn address_of(interface: &Scalars<'_>) -> Option<String> {
+fn address_of(interface: &YamlScalars<'_>) -> Option<String> {
     let listed = subtree(interface, "addresses").into_iter().map(|it| it.1);
     let fixed = listed
         .chain(find(interface, "address"))
@@ -148,10 +148,10 @@ fn address_of(interface: &Scalars<'_>) -> Option<String> {
     }
 }
 
-pub type Scalars<'a> = Vec<(String, &'a str)>;
+pub type YamlScalars<'a> = Vec<(String, &'a str)>;
 
-pub fn scalars(text: &str) -> Scalars<'_> {
-    let mut found = Scalars::new();
+pub fn yaml_scalars(text: &str) -> YamlScalars<'_> {
+    let mut found = YamlScalars::new();
     let Ok(()) = yaml::scan::<Infallible>(text, |path, event| {
         if let YamlEvent::Scalar(value) = event
             && found.len() < SCALARS_MAX

@@ -1,6 +1,6 @@
 //! Tests of cloud-init's formats, and of malformed texts and disks.
 
-use super::settings::translate;
+use super::settings::to_settings;
 use super::volume;
 use rayos_base::prng::Prng;
 use std::string::String;
@@ -57,7 +57,7 @@ const JSON: &str = r#"{"version":2,"ethernets":{"a":{"addresses":["10.0.0.7/24"]
   "gateway4":"10.0.0.1","nameservers":{"addresses":["10.0.0.9","10.0.0.8"]}}}}"#;
 
 fn settings_of(files: [&str; 3]) -> Result<String, &'static str> {
-    Ok(translate(&files.map(String::from))?.join(" "))
+    Ok(to_settings(&files.map(String::from))?.join(" "))
 }
 
 #[test]
@@ -120,7 +120,7 @@ fn no_text_panics_or_hangs() {
 fn an_iso_of_random_bytes_gives_no_files_or_an_error() {
     let mut prng = Prng::new(1);
     for _ in 0..2000 {
-        let found = volume::read(1000, &mut |number| {
+        let found = volume::read_files(1000, &mut |number| {
             // Fill the sector mostly with zeroes, so that the sizes in it are small enough for the data to be read.
             let mut sector = [0; 512].map(|_| {
                 if prng.one_in(3) {

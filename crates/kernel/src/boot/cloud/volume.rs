@@ -30,7 +30,10 @@ pub type NoCloudFiles = [String; 3];
 pub type ReadSector<'a> = &'a mut dyn FnMut(u64) -> Option<Sector>;
 
 /// Reads the NoCloud files from a disk. Returns `None` if it is not a NoCloud disk.
-pub fn read(sectors: u64, read: ReadSector<'_>) -> Option<Result<NoCloudFiles, &'static str>> {
+pub fn read_files(
+    sectors: u64,
+    read: ReadSector<'_>,
+) -> Option<Result<NoCloudFiles, &'static str>> {
     let is_label = |label: &[u8]| label.trim_ascii_end().eq_ignore_ascii_case(b"cidata");
     if let Ok(geometry) = FatGeometry::parse(&read(0)?, sectors) {
         return is_label(&geometry.label).then(|| read_fat(&geometry, read));
@@ -143,7 +146,7 @@ fn read_fat(geometry: &FatGeometry, read: ReadSector<'_>) -> Result<NoCloudFiles
     let fat = &mut FatVolume { sectors, geometry };
     let mut files = NoCloudFiles::default();
     let mut walk = DirectoryWalk::new(geometry.root_cluster());
-    while let Some(item) = walk.next(fat).map_err(|_| DAMAGED)? {
+    while let Some(item) = walk.next_entry(fat).map_err(|_| DAMAGED)? {
         let name = item.name.to_string();
         let Some(index) = NAMES.iter().position(|it| it.eq_ignore_ascii_case(&name)) else {
             continue;
@@ -153,7 +156,7 @@ fn read_fat(geometry: &FatGeometry, read: ReadSector<'_>) -> Result<NoCloudFiles
         }
         let (mut reading, mut bytes) = (FatReader::new(item.first, item.size), Vec::new());
         while !reading.is_done() {
-            let read = reading.next(fat, &mut |chunk| bytes.extend(chunk));
+            let read = reading.read_chunk(fat, &mut |chunk| bytes.extend(chunk));
             read.map_err(|_| DAMAGED)?;
         }
         files[index] = String::from_utf8_lossy(&bytes).into();

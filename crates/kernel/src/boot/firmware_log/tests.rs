@@ -55,15 +55,19 @@ fn a_log_ends_where_its_area_is_filled_or_ends() {
         bytes: log().into(),
         warning: None,
     };
-    assert_eq!(of_area(&padded(log())), expected);
-    assert_eq!(of_area(&log()), expected);
+    assert_eq!(from_log_area(&padded(log())), expected);
+    assert_eq!(from_log_area(&log()), expected);
     for (filling, bytes) in [(0, 5), (0xff, 5), (0xff, 100)] {
         let filled = [log(), std::vec![filling; bytes]].concat();
-        assert_eq!(of_area(&filled), expected, "{bytes} times {filling:#x}");
+        assert_eq!(
+            from_log_area(&filled),
+            expected,
+            "{bytes} times {filling:#x}"
+        );
     }
     let scribbled = [log(), std::vec![7; 5]].concat();
-    assert_eq!(of_area(&scribbled).warning, Some(DAMAGED));
-    let bare = of_area(&padded(first(&[SHA256])));
+    assert_eq!(from_log_area(&scribbled).warning, Some(DAMAGED));
+    let bare = from_log_area(&padded(first(&[SHA256])));
     assert_eq!(
         (&bare.bytes[..], bare.warning),
         (&first(&[SHA256])[..], None)
@@ -76,7 +80,7 @@ fn a_log_that_is_not_crypto_agile_is_ignored() {
     let many: StdVec<_> = (0..9).map(|index| (index, 20)).collect();
     let older = event(0, &[SHA1], b"an older log");
     for bytes in [&[][..], &no_event, &older, &first(&[]), &first(&many)] {
-        assert_eq!(of_area(bytes), FirmwareLog::default());
+        assert_eq!(from_log_area(bytes), FirmwareLog::default());
     }
 }
 
@@ -91,7 +95,7 @@ fn a_truncated_event_or_wrong_digests_end_the_log_with_a_warning() {
     let at = huge.len() - 8;
     huge[at..at + 4].copy_from_slice(&u32::MAX.to_le_bytes());
     for bytes in [cut, strange, few, huge] {
-        let found = of_area(&bytes);
+        let found = from_log_area(&bytes);
         assert_eq!((found.bytes.len(), found.warning), (whole, Some(DAMAGED)));
     }
 }
@@ -100,7 +104,7 @@ fn a_truncated_event_or_wrong_digests_end_the_log_with_a_warning() {
 fn a_log_that_is_too_long_is_cut_between_events() {
     let one = event(8, &[SHA256], &[b'x'; 1000]);
     let long = [first(&[SHA256]), one.repeat(200)].concat();
-    let found = of_area(&long);
+    let found = from_log_area(&long);
     assert_eq!(found.warning, Some(TOO_LONG));
     assert!(found.bytes.len() <= FIRMWARE_LOG_BYTES_MAX);
     assert_eq!((found.bytes.len() - first(&[SHA256]).len()) % one.len(), 0);
@@ -188,7 +192,7 @@ fn corrupted_logs_yield_only_complete_events_within_bounds() {
             }
         }
         log.truncate(log.len() - prng.next_u64() as usize % 150);
-        let alone = of_area(&log);
+        let alone = from_log_area(&log);
         assert!(log.starts_with(&alone.bytes));
         table.resize(FINAL_EVENTS_BYTES, 0);
         let read = |_: u64, length: usize| table.get(..length);

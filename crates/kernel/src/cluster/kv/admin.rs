@@ -12,7 +12,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_raft::{MembershipChange, NodeId, Raft, RaftError};
 
 /// The timeout of an admin request. The transport drops the request and the reply after one second each.
-pub const ADMIN_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const ADMIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RaftAdminRequest {
@@ -21,7 +21,7 @@ pub enum RaftAdminRequest {
     Remove(NodeId),
 }
 
-pub type AdminResult = Result<(), String>;
+pub(super) type AdminResult = Result<(), String>;
 
 struct PendingRequest {
     number: u64,
@@ -32,7 +32,7 @@ struct PendingRequest {
 }
 
 #[derive(Default)]
-pub struct AdminQueue {
+pub(super) struct AdminQueue {
     waiting: Vec<PendingRequest, DATABASE_ORDERS_MAX>,
     last_number: u64,
     refused: u64,
@@ -66,7 +66,7 @@ impl RaftAdminRequest {
 }
 
 impl AdminQueue {
-    pub fn add(
+    pub(super) fn add(
         &mut self,
         now: Instant,
         request: RaftAdminRequest,
@@ -88,20 +88,20 @@ impl AdminQueue {
     }
 
     /// Returns the next unsent request and marks it as sent.
-    pub fn next_unsent(&mut self) -> Option<(u64, RaftAdminRequest)> {
+    pub(super) fn next_unsent(&mut self) -> Option<(u64, RaftAdminRequest)> {
         let next = self.waiting.iter_mut().find(|it| !it.is_sent)?;
         next.is_sent = true;
         Some((next.number, next.request))
     }
 
-    pub fn complete(&mut self, number: u64, outcome: AdminResult) {
+    pub(super) fn complete(&mut self, number: u64, outcome: AdminResult) {
         let index = self.waiting.iter().position(|it| it.number == number);
         if let Some(waiting) = index.and_then(|index| self.waiting.remove(index)) {
             waiting.reply.send(outcome);
         }
     }
 
-    pub fn expire(&mut self, now: Instant) {
+    pub(super) fn expire(&mut self, now: Instant) {
         while let Some(oldest) = self.waiting.first()
             && now >= oldest.since + ADMIN_TIMEOUT
         {
@@ -110,7 +110,7 @@ impl AdminQueue {
         }
     }
 
-    pub fn next_deadline(&self) -> Option<Instant> {
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
         let wait = |it: &PendingRequest| match it.is_sent {
             true => it.since + ADMIN_TIMEOUT,
             false => Instant::ZERO,
@@ -118,7 +118,7 @@ impl AdminQueue {
         self.waiting.iter().map(wait).min()
     }
 
-    pub fn usage(&self) -> Usage {
+    pub(super) fn usage(&self) -> Usage {
         usage!(DATABASE_ORDERS_MAX, used: self.waiting.len(), refused: self.refused)
     }
 }

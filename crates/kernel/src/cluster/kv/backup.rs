@@ -19,7 +19,7 @@ use rayos_base::report::Report;
 use rayos_base::time::Duration;
 use rayos_block::overwrite;
 use rayos_fat::files::{FileAction, FileRequest, Files};
-use rayos_objects::CATALOG;
+use rayos_objects::CATALOG_TABLE;
 use rayos_raft::{Index, Raft, SnapshotReader};
 use rayos_redis::resp::{RespValue, encode_request};
 use rayos_redis::state::system::SystemRequest;
@@ -29,7 +29,7 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 const FILE: Argument = required("FILE", ArgumentKind::File);
 const FORCE: Argument = optional("FORCE", ArgumentKind::Keyword(&[overwrite::FORCE]));
 
-pub const COMMANDS: CommandTable = &[
+pub(super) const COMMANDS: CommandTable = &[
     extend_command(
         "kv",
         actions! {
@@ -71,7 +71,7 @@ impl Backup {
 
 impl Replica {
     /// Hands the latest snapshot to a waiting backup if it is recent enough. Returns whether a newer one is needed.
-    pub fn wants_backup(&mut self) -> bool {
+    pub fn backup_needs_snapshot(&mut self) -> bool {
         // Cancel a waiting backup if the store has been split, because its snapshot would lack the keys moved to other
         // shards.
         self.backup
@@ -79,7 +79,7 @@ impl Replica {
         let Some(backup) = self.backup.as_mut().filter(|it| it.is_waiting()) else {
             return false;
         };
-        let newest = self.raft.snapshot();
+        let newest = self.raft.latest_snapshot();
         let Some(newest) = newest.filter(|newest| newest.at.index >= backup.through) else {
             return true;
         };
@@ -130,7 +130,7 @@ impl Database {
 
 fn back_up(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let path: Box<str> = call.text(0).unwrap_or_default().into();
-    let request = files::request(&path, FileAction::Receive)?;
+    let request = files::file_request(&path, FileAction::Receive)?;
     let is_forced = call.text(1).is_some();
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         // Read barrier: afterwards this node has every acknowledged write.
@@ -184,9 +184,9 @@ fn restore_all(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandRe
 
 fn restore(call: &Call, kernel: &mut KernelContext, includes_system: bool) -> CommandResult {
     let path: Box<str> = call.text(0).unwrap_or_default().into();
-    let file_request = files::request(&path, FileAction::Send)?;
+    let file_request = files::file_request(&path, FileAction::Send)?;
     let is_forced = call.text(1).is_some();
-    let id = (u64::from_le_bytes(kernel.seed()) >> 1) as i64;
+    let id = (u64::from_le_bytes(kernel.random_bytes()) >> 1) as i64;
     let name = id.to_string();
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         execute(&mut cx, &[b"DBSIZE"]).await?;
@@ -228,7 +228,7 @@ fn restore(call: &Call, kernel: &mut KernelContext, includes_system: bool) -> Co
                 name: id,
                 bytes: size,
                 // Do not restore the catalog, because it describes the disks, which are not rolled back.
-                except: CATALOG.into(),
+                except: CATALOG_TABLE.into(),
             };
             let restored = cx.request(|kernel, reply| {
                 let running = kernel.get_mut::<Database>().running_mut();
@@ -261,7 +261,7 @@ fn open(cx: &mut TaskContext, request: FileRequest) -> Result<(FileId, Receiver<
 
 /// Whether a readable file exists at `path`.
 async fn exists(cx: &mut TaskContext, path: &str) -> Result<bool, Failure> {
-    let (file, mut ready) = open(cx, files::request(path, FileAction::Send)?)?;
+    let (file, mut ready) = open(cx, files::file_request(path, FileAction::Send)?)?;
     ready.recv().await?;
     Ok(cx.with(|kernel, _| {
         let files = &mut kernel.get_mut::<Storage>().files;

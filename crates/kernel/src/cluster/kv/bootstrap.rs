@@ -24,7 +24,7 @@ const MEMBER_PERIOD: Duration = Duration::from_secs(1);
 /// A peer that is silent for this long is forgotten.
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub struct ClusterBootstrap {
+pub(super) struct ClusterBootstrap {
     /// Whether this node runs alone, without a cluster configuration.
     is_standalone: bool,
     /// Number of nodes that bootstrap the cluster; `None` if an operator does it.
@@ -50,7 +50,7 @@ impl KnownPeer {
 }
 
 impl ClusterBootstrap {
-    pub const fn new(bootstrap_nodes: Option<u8>, is_standalone: bool, quota: u64) -> Self {
+    pub(super) const fn new(bootstrap_nodes: Option<u8>, is_standalone: bool, quota: u64) -> Self {
         Self {
             is_standalone,
             bootstrap_nodes,
@@ -60,7 +60,12 @@ impl ClusterBootstrap {
         }
     }
 
-    pub fn on_announcement(&mut self, now: Instant, node: NodeId, announcement: NodeAnnouncement) {
+    pub(super) fn on_announcement(
+        &mut self,
+        now: Instant,
+        node: NodeId,
+        announcement: NodeAnnouncement,
+    ) {
         let known = KnownPeer {
             node,
             announcement,
@@ -74,18 +79,18 @@ impl ClusterBootstrap {
     }
 
     /// The smallest data quota of this node and its known peers.
-    pub fn quota(&self) -> u64 {
+    pub(super) fn quota(&self) -> u64 {
         let others = self.known.iter().map(|known| known.announcement.quota);
         others.fold(self.quota, u64::min)
     }
 
     /// Bootstraps the cluster or adds members, if due. Returns whether to send an announcement. An empty node sends it
     /// to all nodes, and a member sends it to the leader.
-    pub fn step(&mut self, now: Instant, raft: &mut Raft) -> bool {
+    pub(super) fn step(&mut self, now: Instant, raft: &mut Raft) -> bool {
         if now < self.due {
             return false;
         }
-        self.due = match (self.is_standalone, raft.is_empty()) {
+        self.due = match (self.is_standalone, raft.is_log_empty()) {
             (true, _) => Instant::FAR_FUTURE,
             (_, true) => now + self.join_period(),
             (_, false) => now + MEMBER_PERIOD,
@@ -108,15 +113,15 @@ impl ClusterBootstrap {
         Duration::from_nanos(JOIN_PERIOD.as_nanos() * factor)
     }
 
-    pub fn announcement(&self, raft: &Raft) -> NodeAnnouncement {
+    pub(super) fn announcement(&self, raft: &Raft) -> NodeAnnouncement {
         NodeAnnouncement {
             identity: raft.me().identity,
-            is_empty: raft.is_empty(),
+            is_empty: raft.is_log_empty(),
             quota: self.quota,
         }
     }
 
-    pub const fn next_deadline(&self) -> Instant {
+    pub(super) const fn next_deadline(&self) -> Instant {
         self.due
     }
 
@@ -124,7 +129,7 @@ impl ClusterBootstrap {
         let is_complete = self.bootstrap_nodes == u8::try_from(self.known.len() + 1).ok();
         let me = raft.me().node;
         let is_first = |known: &KnownPeer| known.announcement.is_empty && known.node > me;
-        raft.is_empty() && is_complete && self.known.iter().all(is_first)
+        raft.is_log_empty() && is_complete && self.known.iter().all(is_first)
     }
 
     /// Adds empty nodes and promotes learners. Only a leader succeeds; the next step retries rejected changes.

@@ -46,7 +46,7 @@ struct Sample {
 }
 
 #[derive(Default)]
-pub struct StoreClock {
+pub(super) struct StoreClock {
     /// The store clock's offset. All offsets in this module are relative to the monotonic clock.
     offset_ms: i64,
     own: ClockReading,
@@ -63,7 +63,7 @@ pub struct StoreClock {
 }
 
 /// Local inputs to `StoreClock::update`.
-pub struct ClockInputs<'a> {
+pub(super) struct ClockInputs<'a> {
     pub node: NodeId,
     pub members: &'a Membership,
     pub has_leader: bool,
@@ -72,40 +72,40 @@ pub struct ClockInputs<'a> {
 }
 
 impl StoreClock {
-    pub fn now_ms(&self, now: Instant) -> u64 {
+    pub(super) fn now_ms(&self, now: Instant) -> u64 {
         (millis(now) + self.offset_ms).max(0) as u64
     }
 
     /// Whether requests may use the clock. After a boot, a pause or a jump of the monotonic clock, they wait until a
     /// quorum has reported its clocks, or for `QUORUM_TIMEOUT`.
-    pub fn is_usable(&self, now: Instant) -> bool {
+    pub(super) fn is_usable(&self, now: Instant) -> bool {
         let has_timed_out = |since| now.since(since) >= QUORUM_TIMEOUT;
         self.has_quorum || self.waiting_since.is_some_and(has_timed_out)
     }
 
     /// Whether the store time must be logged periodically, because wall clocks could not restore it after a restart.
-    pub fn needs_checkpoints(&self) -> bool {
+    pub(super) fn needs_checkpoints(&self) -> bool {
         self.ahead_ms.is_none_or(|ahead| ahead > 1000)
     }
 
     /// This node's clocks as of the last `update`.
-    pub const fn reading(&self) -> ClockReading {
+    pub(super) const fn reading(&self) -> ClockReading {
         self.own
     }
 
     /// How far a voter's wall clock is ahead of the store.
-    pub fn skew_ms(&self, node: NodeId) -> Option<i64> {
+    pub(super) fn skew_ms(&self, node: NodeId) -> Option<i64> {
         let sample = self.samples.get(&node)?;
         let taken = millis(sample.sent).midpoint(millis(sample.received));
         Some(sample.reading.wall_ms? - taken - self.offset_ms)
     }
 
     /// How far this node's wall clock is ahead of the store.
-    pub fn own_skew_ms(&self) -> Option<i64> {
+    pub(super) fn own_skew_ms(&self) -> Option<i64> {
         Some(self.own.wall_ms? - self.own.store_ms?)
     }
 
-    pub fn next_poll(&self) -> Instant {
+    pub(super) fn next_poll(&self) -> Instant {
         let period = match self.has_quorum {
             true => POLL_PERIOD,
             false => ADJUST_PERIOD,
@@ -113,12 +113,18 @@ impl StoreClock {
         self.polled.map_or(Instant::ZERO, |at| at + period)
     }
 
-    pub const fn on_polled(&mut self, now: Instant) {
+    pub(super) const fn on_polled(&mut self, now: Instant) {
         self.polled = Some(now);
     }
 
     /// Records a voter's reply to the poll that was sent at `sent`.
-    pub fn on_reply(&mut self, now: Instant, node: NodeId, sent: Instant, reading: ClockReading) {
+    pub(super) fn on_reply(
+        &mut self,
+        now: Instant,
+        node: NodeId,
+        sent: Instant,
+        reading: ClockReading,
+    ) {
         let sample = Sample {
             sent,
             received: now,
@@ -127,7 +133,7 @@ impl StoreClock {
         self.samples.insert(node, sample);
     }
 
-    pub fn update(&mut self, now: Instant, local: &ClockInputs<'_>) {
+    pub(super) fn update(&mut self, now: Instant, local: &ClockInputs<'_>) {
         self.own.wall_ms = local.wall_ms.map(|it| it as i64);
         self.own.committed_ms = self.own.committed_ms.max(local.committed_ms as i64);
         if !self.has_quorum || self.adjusted.is_none_or(|at| now >= at + ADJUST_PERIOD) {

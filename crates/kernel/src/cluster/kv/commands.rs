@@ -19,7 +19,7 @@ const SHARD: ArgumentKind = ArgumentKind::Number {
     max: ShardId::MAX as u64,
 };
 
-pub const COMMANDS: CommandTable = &[command(
+pub(super) const COMMANDS: CommandTable = &[command(
     Group::Cluster,
     "raft",
     "show and change how the nodes agree on the replicated data",
@@ -55,7 +55,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
     fields.value("node", view.me.node.0);
     match view.leader {
         Some(leader) => fields.value("leader", leader.0),
-        None if replica.raft.is_empty() => fields.text(
+        None if replica.raft.is_log_empty() => fields.text(
             "leader",
             "none; this node has no cluster yet, see raft found",
         ),
@@ -105,7 +105,7 @@ fn nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
         return Ok(());
     };
     let raft = &running.replica.raft;
-    let (leader, (at, peers)) = (raft.leader_node(), running.peers(cx.now()));
+    let (leader, (at, peers)) = (raft.leader_node(), running.peer_progress(cx.now()));
     for entry in raft.members().configs() {
         let node = entry.member.node;
         let peer = peers.iter().find(|peer| peer.member == entry.member);
@@ -174,7 +174,7 @@ fn snapshots(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
             .value("next_parts", all);
     }
     let mut table = report.table("sending", columns![node parts_sent parts]);
-    let (_, peers) = running.peers(now);
+    let (_, peers) = running.peer_progress(now);
     for peer in peers {
         if let ReplicationState::Snapshot(done, all) = peer.state {
             table.row(cells! { peer.member.node.0, done, all });

@@ -10,7 +10,7 @@ use rayos_base::fixed::Vec;
 use rayos_raft::Member;
 
 #[derive(Default)]
-pub struct DedupTable {
+pub(super) struct DedupTable {
     /// The known proposers, ordered from least to most recently used.
     known: Vec<Origin, DATABASE_ORIGINS_MAX>,
 }
@@ -25,7 +25,7 @@ struct Origin {
 
 impl DedupTable {
     /// Records `id` as applied. Returns whether it is new.
-    pub fn insert(&mut self, id: &ProposalId) -> bool {
+    pub(super) fn insert(&mut self, id: &ProposalId) -> bool {
         let index = self.known.iter().position(|it| it.name == id.origin);
         let known = index.and_then(|index| self.known.remove(index));
         let mut origin = known.unwrap_or_default();
@@ -43,7 +43,7 @@ impl DedupTable {
         is_new
     }
 
-    pub fn emit(&self, bytes: &mut alloc::vec::Vec<u8>) {
+    pub(super) fn emit(&self, bytes: &mut alloc::vec::Vec<u8>) {
         let mut out = WireWriter::new(bytes, 1);
         out.u32(self.known.len() as u32);
         for origin in &self.known {
@@ -55,7 +55,7 @@ impl DedupTable {
         }
     }
 
-    pub fn parse(bytes: &[u8]) -> Result<Self, DecodeError> {
+    pub(super) fn parse(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = WireReader::new(bytes, 1)?;
         let mut known = Vec::new();
         for _ in 0..reader.u32()? {

@@ -19,7 +19,7 @@ const ID: Argument = required(
 );
 const KEY: Argument = required("KEY", ArgumentKind::Text);
 
-pub const COMMANDS: CommandTable = &[command(
+pub(super) const COMMANDS: CommandTable = &[command(
     Group::Cluster,
     "dtxn",
     "change several keys of the store, all or nothing",

@@ -32,7 +32,7 @@ const UNUSED: &str = "unused";
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(16);
 const JOIN_TIMEOUT: Duration = Duration::from_secs(12);
 
-pub const COMMANDS: CommandTable = &[extend_command(
+pub(super) const COMMANDS: CommandTable = &[extend_command(
     "raft",
     actions! {
         "token" [] "show the command with which a new machine joins this cluster, once and within an hour",
@@ -48,7 +48,7 @@ pub const COMMANDS: CommandTable = &[extend_command(
 const VERSION: u8 = 2;
 
 /// A pending check of the token that a joining machine has presented.
-pub struct JoinTokenCheck {
+pub(super) struct JoinTokenCheck {
     guest: JoinId,
     pub result: Receiver<SystemResult>,
 }
@@ -89,7 +89,7 @@ impl Database {
 
     /// Fails if this node has data, and so cannot join another cluster.
     fn check_empty(&self) -> Result<(), Failure> {
-        match self.running()?.replica.raft.is_empty() {
+        match self.running()?.replica.raft.is_log_empty() {
             true => Ok(()),
             false => Err(
                 "this node has data of its own; format its disk first: see storage format".into(),
@@ -103,12 +103,12 @@ impl Database {
             .as_ref()
             .is_some_and(ClusterCredential::is_durable);
         let raft = self.running().map(|running| &running.replica.raft);
-        is_durable && raft.is_ok_and(|raft| !raft.is_empty() && raft.leader_node().is_some())
+        is_durable && raft.is_ok_and(|raft| !raft.is_log_empty() && raft.leader_node().is_some())
     }
 }
 
 fn token(_: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let id = kernel.seed();
+    let id = kernel.random_bytes();
     let transport = kernel.get::<Cluster>().transport();
     let token = transport.ok_or(ClusterSendError::NoCluster)?.join_token(id);
     let own = kernel.get::<Network>().view().peer_network();
@@ -209,7 +209,7 @@ fn reason(outcome: JoinOutcome, address: IpAddr) -> Failure {
     }
 }
 
-pub struct ClusterCredential {
+pub(super) struct ClusterCredential {
     pub key: Key,
     /// The address of a node to contact directly, in case broadcasts do not reach the cluster.
     pub contact: IpAddr,
@@ -219,7 +219,7 @@ pub struct ClusterCredential {
 }
 
 impl ClusterCredential {
-    pub const fn new(key: Key, contact: IpAddr) -> Self {
+    pub(super) const fn new(key: Key, contact: IpAddr) -> Self {
         Self {
             key,
             contact,
@@ -229,7 +229,7 @@ impl ClusterCredential {
     }
 
     /// Returns `None` if `record` is not a credential.
-    pub fn parse(lsn: Lsn, record: &[u8]) -> Option<Self> {
+    pub(super) fn parse(lsn: Lsn, record: &[u8]) -> Option<Self> {
         let mut reader = WireReader::new(record, VERSION).ok()?;
         reader.u8().ok().filter(|kind| *kind == 1)?;
         let (key, address) = (reader.array().ok()?, reader.rest());
@@ -255,13 +255,13 @@ impl ClusterCredential {
     }
 
     /// Notes that the log no longer holds the credential.
-    pub const fn on_lost(&mut self) {
+    pub(super) const fn on_lost(&mut self) {
         (self.written, self.durable) = (None, None);
     }
 
     /// Appends the credential to the log, and rewrites it before its record is truncated. `needed` is the oldest record
     /// that other users of the log need. Returns the oldest record to retain, taking the credential into account.
-    pub fn persist(&mut self, log: &mut Log, needed: Option<Lsn>) -> Option<Lsn> {
+    pub(super) fn persist(&mut self, log: &mut Log, needed: Option<Lsn>) -> Option<Lsn> {
         let is_retained = |record| needed.is_none_or(|needed| record >= needed);
         if !self.written.is_some_and(is_retained) {
             // If the log is busy, the next tick retries.
@@ -274,7 +274,7 @@ impl ClusterCredential {
         needed.map(|needed| self.durable.map_or(needed, |durable| durable.min(needed)))
     }
 
-    pub const fn is_durable(&self) -> bool {
+    pub(super) const fn is_durable(&self) -> bool {
         self.durable.is_some()
     }
 }

@@ -11,9 +11,9 @@ use rayos_redis::resp::{RespValue, encode_request};
 
 const KEY: Argument = required("KEY", ArgumentKind::Text);
 /// The timeout of a `kv` command. It exceeds both the time to probe a disk and the node's wait for a leader.
-pub const TIMEOUT: Duration = Duration::from_secs(16);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(16);
 
-pub const COMMANDS: CommandTable = &[command(
+pub(super) const COMMANDS: CommandTable = &[command(
     Group::Cluster,
     "kv",
     "read and change the replicated data",
@@ -46,7 +46,7 @@ fn run(args: &[&[u8]]) -> CommandResult {
 }
 
 /// Executes `request` once the disk is ready, and returns the reply.
-pub async fn execute(cx: &mut TaskContext, request: Vec<u8>) -> Result<RespValue, Failure> {
+pub(super) async fn execute(cx: &mut TaskContext, request: Vec<u8>) -> Result<RespValue, Failure> {
     cx.wait_until(|kernel| !kernel.get::<Storage>().is_preparing())
         .await;
     let answer = cx.request(|kernel, reply| {
@@ -74,7 +74,7 @@ fn show(reply: &RespValue, print: &mut dyn FnMut(&str)) -> Result<(), Failure> {
     Ok(())
 }
 
-pub const NO_KEY: &str = "there is no such key";
+pub(super) const NO_KEY: &str = "there is no such key";
 
 #[cfg(test)]
 mod tests {

@@ -80,7 +80,7 @@ impl<'a> KvMessage<'a> {
             },
             3 => Self::ReadIndexReply {
                 number: reader.u64()?,
-                index: reader.number()?,
+                index: reader.term_or_index()?,
             },
             4 => Self::Announcement(NodeAnnouncement {
                 identity: reader.u64()?,

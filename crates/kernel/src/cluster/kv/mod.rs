@@ -110,7 +110,7 @@ impl Database {
     ) -> Result<(), Failure> {
         self.running_mut()?;
         self.server
-            .execute(request, cause, reply, &mut self.clients);
+            .execute_local(request, cause, reply, &mut self.clients);
         Ok(())
     }
 
@@ -119,7 +119,7 @@ impl Database {
         self.running().map(drop)
     }
 
-    pub const fn has_data(&self) -> bool {
+    pub const fn is_running(&self) -> bool {
         matches!(self.stage, Stage::Running(_))
     }
 
@@ -128,17 +128,17 @@ impl Database {
     }
 
     /// Returns why the running store is unavailable, or `None` if it is available.
-    pub fn problem(&self) -> Option<&'static str> {
+    pub fn unavailable_reason(&self) -> Option<&'static str> {
         let RunningStore {
             replica, sharding, ..
         } = self.running().ok()?;
         if replica.raft.status().role == RaftRole::Removed {
             return Some("this node was removed from the cluster; see raft status");
         }
-        let is_stuck = !replica.raft.is_empty() && replica.raft.leader_node().is_none();
+        let is_stuck = !replica.raft.is_log_empty() && replica.raft.leader_node().is_none();
         is_stuck
             .then_some("too few nodes can reach each other; see cluster peers")
-            .or_else(|| sharding.shards.as_ref()?.problem())
+            .or_else(|| sharding.shards.as_ref()?.unavailable_reason())
     }
 
     /// The replicas on this node that apply no more entries, and why.
@@ -179,7 +179,7 @@ impl Database {
             return Ok(());
         };
         let raft = &running.replica.raft;
-        let (at, peers) = running.peers(now);
+        let (at, peers) = running.peer_progress(now);
         let (me, leader) = (raft.me(), raft.leader_node());
         // Without a leader the store is already unavailable.
         if leader.is_none() || peers.is_empty() {
@@ -255,7 +255,7 @@ struct NodeInfo {
 }
 
 impl NodeInfo {
-    fn node<'a>(&'a self, state: &'a StoreState) -> SessionContext<'a> {
+    fn session_context<'a>(&'a self, state: &'a StoreState) -> SessionContext<'a> {
         SessionContext {
             state,
             now: self.now,

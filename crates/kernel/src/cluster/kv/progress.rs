@@ -15,7 +15,7 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 const UNKNOWN: u64 = u64::MAX;
 
 /// The latest report received, and the leader that sent it.
-pub struct ProgressReport {
+pub(super) struct ProgressReport {
     pub leader: LeaderTerm,
     pub at: Instant,
     pub peers: Vec<RaftPeerStatus>,
@@ -23,19 +23,19 @@ pub struct ProgressReport {
 
 impl ProgressReport {
     /// Whether the report is recent and from the current leader.
-    pub fn is_current(&self, now: Instant, leader: Option<LeaderTerm>) -> bool {
+    pub(super) fn is_current(&self, now: Instant, leader: Option<LeaderTerm>) -> bool {
         leader == Some(self.leader) && now.since(self.at) < AGE_MAX
     }
 }
 
 /// Whether `peer` had recently responded to the leader, as of `at`.
-pub fn is_responsive(peer: &RaftPeerStatus, at: Instant) -> bool {
+pub(super) fn is_responsive(peer: &RaftPeerStatus, at: Instant) -> bool {
     peer.last_ack
         .is_some_and(|last_seen| at.since(last_seen) <= PEER_TIMEOUT)
 }
 
 /// Encodes a report. Instants are sent as ages, because each node has its own clock.
-pub fn emit(now: Instant, peers: impl Iterator<Item = RaftPeerStatus>) -> Vec<u8> {
+pub(super) fn emit(now: Instant, peers: impl Iterator<Item = RaftPeerStatus>) -> Vec<u8> {
     let mut bytes = Vec::new();
     let mut out = WireWriter::new(&mut bytes, VERSION);
     for peer in peers {
@@ -53,7 +53,7 @@ pub fn emit(now: Instant, peers: impl Iterator<Item = RaftPeerStatus>) -> Vec<u8
     bytes
 }
 
-pub fn parse(now: Instant, bytes: &[u8]) -> Result<Vec<RaftPeerStatus>, DecodeError> {
+pub(super) fn parse(now: Instant, bytes: &[u8]) -> Result<Vec<RaftPeerStatus>, DecodeError> {
     let (mut reader, mut peers) = (WireReader::new(bytes, VERSION)?, Vec::new());
     while !reader.is_empty() {
         if peers.len() == RAFT_MEMBERS_MAX {
@@ -61,7 +61,7 @@ pub fn parse(now: Instant, bytes: &[u8]) -> Result<Vec<RaftPeerStatus>, DecodeEr
         }
         let member = reader.get()?;
         let (kind, done, all) = (reader.u8()?, reader.u32()?, reader.u32()?);
-        let (matched, next) = (reader.number()?, reader.number()?);
+        let (matched, next) = (reader.term_or_index()?, reader.term_or_index()?);
         let bytes_in_flight = reader.u64()?;
         let mut span = || {
             let nanos = reader.u64()?;

@@ -11,7 +11,7 @@ use rayos_raft::{Index, ReadState, ReadTicket};
 use rayos_redis::clients::ClientId;
 
 #[derive(Default)]
-pub struct ReadQueue {
+pub(super) struct ReadQueue {
     waiting: Vec<ClientId>,
     round: Option<Round>,
     rounds: u64,
@@ -33,7 +33,7 @@ enum RoundState {
 }
 
 impl ReadQueue {
-    pub fn add(&mut self, client: ClientId) {
+    pub(super) fn add(&mut self, client: ClientId) {
         self.waiting.push(client);
     }
 
@@ -50,7 +50,7 @@ impl ReadQueue {
     }
 
     /// Returns the round's number if a request to the leader is due.
-    pub fn next(&mut self, now: Instant, leader: LeaderTerm) -> Option<u64> {
+    pub(super) fn next_due_round(&mut self, now: Instant, leader: LeaderTerm) -> Option<u64> {
         self.begin(now);
         let is_due = match self.round.as_ref()?.state {
             RoundState::Unsent => true,
@@ -60,15 +60,15 @@ impl ReadQueue {
         is_due.then_some(self.rounds)
     }
 
-    pub fn on_sent(&mut self, now: Instant, leader: LeaderTerm) {
+    pub(super) fn on_sent(&mut self, now: Instant, leader: LeaderTerm) {
         self.set(RoundState::Sent(leader, now));
     }
 
-    pub fn on_ticket(&mut self, ticket: ReadTicket) {
+    pub(super) fn on_ticket(&mut self, ticket: ReadTicket) {
         self.set(RoundState::Ticket(ticket));
     }
 
-    pub fn on_read_index(&mut self, number: u64, index: Index) {
+    pub(super) fn on_read_index(&mut self, number: u64, index: Index) {
         if number == self.rounds
             && let Some(Round {
                 state: state @ RoundState::Sent(..),
@@ -86,7 +86,7 @@ impl ReadQueue {
     }
 
     /// Removes and returns the clients that can be served now.
-    pub fn take_ready(
+    pub(super) fn take_ready(
         &mut self,
         applied: Index,
         state_of: impl FnOnce(ReadTicket) -> ReadState,
@@ -107,14 +107,14 @@ impl ReadQueue {
         round.map_or_else(Vec::new, |round| round.clients)
     }
 
-    pub fn on_pause(&mut self, pause: Pause) {
+    pub(super) fn on_pause(&mut self, pause: Pause) {
         if let Some(round) = &mut self.round {
-            pause.exclude(&mut round.since);
+            pause.exclude_from_wait(&mut round.since);
         }
     }
 
     /// Removes and returns the clients whose round has timed out.
-    pub fn expire(&mut self, now: Instant) -> Vec<ClientId> {
+    pub(super) fn expire(&mut self, now: Instant) -> Vec<ClientId> {
         self.begin(now);
         let is_late = |round: &mut Round| now >= round.since + TIMEOUT;
         let round = self.round.take_if(is_late);
@@ -122,7 +122,7 @@ impl ReadQueue {
     }
 
     /// The time of the next timeout, or of the next resend if that is sooner and there is a leader.
-    pub fn next_deadline(&self, has_leader: bool) -> Option<Instant> {
+    pub(super) fn next_deadline(&self, has_leader: bool) -> Option<Instant> {
         let round = self.round.as_ref()?;
         let end = round.since + TIMEOUT;
         Some(match round.state {
@@ -148,15 +148,15 @@ mod tests {
         let mut reads = ReadQueue::default();
         let never = |_: ReadTicket| -> ReadState { unreachable!("another node leads") };
         reads.add(1);
-        assert_eq!(reads.next(at(0), leader), Some(1));
+        assert_eq!(reads.next_due_round(at(0), leader), Some(1));
         reads.on_sent(at(0), leader);
         reads.add(2);
-        assert_eq!(reads.next(at(1), leader), None);
-        assert_eq!(reads.next(at(1000), leader), Some(1));
+        assert_eq!(reads.next_due_round(at(1), leader), None);
+        assert_eq!(reads.next_due_round(at(1000), leader), Some(1));
         reads.on_read_index(1, 7);
         assert!(reads.take_ready(6, never).is_empty());
         assert_eq!(reads.take_ready(7, never), [1]);
-        assert_eq!(reads.next(at(1001), leader), Some(2));
+        assert_eq!(reads.next_due_round(at(1001), leader), Some(2));
         assert!(reads.expire(at(1002)).is_empty());
         assert_eq!(reads.expire(at(6001)), [2]);
         // There is no leader.

@@ -152,7 +152,7 @@ impl Replica {
     fn discard(&mut self, data: &[u8]) -> Result<ApplyOutcome, ApplyError> {
         let (proposal, entry) = ProposalId::split(data)?;
         if self.dedup.insert(&proposal) {
-            self.state.skip(entry);
+            self.state.skip_entry(entry);
         }
         Ok(ApplyOutcome::Nothing)
     }
@@ -233,7 +233,7 @@ impl Replica {
 
     /// Advances the current snapshot, or begins one if it is due or the on-disk log needs space.
     pub fn advance_snapshot(&mut self, now: Instant, needs_space: bool) {
-        let is_due = self.wants_backup() || self.raft.is_snapshot_due() || needs_space;
+        let is_due = self.backup_needs_snapshot() || self.raft.is_snapshot_due() || needs_space;
         if self.snapshot_builder.is_none() && is_due {
             self.begin_snapshot(now);
         }
@@ -244,7 +244,7 @@ impl Replica {
         let latest = self.raft.status().snapshot.map_or(0, |it| it.at.index);
         // A snapshot must not cover an entry that failed, or a skipped one whose skip entry is not applied yet.
         let is_incomplete = self.error.is_some() || !self.skips.is_empty();
-        if is_incomplete || self.raft.applied_index() == latest || self.raft.is_saving() {
+        if is_incomplete || self.raft.applied_index() == latest || self.raft.is_saving_snapshot() {
             return;
         }
         // Cancel a backup whose snapshot leaves no room for the new one: log compaction cannot wait for it.
@@ -298,9 +298,9 @@ fn skip_target(data: &[u8]) -> Option<Index> {
 }
 
 /// Reads the encoded deduplication table at the start of a snapshot.
-pub fn read_dedup_table(reader: &mut SnapshotReader) -> Option<Vec<u8>> {
-    let length = u32::from_le_bytes(reader.take(4)?.try_into().ok()?);
-    reader.take(length as usize)
+pub(super) fn read_dedup_table(reader: &mut SnapshotReader) -> Option<Vec<u8>> {
+    let length = u32::from_le_bytes(reader.read_exact(4)?.try_into().ok()?);
+    reader.read_exact(length as usize)
 }
 
 #[cfg(test)]
@@ -342,7 +342,7 @@ mod tests {
         let mut delete = entry::EntryBuilder::new(RespVersion::Resp2, 0);
         delete.push_args(&[b"DEL", b"k"]);
         let is_locked =
-            |state: &StoreState| !state.admits(&entry::StoreEntry::parse(delete.bytes()).unwrap());
+            |state: &StoreState| !state.can_run(&entry::StoreEntry::parse(delete.bytes()).unwrap());
         let id = TransactionId {
             node: 1,
             boot: 1,

@@ -28,7 +28,7 @@ use alloc::vec::Vec;
 use rayos_base::codec::DecodeError;
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::measurement::Value::{Counter, Gauge, TimeGauge};
-use rayos_base::measurement::{Visit, emit};
+use rayos_base::measurement::{MeasurementVisitor, emit};
 use rayos_base::pause::Pause;
 use rayos_base::prng::Prng;
 use rayos_base::span::{SpanRecorder, TraceContext};
@@ -57,7 +57,7 @@ const CLOCK_CHECKPOINT_MS: u64 = 5000;
 /// The number of rounds per tick. In each round, clients that got a reply can send their next command.
 const ROUNDS: usize = 4;
 
-pub struct RunningStore {
+pub(super) struct RunningStore {
     pub replica: Replica,
     pub bootstrap: ClusterBootstrap,
     pub writes: WriteQueue,
@@ -80,7 +80,7 @@ pub struct RunningStore {
 }
 
 /// The state needed to reply to this node's clients.
-pub struct ReplyContext<'a> {
+pub(super) struct ReplyContext<'a> {
     pub server: &'a mut RedisServer,
     pub clients: &'a mut RedisClients,
     pub spans: &'a mut SpanRecorder,
@@ -88,7 +88,7 @@ pub struct ReplyContext<'a> {
 
 impl RunningStore {
     /// Starts the store after the log has been replayed.
-    pub fn new(
+    pub(super) fn new(
         info: &NodeInfo,
         mut recovered: RecoveredReplicas,
         log: &Log,
@@ -96,7 +96,7 @@ impl RunningStore {
     ) -> Result<Self, DecodeError> {
         let area = log.view().area_sectors * SECTOR_BYTES as u64;
         let quota = (area / AREA_DIVISOR).min(info.memory_bytes / MEMORY_DIVISOR);
-        let settings = RaftConfig::sized(area, info.memory_bytes as usize / 2);
+        let settings = RaftConfig::for_capacity(area, info.memory_bytes as usize / 2);
         let node = NodeId(info.number);
         let start = RaftStartup {
             node,
@@ -108,7 +108,7 @@ impl RunningStore {
             node,
             identity: prng.next_u64(),
         };
-        let raft = Raft::new(recovered.take_first(), start, info.now, log.durable())?;
+        let raft = Raft::new(recovered.take_first_shard(), start, info.now, log.durable())?;
         let setup = ShardsConfig {
             me: raft.me(),
             seed: boot.identity,
@@ -145,7 +145,7 @@ impl RunningStore {
     }
 
     /// Processes client requests and applies newly committed entries.
-    pub fn serve(
+    pub(super) fn serve(
         &mut self,
         info: &NodeInfo,
         cx: &mut ReplyContext<'_>,
@@ -157,9 +157,9 @@ impl RunningStore {
         self.replica.step_down_if_stopped(info.now);
         self.expire_keys(info);
         self.forward_admin_requests(info.now, cluster);
-        let slice_end = cx.clients.slice_end();
+        let slice_end = cx.clients.work_slice_end();
         for _ in 0..ROUNDS {
-            let node = info.node(&self.replica.state);
+            let node = info.session_context(&self.replica.state);
             let mut serving = ServeContext {
                 node: &node,
                 clients: cx.clients,
@@ -184,14 +184,14 @@ impl RunningStore {
             let (raft, writes) = (&self.replica.raft, &self.writes);
             let is_pending = |number| writes.is_waiting(number);
             self.write_spans.step(info.now, raft, is_pending, cx.spans);
-            if !cx.server.has_more() || cx.clients.work >= slice_end {
+            if !cx.server.has_pending_work() || cx.clients.work >= slice_end {
                 break;
             }
         }
     }
 
     /// Persists new records and sends pending messages.
-    pub fn send(
+    pub(super) fn send(
         &mut self,
         info: &NodeInfo,
         log: &mut Log,
@@ -219,7 +219,7 @@ impl RunningStore {
     }
 
     /// All replicas on this node.
-    pub fn replicas(&self) -> impl Iterator<Item = (ShardId, &Replica)> {
+    pub(super) fn replicas(&self) -> impl Iterator<Item = (ShardId, &Replica)> {
         let others = self.sharding.shards.iter().flat_map(|it| it.replicas());
         core::iter::once((FIRST_SHARD, &self.replica)).chain(others)
     }
@@ -288,7 +288,7 @@ impl RunningStore {
         } else {
             replica.raft.persist(append);
             replica.advance_snapshot(now, view.used_sectors > view.area_sectors / 2);
-            replica.raft.needed_from()
+            replica.raft.oldest_needed_lsn()
         };
         if let Some(credential) = credential {
             needed = credential.persist(log, needed);
@@ -300,7 +300,7 @@ impl RunningStore {
     }
 
     /// Excludes a pause of this node from election and request timeouts.
-    pub fn on_pause(&mut self, pause: Pause) {
+    pub(super) fn on_pause(&mut self, pause: Pause) {
         self.replica.raft.on_pause(pause);
         self.writes.on_pause(pause);
         self.system.writes.on_pause(pause);
@@ -310,11 +310,11 @@ impl RunningStore {
         }
     }
 
-    pub fn is_leader(&self) -> bool {
+    pub(super) fn is_leader(&self) -> bool {
         self.replica.is_leader()
     }
 
-    pub fn visit_measurements(&self, visit: &mut Visit<'_>) {
+    pub(super) fn visit_measurements(&self, visit: &mut MeasurementVisitor<'_>) {
         let Replica { raft, state, .. } = &self.replica;
         let leader = raft.leader_node().map_or(0, |node| node.0.into());
         let members = raft.members().configs().len() as u64;
@@ -355,7 +355,7 @@ impl RunningStore {
         ];
         emit(&[], visit, &measured);
         // A node without a cluster must not report a missing leader.
-        if !raft.is_empty() {
+        if !raft.is_log_empty() {
             let help = "Number of the leading node; 0 if there is none.";
             emit(&[], visit, &[("raft_leader", help, Gauge(leader))]);
         }
@@ -375,12 +375,12 @@ impl RunningStore {
     }
 
     /// Whether no write is pending and this node is not leading any other node.
-    pub fn is_quiesced(&self) -> bool {
+    pub(super) fn is_quiesced(&self) -> bool {
         let is_needed = self.is_leader() && self.replica.raft.peers().next().is_some();
         self.writes.is_empty() && self.system.writes.is_empty() && !is_needed
     }
 
-    pub fn next_deadline(&self, info: &NodeInfo, now: Instant) -> Option<Instant> {
+    pub(super) fn next_deadline(&self, info: &NodeInfo, now: Instant) -> Option<Instant> {
         let expiry = self.next_expiry().filter(|_| self.is_leader());
         let expiry = expiry.map(|at| {
             let wait = Duration::from_millis(at.saturating_sub(info.now_ms));
@@ -407,7 +407,7 @@ impl RunningStore {
 
     /// The replication progress of the other members, and when it was observed. Followers use the leader's latest
     /// report.
-    pub fn peers(&self, now: Instant) -> (Instant, Vec<RaftPeerStatus>) {
+    pub(super) fn peer_progress(&self, now: Instant) -> (Instant, Vec<RaftPeerStatus>) {
         let raft = &self.replica.raft;
         if self.is_leader() {
             return (now, raft.peers().collect());
@@ -490,11 +490,11 @@ impl RunningStore {
                 }
             }
         }
-        if includes_clients && let Some(number) = self.reads.next(now, leader) {
+        if includes_clients && let Some(number) = self.reads.next_due_round(now, leader) {
             if !is_local {
                 send(cluster, node.0, KvMessage::ReadIndex { number });
                 self.reads.on_sent(now, leader);
-            } else if let Ok(ticket) = raft.read(now) {
+            } else if let Ok(ticket) = raft.begin_read(now) {
                 self.reads.on_ticket(ticket);
             }
         }
@@ -502,7 +502,7 @@ impl RunningStore {
 
     /// Applies committed entries and replies to this node's clients.
     fn apply(&mut self, info: &NodeInfo, cx: &mut ReplyContext<'_>) {
-        let slice_end = cx.clients.slice_end();
+        let slice_end = cx.clients.work_slice_end();
         while cx.clients.work < slice_end {
             let (replica, writes) = (&mut self.replica, &mut self.writes);
             let (mut client, mut request) = (None, None);
@@ -517,12 +517,12 @@ impl RunningStore {
                 self.system.on_applied(request, executed.system);
             }
             if let (ApplyOutcome::Executed(executed), Some(client)) = (step, client) {
-                let node = info.node(&replica.state);
+                let node = info.session_context(&replica.state);
                 cx.server.complete(info.now, client, cx.spans, |session| {
                     session.on_executed(executed, &node, cx.clients);
                 });
             }
-            cx.server.deliver(cx.clients);
+            cx.server.deliver_events(cx.clients);
         }
     }
 
@@ -532,8 +532,8 @@ impl RunningStore {
         }
         let raft = &self.replica.raft;
         let state_of = |ticket| raft.read_state(ticket);
-        let node = info.node(&self.replica.state);
-        let slice_end = cx.clients.slice_end();
+        let node = info.session_context(&self.replica.state);
+        let slice_end = cx.clients.work_slice_end();
         for client in self.reads.take_ready(raft.applied_index(), state_of) {
             if cx.clients.work >= slice_end {
                 // The work slice is used up. Defer the client to the next read round, and wake it to start that round.
@@ -556,7 +556,9 @@ impl RunningStore {
         if is_due && self.is_leader() {
             self.next_expire_at = info.now + EXPIRE_PERIOD;
             // If the queue is full, the next period retries.
-            let _ = self.writes.add(info.now, NO_CLIENT, &entry::expire(), None);
+            let _ = self
+                .writes
+                .add(info.now, NO_CLIENT, &entry::expiry_entry(), None);
         }
     }
 
@@ -584,7 +586,7 @@ impl RunningStore {
     }
 
     /// Processes all received Raft and store messages.
-    pub fn receive(
+    pub(super) fn receive(
         &mut self,
         info: &mut NodeInfo,
         cluster: &mut Cluster,
@@ -598,12 +600,12 @@ impl RunningStore {
                 shards.update_round_trips(now, &|node| transport.round_trip(node.0));
             }
         }
-        while let Some((from, message)) = cluster.take(ClusterChannel::Raft) {
+        while let Some((from, message)) = cluster.next_message(ClusterChannel::Raft) {
             // Raft counts the messages that it cannot decode.
             let _ = raft.receive(now, NodeId(from), message);
         }
         self.submit_to_leader(info, cluster, spans, false);
-        while let Some((from, message)) = cluster.take(ClusterChannel::Store) {
+        while let Some((from, message)) = cluster.next_message(ClusterChannel::Store) {
             let node = NodeId(from);
             let is_serving = self.is_serving(now);
             let (raft, prng) = (&mut self.replica.raft, &mut self.prng);
@@ -617,7 +619,9 @@ impl RunningStore {
                     self.update_clock(info);
                 }
                 Ok(KvMessage::Write(entry))
-                    if self.system.maybe_accept(entry, self.clock.is_usable(now)) => {}
+                    if self
+                        .system
+                        .maybe_queue_forwarded(entry, self.clock.is_usable(now)) => {}
                 // The sender resends a write that does not appear in the log.
                 Ok(KvMessage::Write(_)) if !is_serving => {}
                 Ok(KvMessage::Write(entry)) => {
@@ -632,7 +636,7 @@ impl RunningStore {
                     }
                 }
                 Ok(KvMessage::ReadIndex { number }) => {
-                    if let Ok(ticket) = raft.read(now) {
+                    if let Ok(ticket) = raft.begin_read(now) {
                         self.follower_reads.insert(node, (ticket, number));
                     }
                 }
@@ -642,7 +646,7 @@ impl RunningStore {
                 Ok(KvMessage::Announcement(it)) => {
                     self.bootstrap.on_announcement(now, node, it);
                     // Reply to an empty node, so that it learns that a cluster already exists.
-                    if it.is_empty && !raft.is_empty() {
+                    if it.is_empty && !raft.is_log_empty() {
                         let own = self.bootstrap.announcement(raft);
                         send(cluster, from, KvMessage::Announcement(own));
                     } else if !it.is_empty && raft.peers().next().is_some() {
@@ -721,7 +725,9 @@ fn propose(
 
 /// The trace context that the sender attached to a forwarded write.
 fn cause_of(from: u8, entry: &[u8], cluster: &mut Cluster) -> Option<TraceContext> {
-    let traces = cluster.traces().filter(|traces| traces.has_writes())?;
+    let traces = cluster
+        .traces()
+        .filter(|traces| traces.has_write_contexts())?;
     let (proposal, _) = ProposalId::split(entry).ok()?;
     traces.context_of(from, proposal.number)
 }

@@ -22,7 +22,7 @@ use rayos_redis::session::{
 };
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 
-pub const REDIS_PORT: u16 = 6379;
+pub(super) const REDIS_PORT: u16 = 6379;
 /// The maximum number of connections accepted per step, so that new ones cannot starve established ones.
 const ACCEPTS_PER_STEP: usize = 256;
 /// The maximum number of unauthenticated connections; it is lower on small machines. A client whose first bytes already
@@ -30,7 +30,7 @@ const ACCEPTS_PER_STEP: usize = 256;
 const UNAUTHENTICATED_MAX: usize = 256;
 
 /// The state needed to serve clients.
-pub struct ServeContext<'a> {
+pub(super) struct ServeContext<'a> {
     pub node: &'a SessionContext<'a>,
     pub clients: &'a mut RedisClients,
     pub reads: &'a mut ReadQueue,
@@ -40,7 +40,7 @@ pub struct ServeContext<'a> {
 }
 
 #[derive(Default)]
-pub struct RedisServer {
+pub(super) struct RedisServer {
     connections: BTreeMap<ClientId, Box<Connection>>,
     /// The clients that are ready to run. Each appears at most once.
     ready: VecDeque<ClientId>,
@@ -80,12 +80,12 @@ const fn id_of(stream: StreamId) -> ClientId {
 const FIRST_LOCAL_ID: ClientId = 1 << 60;
 
 impl RedisServer {
-    pub fn has_connections(&self) -> bool {
+    pub(super) fn has_connections(&self) -> bool {
         !self.connections.is_empty()
     }
 
     /// Accepts new connections, or rejects them with `denied`, and wakes clients with stream events or due timers.
-    pub fn poll_events(
+    pub(super) fn poll_events(
         &mut self,
         now: Instant,
         denied: Option<&str>,
@@ -118,7 +118,7 @@ impl RedisServer {
     }
 
     /// Executes one local command; the reply is what a Redis client would get.
-    pub fn execute(
+    pub(super) fn execute_local(
         &mut self,
         request: Vec<u8>,
         cause: Option<TraceContext>,
@@ -154,7 +154,7 @@ impl RedisServer {
         self.wake(id);
     }
 
-    pub fn wake(&mut self, id: ClientId) {
+    pub(super) fn wake(&mut self, id: ClientId) {
         if let Some(connection) = self.connections.get_mut(&id)
             && !core::mem::replace(&mut connection.is_ready, true)
         {
@@ -162,17 +162,17 @@ impl RedisServer {
         }
     }
 
-    pub fn has_more(&self) -> bool {
+    pub(super) fn has_pending_work(&self) -> bool {
         self.has_accept_backlog || !self.ready.is_empty()
     }
 
-    pub fn next_deadline(&self) -> Option<Instant> {
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.timers.first().map(|(at, _)| *at)
     }
 
     /// Runs the ready clients until the work slice is used up.
-    pub fn step(&mut self, streams: &mut dyn Streams, serving: &mut ServeContext<'_>) {
-        let slice_end = serving.clients.slice_end();
+    pub(super) fn step(&mut self, streams: &mut dyn Streams, serving: &mut ServeContext<'_>) {
+        let slice_end = serving.clients.work_slice_end();
         for _ in 0..self.ready.len() {
             let id = invariant!(some self.ready.pop_front(), "only this loop takes clients");
             let Some(connection) = self.connections.get_mut(&id) else {
@@ -196,7 +196,7 @@ impl RedisServer {
                 .or_else(|| self.evict(serving.clients))
             {
                 if let Some(shards) = &mut serving.sharding.shards {
-                    shards.on_client_gone(id);
+                    shards.on_client_disconnected(id);
                 }
                 let now = serving.node.now;
                 self.close(now, id, streams, serving.clients, serving.spans);
@@ -249,7 +249,7 @@ impl RedisServer {
         connection.session.close(clients);
     }
 
-    pub fn close_all(
+    pub(super) fn close_all(
         &mut self,
         now: Instant,
         streams: &mut dyn Streams,
@@ -262,8 +262,8 @@ impl RedisServer {
     }
 
     /// Delivers published messages, and wakes blocked clients.
-    pub fn deliver(&mut self, clients: &mut RedisClients) {
-        clients.deliver(&mut |client, event| {
+    pub(super) fn deliver_events(&mut self, clients: &mut RedisClients) {
+        clients.deliver_events(&mut |client, event| {
             if let Some(session) = self.session(client) {
                 session.on_event(event);
                 self.wake(client);
@@ -271,12 +271,12 @@ impl RedisServer {
         });
     }
 
-    pub fn session(&mut self, id: ClientId) -> Option<&mut RedisSession> {
+    pub(super) fn session(&mut self, id: ClientId) -> Option<&mut RedisSession> {
         Some(&mut self.connections.get_mut(&id)?.session)
     }
 
     /// Completes a client's pending request with `respond`, and wakes the client.
-    pub fn complete(
+    pub(super) fn complete(
         &mut self,
         now: Instant,
         id: ClientId,
@@ -294,7 +294,13 @@ impl RedisServer {
     }
 
     /// Fails a client's pending request, and wakes the client.
-    pub fn fail(&mut self, now: Instant, id: ClientId, spans: &mut SpanRecorder, failure: Failure) {
+    pub(super) fn fail(
+        &mut self,
+        now: Instant,
+        id: ClientId,
+        spans: &mut SpanRecorder,
+        failure: Failure,
+    ) {
         if let Some(connection) = self.connections.get_mut(&id) {
             if let Some(open) = connection.pending.take() {
                 self.latency.add(now.since(open.start()));
@@ -318,12 +324,15 @@ impl Connection {
         loop {
             let taken = self.read(streams, serving);
             let mut is_refused = false;
-            let (now, (command, count)) = (serving.node.now, self.session.in_flight());
-            if let Some(request) = self.session.route(serving.node, serving.clients) {
-                self.pending = Some(serving.spans.begin_for(now, command, self.cause));
+            let (now, (command, count)) = (serving.node.now, self.session.batch_summary());
+            if let Some(request) = self
+                .session
+                .take_routed_batch(serving.node, serving.clients)
+            {
+                self.pending = Some(serving.spans.begin_child_or_root(now, command, self.cause));
                 serving.sharding.get_or_start().submit(id, request);
             } else if let Some(action) = self.session.take_action() {
-                let open = serving.spans.begin_for(now, command, self.cause);
+                let open = serving.spans.begin_child_or_root(now, command, self.cause);
                 serving.spans.set_attribute(&open, "commands", count as u64);
                 let error = match action {
                     SessionAction::Read => {

@@ -18,7 +18,7 @@ const SHARD: Argument = number("SHARD", 0, ShardId::MAX as u64);
 /// How long the command waits for a change to complete. After a timeout, the change still continues.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-pub const COMMANDS: CommandTable = &[command(
+pub(super) const COMMANDS: CommandTable = &[command(
     Group::Cluster,
     "shard",
     "spread the store over several Raft groups",
@@ -58,7 +58,7 @@ fn at(call: &Call, index: usize) -> u32 {
     call.number(index).unwrap_or_default() as u32
 }
 
-pub fn shards(cx: &KernelContext) -> Option<&Shards> {
+pub(super) fn shards(cx: &KernelContext) -> Option<&Shards> {
     cx.get::<Database>()
         .running()
         .ok()?
@@ -96,7 +96,10 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
                 if replica.is_leaving { " (leaving)" } else { "" }
             )
         });
-        let (nodes, status) = (nodes.collect::<Vec<_>>().join(", "), hub.status(shard));
+        let (nodes, status) = (
+            nodes.collect::<Vec<_>>().join(", "),
+            hub.shard_report(shard),
+        );
         table.row(cells! {
             shard, (blocks * BLOCK_SLOTS) as u64, if shard == FIRST_SHARD { "all" } else { &nodes },
             hub.leader(shard).map(u64::from), status.map(|it| it.keys), status.map(|it| it.bytes),
@@ -112,8 +115,12 @@ fn nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
     };
     let mut table = report.table("nodes", columns![node replicas limit leads free_bytes]);
     for node in hub.nodes() {
-        let replicas = hub.directory.shards.values().filter(|it| it.is_on(node));
-        let reported = hub.report(node);
+        let replicas = hub
+            .directory
+            .shards
+            .values()
+            .filter(|it| it.has_replica_on(node));
+        let reported = hub.node_report(node);
         table.row(cells! {
             node, replicas.count(), reported.map(|it| it.replicas_max.min(SHARDS_MAX) as u64),
             reported.map(|it| it.led.len() as u64), reported.map(|it| it.free_bytes)

@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 use rayos_base::oneshot::Sender;
 use rayos_peer::{CLUSTER_PEER_MESSAGES_MAX, ClusterChannel, ClusterSendError, FRAGMENT_BYTES};
 
-pub struct Sharding {
+pub(super) struct Sharding {
     setup: ShardsConfig,
     pub shards: Option<Box<Shards>>,
     /// Pending admin requests; at most one per shell session.
@@ -21,7 +21,7 @@ pub struct Sharding {
 }
 
 impl Sharding {
-    pub fn new(setup: ShardsConfig, recovered: RecoveredReplicas) -> Self {
+    pub(super) fn new(setup: ShardsConfig, recovered: RecoveredReplicas) -> Self {
         let shards = (!recovered.is_empty()).then(|| Box::new(Shards::new(setup, recovered)));
         Self {
             setup,
@@ -30,12 +30,12 @@ impl Sharding {
         }
     }
 
-    pub fn get_or_start(&mut self) -> &mut Shards {
+    pub(super) fn get_or_start(&mut self) -> &mut Shards {
         self.shards
             .get_or_insert_with(|| Box::new(Shards::new(self.setup, RecoveredReplicas::default())))
     }
 
-    pub fn submit_admin(
+    pub(super) fn submit_admin(
         &mut self,
         request: ShardAdminRequest,
         reply: Sender<Result<(), ShardError>>,
@@ -44,7 +44,7 @@ impl Sharding {
         self.admin_replies.insert(number, reply);
     }
 
-    pub fn step(
+    pub(super) fn step(
         &mut self,
         info: &NodeInfo,
         tick: ShardTick,
@@ -58,7 +58,7 @@ impl Sharding {
         let now = info.now;
         self.get_or_start().address = info.address;
         self.get_or_start().step(tick, first, cx.clients);
-        let node = info.node(&first.state);
+        let node = info.session_context(&first.state);
         while let Some(outcome) = self.get_or_start().next_outcome() {
             match outcome {
                 ShardOutcome::Request(client, Ok(served)) => {
@@ -76,17 +76,18 @@ impl Sharding {
                 }
             }
         }
-        cx.server.deliver(cx.clients);
+        cx.server.deliver_events(cx.clients);
     }
 
-    pub fn send(&mut self, cluster: &mut Cluster) {
+    pub(super) fn send(&mut self, cluster: &mut Cluster) {
         let (Some(shards), Some(transport)) = (&mut self.shards, cluster.transport_mut()) else {
             return;
         };
         let mut bytes = Vec::new();
         shards.send(&mut |node, bundle| {
             // The transport has few buffers for long messages, and a dead node must not hold all of them.
-            let has_buffer = bundle.len() + 2 <= FRAGMENT_BYTES || transport.long_backlog(node) < 3;
+            let has_buffer =
+                bundle.len() + 2 <= FRAGMENT_BYTES || transport.fragmented_backlog(node) < 3;
             has_buffer && transport.backlog(node) < CLUSTER_PEER_MESSAGES_MAX / 2 && {
                 KvMessage::Shards(bundle).emit(&mut bytes);
                 transport.send(node, ClusterChannel::Store, &bytes) != Err(ClusterSendError::Full)

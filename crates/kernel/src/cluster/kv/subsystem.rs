@@ -13,7 +13,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rayos_base::fixed;
 use rayos_base::log::Level;
-use rayos_base::measurement::{Value, Visit, emit};
+use rayos_base::measurement::{MeasurementVisitor, Value, emit};
 use rayos_base::metric::Usage;
 use rayos_base::pause::PauseCursor;
 use rayos_base::prng::Prng;
@@ -55,7 +55,7 @@ const NO_DISK: &str = "-LOADING this node has no data: see storage logs there\r\
 
 impl Database {
     fn new(cx: &mut KernelContext) -> Self {
-        let seed = u64::from_le_bytes(cx.seed());
+        let seed = u64::from_le_bytes(cx.random_bytes());
         let config = &cx.boot().config;
         let node = config.cluster.node;
         Self {
@@ -217,7 +217,7 @@ impl Database {
                     .sharding
                     .shards
                     .as_ref()
-                    .map_or(u64::MAX, |it| it.first_quota());
+                    .map_or(u64::MAX, |it| it.first_shard_quota());
                 self.info.quota = running.bootstrap.quota().min(left);
                 if core::mem::take(&mut self.is_leaving) {
                     // Fails harmlessly if no other node can lead.
@@ -244,7 +244,7 @@ impl Subsystem for Database {
         let now = cx.now();
         let clock = cx.clock.at(now);
         self.info.now = now;
-        if let Some(pause) = cx.pauses.take(now, &mut self.pause_cursor)
+        if let Some(pause) = cx.pauses.pause_since(now, &mut self.pause_cursor)
             && let Stage::Running(running) = &mut self.stage
         {
             running.on_pause(pause);
@@ -269,7 +269,8 @@ impl Subsystem for Database {
 
     fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
         let now = cx.now();
-        if self.server.has_more() || self.token_checks.iter().any(|it| it.result.is_ready()) {
+        if self.server.has_pending_work() || self.token_checks.iter().any(|it| it.result.is_ready())
+        {
             return Some(now);
         }
         let running = self
@@ -301,7 +302,7 @@ impl Subsystem for Database {
         }
     }
 
-    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
         self.clients.counters.visit(&[], visit);
         let latency = Value::Distribution(&self.server.latency);
         let help = "From when commands were understood until they were executed.";

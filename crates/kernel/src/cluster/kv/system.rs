@@ -58,7 +58,7 @@ pub async fn update(cx: &mut TaskContext, update: TableUpdate) -> Result<bool, F
 }
 
 #[derive(Default)]
-pub struct SystemQueue {
+pub(super) struct SystemQueue {
     pub writes: WriteQueue,
     /// The pending requests. A request without an entry is a read barrier.
     pending: BTreeMap<ClientId, (Option<EntryBuilder>, Sender<SystemResult>)>,
@@ -74,7 +74,7 @@ pub struct SystemQueue {
 
 impl SystemQueue {
     /// Creates the queue. `origin` must differ from the origin used for client writes.
-    pub fn new(origin: Member, entry_bytes_max: usize) -> Self {
+    pub(super) fn new(origin: Member, entry_bytes_max: usize) -> Self {
         Self {
             writes: WriteQueue::new(origin, entry_bytes_max),
             next_id: FIRST_SYSTEM_CLIENT,
@@ -82,11 +82,11 @@ impl SystemQueue {
         }
     }
 
-    pub fn is_idle(&self) -> bool {
+    pub(super) fn is_idle(&self) -> bool {
         self.pending.is_empty()
     }
 
-    pub fn submit(&mut self, request: Option<&SystemRequest>, reply: Sender<SystemResult>) {
+    pub(super) fn submit(&mut self, request: Option<&SystemRequest>, reply: Sender<SystemResult>) {
         let builder = request.map(EntryBuilder::system);
         if builder
             .as_ref()
@@ -101,7 +101,7 @@ impl SystemQueue {
     }
 
     /// Starts the requests that are ready, and fails those that have timed out.
-    pub fn poll(&mut self, now: Instant, node: u8, reads: &mut ReadQueue) {
+    pub(super) fn poll(&mut self, now: Instant, node: u8, reads: &mut ReadQueue) {
         self.is_due = false;
         for id in core::mem::take(&mut self.ready) {
             if let Some((Some(builder), _)) = self.pending.get_mut(&id) {
@@ -119,7 +119,7 @@ impl SystemQueue {
     }
 
     /// Queues a follower's write if it is a system entry or has to wait for the clock. Returns whether it was consumed.
-    pub fn maybe_accept(&mut self, proposal: &[u8], is_clock_usable: bool) -> bool {
+    pub(super) fn maybe_queue_forwarded(&mut self, proposal: &[u8], is_clock_usable: bool) -> bool {
         let is_taken = !is_clock_usable
             || proposal
                 .get(PROPOSAL_ID_BYTES..)
@@ -135,11 +135,11 @@ impl SystemQueue {
     }
 
     /// Handles an applied entry. `result` is `None` for a part of a longer entry.
-    pub fn on_applied(&mut self, id: ClientId, result: Option<SystemResult>) {
+    pub(super) fn on_applied(&mut self, id: ClientId, result: Option<SystemResult>) {
         if let Some(result) = result {
             self.complete(id, result);
         } else if let Some((Some(builder), _)) = self.pending.get_mut(&id)
-            && builder.advance()
+            && builder.advance_part()
         {
             self.ready.push(id);
             self.is_due = true;
@@ -148,12 +148,12 @@ impl SystemQueue {
         }
     }
 
-    pub fn fail(&mut self, id: ClientId, failure: session::Failure) {
+    pub(super) fn fail(&mut self, id: ClientId, failure: session::Failure) {
         self.complete(id, Err(SystemError::Unavailable(failure)));
     }
 
     /// Sends the result of request `id`. IDs of Redis clients are ignored.
-    pub fn complete(&mut self, id: ClientId, result: SystemResult) {
+    pub(super) fn complete(&mut self, id: ClientId, result: SystemResult) {
         if let Some((_, reply)) = self.pending.remove(&id) {
             reply.send(result);
             // Poll again, because the next read round may have been waiting for this request.

@@ -10,14 +10,14 @@ use rayos_base::fixed::Text;
 use rayos_base::oneshot::Sender;
 use rayos_base::report::Report;
 use rayos_base::time::Duration;
-use rayos_redis::entry::Budget;
+use rayos_redis::entry::WorkBudget;
 use rayos_redis::glob;
 use rayos_redis::state::StoreState;
 
 /// The time limit of a watch, which is one working day. Ctrl-C ends it earlier.
 const TIMEOUT: Duration = Duration::from_secs(8 * 3600);
 
-pub const COMMANDS: CommandTable = &[extend_command(
+pub(super) const COMMANDS: CommandTable = &[extend_command(
     "kv",
     actions! {
         "watch" [required("PATTERN", ArgumentKind::Text), optional("COUNT", ArgumentKind::Number { min: 1, max: 1000 })]
@@ -33,7 +33,7 @@ type Change = (Text<NAME_BYTES>, &'static str);
 
 /// Active watches; at most one per shell session.
 #[derive(Default)]
-pub struct KeyWatches(Vec<Watch>);
+pub(super) struct KeyWatches(Vec<Watch>);
 
 struct Watch {
     pattern: Box<str>,
@@ -49,17 +49,17 @@ impl KeyWatches {
     }
 
     /// Reports the changes of the entry that was just applied.
-    pub fn on_executed(&mut self, state: &mut StoreState) {
+    pub(super) fn on_executed(&mut self, state: &mut StoreState) {
         if self.0.is_empty() {
             return;
         }
         // A key that is too expensive to match is shown rather than missed.
-        let budget = Budget::default();
+        let budget = WorkBudget::default();
         state.drain_changes(&mut |key, item| {
             let (name, kind) = match key {
                 Some(key) => (
                     String::from_utf8_lossy(&key[..key.len().min(NAME_BYTES)]),
-                    item.map_or("deleted", |item| item.value.kind()),
+                    item.map_or("deleted", |item| item.value.type_name()),
                 ),
                 None => ("*".into(), "all deleted or replaced"),
             };

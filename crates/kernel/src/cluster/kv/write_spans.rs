@@ -18,14 +18,14 @@ use rayos_raft::{LogPosition, NodeId, Raft, RaftStatus};
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
-pub struct WriteSpans {
+pub(super) struct WriteSpans {
     /// Spans of writes forwarded to the leader, by proposal number.
     forwards: Vec<(u64, OpenSpan)>,
     entries: Vec<EntrySpans>,
     refused: u64,
 }
 
-pub struct ProposedWrite {
+pub(super) struct ProposedWrite {
     pub at: LogPosition,
     /// The follower that forwarded the write.
     pub from: Option<NodeId>,
@@ -54,7 +54,7 @@ struct EntrySpans {
 
 impl WriteSpans {
     /// Opens a span for a write that is about to be forwarded. Returns the context to send to the leader.
-    pub fn on_forward(
+    pub(super) fn on_forward(
         &mut self,
         now: Instant,
         number: u64,
@@ -76,7 +76,7 @@ impl WriteSpans {
     }
 
     /// Opens the leader's spans for a local or forwarded write.
-    pub fn on_proposed(
+    pub(super) fn on_proposed(
         &mut self,
         now: Instant,
         ProposedWrite { at, from, cause }: ProposedWrite,
@@ -121,7 +121,7 @@ impl WriteSpans {
     }
 
     /// Starts tracing an entry that the leader has announced.
-    pub fn on_announced(&mut self, now: Instant, entry: TracedEntry) {
+    pub(super) fn on_announced(&mut self, now: Instant, entry: TracedEntry) {
         if self.entries.len() == DATABASE_TRACKS_MAX {
             self.refused += 1;
             return;
@@ -141,7 +141,7 @@ impl WriteSpans {
     }
 
     /// Ends finished spans. `is_pending` returns whether a write's client is still waiting.
-    pub fn step(
+    pub(super) fn step(
         &mut self,
         now: Instant,
         raft: &Raft,
@@ -158,7 +158,7 @@ impl WriteSpans {
         }
     }
 
-    pub fn usage(&self) -> Usage {
+    pub(super) fn usage(&self) -> Usage {
         usage!(DATABASE_TRACKS_MAX, used: self.entries.len(), refused: self.refused)
     }
 }

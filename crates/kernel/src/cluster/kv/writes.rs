@@ -17,16 +17,16 @@ use rayos_redis::clients::ClientId;
 use rayos_redis::session::Failure;
 
 /// How long a request waits for a leader. It covers several elections, but is below clients' usual timeouts.
-pub const TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(3);
 /// The interval between resends. It matches the time after which the transport drops a message.
-pub const RESEND_PERIOD: Duration = Duration::from_secs(1);
+pub(super) const RESEND_PERIOD: Duration = Duration::from_secs(1);
 
 /// Client ID of the entries that this node proposes itself.
-pub const NO_CLIENT: ClientId = ClientId::MAX;
+pub(super) const NO_CLIENT: ClientId = ClientId::MAX;
 
 /// A leader and its term.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct LeaderTerm {
+pub(super) struct LeaderTerm {
     pub node: NodeId,
     pub term: Term,
 }
@@ -44,7 +44,7 @@ struct PendingWrite {
 }
 
 /// A write that is due to be proposed or forwarded.
-pub struct OutgoingWrite<'a> {
+pub(super) struct OutgoingWrite<'a> {
     pub number: u64,
     /// The entry, prefixed with its `ProposalId`.
     pub proposal: &'a mut Arc<[u8]>,
@@ -52,7 +52,7 @@ pub struct OutgoingWrite<'a> {
 }
 
 #[derive(Default)]
-pub struct WriteQueue {
+pub(super) struct WriteQueue {
     origin: Member,
     entry_bytes_max: usize,
     waiting: BTreeMap<u64, PendingWrite>,
@@ -67,7 +67,7 @@ pub struct WriteQueue {
 
 impl WriteQueue {
     /// Creates an empty queue. `origin` must have a random identity that is new at each boot.
-    pub fn new(origin: Member, entry_bytes_max: usize) -> Self {
+    pub(super) fn new(origin: Member, entry_bytes_max: usize) -> Self {
         Self {
             origin,
             entry_bytes_max,
@@ -75,7 +75,7 @@ impl WriteQueue {
         }
     }
 
-    pub fn add(
+    pub(super) fn add(
         &mut self,
         now: Instant,
         client: ClientId,
@@ -110,7 +110,7 @@ impl WriteQueue {
     }
 
     /// The next write to send to the leader.
-    pub fn next(&mut self, now: Instant, leader: LeaderTerm) -> Option<OutgoingWrite<'_>> {
+    pub(super) fn next(&mut self, now: Instant, leader: LeaderTerm) -> Option<OutgoingWrite<'_>> {
         if self.leader.replace(leader) != Some(leader) {
             self.sent_through = 0;
         }
@@ -140,7 +140,7 @@ impl WriteQueue {
     }
 
     /// Requeues a write that could not be sent.
-    pub fn requeue(&mut self, number: u64) {
+    pub(super) fn requeue(&mut self, number: u64) {
         self.sent_through = number - 1;
         if let Some(write) = self.waiting.get_mut(&number) {
             write.sent = None;
@@ -148,12 +148,12 @@ impl WriteQueue {
         }
     }
 
-    pub fn is_waiting(&self, number: u64) -> bool {
+    pub(super) fn is_waiting(&self, number: u64) -> bool {
         self.waiting.contains_key(&number)
     }
 
     /// Removes a committed write, and returns its client if it came from this queue.
-    pub fn complete(&mut self, proposal: &ProposalId) -> Option<ClientId> {
+    pub(super) fn complete(&mut self, proposal: &ProposalId) -> Option<ClientId> {
         if proposal.origin != self.origin {
             return None;
         }
@@ -166,14 +166,14 @@ impl WriteQueue {
         Some(write)
     }
 
-    pub fn on_pause(&mut self, pause: Pause) {
+    pub(super) fn on_pause(&mut self, pause: Pause) {
         for write in self.waiting.values_mut() {
-            pause.exclude(&mut write.since);
+            pause.exclude_from_wait(&mut write.since);
         }
     }
 
     /// Removes the oldest write if it has timed out, and returns its client and the error. Also schedules due resends.
-    pub fn expire(&mut self, now: Instant) -> Option<(ClientId, Failure)> {
+    pub(super) fn expire(&mut self, now: Instant) -> Option<(ClientId, Failure)> {
         let (number, oldest) = self.waiting.first_key_value()?;
         if now < oldest.since + TIMEOUT {
             if oldest.sent.is_some_and(|(_, at)| now >= at + RESEND_PERIOD) {
@@ -190,18 +190,18 @@ impl WriteQueue {
     }
 
     /// The time of the next timeout, or of the next resend if that is sooner and there is a leader.
-    pub fn next_deadline(&self, has_leader: bool) -> Option<Instant> {
+    pub(super) fn next_deadline(&self, has_leader: bool) -> Option<Instant> {
         let (_, oldest) = self.waiting.first_key_value()?;
         let end = oldest.since + TIMEOUT;
         let sent = oldest.sent.filter(|_| has_leader);
         Some(sent.map_or(end, |(_, at)| end.min(at + RESEND_PERIOD)))
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
 
-    pub fn usage(&self) -> Usage {
+    pub(super) fn usage(&self) -> Usage {
         usage!(DATABASE_WRITE_BYTES_MAX, used: self.bytes, high_water: self.high_water, refused: self.refused)
     }
 }

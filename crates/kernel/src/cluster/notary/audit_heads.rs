@@ -17,7 +17,7 @@ use rayos_base::oneshot::Receiver;
 use rayos_base::time::Instant;
 use rayos_tpm::client::{Nonce, TpmOutput};
 
-pub struct AuditHeads {
+pub(super) struct AuditHeads {
     boot: [u8; 4],
     /// Number of the last anchor submitted.
     submitted: Option<u64>,
@@ -26,7 +26,7 @@ pub struct AuditHeads {
 
 /// Result of comparing the trail with its heads in the ledger.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct HeadComparison {
+pub(super) struct HeadComparison {
     pub matching: u64,
     /// Number of heads whose trail entries are no longer in memory.
     pub evicted: u64,
@@ -35,7 +35,7 @@ pub struct HeadComparison {
 }
 
 impl AuditHeads {
-    pub const fn new(boot: [u8; 4]) -> Self {
+    pub(super) const fn new(boot: [u8; 4]) -> Self {
         Self {
             boot,
             submitted: None,
@@ -52,7 +52,7 @@ impl AuditHeads {
     }
 
     /// Submits the newest anchor once. A rejected anchor is not retried, because the next anchor covers it.
-    pub fn submit(&mut self, cx: &mut KernelContext, running: &mut RunningLedger) {
+    pub(super) fn submit(&mut self, cx: &mut KernelContext, running: &mut RunningLedger) {
         self.submit_quote(cx.now(), running);
         let anchors = cx.get::<Security>().audit.anchors();
         let newest = anchors
@@ -93,7 +93,7 @@ impl AuditHeads {
     }
 
     /// Compares the heads in the ledger with the trail.
-    pub fn compare(&self, running: &RunningLedger, chain: &AuditChain) -> HeadComparison {
+    pub(super) fn compare(&self, running: &RunningLedger, chain: &AuditChain) -> HeadComparison {
         let prefix = self.prefix(running.node());
         let mut comparison = HeadComparison::default();
         for entry in running.consensus.bft.entries(1) {

@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 use rayos_base::digest::Digest;
 use rayos_base::time::{Duration, Instant};
-use rayos_pbft::{BFT_MEMBERS_MAX, LedgerMember, LedgerMembers, NAME_BYTES, PublicKey};
+use rayos_pbft::{BFT_MEMBERS_MAX, LEDGER_NAME_BYTES, LedgerMember, LedgerMembers, PublicKey};
 
 /// Distinguishes bootstrap messages from consensus messages.
 const VERSION: u8 = 2;
@@ -29,7 +29,7 @@ pub struct KeyAnnouncement {
 }
 
 impl KeyAnnouncement {
-    pub fn matches(message: &[u8]) -> bool {
+    pub fn is_announcement(message: &[u8]) -> bool {
         message.first() == Some(&VERSION)
     }
 
@@ -63,7 +63,7 @@ pub struct LedgerBootstrap {
     founders: Option<u8>,
     known: BTreeMap<u8, (KeyAnnouncement, Instant)>,
     /// Name of the existing ledger to join.
-    wanted: Option<[u8; NAME_BYTES]>,
+    wanted: Option<[u8; LEDGER_NAME_BYTES]>,
     due: Instant,
 }
 
@@ -78,14 +78,14 @@ impl LedgerBootstrap {
         }
     }
 
-    pub fn on_introduction(&mut self, now: Instant, node: u8, introduction: KeyAnnouncement) {
+    pub fn on_announcement(&mut self, now: Instant, node: u8, introduction: KeyAnnouncement) {
         if self.known.len() < BFT_MEMBERS_MAX || self.known.contains_key(&node) {
             self.known.insert(node, (introduction, now));
         }
     }
 
     /// Looks for the named ledger instead of bootstrapping one.
-    pub const fn join(&mut self, name: Option<[u8; NAME_BYTES]>) {
+    pub const fn join(&mut self, name: Option<[u8; LEDGER_NAME_BYTES]>) {
         (self.wanted, self.due) = (name, Instant::ZERO);
     }
 

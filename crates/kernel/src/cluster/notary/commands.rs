@@ -5,7 +5,7 @@ use super::document::NotaryDocument;
 use crate::security::Security;
 use crate::security::measured::boot::RootOfTrust;
 use crate::storage::Storage;
-use crate::storage::commands::files::read_whole;
+use crate::storage::commands::files::read_file;
 use crate::subsystem::*;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -15,7 +15,7 @@ use rayos_base::report::{Report, Value};
 use rayos_base::time::{Duration, Instant};
 use rayos_pbft::{Bft, BftError, ByzantineConfig, ByzantineFault};
 
-pub const NODE: ArgumentKind = ArgumentKind::Number { min: 1, max: 254 };
+pub(super) const NODE: ArgumentKind = ArgumentKind::Number { min: 1, max: 254 };
 const COUNT: ArgumentKind = ArgumentKind::Number { min: 1, max: 256 };
 const ENTRY: ArgumentKind = ArgumentKind::Number {
     min: 1,
@@ -37,7 +37,7 @@ macro_rules! shown {
     };
 }
 
-pub const COMMANDS: CommandTable = &[command(
+pub(super) const COMMANDS: CommandTable = &[command(
     Group::Cluster,
     "bft",
     "a ledger that a few dishonest nodes cannot forge",
@@ -62,7 +62,7 @@ pub const COMMANDS: CommandTable = &[command(
     },
 )];
 
-pub const AUDIT_COMMANDS: CommandTable = &[extend_command(
+pub(super) const AUDIT_COMMANDS: CommandTable = &[extend_command(
     "audit",
     actions! {
         "notary" [] "compare the trail with its heads in the ledger", READ_ONLY, shown!(audit);
@@ -70,7 +70,7 @@ pub const AUDIT_COMMANDS: CommandTable = &[extend_command(
 )];
 
 /// The timeout of a notary command. It is long enough for several leaders to fail in a row.
-pub const TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 const FILE_BYTES_MAX: usize = 1 << 20;
 const DEFAULT_ROWS: u64 = 16;
 /// The number of bytes shown of an entry's text. The certificate has the full text.
@@ -79,7 +79,7 @@ const TEXT_BYTES_SHOWN: usize = 128;
 type Render = fn(Option<u64>, &KernelContext, &mut Report) -> Result<(), Failure>;
 
 /// Runs `render` once start-up has read the disk and obtained the key from the TPM.
-pub fn show(call: &Call, render: Render) -> CommandResult {
+pub(super) fn show(call: &Call, render: Render) -> CommandResult {
     let number = call.number(0);
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         cx.wait_until(is_loaded).await;
@@ -87,7 +87,7 @@ pub fn show(call: &Call, render: Render) -> CommandResult {
     }))
 }
 
-pub fn is_loaded(cx: &KernelContext) -> bool {
+pub(super) fn is_loaded(cx: &KernelContext) -> bool {
     let is_tpm_known = *cx.get::<Security>().measured.root() != RootOfTrust::Unknown;
     is_tpm_known && !cx.get::<Storage>().is_preparing() && !cx.get::<Notary>().is_starting()
 }
@@ -107,7 +107,7 @@ fn status(_: Option<u64>, cx: &KernelContext, report: &mut Report) -> Result<(),
     let view = running.consensus.bft.status();
     let mut fields = report.fields("ledger");
     fields
-        .value("name", format_args!("{}", running.founders().name()))
+        .value("name", format_args!("{}", running.founders().ledger_name()))
         .value("era", running.consensus.bft.state().epoch)
         .value("members", view.sizes.members)
         .value("may_lie", view.sizes.faulty)
@@ -156,7 +156,7 @@ fn append(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
 fn file(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let path = String::from(call.text(0).unwrap_or_default());
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
-        let content = read_whole(&mut cx, &path, FILE_BYTES_MAX).await?;
+        let content = read_file(&mut cx, &path, FILE_BYTES_MAX).await?;
         let digest = sha256(&[&content]);
         let text = alloc::format!("{}  {path}", Hex(&digest));
         certify(&mut cx, text.as_bytes()).await
@@ -170,7 +170,7 @@ async fn certify(cx: &mut TaskContext, text: &[u8]) -> Result<(), Failure> {
 }
 
 /// Waits until the entry submitted by `write` is in the ledger.
-pub async fn submit(
+pub(super) async fn submit(
     cx: &mut TaskContext,
     write: impl FnOnce(&mut Bft, Instant) -> Result<u64, BftError>,
 ) -> Result<NotaryDocument, Failure> {
@@ -191,9 +191,9 @@ fn read(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         cx.wait_until(is_loaded).await;
         let confirmed = cx.request(|kernel, reply| {
-            let (now, number) = (kernel.now(), u64::from_le_bytes(kernel.seed()));
+            let (now, number) = (kernel.now(), u64::from_le_bytes(kernel.random_bytes()));
             let running = kernel.get_mut::<Notary>().running_mut()?;
-            running.consensus.bft.read(now, number)?;
+            running.consensus.bft.begin_read(now, number)?;
             running.readers.push((number, reply));
             Ok::<_, Failure>(())
         });
@@ -265,8 +265,11 @@ fn checkpoints(_: Option<u64>, cx: &KernelContext, report: &mut Report) -> Resul
     let running = cx.get::<Notary>().running()?;
     let mut table = report.table("checkpoints", columns![batch entries signed_by head]);
     let bft = &running.consensus.bft;
-    let older = bft.decided().count().saturating_sub(DEFAULT_ROWS as usize);
-    for decided in bft.decided().skip(older) {
+    let older = bft
+        .decided_batches()
+        .count()
+        .saturating_sub(DEFAULT_ROWS as usize);
+    for decided in bft.decided_batches().skip(older) {
         let checkpoint = &decided.checkpoint;
         let members = &bft.epochs().epoch(checkpoint.state.epoch).members;
         let mut signers = String::new();
@@ -301,7 +304,7 @@ fn inject(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRe
     if !cx.boot().config.is_debug {
         return Err("lies are disabled; boot with debug=1 to enable them".into());
     }
-    let seed = u64::from_le_bytes(cx.seed());
+    let seed = u64::from_le_bytes(cx.random_bytes());
     let fault = call.text(0).and_then(ByzantineFault::parse);
     let others = call.arguments.iter().skip(1);
     let others: Vec<u8> = others.filter_map(|node| node.parse().ok()).collect();

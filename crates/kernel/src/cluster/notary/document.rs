@@ -8,7 +8,7 @@ use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 use rayos_base::digest::{Hex, parse_hex};
 use rayos_base::report::Report;
 use rayos_pbft::{
-    EntryCertificate, EpochChain, Keyring, LedgerCheckpoint, LedgerMembers, ProofError,
+    CertificateError, EntryCertificate, EpochChain, Keyring, LedgerCheckpoint, LedgerMembers,
 };
 
 const VERSION: u8 = 1;
@@ -25,14 +25,14 @@ pub struct NotaryDocument {
 impl NotaryDocument {
     pub fn new(epochs: &EpochChain, certificate: EntryCertificate) -> Self {
         Self {
-            epochs: epochs.until(certificate.checkpoint.state.epoch),
+            epochs: epochs.through_epoch(certificate.checkpoint.state.epoch),
             certificate,
         }
     }
 
     /// The ledger's name.
-    pub fn ledger(&self) -> Hex<'_> {
-        self.epochs.founders().name()
+    pub fn ledger_name(&self) -> Hex<'_> {
+        self.epochs.founders().ledger_name()
     }
 
     /// The ledger's members after this entry's batch, including any changes that the batch made.
@@ -74,7 +74,7 @@ impl NotaryDocument {
     }
 
     /// Parses a document from the hexadecimal lines in a node's text or JSON output.
-    pub fn find(text: &str) -> Result<Self, DecodeError> {
+    pub fn from_output(text: &str) -> Result<Self, DecodeError> {
         let words = text.split(|it: char| !it.is_ascii_alphanumeric());
         let is_full_line = |word: &&str| {
             word.len() == 2 * LINE_BYTES && word.bytes().all(|it| it.is_ascii_hexdigit())
@@ -88,9 +88,9 @@ impl NotaryDocument {
         whole.or_else(|_| read(&digits))
     }
 
-    pub fn verify(&self) -> Result<(), ProofError> {
+    pub fn verify(&self) -> Result<(), CertificateError> {
         if !self.epochs.is_valid(&Ed25519Keyring(None)) {
-            return Err(ProofError::Members);
+            return Err(CertificateError::Members);
         }
         let epoch = self.epochs.current();
         let keys = Ed25519Keyring(None).keys(epoch);
@@ -107,7 +107,7 @@ impl NotaryDocument {
         fields
             .value("number", self.certificate.entry_index())
             .value("node", self.author())
-            .value("ledger", format_args!("{}", self.ledger()));
+            .value("ledger", format_args!("{}", self.ledger_name()));
         let mut lines = report.text("certificate");
         for line in self.bytes().chunks(LINE_BYTES) {
             lines.line(format_args!("{}", Hex(line)));
@@ -150,7 +150,7 @@ mod tests {
             (consensus.expect("the log is empty"), LogModel::default())
         });
         let founder = &mut nodes[0].0.bft;
-        let admitted = founder.consent(now, Some(LedgerMemberChange::Admit(member(1))));
+        let admitted = founder.consent_to(now, Some(LedgerMemberChange::Admit(member(1))));
         admitted.expect("it is new");
         for text in ["two", "three"] {
             founder.append(now, text.as_bytes()).expect("there is room");
@@ -181,7 +181,7 @@ mod tests {
         for line in document.bytes().chunks(LINE_BYTES) {
             text += &alloc::format!("  \"{}\",\n", Hex(line));
         }
-        assert_eq!(NotaryDocument::find(&text), Ok(document.clone()));
+        assert_eq!(NotaryDocument::from_output(&text), Ok(document.clone()));
         assert_eq!(document.verify(), Ok(()));
         assert_eq!(document.certificate.entry_index(), 2);
         assert_eq!(&*document.certificate.text, b"two");
@@ -190,7 +190,7 @@ mod tests {
 
     #[test]
     fn a_certificate_that_predates_epochs_is_still_valid() {
-        let document = NotaryDocument::find(include_str!("before_eras.txt"));
+        let document = NotaryDocument::from_output(include_str!("before_eras.txt"));
         assert_eq!(document.map(|it| it.verify()), Ok(Ok(())));
     }
 

@@ -11,7 +11,7 @@ use rayos_pbft::{
 use sha2::Sha256;
 
 /// A keyring with this node's secret key, or `None` for verification only.
-pub struct Ed25519Keyring(pub Option<SigningKey>);
+pub(super) struct Ed25519Keyring(pub Option<SigningKey>);
 
 struct Keys {
     own: Option<SigningKey>,

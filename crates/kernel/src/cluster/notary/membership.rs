@@ -8,7 +8,7 @@ use rayos_base::digest::{Hex, parse_hex};
 use rayos_base::report::Report;
 use rayos_pbft::{LedgerMember, LedgerMemberChange, QuorumSizes};
 
-pub const COMMANDS: CommandTable = &[extend_command(
+pub(super) const COMMANDS: CommandTable = &[extend_command(
     "bft",
     actions! {
         "members" [] "show the members' keys, and changes that they have agreed to", READ_ONLY,
@@ -37,15 +37,15 @@ fn members(_: Option<u64>, cx: &KernelContext, report: &mut Report) -> Result<()
     Ok(())
 }
 
-pub fn show_non_member(running: &RunningLedger, report: &mut Report) {
-    let (name, LedgerMember { node, key }) = (running.founders().name(), running.own);
+pub(super) fn show_non_member(running: &RunningLedger, report: &mut Report) {
+    let (name, LedgerMember { node, key }) = (running.founders().ledger_name(), running.own);
     let mut text = report.text("");
     text.line(format_args!("this node is not a member of ledger {name}"));
     text.line("to admit it, a quorum of the members must run:");
     text.line(format_args!("bft admit {node} {}", Hex(&key)));
 }
 
-pub fn hex_array<const BYTES: usize>(text: Option<&str>) -> Option<[u8; BYTES]> {
+pub(super) fn hex_array<const BYTES: usize>(text: Option<&str>) -> Option<[u8; BYTES]> {
     parse_hex(text?, &mut [0; BYTES])?.try_into().ok()
 }
 
@@ -102,7 +102,7 @@ fn remove(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
 
 fn consent(change: Option<LedgerMemberChange>) -> CommandResult {
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
-        let document = submit(&mut cx, |bft, now| bft.consent(now, change)).await?;
+        let document = submit(&mut cx, |bft, now| bft.consent_to(now, change)).await?;
         let state = &document.certificate.checkpoint.state;
         let agreeing = state.consents.iter().filter(|it| Some(it.1) == change);
         let quorum = QuorumSizes::of(state.numbers.len()).quorum;

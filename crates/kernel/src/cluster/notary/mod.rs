@@ -89,7 +89,7 @@ const CRASHED: &str = "the notary crashed this node twice and is off; reboot to 
 
 impl Notary {
     /// Returns an explanation if the notary is disabled because it crashed.
-    pub fn problem(&self) -> Option<&'static str> {
+    pub fn unavailable_reason(&self) -> Option<&'static str> {
         matches!(self.stage, Stage::Crashed).then_some(CRASHED)
     }
 
@@ -140,7 +140,7 @@ impl Stage {
             (Self::Bootstrapping(_, bootstrap), _)
                 if let Some(founders) = bootstrap.foreign_ledger() =>
             {
-                let name = founders.name();
+                let name = founders.ledger_name();
                 Failure::new(format_args!(
                     "other nodes have a ledger; to take part: bft join {name}"
                 ))
@@ -169,7 +169,7 @@ pub enum NotaryRecord {
 }
 
 impl NotaryRecord {
-    pub fn matches(record: &[u8]) -> bool {
+    pub fn is_notary_record(record: &[u8]) -> bool {
         record.first() == Some(&VERSION)
     }
 
@@ -283,7 +283,7 @@ impl RunningLedger {
         JobOptions,
         impl FnOnce() -> Result<usize, Sequence> + Send + 'static,
     ) {
-        let decided: Vec<_> = self.consensus.bft.decided().cloned().collect();
+        let decided: Vec<_> = self.consensus.bft.decided_batches().cloned().collect();
         let epochs = self.consensus.bft.epochs().clone();
         let order = JobOptions::long(cost(decided.len() * self.members().sizes().quorum));
         let work = move || {
@@ -304,8 +304,8 @@ impl RunningLedger {
     }
 
     pub fn receive(&mut self, now: Instant, cluster: &mut Cluster) {
-        while let Some((from, message)) = cluster.take(ClusterChannel::Notary) {
-            if !KeyAnnouncement::matches(message) {
+        while let Some((from, message)) = cluster.next_message(ClusterChannel::Notary) {
+            if !KeyAnnouncement::is_announcement(message) {
                 // Ignore decoding errors, which the consensus node counts itself.
                 let _ = self.consensus.receive(now, from, message);
                 if self.workers == 0 {
@@ -369,7 +369,7 @@ impl RunningLedger {
         while let Some(decided) = bft.next_decided() {
             let me = bft.epochs().epoch(decided.before.epoch).signer(&self.own);
             self.writers.retain(|(number, reply)| {
-                let certificate = EntryCertificate::of(&decided, me, *number);
+                let certificate = EntryCertificate::for_entry(&decided, me, *number);
                 let document = certificate.map(|it| NotaryDocument::new(bft.epochs(), it));
                 document.map(|it| reply.send_replace(Ok(it))).is_none()
             });
@@ -399,7 +399,7 @@ impl RunningLedger {
 
     /// Appends the founders and the key to the log again, and then truncates the log.
     fn truncate_log(&mut self, log: &mut Log) {
-        let needed = self.consensus.bft.needed_from(log.durable());
+        let needed = self.consensus.bft.oldest_needed_lsn(log.durable());
         let Some(needed) = needed.filter(|_| log.durable().covers(self.secret.record)) else {
             return;
         };

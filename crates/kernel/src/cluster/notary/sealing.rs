@@ -40,7 +40,7 @@ impl NotaryKey {
     }
 }
 
-pub fn submit(
+pub(super) fn submit(
     cx: &mut KernelContext,
     request: TpmRequest,
 ) -> Result<Receiver<TpmExchange>, Failure> {
@@ -50,7 +50,7 @@ pub fn submit(
 }
 
 /// Checks that the TPM request succeeded.
-pub fn check_outcome(request: &TpmExchange) -> Result<(), Failure> {
+pub(super) fn check_outcome(request: &TpmExchange) -> Result<(), Failure> {
     match request.outcome() {
         Some(Ok(_)) => Ok(()),
         Some(Err(error)) => Err(error.into()),
@@ -59,7 +59,7 @@ pub fn check_outcome(request: &TpmExchange) -> Result<(), Failure> {
 }
 
 /// Extracts the secret key from the TPM's response and checks it against `public`.
-pub fn unseal(request: &TpmExchange, public: &PublicKey) -> Result<SigningKey, Failure> {
+pub(super) fn unseal(request: &TpmExchange, public: &PublicKey) -> Result<SigningKey, Failure> {
     check_outcome(request)?;
     let key = request.key().map(|key| SigningKey::from_bytes(&key));
     let key = key.filter(|key| key.verifying_key().to_bytes() == *public);

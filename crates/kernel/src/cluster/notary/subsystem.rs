@@ -15,7 +15,7 @@ use ed25519_dalek::SigningKey;
 use rayos_base::codec::DecodeError;
 use rayos_base::failure::Failure;
 use rayos_base::log::Level;
-use rayos_base::measurement::{Value, Visit, emit};
+use rayos_base::measurement::{MeasurementVisitor, Value, emit};
 use rayos_base::pause::PauseCursor;
 use rayos_base::time::Instant;
 use rayos_pbft::{BFT_BATCH_BYTES, BftRecovery, LedgerMember, LedgerMembers};
@@ -45,7 +45,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 
 /// State replayed from the log so far.
 #[derive(Default)]
-pub struct NotaryReplay {
+pub(super) struct NotaryReplay {
     /// The key record and its LSN.
     key: Option<(Lsn, NotaryRecord)>,
     members: Option<LedgerMembers>,
@@ -54,7 +54,7 @@ pub struct NotaryReplay {
 
 impl NotaryReplay {
     fn replay(&mut self, lsn: Lsn, record: &[u8]) -> Result<(), DecodeError> {
-        if !NotaryRecord::matches(record) {
+        if !NotaryRecord::is_notary_record(record) {
             return self.recovery.replay(lsn, record);
         }
         match NotaryRecord::parse(record)? {
@@ -67,7 +67,7 @@ impl NotaryReplay {
 
 impl Notary {
     fn new(cx: &mut KernelContext) -> Self {
-        let boot = cx.seed();
+        let boot = cx.random_bytes();
         let config = &cx.boot().config.cluster;
         Self {
             node: config.node.unwrap_or(1),
@@ -126,7 +126,7 @@ impl Notary {
                 Stage::AwaitingTpm(Box::new(replayed))
             }
             None => {
-                let key = SigningKey::from_bytes(&cx.seed());
+                let key = SigningKey::from_bytes(&cx.random_bytes());
                 match sealing::submit(cx, TpmRequest::StoreKey(KeySlot::Signing, key.to_bytes())) {
                     Ok(response) => Stage::Sealing(key, response),
                     // There is no TPM.
@@ -228,7 +228,7 @@ impl Notary {
                 self.stage = self.resume(cx, secret, NotaryReplay::default(), log);
             }
             Stage::Bootstrapping(secret, bootstrap) => {
-                exchange_introductions(now, bootstrap, cluster);
+                exchange_announcements(now, bootstrap, cluster);
                 let Some(members) = bootstrap.agreed_members() else {
                     return;
                 };
@@ -266,10 +266,10 @@ fn write_key(key: SigningKey, is_in_tpm: bool, log: &mut Log) -> Stage {
 }
 
 /// Sends this node's key to all peers and receives theirs.
-fn exchange_introductions(now: Instant, bootstrap: &mut LedgerBootstrap, cluster: &mut Cluster) {
-    while let Some((node, message)) = cluster.take(ClusterChannel::Notary) {
+fn exchange_announcements(now: Instant, bootstrap: &mut LedgerBootstrap, cluster: &mut Cluster) {
+    while let Some((node, message)) = cluster.next_message(ClusterChannel::Notary) {
         if let Ok(introduction) = KeyAnnouncement::parse(message) {
-            bootstrap.on_introduction(now, node, introduction);
+            bootstrap.on_announcement(now, node, introduction);
         }
     }
     if let Some(introduction) = bootstrap.step(now) {
@@ -283,7 +283,7 @@ fn exchange_introductions(now: Instant, bootstrap: &mut LedgerBootstrap, cluster
 impl Subsystem for Notary {
     fn step(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
-        if let Some(pause) = cx.pauses.take(now, &mut self.pause_cursor)
+        if let Some(pause) = cx.pauses.pause_since(now, &mut self.pause_cursor)
             && let Stage::Running(running) = &mut self.stage
         {
             running.consensus.bft.on_pause(pause);
@@ -295,7 +295,7 @@ impl Subsystem for Notary {
             cx.with(|storage: &mut Storage, _| {
                 storage.step_log(&LOG, now, &mut |_, _| {});
             });
-            if self.problem().is_none() {
+            if self.unavailable_reason().is_none() {
                 self.stage = Stage::Crashed;
                 cx.write_log(Level::Error, "notary", format_args!("{CRASHED}"));
             }
@@ -330,7 +330,7 @@ impl Subsystem for Notary {
         !matches!(self.stage, Stage::Bootstrapping(..) | Stage::Running(_))
     }
 
-    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
         let Ok(running) = self.running() else {
             return;
         };

@@ -28,7 +28,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const SHOWN_BYTES_MAX: u64 = 4096;
 const OFF: &str = "distributed storage is not running; see diststore start";
 
-pub const COMMANDS: CommandTable = &[command(
+pub(super) const COMMANDS: CommandTable = &[command(
     Group::Cluster,
     "diststore",
     "replicate volumes and objects over the nodes",
@@ -88,7 +88,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         .value("replicas", map.replicas)
         .count("s3_port", s3::PORT.into());
     let states: Vec<_> = (0..DISTSTORE_SHARDS)
-        .flat_map(|shard| node.replicas(shard))
+        .flat_map(|shard| node.replica_states(shard))
         .collect();
     let mut fields = report.fields("replicas");
     for (number, name) in ReplicaState::NAMES.into_iter().enumerate() {
@@ -109,7 +109,11 @@ fn nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
     );
     for (number, record) in &map.nodes {
         let heartbeat = node.heartbeat_of(*number);
-        let shards = map.shards.iter().filter(|it| it.is_on(*number)).count();
+        let shards = map
+            .shards
+            .iter()
+            .filter(|it| it.has_replica_on(*number))
+            .count();
         let disk = heartbeat.and_then(|it| it.disk);
         let state = match disk {
             Some(disk) if !disk.is_writable => "read-only",
@@ -131,7 +135,7 @@ fn shards(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
     let node = node(cx)?;
     let mut table = report.table("replicas", columns![shard node state]);
     for shard in 0..DISTSTORE_SHARDS {
-        for (number, state) in node.replicas(shard) {
+        for (number, state) in node.replica_states(shard) {
             table.row(cells! { shard, number, ReplicaState::NAMES[state as usize] });
         }
     }
@@ -151,7 +155,7 @@ fn volumes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
 
 fn start(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let map = PlacementMap::new(
-        u32::from_le_bytes(kernel.seed()),
+        u32::from_le_bytes(kernel.random_bytes()),
         call.number(0).unwrap_or(3) as usize,
         CHUNK_COUNT,
     );
@@ -166,7 +170,7 @@ fn start(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResu
         // Wait for all nodes, or the first writes would have fewer copies.
         cx.wait_until(|kernel| {
             let others = kernel.get::<Cluster>().joined_nodes().len();
-            node(kernel).is_ok_and(|it| it.map().nodes.len() > others && it.map().is_placed())
+            node(kernel).is_ok_and(|it| it.map().nodes.len() > others && it.map().is_balanced())
         })
         .await;
         let nodes = cx.with(|kernel, _| node(kernel).map(|it| it.map().nodes.len()))?;
@@ -212,7 +216,7 @@ fn put(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     run(cx, async move |node| {
         Ok(format!(
             "stored {} bytes",
-            node.put(name, text.as_bytes()).await?.bytes()
+            node.put_object(name, text.as_bytes()).await?.size_bytes()
         ))
     })
 }
@@ -223,11 +227,11 @@ fn get(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
         if level == Consistency::Strong {
             node.catalog.refresh().await?;
         }
-        let object = node.find(name).await?;
+        let object = node.find_object(name).await?;
         let text = printable(&String::from_utf8_lossy(
-            &node.get(&object, SHOWN_BYTES_MAX).await?,
+            &node.read_object(&object, SHOWN_BYTES_MAX).await?,
         ));
-        Ok(match object.bytes().saturating_sub(SHOWN_BYTES_MAX) {
+        Ok(match object.size_bytes().saturating_sub(SHOWN_BYTES_MAX) {
             0 => text,
             more => format!("{text}\nand {more} more bytes"),
         })
@@ -241,7 +245,7 @@ fn printable(text: &str) -> String {
 
 fn catalog_of(cx: &KernelContext) -> Result<&catalog::Catalog, &'static str> {
     cx.get::<Database>()
-        .table(rayos_objects::CATALOG)
+        .table(rayos_objects::CATALOG_TABLE)
         .and_then(|it| it.1)
         .ok_or(OFF)
 }
@@ -256,7 +260,7 @@ fn list(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResu
     let mut table = report.table("objects", columns![name size_bytes etag]);
     for (name, record) in objects {
         let object: ObjectRecord = decode(record.unwrap_or_default())?.0;
-        table.row(cells! { printable(name).as_str(), object.bytes(), object.etag.as_str() });
+        table.row(cells! { printable(name).as_str(), object.size_bytes(), object.etag.as_str() });
     }
     Ok(CommandOutcome::Done)
 }
@@ -285,7 +289,11 @@ fn remove(cx: &KernelContext, field: String, missing: ObjectStoreError) -> Comma
 }
 
 fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    remove(cx, object(call)?.field(), ObjectStoreError::NoObject)
+    remove(
+        cx,
+        object(call)?.catalog_field(),
+        ObjectStoreError::NoObject,
+    )
 }
 
 fn revoke(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
@@ -297,7 +305,7 @@ fn revoke(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
 }
 
 fn grant(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let (name, secret) = (argument(call, 0), Hex(&cx.seed::<20>()).to_string());
+    let (name, secret) = (argument(call, 0), Hex(&cx.random_bytes::<20>()).to_string());
     check_name(&name)?;
     let field = format!("k/{name}");
     let text = format!("access_key = {name}\nsecret_key = {secret}");
@@ -314,11 +322,11 @@ fn grant(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
 }
 
 /// Returns the access keys with an all-zero secret, which an earlier version created when it had no entropy.
-pub fn zero_access_keys(cx: &KernelContext) -> impl Iterator<Item = &str> {
+pub(crate) fn zero_access_keys(cx: &KernelContext) -> impl Iterator<Item = &str> {
     let zeros = encode(&Hex(&[0; 20]).to_string());
     let keys = catalog_of(cx)
         .into_iter()
-        .flat_map(|it| catalog::with_prefix(it, "k/"));
+        .flat_map(|it| catalog::records_with_prefix(it, "k/"));
     keys.filter_map(move |(name, secret)| (secret == zeros).then_some(name))
 }
 
@@ -336,7 +344,7 @@ fn describe_moves(node: &ObjectNode) -> String {
 fn rebalance(_: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     run(cx, async |node| {
         node.catalog.refresh().await?;
-        node.planner().plan(Duration::ZERO).await?;
+        node.planner().plan_moves(Duration::ZERO).await?;
         Ok(describe_moves(&node))
     })
 }
@@ -346,7 +354,7 @@ fn drain(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let is_drained = call.action.name == "drain";
     run(cx, async move |node| {
         node.planner()
-            .drain(number, is_drained)
+            .set_drained(number, is_drained)
             .await
             .map(|()| describe_moves(&node))
     })
@@ -356,7 +364,7 @@ fn scrub(_: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     run(cx, async move |node| {
         let (map, mut count) = (node.map(), 0);
         for number in map.nodes.keys() {
-            count += usize::from(node.notify(*number, ChunkOperation::Scrub).await);
+            count += usize::from(node.send_operation(*number, ChunkOperation::Scrub).await);
         }
         Ok(format!(
             "scrubbing on {count} of {} nodes; see diststore nodes",

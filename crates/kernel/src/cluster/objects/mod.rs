@@ -7,7 +7,7 @@
 
 mod commands;
 
-pub use commands::zero_access_keys;
+pub(crate) use commands::zero_access_keys;
 
 use crate::cluster::Cluster;
 use crate::cluster::kv::{Database, FieldCondition, SystemError, SystemResult, TableUpdate};
@@ -21,13 +21,13 @@ use core::mem::{replace, take};
 use rayos_base::buffer::Buffer;
 use rayos_base::failure::Failure;
 use rayos_base::log::Level;
-use rayos_base::measurement::{Value, Visit, emit};
+use rayos_base::measurement::{MeasurementVisitor, Value, emit};
 use rayos_base::metric::Usage;
 use rayos_base::oneshot::{Receiver, Sender};
 use rayos_base::time::{Duration, Instant};
 use rayos_block::IoPriority;
 use rayos_objects::catalog::CatalogSwap;
-use rayos_objects::chunk::{BLOCK_BYTES, CHUNK_BYTES, CHUNK_COUNT, STORED_BLOCKS};
+use rayos_objects::chunk::{BLOCK_BYTES, CHUNK_BYTES, CHUNK_COUNT, STORED_CHUNK_BLOCKS};
 use rayos_objects::error::{ObjectStoreError, ObjectStoreResult};
 use rayos_objects::map::PlacementMap;
 use rayos_objects::node::{ObjectNode, ObjectStoreEngine, ReplicaIoKind, ReplicaIoSender};
@@ -37,12 +37,12 @@ use rayos_objects::*;
 use rayos_peer::{CLUSTER_PEER_MESSAGES_MAX, CLUSTER_SHORT_MESSAGES, ClusterChannel};
 use rayos_tcp::ServicePorts;
 use rayos_volumes::{
-    DamageKind, DistributedChange, DistributedVolume, VolumeCaller, VolumeChange, VolumeDone,
+    DamageKind, DistributedChange, DistributedVolume, VolumeCaller, VolumeChange, VolumeCompletion,
     VolumeError, VolumeId, VolumeKind, VolumeName, VolumeOperation, VolumeRequest, VolumeState,
     Volumes,
 };
 
-pub const ENTRY: SubsystemEntry = SubsystemEntry {
+pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Storage", "Network", "Cluster", "Database"],
     commands: &[commands::COMMANDS],
     limits: &[LIMITS],
@@ -53,12 +53,12 @@ const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 /// Idle timeout of S3 connections.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-const STORED_BYTES: usize = STORED_BLOCKS as usize * BLOCK_BYTES;
+const STORED_BYTES: usize = STORED_CHUNK_BLOCKS as usize * BLOCK_BYTES;
 
 type PendingSwap = (Receiver<SystemResult>, Sender<ObjectStoreResult<bool>>);
 
 #[derive(Default)]
-pub struct ObjectStore {
+pub(crate) struct ObjectStore {
     /// The running engine, or `None` until the catalog has a map.
     running: Option<Box<Running>>,
     local: ReplicaVolume,
@@ -81,7 +81,7 @@ struct Running {
 }
 
 fn update_for(swap: CatalogSwap) -> TableUpdate {
-    let mut update = TableUpdate::new(CATALOG);
+    let mut update = TableUpdate::new(CATALOG_TABLE);
     if swap.writes.is_empty() {
         return update;
     }
@@ -110,19 +110,19 @@ fn update_for(swap: CatalogSwap) -> TableUpdate {
 }
 
 impl ObjectStore {
-    pub fn node(&self) -> Option<&ObjectNode> {
+    pub(crate) fn node(&self) -> Option<&ObjectNode> {
         self.running.as_ref().map(|it| &it.engine.node)
     }
 
     /// Starts when the catalog has a map, and stops when the node's disk is gone.
     fn refresh(&mut self, cx: &mut KernelContext) {
-        if let Some(running) = self.running.take_if(|_| !cx.get::<Database>().has_data()) {
+        if let Some(running) = self.running.take_if(|_| !cx.get::<Database>().is_running()) {
             running.stop(cx);
         }
         if self.running.is_none() {
             while cx
                 .get_mut::<Cluster>()
-                .take(ClusterChannel::Diststore)
+                .next_message(ClusterChannel::Diststore)
                 .is_some()
             {}
             self.running = Running::new(cx);
@@ -138,14 +138,14 @@ impl ObjectStore {
 
 impl Running {
     fn new(cx: &mut KernelContext) -> Option<Box<Self>> {
-        cx.get::<Database>().table(CATALOG)?.1?;
-        let boot = u64::from_le_bytes(cx.seed());
+        cx.get::<Database>().table(CATALOG_TABLE)?.1?;
+        let boot = u64::from_le_bytes(cx.random_bytes());
         let number = cx.boot().config.cluster.node.unwrap_or(1);
         let engine = ObjectStoreEngine::new(
             cx.now(),
             number,
             boot,
-            cx.get::<Database>().table(CATALOG)?.1?,
+            cx.get::<Database>().table(CATALOG_TABLE)?.1?,
         )?;
         let mut ports = ServicePorts::default();
         if let Err(reason) =
@@ -186,7 +186,7 @@ impl Running {
             .map(|it| it.0)
             .chain(take(&mut volumes.distributed.requests))
         {
-            volumes.on_distributed_done(VolumeDone {
+            volumes.on_distributed_done(VolumeCompletion {
                 request,
                 result: Err(VolumeError::NeedsCluster),
             });
@@ -222,8 +222,8 @@ impl Running {
         node.state().wall_secs = cx.clock.at(now).map_or(0, |it| it.as_secs());
         node.state().has_memory = cx.spare_bytes() > 2 * CHUNK_BYTES;
         let cluster = cx.get_mut::<Cluster>();
-        while let Some((from, fragment)) = cluster.take(ClusterChannel::Diststore) {
-            node.receive(now, from, fragment);
+        while let Some((from, fragment)) = cluster.next_message(ClusterChannel::Diststore) {
+            node.receive_fragment(now, from, fragment);
         }
         for (receiver, reply) in self.swaps.extract_if(.., |it| it.0.is_ready()) {
             reply.send(match receiver.try_recv().and_then(Result::ok) {
@@ -236,7 +236,10 @@ impl Running {
         self.take_work(&mut cx.get_mut::<Storage>().volumes, local);
         self.serve_s3(cx);
         if self.engine.next_deadline() <= now {
-            let (version, catalog) = cx.get::<Database>().table(CATALOG).unwrap_or_default();
+            let (version, catalog) = cx
+                .get::<Database>()
+                .table(CATALOG_TABLE)
+                .unwrap_or_default();
             self.engine.step(now, version, catalog);
             self.serve_s3(cx);
         }
@@ -322,7 +325,7 @@ impl Running {
             let result = result
                 .map(drop)
                 .map_err(|it| VolumeError::Distributed(it.text()));
-            volumes.on_distributed_done(VolumeDone { request, result });
+            volumes.on_distributed_done(VolumeCompletion { request, result });
         }
         self.requests.len() < before
     }
@@ -397,7 +400,11 @@ impl Subsystem for ObjectStore {
             return Ok(());
         };
         let is_needed = node.state().own.disk.is_some_and(|it| it.is_writable)
-            && node.map().shards.iter().any(|it| it.is_on(node.number));
+            && node
+                .map()
+                .shards
+                .iter()
+                .any(|it| it.has_replica_on(node.number));
         match wanted.action.name {
             _ if *volume != volume_name(&node.map()).as_str() => Ok(()),
             "read" | "qos" => Ok(()),
@@ -423,7 +430,7 @@ impl Subsystem for ObjectStore {
         visit(&usage!(S3_REQUESTS_MAX, used: running.server.active_request_count()));
     }
 
-    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
         let Some(node) = self.node() else { return };
         node.state().counters.visit(&[], visit);
         let at_risk = node
@@ -445,7 +452,7 @@ impl Subsystem for ObjectStore {
 }
 
 #[derive(Default)]
-pub struct ReplicaVolume {
+pub(crate) struct ReplicaVolume {
     /// The volume, and its disk ID in the map.
     volume: Option<(VolumeId, u32)>,
     /// A disk that is unwritable because a page of its block map is damaged.
@@ -455,13 +462,13 @@ pub struct ReplicaVolume {
     replies: [Option<ReplicaIoSender>; LOCKS_MAX],
 }
 
-pub fn volume_name(map: &PlacementMap) -> VolumeName {
+pub(crate) fn volume_name(map: &PlacementMap) -> VolumeName {
     VolumeName::format(format_args!("diststore-{:08x}", map.id))
 }
 
 impl ReplicaVolume {
     /// Finds or creates the volume, and updates the node's disk status.
-    pub fn refresh(&mut self, node: &ObjectNode, volumes: &mut Volumes) {
+    pub(crate) fn refresh(&mut self, node: &ObjectNode, volumes: &mut Volumes) {
         let (name, pool, mut used_bytes) = (volume_name(&node.map()), volumes.view(), None);
         volumes.visit_volumes(&mut |it| {
             if *it.name == name && !matches!(it.state, VolumeState::Created | VolumeState::Deleted)
@@ -495,14 +502,14 @@ impl ReplicaVolume {
     }
 
     /// Submits queued disk requests; returns whether any was dequeued.
-    pub fn submit(
+    pub(crate) fn submit(
         &mut self,
         node: &ObjectNode,
         volumes: &mut Volumes,
         machine: &mut dyn Machine,
     ) -> bool {
         let (mut state, mut has_progress) = (node.state(), false);
-        while volumes.space() > 0
+        while volumes.free_request_slots() > 0
             && let Some(number) = self.replies.iter().position(Option::is_none)
             && let Some((io, reply)) = state.replica.disk_requests.pop_front()
         {
@@ -538,7 +545,7 @@ impl ReplicaVolume {
                 priority: IoPriority::DEFAULT,
             };
             if let Err((error, request)) = volumes.submit(request) {
-                volumes.distributed.replica_done.push(VolumeDone {
+                volumes.distributed.replica_done.push(VolumeCompletion {
                     request,
                     result: Err(error),
                 });
@@ -547,7 +554,7 @@ impl ReplicaVolume {
         has_progress
     }
 
-    pub fn on_done(&mut self, VolumeDone { request, result }: VolumeDone) {
+    pub(crate) fn on_done(&mut self, VolumeCompletion { request, result }: VolumeCompletion) {
         let result = match (result, &request.data, request.operation) {
             (Ok(()), Some(data), VolumeOperation::Read) => {
                 Ok(data.bytes()[..request.blocks as usize * BLOCK_BYTES].into())

@@ -70,7 +70,7 @@ impl ClusterTraces {
         self.entries.pop()
     }
 
-    pub fn has_writes(&self) -> bool {
+    pub fn has_write_contexts(&self) -> bool {
         !self.writes.is_empty()
     }
 
@@ -108,7 +108,7 @@ impl ClusterTraces {
 
     /// Processes received messages, and answers queries.
     pub fn receive(&mut self, transport: &mut ClusterTransport, spans: &SpanRecorder) {
-        while let Some((from, message)) = transport.take(ClusterChannel::Traces) {
+        while let Some((from, message)) = transport.next_message(ClusterChannel::Traces) {
             match TraceMessage::parse(from, message) {
                 Ok(TraceMessage::Write { number, context }) => {
                     self.writes.push((from, number, context))
@@ -150,7 +150,7 @@ impl ClusterTraces {
     }
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
-        visit(&usage!(TRACE_CONTEXTS_MAX, used: self.writes.len()).ring());
+        visit(&usage!(TRACE_CONTEXTS_MAX, used: self.writes.len()).evicting());
         visit(&usage!(TRACE_QUESTIONS_MAX, used: self.queries.len(), refused: self.refused));
     }
 }
@@ -158,11 +158,11 @@ impl ClusterTraces {
 /// This node's spans of `trace`.
 pub fn local_spans(spans: &SpanRecorder, node: u8, trace: TraceId) -> Vec<NodeSpan> {
     let is_of = |span: &&rayos_base::span::Span| span.context.trace == trace;
-    let ended = spans.ended().1.filter(is_of);
-    let ended = ended.map(|span| NodeSpan::of(node, span, true));
-    let live = spans.live().filter(is_of);
+    let ended = spans.ended_spans().1.filter(is_of);
+    let ended = ended.map(|span| NodeSpan::from_span(node, span, true));
+    let live = spans.live_spans().filter(is_of);
     ended
-        .chain(live.map(|span| NodeSpan::of(node, span, false)))
+        .chain(live.map(|span| NodeSpan::from_span(node, span, false)))
         .collect()
 }
 
@@ -191,7 +191,7 @@ pub struct NodeSpan {
 }
 
 impl NodeSpan {
-    pub fn of(node: u8, span: &Span, has_ended: bool) -> Self {
+    pub fn from_span(node: u8, span: &Span, has_ended: bool) -> Self {
         let attribute = |(name, value): &(&str, AttributeValue)| {
             let value = match value {
                 AttributeValue::Number(number) => number.to_string(),
@@ -385,8 +385,13 @@ mod tests {
         spans.fail(now, part, format_args!("no"));
         let at = LogPosition { term: 2, index: 3 };
         let context = open.context();
-        let ended = spans.ended().1.map(|span| NodeSpan::of(4, span, true));
-        let live = spans.live().map(|span| NodeSpan::of(4, span, false));
+        let ended = spans
+            .ended_spans()
+            .1
+            .map(|span| NodeSpan::from_span(4, span, true));
+        let live = spans
+            .live_spans()
+            .map(|span| NodeSpan::from_span(4, span, false));
         [
             TraceMessage::Write { number: 1, context },
             TraceMessage::Entry(TracedEntry {

@@ -1,7 +1,7 @@
 //! `health`: signals, predicted failures, and fault injection.
 
 use super::signals::{CATEGORIES, Signal};
-use super::watch::{ONE, Severity, SignalTracker};
+use super::watch::{FIXED_ONE, Severity, SignalTracker};
 use crate::foresight::{Foresight, RunningTask, SAMPLE_PERIOD};
 use crate::storage::Storage;
 use crate::storage::commands::files;
@@ -26,7 +26,7 @@ const SECONDS: Argument = required(
 );
 const ABSENT: &str = "not present";
 
-pub const COMMANDS: CommandTable = &[command(
+pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Observe,
     "health",
     "predict failures of the node",
@@ -47,7 +47,7 @@ const BLOCK_BYTES: usize = 64 << 10;
 /// The most bytes that an injected fault consumes per sample, so that ticks stay short and file buffers small.
 const MEMORY_STEP_MAX: u64 = 128 << 20;
 const FILE_STEP_MAX: u64 = 1 << 20;
-pub const FILE_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const FILE_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let health = &Foresight::of(cx)?.health;
@@ -70,7 +70,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
 const fn share(parts: i64) -> Value<'static> {
     Value::Ratio {
         of: parts as u64,
-        to: ONE as u64,
+        to: FIXED_ONE as u64,
     }
 }
 
@@ -150,7 +150,7 @@ fn stop(_: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
 }
 
 #[derive(Default)]
-pub struct Injection {
+pub(crate) struct FaultInjection {
     /// Bytes to consume per sample; 0 while that fault is off.
     memory_step: u64,
     file_step: u64,
@@ -160,22 +160,30 @@ pub struct Injection {
     writing: Option<RunningTask>,
 }
 
-impl Injection {
+impl FaultInjection {
     /// Starts consuming memory. Like `fill_files`, returns the rate in bytes per second.
-    pub fn fill_memory(&mut self, cx: &KernelContext, seconds: u64) -> Result<u64, &'static str> {
+    pub(crate) fn fill_memory(
+        &mut self,
+        cx: &KernelContext,
+        seconds: u64,
+    ) -> Result<u64, &'static str> {
         control()?;
         self.memory_step = step(cx.spare_bytes() as u64, seconds).min(MEMORY_STEP_MAX);
         Ok(self.memory_step * 1000 / SAMPLE_PERIOD.as_millis())
     }
 
-    pub fn fill_files(&mut self, cx: &KernelContext, seconds: u64) -> Result<u64, &'static str> {
+    pub(crate) fn fill_files(
+        &mut self,
+        cx: &KernelContext,
+        seconds: u64,
+    ) -> Result<u64, &'static str> {
         let free =
             free_file_bytes(cx).ok_or("no disk is formatted for RayOS; see storage format")?;
         self.file_step = step(free, seconds).min(FILE_STEP_MAX);
         Ok(self.file_step * 1000 / SAMPLE_PERIOD.as_millis())
     }
 
-    pub fn step(&mut self, kernel: &mut KernelContext) {
+    pub(crate) fn step(&mut self, kernel: &mut KernelContext) {
         for _ in 0..self.memory_step.div_ceil(BLOCK_BYTES as u64) {
             let mut block = Vec::new();
             let has_memory = kernel.spare_bytes() > 0 && self.blocks.try_reserve(1).is_ok();
@@ -193,13 +201,13 @@ impl Injection {
             let path = path(self.files);
             self.files += 1;
             self.writing = Some(kernel.start_task(FILE_TIMEOUT, async move |mut cx| {
-                files::write_whole(&mut cx, &path, &alloc::vec![0; bytes]).await
+                files::write_file(&mut cx, &path, &alloc::vec![0; bytes]).await
             }));
         }
     }
 
     /// Frees the memory and removes the files.
-    pub async fn undo(self, cx: &mut TaskContext) -> Result<(), Failure> {
+    pub(crate) async fn undo(self, cx: &mut TaskContext) -> Result<(), Failure> {
         drop(self.blocks);
         if let Some(writing) = self.writing {
             // The file is removed whether or not the write succeeded.
@@ -207,7 +215,7 @@ impl Injection {
         }
         for number in 0..self.files {
             // Some files were never written, for lack of space.
-            let _ = files::perform(cx, &path(number), FileAction::Remove).await;
+            let _ = files::run_file_action(cx, &path(number), FileAction::Remove).await;
         }
         Ok(())
     }

@@ -3,14 +3,14 @@
 //! Limits: `WATCHES_MAX` signal trackers, and the last `WARNINGS_MAX` warnings. Invariant: trackers exist only for the
 //! signals read in the last sample.
 
-pub mod commands;
+pub(crate) mod commands;
 pub mod signals;
 #[cfg(test)]
 mod tests;
 pub mod watch;
 mod weights;
 
-use self::watch::{Severity, SignalReading, SignalTracker, WatchKey};
+use self::watch::{Severity, SignalKey, SignalReading, SignalTracker};
 use super::push_bounded;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -35,7 +35,7 @@ counters! {
 }
 
 pub struct Warning {
-    pub key: WatchKey,
+    pub key: SignalKey,
     pub began: Instant,
     pub ended: Option<Instant>,
     pub worst: Severity,
@@ -54,7 +54,7 @@ impl Health {
     pub fn sample(
         &mut self,
         now: Instant,
-        readings: Vec<(WatchKey, SignalReading)>,
+        readings: Vec<(SignalKey, SignalReading)>,
         notify: &mut dyn FnMut(&SignalTracker),
     ) {
         for (key, measure) in readings {
@@ -102,12 +102,12 @@ impl Health {
         self.watches.iter().filter(|it| it.is_warning())
     }
 
-    pub fn watch(&self, key: &WatchKey) -> Option<&SignalTracker> {
+    pub fn tracker(&self, key: &SignalKey) -> Option<&SignalTracker> {
         self.watches.iter().find(|it| it.key == *key)
     }
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
         visit(&usage!(WATCHES_MAX, used: self.watches.len(), refused: self.refused));
-        visit(&usage!(WARNINGS_MAX, used: self.history.len()).ring());
+        visit(&usage!(WARNINGS_MAX, used: self.history.len()).evicting());
     }
 }

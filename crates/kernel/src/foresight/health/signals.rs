@@ -1,6 +1,6 @@
 //! The health signals, and how each is read with its limit.
 
-use super::watch::{SignalReading, WatchKey};
+use super::watch::{SignalKey, SignalReading};
 use crate::net::network::Network;
 use crate::storage::Storage;
 use crate::subsystem::KernelContext;
@@ -37,7 +37,7 @@ const DAY_SAMPLES: u64 = 24 * 60 * MINUTE_SAMPLES;
 
 /// Selects the model weights for a signal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Family {
+pub enum ModelFamily {
     /// A resource with a hard limit fills up.
     Filling,
     /// A noisy mean gets worse.
@@ -66,15 +66,15 @@ macro_rules! signals {
             }
 
             /// Returns the signal's model family. A signal without one warns only when it reaches its limit.
-            pub const fn family(self) -> Option<Family> {
+            pub const fn family(self) -> Option<ModelFamily> {
                 [$( $family, )+][self as usize]
             }
         }
     };
 }
 
-const FILLING: Option<Family> = Some(Family::Filling);
-const DEGRADING: Option<Family> = Some(Family::Degrading);
+const FILLING: Option<ModelFamily> = Some(ModelFamily::Filling);
+const DEGRADING: Option<ModelFamily> = Some(ModelFamily::Degrading);
 
 signals! {
     ContainerMemory "container-memory" "stability" "container crash" FILLING;
@@ -100,7 +100,7 @@ signals! {
 
 /// The inputs of signals that can be read only from metrics, not directly from their subsystem.
 #[derive(Default)]
-pub struct Gauges {
+pub struct SignalGauges {
     store_used: Option<u64>,
     store_limit: Option<u64>,
     files_free: Option<u64>,
@@ -109,7 +109,7 @@ pub struct Gauges {
     audit_is_broken: Option<u64>,
 }
 
-impl Gauges {
+impl SignalGauges {
     pub fn record(&mut self, measurement: &Measurement<'_>) {
         let gauge = match measurement.name {
             "store_used_bytes" => &mut self.store_used,
@@ -134,13 +134,13 @@ pub struct SignalSampler {
 }
 
 #[derive(Default)]
-struct Readings(Vec<(WatchKey, SignalReading)>);
+struct Readings(Vec<(SignalKey, SignalReading)>);
 
 impl Readings {
     fn add(&mut self, signal: Signal, subject: &str, measure: impl Into<Option<SignalReading>>) {
         if let Some(measure) = measure.into() {
             let subject = Text::truncated(subject);
-            self.0.push((WatchKey { signal, subject }, measure));
+            self.0.push((SignalKey { signal, subject }, measure));
         }
     }
 }
@@ -149,9 +149,9 @@ impl SignalSampler {
     pub fn read(
         &mut self,
         cx: &mut KernelContext,
-        gauges: &Gauges,
+        gauges: &SignalGauges,
         late: Duration,
-    ) -> Vec<(WatchKey, SignalReading)> {
+    ) -> Vec<(SignalKey, SignalReading)> {
         let mut readings = Readings::default();
         let spare = cx.spare_bytes() as u64;
         self.spare_peak = self.spare_peak.max(spare);

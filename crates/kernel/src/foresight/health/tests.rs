@@ -1,7 +1,7 @@
 //! Tests failure prediction on readings with a known outcome.
 
 use super::signals::{CATEGORIES, Signal};
-use super::watch::{Severity, SignalReading, SignalTracker, WatchKey};
+use super::watch::{Severity, SignalKey, SignalReading, SignalTracker};
 use super::{Health, WATCHES_MAX};
 use crate::foresight::SAMPLE_PERIOD;
 use rayos_base::fixed::Text;
@@ -11,8 +11,8 @@ fn at(sample: u64) -> Instant {
     Instant::from_nanos(sample * SAMPLE_PERIOD.as_nanos())
 }
 
-fn key(signal: Signal) -> WatchKey {
-    WatchKey {
+fn key(signal: Signal) -> SignalKey {
+    SignalKey {
         signal,
         subject: Text::new(),
     }
@@ -91,7 +91,7 @@ fn a_full_table_rejects_watches_and_a_removed_signal_ends_its_warning() {
     let reading = |index| {
         let subject = Text::format(format_args!("{index}"));
         (
-            WatchKey {
+            SignalKey {
                 subject,
                 ..key(Signal::Display)
             },

@@ -3,7 +3,7 @@
 //! A model is a logistic regression over a few interpretable features; `weights.rs` has its parameters. Levels and
 //! features are fractions of `FIXED_ONE`.
 
-use super::signals::{Family, Signal};
+use super::signals::{ModelFamily, Signal};
 use super::weights;
 use crate::foresight::{SAMPLE_PERIOD, push_bounded};
 use crate::workloads::name::Name;
@@ -12,8 +12,8 @@ use core::fmt;
 use rayos_base::time::{Duration, Instant};
 
 /// A warning begins at this confidence, and ends below `WARN_UNTIL`.
-const WARN_FROM: i64 = ONE * 3 / 4;
-const WARN_UNTIL: i64 = ONE / 4;
+const WARN_FROM: i64 = FIXED_ONE * 3 / 4;
+const WARN_UNTIL: i64 = FIXED_ONE / 4;
 const CRITICAL_WITHIN: Duration = Duration::from_secs(60);
 /// The amount that one event adds to a leaky bucket.
 const EVENT: u64 = 1_000_000;
@@ -23,7 +23,7 @@ const LINK_CHANGES: (u64, u64) = (4, 60);
 const STALL_SAMPLES: u64 = 3;
 
 /// Fixed-point 1.0: a level at its limit, or a probability of 100%.
-pub const ONE: i64 = 10_000;
+pub const FIXED_ONE: i64 = 10_000;
 const WINDOW: usize = 24;
 /// Samples needed for a prediction.
 const SAMPLES_MIN: usize = 9;
@@ -31,7 +31,7 @@ const SAMPLES_MIN: usize = 9;
 pub const FEATURE_COUNT: usize = 7;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct WatchKey {
+pub struct SignalKey {
     pub signal: Signal,
     /// What the signal is about, such as `disk0`. It is empty for the node itself.
     pub subject: Name,
@@ -85,7 +85,7 @@ named_enum! {
 }
 
 pub struct SignalTracker {
-    pub key: WatchKey,
+    pub key: SignalKey,
     pub trend: Trend,
     /// The value at which the signal counts as failed, in the signal's own unit.
     pub limit: u64,
@@ -100,7 +100,7 @@ pub struct SignalTracker {
 }
 
 impl SignalTracker {
-    pub fn new(key: WatchKey) -> Self {
+    pub fn new(key: SignalKey) -> Self {
         Self {
             key,
             trend: Trend::default(),
@@ -115,14 +115,14 @@ impl SignalTracker {
 
     pub fn push(&mut self, now: Instant, reading: SignalReading) {
         let (used, limit) = self.used(reading);
-        let level = u128::from(used.min(limit)) * ONE as u128 / u128::from(limit.max(1));
+        let level = u128::from(used.min(limit)) * FIXED_ONE as u128 / u128::from(limit.max(1));
         self.trend.push(level as i64);
         (self.limit, self.read_at) = (limit, now);
         self.confidence = match (self.weights(), self.trend.features()) {
-            _ if self.has_failed() => ONE,
+            _ if self.has_failed() => FIXED_ONE,
             (Some(weights), Some(features)) => confidence(weights, &features),
             // Without a model, a warning ends only well below the limit.
-            (None, _) if self.is_warning() && self.trend.newest() > ONE / 2 => ONE,
+            (None, _) if self.is_warning() && self.trend.newest() > FIXED_ONE / 2 => FIXED_ONE,
             _ => 0,
         };
         let threshold = if self.is_warning() {
@@ -204,16 +204,18 @@ impl SignalTracker {
 
     fn weights(&self) -> Option<&'static Weights> {
         self.key.signal.family().map(|family| match family {
-            Family::Filling => &weights::FILLING,
-            Family::Degrading => &weights::DEGRADING,
+            ModelFamily::Filling => &weights::FILLING,
+            ModelFamily::Degrading => &weights::DEGRADING,
         })
     }
 
     /// Whether the limit is reached. A container may use all of its memory; it fails only when it requests more.
     fn has_failed(&self) -> bool {
         match self.key.signal.family() {
-            None => self.trend.newest() >= ONE,
-            Some(_) => self.key.signal != Signal::ContainerMemory && self.trend.level() >= ONE,
+            None => self.trend.newest() >= FIXED_ONE,
+            Some(_) => {
+                self.key.signal != Signal::ContainerMemory && self.trend.median_level() >= FIXED_ONE
+            }
         }
     }
 
@@ -225,7 +227,7 @@ impl SignalTracker {
     pub fn time_left(&self) -> Option<Duration> {
         let samples = match self.has_failed() {
             true => 0,
-            false => self.weights().and(self.trend.samples_left())?,
+            false => self.weights().and(self.trend.samples_to_limit())?,
         };
         Some(Duration::from_nanos(samples * SAMPLE_PERIOD.as_nanos()))
     }
@@ -236,7 +238,7 @@ impl SignalTracker {
             _ if self.has_failed() => Some(Severity::Emergency),
             _ if self.is_warning() && is_near => Some(Severity::Critical),
             _ if self.is_warning() => Some(Severity::High),
-            confidence if confidence >= ONE / 2 => Some(Severity::Medium),
+            confidence if confidence >= FIXED_ONE / 2 => Some(Severity::Medium),
             confidence => (confidence >= WARN_UNTIL).then_some(Severity::Low),
         }
     }
@@ -249,7 +251,7 @@ impl SignalTracker {
                 let shares = contributions(weights, &features);
                 let mut order: [usize; FEATURE_COUNT] = core::array::from_fn(|index| index);
                 order.sort_unstable_by_key(|index| -shares[*index]);
-                let [first, second] = [0, 1].map(|rank| MEANINGS[order[rank]].1);
+                let [first, second] = [0, 1].map(|rank| FEATURE_LABELS[order[rank]].1);
                 write!(f, "{first}, {second}")
             }
             _ => f.write_str("was at its limit"),
@@ -257,7 +259,7 @@ impl SignalTracker {
     }
 }
 
-impl fmt::Display for WatchKey {
+impl fmt::Display for SignalKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.subject.as_str() {
             "" => f.write_str(self.signal.name()),
@@ -281,7 +283,7 @@ pub type Features = [i64; FEATURE_COUNT];
 pub type Weights = [i64; FEATURE_COUNT + 1];
 
 /// Each feature's name, and the meaning of a high value.
-pub const MEANINGS: [(&str, &str); FEATURE_COUNT] = [
+pub const FEATURE_LABELS: [(&str, &str); FEATURE_COUNT] = [
     ("level", "close to its limit"),
     ("pace", "little room left at this pace"),
     ("recent pace", "still rising"),
@@ -301,8 +303,8 @@ pub struct Trend {
 
 impl Trend {
     pub fn push(&mut self, level: i64) {
-        push_bounded(&mut self.levels, WINDOW, level.clamp(0, ONE) as i32);
-        let level = self.level();
+        push_bounded(&mut self.levels, WINDOW, level.clamp(0, FIXED_ONE) as i32);
+        let level = self.median_level();
         self.peak = self.peak.max(level);
         if level < self.peak * 2 / 3 {
             (self.recovered_peak, self.peak) = (self.recovered_peak.max(self.peak), level);
@@ -310,7 +312,7 @@ impl Trend {
     }
 
     /// The median of the last three samples, so that a single spike does not count.
-    pub fn level(&self) -> i64 {
+    pub fn median_level(&self) -> i64 {
         let mut last = [0; 3];
         for (slot, level) in last.iter_mut().zip(self.levels.iter().rev()) {
             *slot = *level;
@@ -329,9 +331,9 @@ impl Trend {
     }
 
     /// Estimated number of samples until the limit is reached; `None` if the level is not rising.
-    pub fn samples_left(&self) -> Option<u64> {
+    pub fn samples_to_limit(&self) -> Option<u64> {
         let slope = self.slope(WINDOW);
-        (slope > 0).then(|| ((ONE - self.newest()) * WINDOW as i64 / slope) as u64)
+        (slope > 0).then(|| ((FIXED_ONE - self.newest()) * WINDOW as i64 / slope) as u64)
     }
 
     /// Returns the model's input features, or `None` if there are too few samples or the level is not rising.
@@ -344,20 +346,20 @@ impl Trend {
         if slope <= 0 {
             return None;
         }
-        let level = self.level();
-        let headroom = (ONE - level).max(ONE / 200);
+        let level = self.median_level();
+        let headroom = (FIXED_ONE - level).max(FIXED_ONE / 200);
         let steps = self.levels.iter().zip(self.levels.iter().skip(1));
         let steps = steps.map(|(one, next)| i64::from(next - one));
         let total_variation: i64 = steps.clone().map(i64::abs).sum();
         let largest = steps.max().unwrap_or(0);
         Some([
             level,
-            ONE * slope / (slope + headroom),
-            ONE * recent / (recent + headroom),
-            ONE * self.rise() / total_variation,
-            ONE - ONE * largest / (largest + ONE / 10),
-            (ONE * recent / slope).min(ONE),
-            ONE * i64::from(level > self.recovered_peak + self.recovered_peak / 16),
+            FIXED_ONE * slope / (slope + headroom),
+            FIXED_ONE * recent / (recent + headroom),
+            FIXED_ONE * self.rise() / total_variation,
+            FIXED_ONE - FIXED_ONE * largest / (largest + FIXED_ONE / 10),
+            (FIXED_ONE * recent / slope).min(FIXED_ONE),
+            FIXED_ONE * i64::from(level > self.recovered_peak + self.recovered_peak / 16),
         ])
     }
 
@@ -374,7 +376,7 @@ impl Trend {
 
 /// What each feature adds to the logit, in hundredths.
 pub fn contributions(weights: &Weights, features: &Features) -> Features {
-    core::array::from_fn(|index| weights[index + 1] * features[index] / ONE)
+    core::array::from_fn(|index| weights[index + 1] * features[index] / FIXED_ONE)
 }
 
 /// The probability that the signal fails within three minutes.
@@ -390,5 +392,5 @@ pub fn confidence(weights: &Weights, features: &Features) -> i64 {
         CURVE[distance as usize / 50 + 1],
     );
     let upper = low + (high - low) * (distance % 50) / 50;
-    if logit < 0 { ONE - upper } else { upper }
+    if logit < 0 { FIXED_ONE - upper } else { upper }
 }

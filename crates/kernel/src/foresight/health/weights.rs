@@ -6,7 +6,7 @@ use super::watch::Weights;
 
 /// Weights fitted to 14592 samples, of which 2143 preceded a failure.
 #[rustfmt::skip]
-pub const FILLING: Weights = [
+pub(super) const FILLING: Weights = [
     -1526, // bias: always
      -264, // level: close to its limit
       993, // pace: little room left at this pace
@@ -19,7 +19,7 @@ pub const FILLING: Weights = [
 
 /// Weights fitted to 7337 samples, of which 1316 preceded a failure.
 #[rustfmt::skip]
-pub const DEGRADING: Weights = [
+pub(super) const DEGRADING: Weights = [
      -240, // bias: always
        -4, // level: close to its limit
       626, // pace: little room left at this pace

@@ -10,7 +10,7 @@ use rayos_base::report::{Report, Value};
 const RESOURCE: Argument = optional("RESOURCE", ArgumentKind::Keyword(&NAMES));
 const POLICY: Argument = required("POLICY", ArgumentKind::Keyword(&ReservePolicy::NAMES));
 
-pub const COMMANDS: CommandTable = &[command(
+pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Observe,
     "predict",
     "forecast the use of resources",
@@ -83,7 +83,7 @@ fn forecast(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), 
         let (low, high) = forecast.interval.unzip();
         table.row(cells! {
             name, scale, forecaster.newest(), forecast.value, low, high, forecast.model.name(),
-            forecaster.error(None), forecaster.error(Some(Model::Now)), Value::Ratio { of, to }
+            forecaster.mean_error(None), forecaster.mean_error(Some(Model::Now)), Value::Ratio { of, to }
         });
     }
     Ok(())
@@ -96,9 +96,9 @@ fn accuracy(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), 
     let mut table = report.table("errors", columns);
     for (name, scale, forecaster) in selected_series(call, predictor) {
         let [now, smoothed, linear, holt_winters, seasonal, change] =
-            Model::ALL.map(|model| forecaster.error(Some(model)));
+            Model::ALL.map(|model| forecaster.mean_error(Some(model)));
         table.row(cells! {
-            name, scale, forecaster.error(None), now, smoothed, linear, holt_winters, seasonal, change
+            name, scale, forecaster.mean_error(None), now, smoothed, linear, holt_winters, seasonal, change
         });
     }
     Ok(())

@@ -149,14 +149,14 @@ impl Forecaster {
     }
 
     /// Returns the recent mean absolute error of `model` or, for `None`, of the forecasts that were actually used.
-    pub fn error(&self, model: Option<Model>) -> Option<u64> {
+    pub fn mean_error(&self, model: Option<Model>) -> Option<u64> {
         let error = model.map_or(self.error, |model| self.errors[model as usize]);
         (self.scored >= SCORED_MIN).then(|| from_fixed(error))
     }
 
     /// The slope of the linear model over one horizon.
     pub fn trend(&self) -> Option<i64> {
-        let (_, slope) = self.line()?;
+        let (_, slope) = self.linear_fit()?;
         Some(slope * self.lengths.horizon as i64 / (1 << FRACTION_BITS))
     }
 
@@ -226,7 +226,9 @@ impl Forecaster {
         match model {
             Model::Now => self.back(0),
             Model::Smoothed => Some(self.smoothed),
-            Model::Linear => self.line().map(|(end, slope)| end + slope * horizon as i64),
+            Model::Linear => self
+                .linear_fit()
+                .map(|(end, slope)| end + slope * horizon as i64),
             Model::HoltWinters => self.holt_winters.predict(self.count, horizon),
             Model::Seasonal => self.back(season - horizon),
             Model::SeasonalChange => {
@@ -240,7 +242,7 @@ impl Forecaster {
     }
 
     /// The least-squares line: its value at the last sample, and its slope.
-    fn line(&self) -> Option<(i64, i64)> {
+    fn linear_fit(&self) -> Option<(i64, i64)> {
         let count = self.samples.len().min(LINE_SAMPLES) as i64;
         let (mut sum, mut moment) = (0, 0);
         for (age, value) in (0..count).zip(self.samples.iter().rev()) {

@@ -3,7 +3,7 @@
 //! Limits: `RESOURCES_MAX` resources and `ANOMALIES_MAX` anomalies. Each resource keeps `FORECAST_SAMPLES` samples on
 //! each of two time scales. Memory is allocated as the samples arrive.
 
-pub mod commands;
+pub(crate) mod commands;
 pub mod forecaster;
 
 use self::forecaster::{Anomaly, Forecaster, SeriesLengths};
@@ -25,7 +25,7 @@ limits! {
     ANOMALIES_MAX = 64;
 }
 
-pub struct Scale {
+pub struct TimeScale {
     pub name: &'static str,
     /// Number of periods averaged into one sample.
     periods: u64,
@@ -33,9 +33,12 @@ pub struct Scale {
 }
 
 /// The two time scales. The short season fits patterns that repeat every 1 or 5 minutes, and the long one is a day.
-pub const SCALES: [Scale; 2] = [Scale::new("1m", 1, 12, 60), Scale::new("2h", 360, 4, 48)];
+pub const SCALES: [TimeScale; 2] = [
+    TimeScale::new("1m", 1, 12, 60),
+    TimeScale::new("2h", 360, 4, 48),
+];
 
-impl Scale {
+impl TimeScale {
     const fn new(name: &'static str, periods: u64, horizon: usize, season: usize) -> Self {
         let retained = FORECAST_SAMPLES;
         Self {
@@ -95,8 +98,8 @@ impl Predictor {
             self.counters.samples += 1;
             for index in 0..RESOURCES_MAX {
                 let last = self.forecaster(index, 0).and_then(Forecaster::newest);
-                let value = totals.since(&before, index, now.since(then));
-                if let Some(value) = value.or(last.map(|last| Totals::filler(index, last))) {
+                let value = totals.sample_since(&before, index, now.since(then));
+                if let Some(value) = value.or(last.map(|last| Totals::gap_value(index, last))) {
                     self.push(now, index, value);
                 }
             }
@@ -137,7 +140,7 @@ impl Predictor {
     }
 
     /// Returns how far the highest forecast bound exceeds the last sample; 0 without a prediction interval.
-    pub fn growth(&self, resource: usize) -> u64 {
+    pub fn forecast_growth(&self, resource: usize) -> u64 {
         let top = |scale| Some(self.forecaster(resource, scale)?.forecast()?.interval?.1);
         let highest = (0..SCALES.len()).filter_map(top).max();
         let newest = self.forecaster(resource, 0).and_then(Forecaster::newest);
@@ -147,13 +150,13 @@ impl Predictor {
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
         let samples = self.series.iter().flatten();
         let samples = samples.map(|it| it[0].forecaster.sample_count()).max();
-        visit(&usage!(FORECAST_SAMPLES, used: samples.unwrap_or(0)).ring());
-        visit(&usage!(ANOMALIES_MAX, used: self.anomalies.len()).ring());
+        visit(&usage!(FORECAST_SAMPLES, used: samples.unwrap_or(0)).evicting());
+        visit(&usage!(ANOMALIES_MAX, used: self.anomalies.len()).evicting());
     }
 }
 
 #[derive(Clone, Copy)]
-enum Form {
+enum SampleKind {
     Level,
     PerSecond,
     /// Time spent, in percent of one core.
@@ -167,7 +170,7 @@ pub struct Resource {
     pub name: &'static str,
     /// Name of the measurements to sum; empty if the value comes from `Totals::of_machine`.
     measurement: &'static str,
-    form: Form,
+    form: SampleKind,
     /// The noise floor: a change of up to this size is never reported as an anomaly.
     pub noise: u64,
 }
@@ -180,7 +183,7 @@ const KIB: u64 = 1 << 10;
 
 macro_rules! resources {
     ($( $name:ident $measurement:literal $form:ident $noise:expr; )+) => {
-        [$( Resource { name: stringify!($name), measurement: $measurement, form: Form::$form, noise: $noise }, )+]
+        [$( Resource { name: stringify!($name), measurement: $measurement, form: SampleKind::$form, noise: $noise }, )+]
     };
 }
 
@@ -257,21 +260,21 @@ impl Totals {
     }
 
     /// The sample of a resource; `None` if either snapshot lacks it, or nothing was timed.
-    pub fn since(&self, before: &Self, index: usize, span: Duration) -> Option<u64> {
+    pub fn sample_since(&self, before: &Self, index: usize, span: Duration) -> Option<u64> {
         let (now, before) = (self.0[index]?, before.0[index]?);
         let delta = now.0.saturating_sub(before.0);
         match RESOURCES[index].form {
-            Form::Level => Some(now.0),
-            Form::PerSecond => delta.saturating_mul(1000).checked_div(span.as_millis()),
-            Form::Percent => delta.saturating_mul(100).checked_div(span.as_micros()),
-            Form::Latency => delta.checked_div(now.1.saturating_sub(before.1)),
+            SampleKind::Level => Some(now.0),
+            SampleKind::PerSecond => delta.saturating_mul(1000).checked_div(span.as_millis()),
+            SampleKind::Percent => delta.saturating_mul(100).checked_div(span.as_micros()),
+            SampleKind::Latency => delta.checked_div(now.1.saturating_sub(before.1)),
         }
     }
 
     /// Returns the value that replaces a missing sample. Skipping the sample would shift the seasonal pattern.
-    pub fn filler(index: usize, last: u64) -> u64 {
+    pub fn gap_value(index: usize, last: u64) -> u64 {
         match RESOURCES[index].form {
-            Form::Latency => last,
+            SampleKind::Latency => last,
             _ => 0,
         }
     }

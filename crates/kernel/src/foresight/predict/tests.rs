@@ -25,7 +25,9 @@ fn a_ramp_is_continued() {
 fn a_daily_peak_is_forecast_before_it_begins() {
     let (forecaster, _) = fed(|at, prng| 5000 * u64::from(at % 48 == 35) + prng.below(100));
     assert!(forecaster.forecast().unwrap().value.abs_diff(5050) < 150);
-    assert!(forecaster.error(None).unwrap() * 4 < forecaster.error(Some(Model::Now)).unwrap());
+    assert!(
+        forecaster.mean_error(None).unwrap() * 4 < forecaster.mean_error(Some(Model::Now)).unwrap()
+    );
 }
 
 #[test]

@@ -19,13 +19,13 @@ use rayos_drivers::devices::entry::DeviceView;
 use rayos_drivers::pci::config::PciAddress;
 use rayos_platform::memory::control::control;
 
-pub const ACTION_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const ACTION_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum number of times that the containers' CPU share is halved, which leaves them an eighth of it.
 const HALVINGS_MAX: u32 = 3;
 /// For how long the CPU time of throttled containers is measured.
 const THROTTLE_CHECK: Duration = Duration::from_millis(500);
 
-pub const fn takes_target(strategy: RecoveryStrategy) -> bool {
+pub(super) const fn takes_target(strategy: RecoveryStrategy) -> bool {
     matches!(
         strategy,
         ShedLoad | RestartContainer | ResetNetwork | ResetDisplay | RestartSubsystem
@@ -33,7 +33,10 @@ pub const fn takes_target(strategy: RecoveryStrategy) -> bool {
 }
 
 /// Checks that this machine supports the strategy.
-pub fn check_supported(strategy: RecoveryStrategy, cx: &KernelContext) -> Result<(), &'static str> {
+pub(super) fn check_supported(
+    strategy: RecoveryStrategy,
+    cx: &KernelContext,
+) -> Result<(), &'static str> {
     match strategy {
         Defragment => control().map(drop),
         ResetNetwork | ResetDisplay => {
@@ -47,7 +50,7 @@ pub fn check_supported(strategy: RecoveryStrategy, cx: &KernelContext) -> Result
 }
 
 /// Checks that the strategy's preconditions hold now.
-pub fn check(
+pub(super) fn check_preconditions(
     strategy: RecoveryStrategy,
     target: &str,
     cx: &KernelContext,
@@ -87,7 +90,7 @@ pub fn check(
 }
 
 /// Runs a strategy; succeeds only if its effect is observed.
-pub async fn run(
+pub(super) async fn run(
     cx: &mut TaskContext,
     strategy: RecoveryStrategy,
     target: &str,
@@ -117,7 +120,7 @@ pub async fn run(
         CleanStorage => {
             let free = |kernel: &KernelContext| kernel.get::<Storage>().files.stats()?.free_bytes();
             let before = cx.with(|kernel, _| free(kernel));
-            Containers::prune(cx).await;
+            Containers::prune_images(cx).await;
             verify(cx, |kernel| free(kernel) > before, "no space was freed").await
         }
         RestartContainer => {
@@ -176,7 +179,7 @@ fn cached(cx: &KernelContext) -> usize {
 async fn flush_caches(cx: &mut TaskContext) -> Result<(), Failure> {
     cx.with(|kernel, _| {
         kernel.get_mut::<NetClients>().flush_dns_cache();
-        kernel.get_mut::<Mesh>().gateway.idle.expire();
+        kernel.get_mut::<Mesh>().gateway.idle.expire_all();
     });
     verify(
         cx,
@@ -244,7 +247,7 @@ fn devices(strategy: RecoveryStrategy, target: &str, cx: &KernelContext) -> Vec<
 }
 
 /// Names what the strategy acts on: its target or, if there is no target, the devices that it resets.
-pub fn subjects(strategy: RecoveryStrategy, target: &str, cx: &KernelContext) -> String {
+pub(super) fn target_names(strategy: RecoveryStrategy, target: &str, cx: &KernelContext) -> String {
     if !target.is_empty() || !matches!(strategy, ResetNetwork | ResetDisplay) {
         return target.into();
     }
@@ -260,9 +263,9 @@ fn is_listening(cx: &KernelContext, port: u16) -> bool {
 
 /// Restarts a service, even if it does not close its connections in time.
 async fn restart_service(cx: &mut TaskContext, index: usize, port: u16) -> Result<(), Failure> {
-    cx.with(|kernel, _| kernel.retire(index));
+    cx.with(|kernel, _| kernel.retire_subsystem(index));
     cx.wait_until(|kernel| kernel.is_idle(index)).await;
-    cx.with(|kernel, _| kernel.restart(index));
+    cx.with(|kernel, _| kernel.restart_subsystem(index));
     let is_back = |kernel: &KernelContext| is_listening(kernel, port);
     verify(cx, is_back, "it does not listen again; see the log").await
 }

@@ -1,6 +1,6 @@
 //! `recover`: lists, runs and enables recovery strategies.
 
-use super::{Outcome, actions, cool_down, effect, remedies};
+use super::{AttemptOutcome, actions, cool_down, describe_effect, remedies};
 use crate::config::foresight::{RecoveryStrategy, StrategySet};
 use crate::foresight::Foresight;
 use crate::subsystem::*;
@@ -13,7 +13,7 @@ use rayos_base::report::{Report, Value};
 
 const STRATEGY: Argument = required("STRATEGY", ArgumentKind::Keyword(&RecoveryStrategy::NAMES));
 
-pub const COMMANDS: CommandTable = &[command(
+pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Observe,
     "recover",
     "act on health warnings",
@@ -79,7 +79,7 @@ fn strategies(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
     for it in RecoveryStrategy::ALL {
         let is_available = actions::check_supported(it, cx).is_ok();
         table.row(
-            cells! { it.name(), automatic.contains(it), is_available, cool_down(it), effect(it) },
+            cells! { it.name(), automatic.contains(it), is_available, cool_down(it), describe_effect(it) },
         );
     }
     Ok(())
@@ -96,11 +96,11 @@ fn history(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
             .as_ref()
             .map_or("command".into(), ToString::to_string);
         let outcome = match &it.outcome {
-            Outcome::Running => "running".into(),
-            Outcome::Done => "done".into(),
-            Outcome::Cleared => "warning cleared".into(),
-            Outcome::Ineffective => "did not help".into(),
-            Outcome::Failed(reason) => alloc::format!("failed: {reason}"),
+            AttemptOutcome::Running => "running".into(),
+            AttemptOutcome::Done => "done".into(),
+            AttemptOutcome::Cleared => "warning cleared".into(),
+            AttemptOutcome::Ineffective => "did not help".into(),
+            AttemptOutcome::Failed(reason) => alloc::format!("failed: {reason}"),
         };
         table.row(cells! { it.at, it.strategy.name(), it.target.as_str(), cause.as_str(), it.took, outcome.as_str() });
     }
@@ -122,9 +122,9 @@ fn run(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult
             strategy.name()
         )));
     }
-    actions::check(strategy, &target, kernel)?;
+    actions::check_preconditions(strategy, &target, kernel)?;
     let began = kernel.now();
-    let subjects = actions::subjects(strategy, &target, kernel);
+    let subjects = actions::target_names(strategy, &target, kernel);
     let effect = if strategy == RecoveryStrategy::Degrade {
         "set"
     } else {
@@ -152,7 +152,7 @@ fn run(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult
                 cx.wait_until(|kernel| ended(kernel).is_some()).await;
                 match cx.with(|kernel, _| ended(kernel)) {
                     None => {}
-                    Some((_, Outcome::Failed(reason))) => return Err(reason.into()),
+                    Some((_, AttemptOutcome::Failed(reason))) => return Err(reason.into()),
                     Some((took, _)) => {
                         cx.show(|report| {
                             let mut fields = report.fields("action");

@@ -4,10 +4,10 @@
 //! Invariant: only enabled strategies are chosen.
 
 mod actions;
-pub mod commands;
+pub(crate) mod commands;
 
 use super::health::Health;
-use super::health::watch::{ONE, Severity, SignalTracker, WatchKey};
+use super::health::watch::{FIXED_ONE, Severity, SignalKey, SignalTracker};
 use super::push_bounded;
 use crate::config::foresight::RecoveryStrategy::*;
 use crate::config::foresight::{RecoveryStrategy, StrategySet};
@@ -52,7 +52,7 @@ counters! {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Outcome {
+pub enum AttemptOutcome {
     Running,
     /// The action's effect was verified.
     Done,
@@ -62,19 +62,19 @@ pub enum Outcome {
     Ineffective,
 }
 
-pub struct Attempt {
+pub struct RecoveryAttempt {
     pub at: Instant,
     pub strategy: RecoveryStrategy,
     pub target: Name,
     /// The signal whose warning caused the attempt, or `None` if a command started it.
-    pub cause: Option<WatchKey>,
+    pub cause: Option<SignalKey>,
     /// The time from the decision until the action's effect was verified.
     pub took: Option<Duration>,
-    pub outcome: Outcome,
+    pub outcome: AttemptOutcome,
 }
 
 pub struct RecoveryIncident {
-    pub key: WatchKey,
+    pub key: SignalKey,
     pub attempts: usize,
     pub is_escalated: bool,
     /// Index of the next remedy to try.
@@ -87,20 +87,21 @@ pub struct RecoveryIncident {
 }
 
 #[derive(PartialEq, Eq, Debug)]
-pub enum Decision {
+pub enum RecoveryDecision {
     Act(RecoveryStrategy, Name),
-    Escalate(WatchKey),
+    Escalate(SignalKey),
     LiftRestrictions,
 }
 
 /// Returns a strategy's target for a warning, or `None` if the strategy's precondition does not hold.
-pub type TargetSelector<'a> = dyn FnMut(RecoveryStrategy, &SignalTracker) -> Option<Name> + 'a;
+pub(crate) type TargetSelector<'a> =
+    dyn FnMut(RecoveryStrategy, &SignalTracker) -> Option<Name> + 'a;
 
 #[derive(Default)]
 pub struct Recovery {
     pub automatic: StrategySet,
     pub incidents: Vec<RecoveryIncident>,
-    pub history: VecDeque<Attempt>,
+    pub history: VecDeque<RecoveryAttempt>,
     pub counters: Counters,
     /// Whether an automatic action has throttled, shed or degraded containers.
     has_restricted: bool,
@@ -122,7 +123,7 @@ impl Recovery {
         now: Instant,
         health: &Health,
         select_target: &mut TargetSelector<'_>,
-    ) -> Option<Decision> {
+    ) -> Option<RecoveryDecision> {
         self.started.get_or_insert(now);
         if self.is_busy() {
             return None;
@@ -130,11 +131,11 @@ impl Recovery {
         self.update_incidents(now, health);
         if self.has_restricted && !self.incidents.iter().any(|it| it.has_restricted) {
             self.has_restricted = false;
-            return Some(Decision::LiftRestrictions);
+            return Some(RecoveryDecision::LiftRestrictions);
         }
         (0..self.incidents.len()).find_map(|index| {
             let incident = &self.incidents[index];
-            let watch = health.watch(&incident.key)?;
+            let watch = health.tracker(&incident.key)?;
             let is_due = watch.is_warning() && incident.evaluation.is_none();
             is_due.then(|| self.decide(now, index, watch, select_target))?
         })
@@ -156,28 +157,29 @@ impl Recovery {
             }
         }
         for incident in &mut self.incidents {
-            let watch = health.watch(&incident.key);
+            let watch = health.tracker(&incident.key);
             let level = watch.map_or(0, |it| it.trend.newest());
             let is_warning = watch.is_some_and(SignalTracker::is_warning);
             // Keep the incident open while the level is high, because its restriction may be all that stops the level
             // from rising.
-            if is_warning || incident.has_restricted && level > ONE / 2 {
+            if is_warning || incident.has_restricted && level > FIXED_ONE / 2 {
                 incident.seen_at = now;
             }
             let Some((at, before)) = incident.evaluation else {
                 continue;
             };
-            let timeout = EFFECT_TIMEOUTS[usize::from(level <= before && level < ONE)];
+            let timeout = EFFECT_TIMEOUTS[usize::from(level <= before && level < FIXED_ONE)];
             if is_warning && now < at + timeout {
                 continue;
             }
             incident.evaluation = None;
-            let is_match = |it: &&mut Attempt| it.at == at && it.outcome == Outcome::Done;
+            let is_match =
+                |it: &&mut RecoveryAttempt| it.at == at && it.outcome == AttemptOutcome::Done;
             if let Some(attempt) = self.history.iter_mut().find(is_match) {
                 attempt.outcome = if is_warning {
-                    Outcome::Ineffective
+                    AttemptOutcome::Ineffective
                 } else {
-                    Outcome::Cleared
+                    AttemptOutcome::Cleared
                 };
                 self.counters.cleared += u64::from(!is_warning);
             }
@@ -191,7 +193,7 @@ impl Recovery {
         index: usize,
         watch: &SignalTracker,
         select_target: &mut TargetSelector<'_>,
-    ) -> Option<Decision> {
+    ) -> Option<RecoveryDecision> {
         let (incident, all) = (&self.incidents[index], remedies(watch.key.signal));
         let is_emergency = watch.severity() == Some(Severity::Emergency);
         let positions = (incident.next..all.len()).chain(0..incident.next);
@@ -213,7 +215,7 @@ impl Recovery {
             let should_escalate = incident.attempts >= ATTEMPTS_MAX && !incident.is_escalated;
             incident.is_escalated |= should_escalate;
             self.counters.given_up += u64::from(should_escalate);
-            return should_escalate.then(|| Decision::Escalate(watch.key.clone()));
+            return should_escalate.then(|| RecoveryDecision::Escalate(watch.key.clone()));
         };
         let strategy = all[position];
         (incident.attempts, incident.next) = (incident.attempts + 1, position + 1);
@@ -225,7 +227,7 @@ impl Recovery {
             (incident.has_restricted, self.has_restricted) = (true, true);
         }
         self.begin(now, strategy, target.clone(), Some(watch.key.clone()));
-        Some(Decision::Act(strategy, target))
+        Some(RecoveryDecision::Act(strategy, target))
     }
 
     fn has_cooled_down(&self, now: Instant, strategy: RecoveryStrategy, target: &Name) -> bool {
@@ -240,7 +242,7 @@ impl Recovery {
     fn is_busy(&self) -> bool {
         self.history
             .back()
-            .is_some_and(|it| it.outcome == Outcome::Running)
+            .is_some_and(|it| it.outcome == AttemptOutcome::Running)
     }
 
     fn begin(
@@ -248,37 +250,37 @@ impl Recovery {
         at: Instant,
         strategy: RecoveryStrategy,
         target: Name,
-        cause: Option<WatchKey>,
+        cause: Option<SignalKey>,
     ) {
         self.counters.attempts += 1;
-        let attempt = Attempt {
+        let attempt = RecoveryAttempt {
             at,
             strategy,
             target,
             cause,
             took: None,
-            outcome: Outcome::Running,
+            outcome: AttemptOutcome::Running,
         };
         push_bounded(&mut self.history, RECOVERIES_MAX, attempt);
     }
 
     /// Records the result of the running action.
-    pub fn finish(&mut self, now: Instant, result: Result<(), String>) -> Option<&Attempt> {
+    pub fn finish(&mut self, now: Instant, result: Result<(), String>) -> Option<&RecoveryAttempt> {
         let attempt = self.history.back_mut()?;
         self.counters.failed += u64::from(result.is_err());
         attempt.took = Some(now.since(attempt.at));
-        attempt.outcome = result.map_or_else(Outcome::Failed, |()| Outcome::Done);
+        attempt.outcome = result.map_or_else(AttemptOutcome::Failed, |()| AttemptOutcome::Done);
         Some(attempt)
     }
 
     pub fn usage(&self) -> Usage {
-        usage!(RECOVERIES_MAX, used: self.history.len()).ring()
+        usage!(RECOVERIES_MAX, used: self.history.len()).evicting()
     }
 }
 
 /// The strategies to try for a signal. A reboot or shutdown comes last, and is used only in an emergency that the
 /// others have not resolved.
-pub const fn remedies(signal: Signal) -> &'static [RecoveryStrategy] {
+pub(crate) const fn remedies(signal: Signal) -> &'static [RecoveryStrategy] {
     match signal {
         Signal::ContainerMemory => &[RestartContainer],
         Signal::Memory => &[
@@ -303,7 +305,7 @@ pub const fn remedies(signal: Signal) -> &'static [RecoveryStrategy] {
 
 /// Returns the minimum time between two uses of a strategy on the same target. A reboot or shutdown also waits this
 /// long after the node has started.
-pub const fn cool_down(strategy: RecoveryStrategy) -> Duration {
+pub(crate) const fn cool_down(strategy: RecoveryStrategy) -> Duration {
     Duration::from_secs(match strategy {
         Throttle | Degrade | ShedLoad | Shutdown => 30,
         FlushCaches | ResetDisplay | RestartContainer | CleanStorage => 60,
@@ -312,7 +314,7 @@ pub const fn cool_down(strategy: RecoveryStrategy) -> Duration {
     })
 }
 
-pub const fn effect(strategy: RecoveryStrategy) -> &'static str {
+pub(crate) const fn describe_effect(strategy: RecoveryStrategy) -> &'static str {
     match strategy {
         Defragment => "shrinks the heap and moves pages together",
         FlushCaches => "clears the DNS cache and closes the mesh's idle connections",
@@ -338,26 +340,30 @@ impl Foresight {
             if strategy == RecoveryStrategy::RestartContainer {
                 programs.find(|it| *it.name == target && it.has_restart_policy)?;
             }
-            actions::check(strategy, &target, cx)
+            actions::check_preconditions(strategy, &target, cx)
                 .is_ok()
                 .then_some(target)
         });
         match decision {
-            Some(Decision::Act(strategy, target)) => self.start_action(cx, strategy, target),
-            Some(Decision::Escalate(key)) => {
+            Some(RecoveryDecision::Act(strategy, target)) => {
+                self.start_action(cx, strategy, target)
+            }
+            Some(RecoveryDecision::Escalate(key)) => {
                 let text = format_args!(
                     "{key}: {ATTEMPTS_MAX} attempts have not helped; see recover history"
                 );
                 cx.write_log(Level::Error, "recover", text);
             }
-            Some(Decision::LiftRestrictions) if cx.get_mut::<Containers>().lift_throttle(now) => {
+            Some(RecoveryDecision::LiftRestrictions)
+                if cx.get_mut::<Containers>().lift_throttle(now) =>
+            {
                 cx.write_log(
                     Level::Info,
                     "recover",
                     format_args!("containers are no longer restrained"),
                 );
             }
-            Some(Decision::LiftRestrictions) | None => {}
+            Some(RecoveryDecision::LiftRestrictions) | None => {}
         }
     }
 
@@ -391,7 +397,7 @@ impl Foresight {
             .flatten()
             .map_err(|it| it.text);
         if let Some(attempt) = self.recovery.finish(cx.now(), result)
-            && let Outcome::Failed(reason) = &attempt.outcome
+            && let AttemptOutcome::Failed(reason) = &attempt.outcome
         {
             cx.write_log(
                 Level::Warn,

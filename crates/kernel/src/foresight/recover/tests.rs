@@ -1,10 +1,10 @@
 //! Tests each row of the decision table against persistent faults.
 
-use super::{Decision, Outcome, Recovery};
+use super::{AttemptOutcome, Recovery, RecoveryDecision};
 use crate::config::foresight::StrategySet;
 use crate::foresight::health::Health;
 use crate::foresight::health::signals::Signal::{self, *};
-use crate::foresight::health::watch::{SignalReading, WatchKey};
+use crate::foresight::health::watch::{SignalKey, SignalReading};
 use rayos_base::fixed::Text;
 use rayos_base::time::{Duration, Instant};
 
@@ -26,7 +26,7 @@ fn decided(
         health.sample(
             now,
             vec![(
-                WatchKey {
+                SignalKey {
                     signal,
                     subject: Text::new(),
                 },
@@ -35,12 +35,12 @@ fn decided(
             &mut |_| {},
         );
         let name = match recovery.step(now, &health, &mut |_, _| Some(Text::new())) {
-            Some(Decision::Act(strategy, _)) => {
+            Some(RecoveryDecision::Act(strategy, _)) => {
                 recovery.finish(now, Ok(()));
                 strategy.name()
             }
-            Some(Decision::Escalate(_)) => "person",
-            Some(Decision::LiftRestrictions) => "lift",
+            Some(RecoveryDecision::Escalate(_)) => "person",
+            Some(RecoveryDecision::LiftRestrictions) => "lift",
             None => continue,
         };
         seen.push((second, name.to_string()));
@@ -127,5 +127,5 @@ fn an_effective_restriction_is_lifted_after_five_quiet_minutes() {
         |second| if second < 20 { 100 } else { 0 },
     );
     assert_eq!(seen, [(0, "throttle".into()), (315, "lift".into())]);
-    assert_eq!(recovery.history[0].outcome, Outcome::Cleared);
+    assert_eq!(recovery.history[0].outcome, AttemptOutcome::Cleared);
 }

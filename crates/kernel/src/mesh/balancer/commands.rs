@@ -4,7 +4,7 @@ use super::{Balancer, Balancers, UNKNOWN};
 use crate::mesh::overview;
 use crate::net::network::Network;
 use crate::subsystem::*;
-use rayos_base::options::{complete_options, read};
+use rayos_base::options::{complete_options, parse_options};
 use rayos_base::report::Report;
 use rayos_proxy::backend::AdminState;
 use rayos_proxy::gateway::registry::parse_endpoint;
@@ -17,7 +17,7 @@ use rayos_socket::packet::Endpoint;
 const NAME: Argument = required("NAME", ArgumentKind::Text);
 const BACKEND: Argument = required("ADDRESS:PORT", ArgumentKind::Text);
 
-pub const COMMANDS: CommandTable = &[command(
+pub(super) const COMMANDS: CommandTable = &[command(
     Group::Network,
     "lb",
     "balance TCP and UDP traffic over several servers",
@@ -102,8 +102,8 @@ fn create(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRe
     } else {
         BALANCER_OPTIONS
     };
-    read(options, &[SHARED_OPTIONS, tcp_options], &mut settings)?;
-    let seed = u64::from_le_bytes(cx.seed());
+    parse_options(options, &[SHARED_OPTIONS, tcp_options], &mut settings)?;
+    let seed = u64::from_le_bytes(cx.random_bytes());
     cx.with(|balancers: &mut Balancers, cx| {
         let network = cx.get_mut::<Network>();
         balancers.create(name, port, settings, seed, network)
@@ -115,7 +115,7 @@ fn create(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRe
 /// Parses `PORT[/tcp|/udp]` into the number and the protocol's default settings.
 fn port(word: &str) -> Result<(u16, ProxySettings), Failure> {
     let (number, settings) = match word.strip_suffix("/udp") {
-        Some(number) => (number, ProxySettings::of_udp()),
+        Some(number) => (number, ProxySettings::udp_defaults()),
         None => (
             word.strip_suffix("/tcp").unwrap_or(word),
             ProxySettings::default(),
@@ -133,7 +133,7 @@ fn port(word: &str) -> Result<(u16, ProxySettings), Failure> {
 fn policy(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let [name, algorithm] = [0, 1].map(|index| call.text(index).unwrap_or_default());
     let balancer = cx.get_mut::<Balancers>().find(name)?;
-    read(
+    parse_options(
         &["--algorithm", algorithm],
         &[SHARED_OPTIONS],
         &mut balancer.settings,
@@ -156,7 +156,7 @@ fn add(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResul
     let (name, address) = server(call)?;
     let mut weight = 1;
     let options = call.arguments.get(2..).unwrap_or_default();
-    read(options, &[BACKEND_OPTIONS], &mut weight)?;
+    parse_options(options, &[BACKEND_OPTIONS], &mut weight)?;
     let is_own = cx.get::<Network>().view().is_local_address(address.address);
     let balancer = cx.get_mut::<Balancers>().find(name)?;
     if is_own && address.port == balancer.port {

@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 use rayos_proxy::backend::BackendId;
-use rayos_proxy::group::digest_of_address;
+use rayos_proxy::group::hash_address;
 use rayos_socket::datagram::{DatagramSockets, SocketId};
 use rayos_socket::packet::Endpoint;
 
@@ -16,7 +16,7 @@ use rayos_socket::packet::Endpoint;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
-pub struct UdpFlows {
+pub(super) struct UdpFlows {
     all: Vec<Flow>,
     payload: Vec<u8>,
     high_water: usize,
@@ -37,7 +37,7 @@ struct Flow {
 }
 
 impl UdpFlows {
-    pub fn step(
+    pub(super) fn step(
         &mut self,
         now: Instant,
         balancers: &mut [Balancer],
@@ -92,7 +92,7 @@ impl UdpFlows {
         self.all.last_mut()
     }
 
-    pub fn next_deadline(&self) -> Option<Instant> {
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.all
             .iter()
             .flat_map(|it| [Some(it.expires_at), it.response_deadline])
@@ -100,7 +100,7 @@ impl UdpFlows {
             .min()
     }
 
-    pub fn usage(&self) -> Usage {
+    pub(super) fn usage(&self) -> Usage {
         usage!(UDP_FLOWS_MAX, used: self.all.len(), high_water: self.high_water, refused: self.evicted)
     }
 }
@@ -114,7 +114,7 @@ impl Flow {
     ) -> Option<Self> {
         balancer.counters.connections += 1;
         let (socket, group) = (datagrams.open()?, &mut balancer.group);
-        let Some(backend) = group.choose(now, digest_of_address(client.address), &[]) else {
+        let Some(backend) = group.choose(now, hash_address(client.address), &[]) else {
             datagrams.close(socket);
             return None;
         };

@@ -8,7 +8,7 @@ mod commands;
 mod flows;
 mod subsystem;
 
-pub use subsystem::ENTRY;
+pub(crate) use subsystem::ENTRY;
 
 use self::flows::UdpFlows;
 use crate::net::network::Network;
@@ -19,7 +19,7 @@ use alloc::vec::Vec;
 use rayos_base::failure::Failure;
 use rayos_base::time::{Duration, Instant};
 use rayos_proxy::backend::{AdminState, Backend, BackendId};
-use rayos_proxy::group::{BackendGroup, digest_of_address};
+use rayos_proxy::group::{BackendGroup, hash_address};
 use rayos_proxy::pipe::{Pipe, PipeState};
 use rayos_proxy::proxy_protocol::{self, ProxyHeader};
 use rayos_proxy::sessions::{self, ProxySessions, SessionPoll};
@@ -59,7 +59,7 @@ counters! {
     }
 }
 
-pub struct Balancer {
+pub(crate) struct Balancer {
     /// The balancer's id. It is never reused, even after the balancer is deleted.
     id: u32,
     pub name: Name,
@@ -74,7 +74,7 @@ pub struct Balancer {
 }
 
 #[derive(Default)]
-pub struct Balancers {
+pub(crate) struct Balancers {
     all: Vec<Balancer>,
     sessions: ProxySessions<Session>,
     flows: UdpFlows,
@@ -114,7 +114,7 @@ impl Balancers {
         settings.check_tls()?;
         let socket = settings
             .is_udp
-            .then(|| network.open_datagrams(port))
+            .then(|| network.open_udp_port(port))
             .transpose()?;
         if socket.is_none() {
             let opened = match settings.terminates_tls {
@@ -145,7 +145,7 @@ impl Balancers {
         let (now, port, socket) = (cx.now(), balancer.port, balancer.socket.take());
         cx.with(|network: &mut Network, cx| match socket {
             Some(socket) => {
-                network.close_datagrams(now, (&mut cx.machine, &mut cx.handlers), socket)
+                network.close_udp_port(now, (&mut cx.machine, &mut cx.handlers), socket)
             }
             None => network.close_service(&mut self.ports, port),
         });
@@ -208,7 +208,7 @@ impl Balancers {
     }
 }
 
-pub struct Session {
+pub(crate) struct Session {
     /// Id of the balancer.
     pub balancer: u32,
     client: StreamId,
@@ -251,8 +251,13 @@ impl sessions::Session for Session {
 }
 
 impl Session {
-    pub fn new(now: Instant, balancer: u32, client: StreamId, peer: Option<Endpoint>) -> Self {
-        let key = peer.map_or(0, |peer| digest_of_address(peer.address));
+    pub(crate) fn new(
+        now: Instant,
+        balancer: u32,
+        client: StreamId,
+        peer: Option<Endpoint>,
+    ) -> Self {
+        let key = peer.map_or(0, |peer| hash_address(peer.address));
         Self {
             balancer,
             client,
@@ -263,7 +268,7 @@ impl Session {
         }
     }
 
-    pub fn step(
+    pub(crate) fn step(
         &mut self,
         now: Instant,
         balancer: &mut Balancer,
@@ -435,7 +440,7 @@ impl Session {
     }
 
     /// Aborts both connections, discarding data in transit.
-    pub fn abort(&mut self, streams: &mut dyn Streams) -> SessionPoll {
+    pub(crate) fn abort(&mut self, streams: &mut dyn Streams) -> SessionPoll {
         if let Some(server) = sessions::Session::server(self) {
             streams.abort(server);
             streams.release(server);

@@ -6,14 +6,14 @@ use crate::net::network::Network;
 use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use rayos_base::fixed::Text;
-use rayos_base::measurement::{Value, Visit, emit};
+use rayos_base::measurement::{MeasurementVisitor, Value, emit};
 use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
 use rayos_proxy::BACKENDS_MAX;
 use rayos_proxy::backend::BackendState;
 use rayos_proxy::group::BackendGroup;
 
-pub const ENTRY: SubsystemEntry = SubsystemEntry {
+pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Network"],
     commands: &[super::commands::COMMANDS],
     limits: &[rayos_proxy::LIMITS, super::LIMITS],
@@ -88,7 +88,7 @@ impl Subsystem for Balancers {
         }
     }
 
-    fn visit_measurements(&self, cx: &KernelContext, visit: &mut Visit<'_>) {
+    fn visit_measurements(&self, cx: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
         let now = cx.now();
         for balancer in &self.all {
             let name = balancer.name.as_str();

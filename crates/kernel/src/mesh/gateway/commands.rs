@@ -6,7 +6,7 @@ use crate::mesh::overview;
 use crate::subsystem::*;
 use alloc::format;
 use alloc::string::{String, ToString};
-use rayos_base::options::{complete_options, read};
+use rayos_base::options::{complete_options, parse_options};
 use rayos_base::report::Report;
 use rayos_base::time::Duration;
 use rayos_http::Url;
@@ -14,7 +14,7 @@ use rayos_proxy::BACKENDS_MAX;
 use rayos_proxy::gateway::registry::{
     INSTANCE_OPTIONS, InstanceOptions, ROUTE_OPTIONS, TrafficSplit, parse_endpoint,
 };
-use rayos_proxy::gateway::routes::{MeshRoute, explain, join_pairs};
+use rayos_proxy::gateway::routes::{MeshRoute, explain_route, join_pairs};
 use rayos_proxy::gateway::{INSTANCES_MAX, MESH_PORT, ROUTES_MAX, SERVICES_MAX};
 use rayos_proxy::settings::{self, ProxySettings, SERVICE_OPTIONS, SHARED_OPTIONS};
 
@@ -27,7 +27,7 @@ const ROUTE: Argument = required("ROUTE", ArgumentKind::Text);
 const TARGET: Argument = required("TARGET", ArgumentKind::Text);
 const PERCENT: Argument = required("PERCENT", ArgumentKind::Number { min: 0, max: 100 });
 
-pub const COMMANDS: CommandTable = &[command(
+pub(super) const COMMANDS: CommandTable = &[command(
     Group::Network,
     "mesh",
     "route HTTP requests to services, the same way on every node",
@@ -162,12 +162,12 @@ fn explain_url(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(
     let word = call.text(0).unwrap_or_default();
     let url = Url::parse(word).map_err(|why| Failure::malformed(format_args!("{why}")))?;
     let headers = call.arguments.get(1..).unwrap_or_default();
-    explain(&cx.get::<Mesh>().gateway, cx.now(), &url, headers, report)
+    explain_route(&cx.get::<Mesh>().gateway, cx.now(), &url, headers, report)
 }
 
 fn register(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let field = instance(call)?;
-    read(
+    parse_options(
         options(call, 2),
         &[INSTANCE_OPTIONS],
         &mut InstanceOptions::default(),
@@ -195,7 +195,7 @@ fn deregister(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResu
 fn set(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let (name, options) = (name(call)?, options(call, 1));
     let choices = &[SHARED_OPTIONS, SERVICE_OPTIONS];
-    read(options, choices, &mut ProxySettings::of_service())?;
+    parse_options(options, choices, &mut ProxySettings::service_defaults())?;
     let field = format!("service {name}");
     write(
         &field,
@@ -207,7 +207,7 @@ fn set(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
 fn route(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let (name, options) = (name(call)?, options(call, 1));
     let mut route = MeshRoute::default();
-    read(options, &[ROUTE_OPTIONS], &mut route)?;
+    parse_options(options, &[ROUTE_OPTIONS], &mut route)?;
     if route.to.is_empty() {
         return Err(Failure::malformed(format_args!(
             "missing --to SERVICE=SHARE"

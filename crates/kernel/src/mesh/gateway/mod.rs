@@ -16,7 +16,7 @@ use alloc::vec::Vec;
 use core::net::IpAddr;
 use rayos_base::fixed::Text;
 use rayos_base::log::Level;
-use rayos_base::measurement::Visit;
+use rayos_base::measurement::MeasurementVisitor;
 use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 use rayos_dns::{DnsQuestion, DnsVerdict};
@@ -28,7 +28,7 @@ use rayos_proxy::group::BackendGroup;
 use rayos_socket::stream::{Alpn, SocketOwner};
 use rayos_tcp::ServicePorts;
 
-pub const ENTRY: SubsystemEntry = SubsystemEntry {
+pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Network", "Database"],
     commands: &[commands::COMMANDS],
     limits: &[rayos_proxy::gateway::LIMITS, rayos_http::http2::LIMITS],
@@ -47,7 +47,7 @@ const DNS_PORT: u16 = 53;
 const TTL_SECS: u32 = 5;
 
 /// Connects the gateway to this node's ports and to the services in the store.
-pub struct Mesh {
+pub(crate) struct Mesh {
     pub gateway: Gateway,
     names: NameServer,
     ports: ServicePorts,
@@ -164,7 +164,7 @@ impl Subsystem for Mesh {
         self.gateway.visit_usages(visit);
     }
 
-    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
         if self.is_open {
             self.names.counters.visit(&[], visit);
         }
@@ -194,20 +194,25 @@ counters! {
 }
 
 #[derive(Default)]
-pub struct NameServer {
+pub(crate) struct NameServer {
     socket: Option<UdpSocket>,
     pub counters: Counters,
 }
 
 impl NameServer {
-    pub fn open(&mut self, cx: &mut KernelContext) {
-        match cx.get_mut::<Network>().open_datagrams(DNS_PORT) {
+    pub(crate) fn open(&mut self, cx: &mut KernelContext) {
+        match cx.get_mut::<Network>().open_udp_port(DNS_PORT) {
             Ok(socket) => self.socket = Some(socket),
             Err(why) => cx.write_log(Level::Warn, "mesh", format_args!("cannot serve DNS: {why}")),
         }
     }
 
-    pub fn step(&mut self, registry: &MeshRegistry, network: &mut Network, cx: &mut KernelContext) {
+    pub(crate) fn step(
+        &mut self,
+        registry: &MeshRegistry,
+        network: &mut Network,
+        cx: &mut KernelContext,
+    ) {
         let Some(socket) = self.socket else { return };
         let now = cx.now();
         let outside = (&mut cx.machine as _, &mut *cx.handlers);
@@ -216,12 +221,12 @@ impl NameServer {
         });
     }
 
-    pub fn close(&mut self, cx: &mut KernelContext) {
+    pub(crate) fn close(&mut self, cx: &mut KernelContext) {
         let Some(socket) = self.socket.take() else {
             return;
         };
         cx.with(|network: &mut Network, cx| {
-            network.close_datagrams(cx.now(), (&mut cx.machine, &mut cx.handlers), socket);
+            network.close_udp_port(cx.now(), (&mut cx.machine, &mut cx.handlers), socket);
         });
     }
 

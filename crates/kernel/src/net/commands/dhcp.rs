@@ -12,7 +12,7 @@ use rayos_dhcp::{DhcpCommand, DhcpInterfaceView, DhcpMessageType, Lease};
 
 const INTERFACE: [Argument; 1] = [optional("INTERFACE", ArgumentKind::Text)];
 
-pub const COMMANDS: CommandTable = &[command(
+pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Network,
     "dhcp",
     "show and change DHCP leases",
@@ -120,7 +120,7 @@ fn send_command(
     cx.with(|network: &mut Network, cx| {
         let (nics, handlers) = (&mut cx.machine, &mut cx.handlers);
         let mut rx = network.stack.rx(&mut network.tcp, now, nics, handlers);
-        rx.command_dhcp(interface, command)
+        rx.run_dhcp_command(interface, command)
     })
 }
 

@@ -19,7 +19,7 @@ const NUMBER: ArgumentKind = ArgumentKind::Number {
     max: FIREWALL_RULES_MAX as u64,
 };
 
-pub const COMMANDS: CommandTable = &[command(
+pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Network,
     "firewall",
     "show and change which packets come in and go out",
@@ -105,7 +105,7 @@ fn flows(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
     if wanted.is_none() {
         report_flows(firewall, report);
         let mut table = report.table("most flows", columns![address flows]);
-        for (address, count) in firewall.flows().remotes().take(REMOTES_SHOWN) {
+        for (address, count) in firewall.flows().flows_per_remote().take(REMOTES_SHOWN) {
             table.row(cells! { format_args!("{address}"), count });
         }
     }
@@ -185,7 +185,7 @@ fn add(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResul
         .fields("")
         .value("added_as", number)
         .value("rule", format_args!("{}", new.rule));
-    let added = firewall_mut(cx).add(new.rule, new.number);
+    let added = firewall_mut(cx).add_rule(new.rule, new.number);
     added.map_err(|_| "the list of rules is full; remove one first")?;
     Ok(CommandOutcome::Done)
 }
@@ -201,7 +201,7 @@ fn remove(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRe
         .fields("")
         .value("removed", number)
         .value("rule", format_args!("{}", entry.rule));
-    firewall_mut(cx).remove(number);
+    firewall_mut(cx).remove_rule(number);
     Ok(CommandOutcome::Done)
 }
 
@@ -229,7 +229,7 @@ fn test(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
         // Default to an external interface, the common case.
         facts.interface = LOOPBACK + 1;
     }
-    let decision = firewall.explain(now, &facts);
+    let decision = firewall.dry_run(now, &facts);
     let mut fields = report.fields("");
     fields.text("verdict", decision.verdict.name());
     match decision.reason {

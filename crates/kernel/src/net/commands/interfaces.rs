@@ -9,7 +9,7 @@ use crate::subsystem::*;
 use rayos_base::report::Report;
 use rayos_base::report::Value;
 
-pub const COMMANDS: CommandTable = &[command(
+pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Network,
     "net",
     "show interfaces, routes, neighbours and sockets; ping, look names up, fetch",

@@ -5,7 +5,7 @@ use crate::net::network::Network;
 use crate::subsystem::*;
 use rayos_base::report::Report;
 
-pub const COMMANDS: CommandTable = &[extend_command(
+pub(crate) const COMMANDS: CommandTable = &[extend_command(
     "net",
     actions! {
         "mdns" [] "show the node's name in multicast DNS", READ_ONLY, read_only(show);

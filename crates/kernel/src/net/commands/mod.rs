@@ -1,17 +1,17 @@
 //! The command table of the network subsystem.
 
-pub mod dhcp;
-pub mod firewall;
-pub mod interfaces;
-pub mod mdns;
-pub mod quic;
-pub mod services;
-pub mod sockets;
+pub(crate) mod dhcp;
+pub(crate) mod firewall;
+pub(crate) mod interfaces;
+pub(crate) mod mdns;
+pub(crate) mod quic;
+pub(crate) mod services;
+pub(crate) mod sockets;
 
 use crate::subsystem::CommandTable;
 use core::fmt::{self, Display};
 
-pub const COMMANDS: &[CommandTable] = &[
+pub(super) const COMMANDS: &[CommandTable] = &[
     interfaces::COMMANDS,
     dhcp::COMMANDS,
     firewall::COMMANDS,

@@ -7,7 +7,7 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 use rayos_base::report::Report;
 
-pub const COMMANDS: CommandTable = &[extend_command(
+pub(crate) const COMMANDS: CommandTable = &[extend_command(
     "net",
     actions! {
         "quic" [] "show the ports and counters of QUIC and HTTP/3", READ_ONLY, read_only(show);

@@ -5,7 +5,7 @@ use crate::net::network::Network;
 use crate::subsystem::*;
 use rayos_base::report::{Report, Value};
 
-pub const COMMANDS: CommandTable = &[extend_command(
+pub(crate) const COMMANDS: CommandTable = &[extend_command(
     "net",
     actions! {
         "services" [] "show the test services and their counters", READ_ONLY, read_only(show);
@@ -14,7 +14,7 @@ pub const COMMANDS: CommandTable = &[extend_command(
     },
 )];
 
-pub const SERVICE_KEYWORDS: &[&str] = &["echo", "discard", "chargen", "off"];
+pub(crate) const SERVICE_KEYWORDS: &[&str] = &["echo", "discard", "chargen", "off"];
 
 const COLUMNS: &[&str] = columns![
     service port offered connections open refused received_bytes sent_bytes datagrams

@@ -9,7 +9,7 @@ use rayos_base::report::Report;
 use rayos_base::report::Value;
 use rayos_tcp::{ConnectionFilter, ConnectionView, Tcp, TcpState};
 
-pub const COMMANDS: CommandTable = &[extend_command(
+pub(crate) const COMMANDS: CommandTable = &[extend_command(
     "net",
     actions! {
         "sockets" [optional("ADDRESS[:PORT]", ArgumentKind::Text)] "show listening ports and connections",
@@ -145,7 +145,7 @@ fn close(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRes
         return Err(format_args!("no TCP connection from or to {word}").into());
     }
     report.fields("").value("closed", count);
-    cx.get_mut::<Network>().tcp_mut().kill(filter);
+    cx.get_mut::<Network>().tcp_mut().kill_matching(filter);
     Ok(CommandOutcome::Done)
 }
 

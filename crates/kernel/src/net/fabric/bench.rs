@@ -5,7 +5,7 @@ use super::headers::{FrameHeaders, Mac};
 use super::packet::{FabricPacket, FabricPool};
 use super::path::{BATCH_FRAMES, DataPath};
 use super::queues::Dequeued;
-use super::rewrite::{set_macs, write_datagram_head};
+use super::rewrite::{set_macs, write_datagram_headers};
 use super::switch::{NetworkState, PortKind, PortPeer, Switch, SwitchPort};
 use crate::net::network::{Network, Nics};
 use crate::subsystem::KernelContext;
@@ -146,7 +146,11 @@ fn time_steps(
 }
 
 /// Returns `None` if the frames cannot be allocated.
-pub fn run(network: &mut Network, cx: &mut KernelContext, report: &mut Report) -> Option<()> {
+pub(super) fn run(
+    network: &mut Network,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Option<()> {
     let (mut pool, mut nics) = (FabricPool::default(), LoopbackNic::default());
     // RFC 2544 reserves these addresses.
     let end = |host, port| SocketAddrV4::new(Ipv4Addr::new(198, 18, 0, host), port);
@@ -154,7 +158,7 @@ pub fn run(network: &mut Network, cx: &mut KernelContext, report: &mut Report) -
         .extend((0..BATCH_FRAMES as u16).map_while(|flow| {
             let mut frame = pool.take(FRAME_BYTES)?;
             set_macs(frame.bytes_mut(), SENDER, RECEIVER);
-            write_datagram_head(frame.bytes_mut(), end(1, 1024 + flow), end(2, 9));
+            write_datagram_headers(frame.bytes_mut(), end(1, 1024 + flow), end(2, 9));
             Some(frame)
         }));
     let measured = (nics.ready.len() == BATCH_FRAMES).then(|| {

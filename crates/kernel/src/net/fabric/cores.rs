@@ -33,7 +33,7 @@ struct Shared {
 }
 
 /// A handle to a forwarding thread, which exits when the handle is dropped.
-pub struct ForwardingCore {
+pub(super) struct ForwardingCore {
     shared: Arc<Shared>,
     config: FastPathConfig,
     /// Number of frames that the core had sent at the last sweep.
@@ -44,7 +44,7 @@ pub struct ForwardingCore {
 
 impl ForwardingCore {
     /// Starts a forwarding thread. `rank` is its index among the forwarding cores.
-    pub fn start(
+    pub(super) fn start(
         machine: &mut dyn Machine,
         rank: usize,
         flows: FlowCache,
@@ -71,21 +71,21 @@ impl ForwardingCore {
         result
     }
 
-    pub fn assign_queues(&self, nic: usize, pair: QueuePair) {
+    pub(super) fn assign_queues(&self, nic: usize, pair: QueuePair) {
         self.with(|it| it.pairs[nic] = Some(pair));
     }
 
     /// The NICs on which this core has a queue pair.
-    pub fn nics(&self) -> impl Iterator<Item = usize> {
+    pub(super) fn nics(&self) -> impl Iterator<Item = usize> {
         let has = self.with(|it| it.pairs.each_ref().map(Option::is_some));
         (0..NIC_COUNT).filter(move |nic| has[*nic])
     }
 
-    pub fn forwarded(&self) -> u64 {
+    pub(super) fn forwarded(&self) -> u64 {
         self.forwarded + self.with(|it| it.counters.sent.iter().sum::<u64>())
     }
 
-    pub fn flows(&self) -> Vec<CachedFlow> {
+    pub(super) fn flows(&self) -> Vec<CachedFlow> {
         self.with(|it| it.flows.entries.clone())
     }
 }
@@ -208,7 +208,7 @@ impl DataPath<'_> {
                 .extract_if(.., |it| it.1 == FastPathMiss::NoVerdict);
             retry.extend(later.map(|it| it.0));
             core.retry = retry;
-            done.into_iter().for_each(|it| core.release(it));
+            done.into_iter().for_each(|it| core.release_packet(it));
         });
         self.flush();
     }
@@ -246,7 +246,7 @@ impl DataPath<'_> {
 
 /// A core's snapshot of the NIC configuration.
 #[derive(Clone, Copy, Default)]
-pub struct FastPathConfig {
+pub(super) struct FastPathConfig {
     /// Each NIC's egress settings. `None` means that it is down or shaped, so the control loop must send its frames.
     pub egress: [Option<EgressConfig>; NIC_COUNT],
     pub ingress: [IngressMode; NIC_COUNT],
@@ -255,13 +255,13 @@ pub struct FastPathConfig {
 }
 
 #[derive(Clone, Copy)]
-pub struct EgressConfig {
+pub(super) struct EgressConfig {
     pub untagged: Option<u16>,
     pub capabilities: PortCapabilities,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub enum IngressMode {
+pub(super) enum IngressMode {
     /// The control loop must see each frame.
     #[default]
     SlowPath,
@@ -273,7 +273,7 @@ pub enum IngressMode {
 impl FastPathConfig {
     /// The egress NIC, if a core can apply this verdict.
     #[inline]
-    pub fn egress_nic(&self, verdict: &FlowVerdict) -> Option<usize> {
+    pub(super) fn egress_nic(&self, verdict: &FlowVerdict) -> Option<usize> {
         let nic = match verdict.action {
             FlowAction::Port(to) => to.index(),
             FlowAction::Wire(nic) => nic.into(),
@@ -305,7 +305,7 @@ impl EgressConfig {
 
 /// Why a frame waits for the control loop.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum FastPathMiss {
+pub(super) enum FastPathMiss {
     NoVerdict,
     /// The core cannot send this frame, whatever the verdict.
     Unsupported,
@@ -313,13 +313,13 @@ pub enum FastPathMiss {
 
 /// Frames per NIC since the control loop last collected the counts.
 #[derive(Default)]
-pub struct FastPathCounters {
+pub(super) struct FastPathCounters {
     pub received: [u64; NIC_COUNT],
     pub sent: [u64; NIC_COUNT],
     pub dropped: [u64; NIC_COUNT],
 }
 
-pub struct FastPath {
+pub(super) struct FastPath {
     pub pairs: [Option<QueuePair>; NIC_COUNT],
     pub config: FastPathConfig,
     pub flows: FlowCache,
@@ -332,7 +332,7 @@ pub struct FastPath {
 }
 
 impl FastPath {
-    pub fn new(flows: FlowCache) -> Self {
+    pub(super) fn new(flows: FlowCache) -> Self {
         Self {
             pairs: Default::default(),
             config: FastPathConfig::default(),
@@ -345,7 +345,7 @@ impl FastPath {
         }
     }
 
-    pub fn poll_round(&mut self, clock: &dyn Fn() -> Instant) {
+    pub(super) fn poll_round(&mut self, clock: &dyn Fn() -> Instant) {
         let (now, mut batch) = (clock(), take(&mut self.retry));
         for nic in 0..NIC_COUNT {
             if let Some(pair) = self.pairs[nic]
@@ -456,7 +456,7 @@ impl FastPath {
     }
 
     /// Queues the buffer of a packet that the control loop has finished with for return to its NIC.
-    pub fn release(&mut self, packet: FabricPacket) {
+    pub(super) fn release_packet(&mut self, packet: FabricPacket) {
         self.returned.push((packet.owner, packet.frame));
     }
 
@@ -475,7 +475,7 @@ impl Drop for FastPath {
         let missed = take(&mut self.missed).into_iter().map(|it| it.0);
         missed
             .chain(take(&mut self.retry))
-            .for_each(|it| self.release(it));
+            .for_each(|it| self.release_packet(it));
         self.recycle_returned();
     }
 }

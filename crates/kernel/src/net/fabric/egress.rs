@@ -4,7 +4,7 @@
 //! NIC has lent all that it may, the longest queue drops its oldest packet.
 
 use super::headers::{
-    ETHERNET_BYTES, FrameHeaders, IPV4, IPV6, Mac, TAG_BYTES, VLAN_TAG, array_at, word_at,
+    ETHERNET_BYTES, FrameHeaders, IPV4, IPV6, Mac, TAG_BYTES, VLAN_TAG, array_at, be16_at,
 };
 use super::packet::{FabricPacket, tcp_payload_start};
 use super::path::{DataPath, FabricDrop};
@@ -81,7 +81,7 @@ impl DataPath<'_> {
         }
         if excess > 0
             && (excess > usize::from(TAG_BYTES)
-                || word_at(packet.frame.bytes(), 12) != Some(VLAN_TAG))
+                || be16_at(packet.frame.bytes(), 12) != Some(VLAN_TAG))
         {
             return self.drop_packet(index, packet, FabricDrop::TooLarge);
         }
@@ -133,7 +133,7 @@ impl DataPath<'_> {
         let (head, payload) = bytes.split_at_checked(tcp_payload_start(bytes, tcp))?;
         let size = usize::from(segment_bytes.max(SEGMENT_BYTES_MIN));
         for (number, chunk) in payload.chunks(size).enumerate() {
-            let Some(mut segment) = self.packet_of(head, chunk) else {
+            let Some(mut segment) = self.packet_from_parts(head, chunk) else {
                 break;
             };
             let bytes = segment.frame.bytes_mut();
@@ -144,7 +144,7 @@ impl DataPath<'_> {
                     first.wrapping_add(number as u16)
                 });
             } else {
-                rewrite::put_word(bytes, ip + 4, (length - IPV6_HEADER_BYTES) as u16);
+                rewrite::put_be16(bytes, ip + 4, (length - IPV6_HEADER_BYTES) as u16);
             }
             segmentation::adjust_header(
                 &mut bytes[tcp..],
@@ -189,7 +189,10 @@ impl DataPath<'_> {
             let is_evictable = |it: &FabricPacket| may_lend || it.owner == owner;
             match ports
                 .filter_map(|(port, it)| {
-                    Some((it.queues.longest(&self.fabric.store, is_evictable)?, port))
+                    Some((
+                        it.queues.longest_queue(&self.fabric.store, is_evictable)?,
+                        port,
+                    ))
                 })
                 .max()
             {
@@ -219,7 +222,7 @@ impl DataPath<'_> {
     pub(super) fn drop_queued(&mut self, index: usize) {
         while let Some((_, queue)) = self.fabric.ports[index]
             .queues
-            .longest(&self.fabric.store, |_| true)
+            .longest_queue(&self.fabric.store, |_| true)
         {
             self.evict(index, queue, FabricDrop::Blocked);
         }
@@ -249,7 +252,7 @@ impl DataPath<'_> {
         let port = &fabric.ports[index];
         match (port.kind, port.network, port.mac) {
             // A workload must not become the node's IPv6 router.
-            (PortKind::Gateway, ..) if word_at(packet.frame.bytes(), 12) == Some(IPV6) => {
+            (PortKind::Gateway, ..) if be16_at(packet.frame.bytes(), 12) == Some(IPV6) => {
                 self.recycle(packet)
             }
             (PortKind::Gateway, Some(network), _) => {

@@ -16,7 +16,7 @@ use alloc::vec::Vec;
 use core::net::SocketAddrV4;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
-use rayos_firewall::{SeededHash, Tuple};
+use rayos_firewall::{PacketTuple, SeededHash};
 use rayos_socket::packet::Direction;
 
 const VERDICT_TTL: Duration = Duration::from_secs(1);
@@ -26,24 +26,24 @@ const NO_SLOT: u16 = u16::MAX;
 
 /// A packet's flow hash, and its cache slot if the flow is cached.
 #[derive(Clone, Copy)]
-pub struct FlowTag {
+pub(super) struct FlowTag {
     pub hash: u32,
     slot: u16,
 }
 
 impl FlowTag {
-    pub const NONE: Self = Self {
+    pub(super) const NONE: Self = Self {
         hash: 0,
         slot: NO_SLOT,
     };
 
-    pub const fn is_cached(self) -> bool {
+    pub(super) const fn is_cached(self) -> bool {
         self.slot != NO_SLOT
     }
 }
 
 #[derive(Clone)]
-pub struct CachedFlow {
+pub(super) struct CachedFlow {
     pub key: FrameKey,
     hash: u32,
     next: u16,
@@ -59,7 +59,7 @@ pub struct CachedFlow {
     pub max_latency: Duration,
 }
 
-pub struct FlowCache {
+pub(super) struct FlowCache {
     pub seed: SeededHash,
     buckets: Vec<u16>,
     pub entries: Vec<CachedFlow>,
@@ -69,7 +69,7 @@ pub struct FlowCache {
 }
 
 impl FlowCache {
-    pub fn new(seed: SeededHash) -> Self {
+    pub(super) fn new(seed: SeededHash) -> Self {
         Self {
             seed,
             buckets: alloc::vec![NO_SLOT; BUCKETS],
@@ -79,23 +79,23 @@ impl FlowCache {
         }
     }
 
-    pub const fn invalidate(&mut self) {
+    pub(super) const fn invalidate(&mut self) {
         self.epoch += 1;
     }
 
-    pub const fn epoch(&self) -> u64 {
+    pub(super) const fn epoch(&self) -> u64 {
         self.epoch
     }
 
     /// Returns the flow's cached verdict if it is still valid. Does not count a packet.
     #[inline]
-    pub fn verdict(&self, now: Instant, tag: FlowTag) -> Option<&FlowVerdict> {
+    pub(super) fn verdict(&self, now: Instant, tag: FlowTag) -> Option<&FlowVerdict> {
         let flow = self.entries.get(usize::from(tag.slot))?;
         (flow.epoch == self.epoch && now < flow.expires_at).then_some(&flow.verdict)
     }
 
     #[inline]
-    pub fn find(&self, key: &FrameKey) -> FlowTag {
+    pub(super) fn find(&self, key: &FrameKey) -> FlowTag {
         let hash = key.hash(self.seed);
         let mut slot = self.buckets[hash as usize % BUCKETS];
         while let Some(flow) = self.entries.get(usize::from(slot))
@@ -108,7 +108,12 @@ impl FlowCache {
 
     /// Counts a packet; returns the verdict if it still holds.
     #[inline]
-    pub fn on_packet(&mut self, now: Instant, tag: FlowTag, bytes: usize) -> Option<&FlowVerdict> {
+    pub(super) fn on_packet(
+        &mut self,
+        now: Instant,
+        tag: FlowTag,
+        bytes: usize,
+    ) -> Option<&FlowVerdict> {
         let flow = self.entries.get_mut(usize::from(tag.slot))?;
         flow.packets += 1;
         flow.bytes += bytes as u64;
@@ -117,7 +122,7 @@ impl FlowCache {
     }
 
     #[inline]
-    pub fn on_sent(&mut self, tag: FlowTag, latency: Duration) {
+    pub(super) fn on_sent(&mut self, tag: FlowTag, latency: Duration) {
         if let Some(flow) = self
             .entries
             .get_mut(usize::from(tag.slot))
@@ -130,7 +135,7 @@ impl FlowCache {
     }
 
     /// Caches a verdict if a slot is available. A new entry counts one packet, unless `bytes` is 0.
-    pub fn insert(
+    pub(super) fn insert(
         &mut self,
         now: Instant,
         tag: &mut FlowTag,
@@ -192,7 +197,7 @@ impl FlowCache {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum FlowAction {
+pub(super) enum FlowAction {
     Drop(FabricDrop),
     /// Send on a switch port.
     Port(PortPeer),
@@ -211,7 +216,7 @@ pub enum FlowAction {
 }
 
 #[derive(Clone, Copy)]
-pub struct FlowVerdict {
+pub(super) struct FlowVerdict {
     pub action: FlowAction,
     /// The egress VLAN; 0 if the frame crosses no switch.
     pub vlan: u16,
@@ -227,7 +232,7 @@ pub struct FlowVerdict {
 
 impl DataPath<'_> {
     #[inline(never)]
-    pub(super) fn decide(
+    pub(super) fn compute_verdict(
         &mut self,
         headers: &FrameHeaders,
         packet: &mut FabricPacket,
@@ -283,7 +288,7 @@ impl DataPath<'_> {
             .filter(|_| key.vlan == 0)
         {
             Some(interface) if self.is_tunnelled(interface, key) => {
-                self.check_firewall(tuple_of(key, interface), packet)?;
+                self.check_firewall(firewall_tuple_of(key, interface), packet)?;
                 Ok(FlowAction::Decapsulate)
             }
             Some(interface) if key.ether_type == IPV4 => {
@@ -323,7 +328,10 @@ impl DataPath<'_> {
             }
             let gateway = self.fabric.switches[network].gateway.as_ref();
             let interface = self.interface_of(from).or(gateway.map(|it| it.interface));
-            self.check_firewall(tuple_of(key, interface.unwrap_or(usize::MAX)), packet)?;
+            self.check_firewall(
+                firewall_tuple_of(key, interface.unwrap_or(usize::MAX)),
+                packet,
+            )?;
         }
         self.switch(network, from, key.to, verdict)
     }
@@ -451,7 +459,7 @@ impl DataPath<'_> {
 
     pub(super) fn check_firewall(
         &mut self,
-        tuple: Option<Tuple>,
+        tuple: Option<PacketTuple>,
         packet: &FabricPacket,
     ) -> Result<(), FabricDrop> {
         let firewall = &mut self.rx.tx.stack.firewall;
@@ -461,8 +469,8 @@ impl DataPath<'_> {
 }
 
 /// The firewall tuple of an IP packet that arrives on `interface`.
-pub fn tuple_of(key: &FrameKey, interface: usize) -> Option<Tuple> {
-    key.addresses().map(|[source, destination]| Tuple {
+pub(super) fn firewall_tuple_of(key: &FrameKey, interface: usize) -> Option<PacketTuple> {
+    key.addresses().map(|[source, destination]| PacketTuple {
         direction: Direction::In,
         interface,
         tenant: Tenant::KERNEL,

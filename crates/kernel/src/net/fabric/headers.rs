@@ -10,19 +10,19 @@ use rayos_base::network_port::Frame;
 use rayos_firewall::SeededHash;
 use rayos_socket::packet::protocol::{ICMP, TCP, UDP};
 
-pub const IPV4: u16 = 0x0800;
-pub const IPV6: u16 = 0x86dd;
-pub const VLAN_TAG: u16 = 0x8100;
+pub(super) const IPV4: u16 = 0x0800;
+pub(super) const IPV6: u16 = 0x86dd;
+pub(super) const VLAN_TAG: u16 = 0x8100;
 const SERVICE_TAG: u16 = 0x88a8;
-pub const ETHERNET_BYTES: usize = 14;
-pub const TAG_BYTES: u8 = 4;
-pub const UDP_BYTES: usize = 8;
+pub(super) const ETHERNET_BYTES: usize = 14;
+pub(super) const TAG_BYTES: u8 = 4;
+pub(super) const UDP_BYTES: usize = 8;
 
-pub const FIN: u8 = 1;
-pub const SYN: u8 = 2;
-pub const RST: u8 = 4;
-pub const ECHO_REPLY: u8 = 0;
-pub const ECHO_REQUEST: u8 = 8;
+pub(super) const FIN: u8 = 1;
+pub(super) const SYN: u8 = 2;
+pub(super) const RST: u8 = 4;
+pub(super) const ECHO_REPLY: u8 = 0;
+pub(super) const ECHO_REQUEST: u8 = 8;
 
 /// A hardware address, in the lower 48 bits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -55,7 +55,7 @@ impl fmt::Display for Mac {
 
 /// The header fields that identify a flow.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
-pub struct FrameKey {
+pub(super) struct FrameKey {
     /// The source and destination ports. The ICMP identifier acts as source port in an echo request and as destination
     /// port in a reply.
     pub ports: [u16; 2],
@@ -74,7 +74,7 @@ pub struct FrameKey {
 
 impl FrameKey {
     #[inline]
-    pub fn hash(&self, seed: SeededHash) -> u32 {
+    pub(super) fn hash(&self, seed: SeededHash) -> u32 {
         let fold = |address: u128| address as u64 ^ (address >> 64) as u64;
         let rest = u64::from(self.vlan) << 24
             | u64::from(self.origin.port) << 16
@@ -89,7 +89,7 @@ impl FrameKey {
     }
 
     /// Source and destination of an IP packet.
-    pub fn addresses(&self) -> Option<[IpAddr; 2]> {
+    pub(super) fn addresses(&self) -> Option<[IpAddr; 2]> {
         let both = [self.source, self.destination];
         match self.ether_type {
             IPV4 => Some(both.map(|it| Ipv4Addr::from_bits(it as u32).into())),
@@ -99,7 +99,7 @@ impl FrameKey {
     }
 
     /// Returns the frame's NAT tuple, which is meaningful only for IPv4.
-    pub fn tuple(&self) -> NatTuple {
+    pub(super) fn tuple(&self) -> NatTuple {
         let end = |address: u128, port| SocketAddrV4::new((address as u32).into(), port);
         NatTuple {
             protocol: self.protocol,
@@ -109,7 +109,7 @@ impl FrameKey {
     }
 
     /// The destination port of an unfragmented UDP datagram over IPv4.
-    pub fn udp_port(&self) -> Option<u16> {
+    pub(super) fn udp_port(&self) -> Option<u16> {
         (self.ether_type == IPV4 && self.protocol == UDP && !self.is_fragment)
             .then_some(self.ports[1])
     }
@@ -117,7 +117,7 @@ impl FrameKey {
 
 /// Parsed headers. Invariant: the frame holds the IP header and the fixed part of any TCP, UDP or ICMP header.
 #[derive(Default)]
-pub struct FrameHeaders {
+pub(super) struct FrameHeaders {
     pub key: FrameKey,
     /// Offsets of the IP header, the transport header and the end of the packet.
     pub ip: usize,
@@ -130,19 +130,19 @@ pub struct FrameHeaders {
 }
 
 #[inline]
-pub fn word_at(bytes: &[u8], at: usize) -> Option<u16> {
+pub(super) fn be16_at(bytes: &[u8], at: usize) -> Option<u16> {
     array_at(bytes, at).map(u16::from_be_bytes)
 }
 
 #[inline]
-pub fn array_at<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
+pub(super) fn array_at<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
     bytes.get(at..)?.first_chunk().copied()
 }
 
 impl FrameHeaders {
     /// Parses `frame` into default-initialised headers.
     #[inline]
-    pub fn read(&mut self, origin: PortPeer, frame: &Frame) -> Result<(), FabricDrop> {
+    pub(super) fn read(&mut self, origin: PortPeer, frame: &Frame) -> Result<(), FabricDrop> {
         self.key.origin = origin;
         self.read_ethernet(frame.bytes())
             .ok_or(FabricDrop::Malformed)?;
@@ -168,8 +168,8 @@ impl FrameHeaders {
         (self.key.from, self.key.ether_type) = (Mac(rest >> 16), rest as u16);
         self.ip = ETHERNET_BYTES;
         if self.key.ether_type == VLAN_TAG {
-            self.key.vlan = word_at(bytes, 14)? & 0xfff;
-            self.key.ether_type = word_at(bytes, 16)?;
+            self.key.vlan = be16_at(bytes, 14)? & 0xfff;
+            self.key.ether_type = be16_at(bytes, 16)?;
             self.ip += usize::from(TAG_BYTES);
         }
         let is_first = match self.key.ether_type {
@@ -190,8 +190,8 @@ impl FrameHeaders {
     fn read_ipv4(&mut self, bytes: &[u8]) -> Option<bool> {
         let ip: &[u8; 20] = bytes.get(self.ip..)?.first_chunk()?;
         self.transport = self.ip + usize::from(ip[0] & 0xf) * 4;
-        self.end = self.ip + usize::from(word_at(ip, 2)?);
-        let (key, fragment) = (&mut self.key, word_at(ip, 6)?);
+        self.end = self.ip + usize::from(be16_at(ip, 2)?);
+        let (key, fragment) = (&mut self.key, be16_at(ip, 6)?);
         (key.dscp, key.protocol, key.is_fragment) = (ip[1] >> 2, ip[9], fragment & 0x3fff != 0);
         key.source = u32::from_be_bytes(array_at(ip, 12)?).into();
         key.destination = u32::from_be_bytes(array_at(ip, 16)?).into();
@@ -203,7 +203,7 @@ impl FrameHeaders {
         let header = IpHeader::parse(ip).ok().filter(IpHeader::is_ipv6)?;
         (self.transport, self.end) = (self.ip + header.payload_start, self.ip + header.end);
         let key = &mut self.key;
-        key.dscp = (word_at(ip, 0)? >> 6) as u8 & 0x3f;
+        key.dscp = (be16_at(ip, 0)? >> 6) as u8 & 0x3f;
         (key.protocol, key.is_fragment) = (header.protocol, header.fragment.is_some());
         key.source = u128::from_be_bytes(array_at(ip, 8)?);
         key.destination = u128::from_be_bytes(array_at(ip, 24)?);
@@ -219,13 +219,13 @@ impl FrameHeaders {
         if self.key.protocol == ICMP {
             self.flags = head[0];
             match self.flags {
-                ECHO_REQUEST => self.key.ports[0] = word_at(head, 4)?,
-                ECHO_REPLY => self.key.ports[1] = word_at(head, 4)?,
+                ECHO_REQUEST => self.key.ports[0] = be16_at(head, 4)?,
+                ECHO_REPLY => self.key.ports[1] = be16_at(head, 4)?,
                 _ => self.bypasses_cache = true,
             }
             return Some(());
         }
-        self.key.ports = [word_at(head, 0)?, word_at(head, 2)?];
+        self.key.ports = [be16_at(head, 0)?, be16_at(head, 2)?];
         if self.key.protocol == TCP {
             self.flags = payload.first_chunk::<20>()?[13];
             self.bypasses_cache = self.flags & (FIN | SYN | RST) != 0;
@@ -234,7 +234,7 @@ impl FrameHeaders {
     }
 
     /// The payload after the UDP or ICMP header.
-    pub fn datagram<'a>(&self, frame: &'a Frame) -> &'a [u8] {
+    pub(super) fn datagram<'a>(&self, frame: &'a Frame) -> &'a [u8] {
         frame
             .bytes()
             .get(self.transport + UDP_BYTES..self.end)

@@ -15,7 +15,7 @@ use rayos_base::digest::sha256;
 use rayos_base::time::{Duration, Instant};
 use smoltcp::wire::DhcpPacket;
 
-pub const SERVER_PORT: u16 = 67;
+pub(super) const SERVER_PORT: u16 = 67;
 const LEASE_SECONDS: u32 = 3600;
 const OFFER_TIMEOUT: Duration = Duration::from_secs(10);
 const COOKIE: [u8; 4] = [99, 130, 83, 99];
@@ -41,7 +41,7 @@ const MESSAGE_TYPE: u8 = 53;
 const SERVER_ID: u8 = 54;
 const END: u8 = 255;
 
-pub struct ServerLease {
+pub(super) struct ServerLease {
     /// The client's MAC address, or zero if a client has declined the IP address.
     pub mac: Mac,
     /// The host name; may be empty.
@@ -50,7 +50,7 @@ pub struct ServerLease {
     pub expires: Instant,
 }
 
-pub struct LeasePool {
+pub(super) struct LeasePool {
     server: Ipv4Addr,
     range: Range<u32>,
     /// The encoded options sent to every client.
@@ -65,7 +65,7 @@ fn add_option(message: &mut Vec<u8>, kind: u8, data: &[u8]) {
 
 impl LeasePool {
     /// Leases addresses from the `block`th /24 of the server's subnet.
-    pub fn new(server: Ipv4Addr, length: u8, block: u8, network: &str, mtu: usize) -> Self {
+    pub(super) fn new(server: Ipv4Addr, length: u8, block: u8, network: &str, mtu: usize) -> Self {
         let hosts = u32::MAX >> length;
         let first = (server.to_bits() & !hosts) + (u32::from(block) << 8);
         let mut options = Vec::new();
@@ -87,26 +87,26 @@ impl LeasePool {
         }
     }
 
-    pub fn has_containers(&self) -> bool {
+    pub(super) fn has_containers(&self) -> bool {
         self.entries
             .values()
             .any(|it| it.expires == Instant::FAR_FUTURE)
     }
 
-    pub fn of(&self, mac: Mac) -> Option<(Ipv4Addr, &ServerLease)> {
+    pub(super) fn lease_of(&self, mac: Mac) -> Option<(Ipv4Addr, &ServerLease)> {
         self.entries
             .iter()
             .find(|(_, it)| it.mac == mac)
             .map(|(address, it)| (*address, it))
     }
 
-    pub fn find(&self, name: &str) -> Option<Ipv4Addr> {
+    pub(super) fn find_by_name(&self, name: &str) -> Option<Ipv4Addr> {
         let mut leases = self.entries.iter();
         leases.find_map(|(address, it)| it.name.eq_ignore_ascii_case(name).then_some(*address))
     }
 
     /// Returns the destination and the reply, if any. `workload` overrides the client's host name option.
-    pub fn respond(
+    pub(super) fn respond(
         &mut self,
         now: Instant,
         from: Mac,
@@ -129,7 +129,7 @@ impl LeasePool {
         let address_in = |kind| array_at::<4>(option(kind)?, 0).map(Ipv4Addr::from);
         let current = Some(packet.client_ip()).filter(|it| !it.is_unspecified());
         let requested = address_in(REQUESTED_ADDRESS).or(current);
-        let known = self.of(from).map(|(address, _)| address);
+        let known = self.lease_of(from).map(|(address, _)| address);
         let address = known
             .or_else(|| self.free_address(requested, workload.is_some()))
             .ok_or(FabricDrop::LeasesFull)?;
@@ -174,19 +174,19 @@ impl LeasePool {
     }
 
     /// Restores a saved lease for a full term, since its host may use it for that long.
-    pub fn restore(&mut self, now: Instant, address: Ipv4Addr, mac: Mac) {
+    pub(super) fn restore(&mut self, now: Instant, address: Ipv4Addr, mac: Mac) {
         if self.range.contains(&address.to_bits()) {
             self.bind(now, address, mac, None, None);
         }
     }
 
     /// Reserves a permanent lease for a container.
-    pub fn reserve(&mut self, now: Instant, name: &str) -> Option<Ipv4Addr> {
+    pub(super) fn reserve(&mut self, now: Instant, name: &str) -> Option<Ipv4Addr> {
         // Derive a MAC address from the name. It is stable across restarts, and multicast so that no client has it.
         let [a, b, c, d, e, ..] = sha256(&[name.as_bytes()]);
         let mac = Mac::of([3, a, b, c, d, e]);
         let address = self
-            .of(mac)
+            .lease_of(mac)
             .map(|it| it.0)
             .or_else(|| self.free_address(None, true))?;
         self.bind(now, address, mac, Some(name), None);
@@ -217,12 +217,12 @@ impl LeasePool {
     ) {
         self.entries.remove(&address);
         if let Some(other) = workload
-            .and_then(|it| self.find(it))
+            .and_then(|it| self.find_by_name(it))
             .and_then(|it| self.entries.get_mut(&it))
         {
             other.name.clear();
         }
-        let claimed = claimed.filter(|it| is_label(it) && self.find(it).is_none());
+        let claimed = claimed.filter(|it| is_label(it) && self.find_by_name(it).is_none());
         let lease = ServerLease {
             mac,
             name: workload.or(claimed).unwrap_or_default().into(),

@@ -24,7 +24,7 @@ mod setup;
 pub mod spanning_tree;
 mod subsystem;
 mod switch;
-pub mod tunnel;
+pub(crate) mod tunnel;
 
 pub use packet::FabricHandoff;
 pub use queues::PORT_QUEUES;
@@ -35,7 +35,7 @@ use core::net::Ipv4Addr;
 use flows::FlowCache;
 use packet::{FabricPacket, PacketStore};
 use path::FabricDrop;
-use rayos_base::measurement::{Visit, emit_counters};
+use rayos_base::measurement::{MeasurementVisitor, emit_counters};
 use rayos_base::network_port::Frame;
 use rayos_base::time::{Clock, Instant};
 use rayos_firewall::SeededHash;
@@ -204,7 +204,7 @@ impl Fabric {
             .zip(self.drops)
     }
 
-    pub(super) fn visit_measurements(&self, visit: &mut Visit<'_>) {
+    pub(super) fn visit_measurements(&self, visit: &mut MeasurementVisitor<'_>) {
         self.counters.visit(&[], visit);
         let dropped = ("netio_dropped", "Frames that the data path has dropped.");
         emit_counters(dropped, "reason", self.drops(), visit);

@@ -1,6 +1,6 @@
 //! A network's name server: `HOST` and `HOST.NETWORK.internal` (RFC 1035).
 
-use super::headers::word_at;
+use super::headers::be16_at;
 use alloc::vec::Vec;
 use core::net::Ipv4Addr;
 
@@ -32,7 +32,7 @@ pub struct NameQuery<'a> {
 
 impl<'a> NameQuery<'a> {
     pub fn parse(message: &'a [u8]) -> Option<Self> {
-        if word_at(message, 2)? & 0xf800 != 0 || word_at(message, 4)? != 1 {
+        if be16_at(message, 2)? & 0xf800 != 0 || be16_at(message, 4)? != 1 {
             return None;
         }
         let (mut labels, mut at) = (Vec::new(), HEADER_BYTES);

@@ -19,7 +19,7 @@ const SIZES: [(usize, usize); 2] = [
     (68 << 10, LARGE_BUFFERS),
 ];
 
-pub struct FabricPacket {
+pub(super) struct FabricPacket {
     pub frame: Frame,
     /// The NIC or pool that owns the buffer.
     pub owner: u8,
@@ -28,7 +28,7 @@ pub struct FabricPacket {
 
 /// Metadata that copies and segments of a packet inherit.
 #[derive(Clone, Copy)]
-pub struct PacketMetadata {
+pub(super) struct PacketMetadata {
     /// The egress queue.
     pub queue: u8,
     /// The destination peer, if the packet leaves through a tunnel.
@@ -42,7 +42,7 @@ pub struct PacketMetadata {
 
 impl FabricPacket {
     #[inline]
-    pub const fn new(owner: usize, frame: Frame) -> Self {
+    pub(super) const fn new(owner: usize, frame: Frame) -> Self {
         let metadata = PacketMetadata {
             queue: TrafficClass::Standard.queue(),
             peer: 0,
@@ -59,7 +59,7 @@ impl FabricPacket {
 
     /// The size of the largest frame after segmentation.
     #[inline]
-    pub fn wire_bytes(&self) -> usize {
+    pub(super) fn wire_bytes(&self) -> usize {
         let Offload::Segments {
             start,
             segment_bytes,
@@ -73,7 +73,7 @@ impl FabricPacket {
     }
 
     /// Converts the packet for the stack. A checksum that is still pending counts as trusted.
-    pub fn into_buffer(mut self) -> PacketBuffer {
+    pub(super) fn into_buffer(mut self) -> PacketBuffer {
         if self.frame.pending != Offload::None {
             self.frame.checksums = ChecksumStatus::Trusted;
         }
@@ -82,7 +82,7 @@ impl FabricPacket {
 }
 
 /// Returns the offset of the TCP payload, given the TCP header's offset. The result may be past the end of the frame.
-pub fn tcp_payload_start(frame: &[u8], tcp: usize) -> usize {
+pub(super) fn tcp_payload_start(frame: &[u8], tcp: usize) -> usize {
     tcp + frame
         .get(tcp + 12)
         .map_or(0, |it| usize::from(it >> 4) * 4)
@@ -93,32 +93,32 @@ type PacketId = u16;
 
 /// A FIFO list of packets in the store.
 #[derive(Clone, Copy, Default)]
-pub struct PacketList {
+pub(super) struct PacketList {
     first: PacketId,
     last: PacketId,
     pub count: usize,
 }
 
-pub struct PacketStore {
+pub(super) struct PacketStore {
     /// Each slot has the id of the next one in its list.
     slots: Vec<(Option<FabricPacket>, PacketId)>,
     free: Vec<PacketId>,
 }
 
 impl PacketStore {
-    pub fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self {
             slots: (0..PACKET_BUFFERS_MAX).map(|_| (None, 0)).collect(),
             free: (0..PACKET_BUFFERS_MAX as PacketId).collect(),
         }
     }
 
-    pub const fn used(&self) -> usize {
+    pub(super) const fn used(&self) -> usize {
         PACKET_BUFFERS_MAX - self.free.len()
     }
 
     #[inline]
-    pub fn push(
+    pub(super) fn push(
         &mut self,
         list: &mut PacketList,
         packet: FabricPacket,
@@ -136,7 +136,7 @@ impl PacketStore {
         Ok(())
     }
 
-    pub fn first(&self, list: &PacketList) -> Option<&FabricPacket> {
+    pub(super) fn first(&self, list: &PacketList) -> Option<&FabricPacket> {
         self.slots[usize::from(list.first)]
             .0
             .as_ref()
@@ -144,7 +144,7 @@ impl PacketStore {
     }
 
     #[inline]
-    pub fn pop(&mut self, list: &mut PacketList) -> Option<FabricPacket> {
+    pub(super) fn pop(&mut self, list: &mut PacketList) -> Option<FabricPacket> {
         list.count = list.count.checked_sub(1)?;
         self.free.push(list.first);
         let (packet, next) = &mut self.slots[usize::from(list.first)];
@@ -185,7 +185,7 @@ pub struct FabricPool {
 impl FabricPool {
     pub fn take(&mut self, bytes: usize) -> Option<Frame> {
         let end = FRAME_START + bytes;
-        let fits = |(size, _): &(usize, usize)| end + super::tunnel::SEAL_BYTES <= *size;
+        let fits = |(size, _): &(usize, usize)| end + super::tunnel::CIPHER_TRAILER_BYTES <= *size;
         let class = SIZES
             .iter()
             .position(fits)

@@ -13,7 +13,7 @@ use rayos_base::limits::FRAMES_A_TICK_MAX;
 use rayos_base::time::{Duration, Instant};
 
 /// Maximum number of frames received from one NIC before the devices are notified.
-pub const BATCH_FRAMES: usize = 64;
+pub(super) const BATCH_FRAMES: usize = 64;
 /// How long a tick may keep forwarding or polling while nothing arrives for the node itself.
 const TICK_BUDGET: Duration = Duration::from_micros(500);
 const ROUNDS_MAX: usize = 512;
@@ -21,14 +21,14 @@ const ROUNDS_MAX: usize = 512;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The fabric, together with the stack and NICs that frames can reach.
-pub struct DataPath<'a> {
+pub(super) struct DataPath<'a> {
     pub fabric: &'a mut Fabric,
     pub rx: Rx<'a>,
     pub now: Instant,
 }
 
 impl DataPath<'_> {
-    pub fn receive(&mut self) {
+    pub(super) fn receive(&mut self) {
         let until = self.now + TICK_BUDGET;
         let is_polled = self.fabric.nics.iter().any(|it| it.is_polled);
         self.fabric.has_more = false;
@@ -46,7 +46,8 @@ impl DataPath<'_> {
             }
             taken += largest_batch;
             self.now = (self.fabric.clock)();
-            let is_enough = taken >= FRAMES_A_TICK_MAX || self.rx.tx.stack.udp.needs_reading(taken);
+            let is_enough =
+                taken >= FRAMES_A_TICK_MAX || self.rx.tx.stack.udp.should_pause_receive(taken);
             if self.now >= until || self.fabric.has_more && is_enough {
                 break;
             }
@@ -55,7 +56,7 @@ impl DataPath<'_> {
     }
 
     /// Returns the number of frames received.
-    pub fn receive_batch(&mut self, nic: usize) -> usize {
+    pub(super) fn receive_batch(&mut self, nic: usize) -> usize {
         if self.fabric.ports[nic].name.is_empty() {
             return 0;
         }
@@ -78,7 +79,7 @@ impl DataPath<'_> {
     }
 
     /// Processes the frames that the node's stack has sent.
-    pub fn drain_stack_frames(&mut self) {
+    pub(super) fn drain_stack_frames(&mut self) {
         for _ in 0..2 * PACKET_BUFFERS_MAX {
             let Some((port, mut packet)) = self.rx.tx.stack.handoff.waiting.pop_front() else {
                 return;
@@ -93,7 +94,7 @@ impl DataPath<'_> {
         }
     }
 
-    pub fn on_packet(&mut self, origin: PortPeer, mut packet: FabricPacket) {
+    pub(super) fn on_packet(&mut self, origin: PortPeer, mut packet: FabricPacket) {
         self.fabric.counters.frames += 1;
         packet.metadata.arrived_at = self.now;
         let from = origin.index();
@@ -125,17 +126,21 @@ impl DataPath<'_> {
     }
 
     #[inline]
-    pub fn look_up(&mut self, headers: &FrameHeaders, packet: &mut FabricPacket) -> FlowVerdict {
+    pub(super) fn look_up(
+        &mut self,
+        headers: &FrameHeaders,
+        packet: &mut FabricPacket,
+    ) -> FlowVerdict {
         let flows = &mut self.fabric.flows;
         packet.metadata.flow = flows.find(&headers.key);
         match flows.on_packet(self.now, packet.metadata.flow, packet.frame.len()) {
             Some(verdict) if !headers.bypasses_cache => *verdict,
-            _ => self.decide(headers, packet),
+            _ => self.compute_verdict(headers, packet),
         }
     }
 
     #[inline]
-    pub fn apply_verdict(
+    pub(super) fn apply_verdict(
         &mut self,
         verdict: &FlowVerdict,
         headers: &FrameHeaders,
@@ -218,7 +223,7 @@ impl DataPath<'_> {
     }
 
     /// Delivers a packet to the node's stack. `port` is the stack's index of a NIC or a gateway.
-    pub fn deliver_to_stack(&mut self, port: usize, packet: FabricPacket) {
+    pub(super) fn deliver_to_stack(&mut self, port: usize, packet: FabricPacket) {
         self.fabric.has_more = true;
         let (vm_nics, frame) = (&mut self.rx.tx.stack.vm_nics, &packet.frame);
         match port < NIC_COUNT && vm_nics.deliver(port, frame.bytes(), frame.pending) {
@@ -228,7 +233,7 @@ impl DataPath<'_> {
     }
 
     /// Allocates a packet; a failure is counted as a drop.
-    pub fn new_packet(&mut self, bytes: usize) -> Option<FabricPacket> {
+    pub(super) fn new_packet(&mut self, bytes: usize) -> Option<FabricPacket> {
         let frame = self.rx.tx.stack.handoff.pool.take(bytes);
         self.fabric.drops[FabricDrop::NoBuffer as usize] += u64::from(frame.is_none());
         let mut packet = FabricPacket::new(POOL_OWNER, frame?);
@@ -237,7 +242,7 @@ impl DataPath<'_> {
     }
 
     /// Allocates a packet and copies `head` and `rest` into it.
-    pub fn packet_of(&mut self, head: &[u8], rest: &[u8]) -> Option<FabricPacket> {
+    pub(super) fn packet_from_parts(&mut self, head: &[u8], rest: &[u8]) -> Option<FabricPacket> {
         let mut packet = self.new_packet(head.len() + rest.len())?;
         packet.frame.bytes_mut()[..head.len()].copy_from_slice(head);
         packet.frame.bytes_mut()[head.len()..].copy_from_slice(rest);
@@ -245,17 +250,17 @@ impl DataPath<'_> {
         Some(packet)
     }
 
-    pub fn copy(&mut self, packet: &FabricPacket) -> Option<FabricPacket> {
-        let mut copy = self.packet_of(packet.frame.bytes(), &[])?;
+    pub(super) fn copy(&mut self, packet: &FabricPacket) -> Option<FabricPacket> {
+        let mut copy = self.packet_from_parts(packet.frame.bytes(), &[])?;
         (copy.metadata, copy.frame.pending) = (packet.metadata, packet.frame.pending);
         Some(copy)
     }
 
-    pub fn recycle(&mut self, packet: FabricPacket) {
+    pub(super) fn recycle(&mut self, packet: FabricPacket) {
         self.rx.tx.recycle_frame(packet.owner.into(), packet.frame);
     }
 
-    pub fn drop_packet(&mut self, port: usize, packet: FabricPacket, reason: FabricDrop) {
+    pub(super) fn drop_packet(&mut self, port: usize, packet: FabricPacket, reason: FabricDrop) {
         self.fabric.drops[reason as usize] += 1;
         let port = &mut self.fabric.ports[port];
         port.dropped += 1;
@@ -265,7 +270,7 @@ impl DataPath<'_> {
         self.recycle(packet);
     }
 
-    pub fn mirror(&mut self, network: usize, packet: &FabricPacket) {
+    pub(super) fn mirror(&mut self, network: usize, packet: &FabricPacket) {
         if let Some(mirror) = &mut self.fabric.switches[network].mirror {
             self.fabric.counters.copied_bytes +=
                 mirror.record(self.now, packet.frame.bytes()) as u64;
@@ -274,7 +279,7 @@ impl DataPath<'_> {
 
     /// Applies pending changes; must run before any frame is processed.
     pub(super) fn reconfigure(&mut self) {
-        let version = self.rx.tx.stack.firewall.version();
+        let version = self.rx.tx.stack.firewall.rules_version();
         if core::mem::replace(&mut self.fabric.firewall_version, version) != version {
             self.fabric.flows.invalidate();
         }

@@ -17,12 +17,12 @@ const QUANTUM_BYTES: i64 = 256;
 /// Queues per port; a higher index has higher priority. The classes use 1 to 6.
 pub const PORT_QUEUES: usize = 8;
 /// The queue for unknown unicast frames.
-pub const UNKNOWN_UNICAST_QUEUE: u8 = 0;
+pub(super) const UNKNOWN_UNICAST_QUEUE: u8 = 0;
 /// The queue for BPDUs, which other traffic cannot starve.
-pub const BPDU_QUEUE: u8 = 7;
+pub(super) const BPDU_QUEUE: u8 = 7;
 
 /// Name, DSCP (RFC 4594) and VLAN priority of each queue.
-pub const QUEUE_MARKS: [(&str, u8, u8); PORT_QUEUES] = [
+pub(super) const QUEUE_MARKS: [(&str, u8, u8); PORT_QUEUES] = [
     ("unknown address", 0, 0),
     ("background", 8, 1),
     ("standard", 0, 0),
@@ -54,7 +54,7 @@ named_enum! {
 
 /// The settings and counts of one class at one port.
 #[derive(Clone, Copy, Default)]
-pub struct ClassShare {
+pub(super) struct ClassShare {
     pub weight: u8,
     pub shaper: RateShaper,
     pub waiting: usize,
@@ -72,7 +72,7 @@ struct Queue {
     codel: Codel,
 }
 
-pub enum Dequeued {
+pub(super) enum Dequeued {
     Send(FabricPacket),
     Drop(FabricPacket),
     /// Nothing may be sent before this time.
@@ -80,7 +80,7 @@ pub enum Dequeued {
 }
 
 #[derive(Default)]
-pub struct PortQueues {
+pub(super) struct PortQueues {
     /// The scheduling discipline. It may change only while the queues are empty.
     pub discipline: QueueDiscipline,
     pub shaper: RateShaper,
@@ -94,7 +94,7 @@ pub struct PortQueues {
 }
 
 impl PortQueues {
-    pub fn new() -> Self {
+    pub(super) fn new() -> Self {
         let share = |weight| ClassShare {
             weight,
             ..ClassShare::default()
@@ -105,7 +105,7 @@ impl PortQueues {
         }
     }
 
-    pub fn is_shaped(&self) -> bool {
+    pub(super) fn is_shaped(&self) -> bool {
         self.shares
             .iter()
             .map(|it| &it.shaper)
@@ -113,7 +113,7 @@ impl PortQueues {
             .any(|it| it.bytes_per_s.is_some())
     }
 
-    pub fn push(
+    pub(super) fn push(
         &mut self,
         store: &mut PacketStore,
         packet: FabricPacket,
@@ -143,7 +143,7 @@ impl PortQueues {
     }
 
     /// The length and index of the longest queue whose first packet satisfies `is_wanted`.
-    pub fn longest(
+    pub(super) fn longest_queue(
         &self,
         store: &PacketStore,
         is_wanted: impl Fn(&FabricPacket) -> bool,
@@ -159,14 +159,14 @@ impl PortQueues {
 
     /// Removes the oldest packet of a queue.
     #[inline]
-    pub fn take(&mut self, store: &mut PacketStore, queue: usize) -> Option<FabricPacket> {
+    pub(super) fn take(&mut self, store: &mut PacketStore, queue: usize) -> Option<FabricPacket> {
         let packet = store.pop(&mut self.queues[queue].packets)?;
         self.count -= 1;
         self.shares[usize::from(packet.metadata.queue)].waiting -= 1;
         Some(packet)
     }
 
-    pub fn pop(&mut self, now: Instant, store: &mut PacketStore) -> Option<Dequeued> {
+    pub(super) fn pop(&mut self, now: Instant, store: &mut PacketStore) -> Option<Dequeued> {
         if self.count == 0 {
             return None;
         }
@@ -282,7 +282,7 @@ impl PortQueues {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum TrafficClass {
+pub(super) enum TrafficClass {
     Background = 1,
     Standard,
     Interactive,
@@ -292,7 +292,7 @@ pub enum TrafficClass {
 }
 
 impl TrafficClass {
-    pub const ALL: [Self; 6] = [
+    pub(super) const ALL: [Self; 6] = [
         Self::Control,
         Self::Voice,
         Self::Video,
@@ -301,7 +301,7 @@ impl TrafficClass {
         Self::Background,
     ];
 
-    pub const fn from_dscp(dscp: u8) -> Self {
+    pub(super) const fn from_dscp(dscp: u8) -> Self {
         match dscp {
             1 | 8..16 => Self::Background,
             0..8 => Self::Standard,
@@ -312,20 +312,20 @@ impl TrafficClass {
         }
     }
 
-    pub fn parse(word: &str) -> Option<Self> {
+    pub(super) fn parse(word: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|it| it.name() == word)
     }
 
     #[inline]
-    pub const fn queue(self) -> u8 {
+    pub(super) const fn queue(self) -> u8 {
         self as u8
     }
 
-    pub const fn name(self) -> &'static str {
+    pub(super) const fn name(self) -> &'static str {
         QUEUE_MARKS[self as usize].0
     }
 
-    pub const fn dscp(self) -> u8 {
+    pub(super) const fn dscp(self) -> u8 {
         QUEUE_MARKS[self as usize].1
     }
 }
@@ -386,7 +386,7 @@ impl RateShaper {
 }
 
 #[derive(Clone, Copy, Default)]
-pub struct Codel {
+pub(super) struct Codel {
     above_since: Option<Instant>,
     drop_at: Option<Instant>,
     is_dropping: bool,
@@ -396,7 +396,7 @@ pub struct Codel {
 
 impl Codel {
     /// Whether to drop the packet that was just dequeued.
-    pub fn should_drop(&mut self, now: Instant, sojourn: Duration, is_last: bool) -> bool {
+    pub(super) fn should_drop(&mut self, now: Instant, sojourn: Duration, is_last: bool) -> bool {
         if sojourn < TARGET || is_last {
             (self.above_since, self.is_dropping) = (None, false);
             return false;

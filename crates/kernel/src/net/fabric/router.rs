@@ -5,7 +5,7 @@
 //! Limits: a switch port may own only as many connection tracking entries as remain free, which is at most half the
 //! table. Invariant: `replies` has exactly one entry for each connection.
 
-use super::flows::{FlowAction, FlowVerdict, tuple_of};
+use super::flows::{FlowAction, FlowVerdict, firewall_tuple_of};
 use super::headers::{ECHO_REQUEST, FIN, FrameHeaders, Mac, RST, SYN, UDP_BYTES};
 use super::packet::FabricPacket;
 use super::path::{DataPath, FabricDrop};
@@ -19,7 +19,7 @@ use core::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use rayos_base::prng::Prng;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
-use rayos_firewall::Tuple;
+use rayos_firewall::PacketTuple;
 use rayos_socket::address::is_valid_source;
 use rayos_socket::checksum::checksum;
 use rayos_socket::packet::protocol::{ICMP, TCP, UDP};
@@ -40,7 +40,7 @@ const NAT_PORT_TRIES: usize = 32;
 
 /// Forwards a port of the node's external address to a host in a network.
 #[derive(Clone, Copy, Serialize, Deserialize)]
-pub struct PortForward {
+pub(super) struct PortForward {
     pub protocol: u8,
     pub port: u16,
     pub to: SocketAddrV4,
@@ -48,7 +48,7 @@ pub struct PortForward {
 
 /// The rewrite that routing applies to a flow's packets.
 #[derive(Clone, Copy)]
-pub struct NextHop {
+pub(super) struct NextHop {
     from: Mac,
     to: Mac,
     egress: InterfaceTuple,
@@ -61,7 +61,11 @@ pub struct NextHop {
 impl NextHop {
     /// Returns why the packet must be dropped, if its TTL has run out or it exceeds the MTU.
     #[inline]
-    pub fn drop_reason(&self, headers: &FrameHeaders, packet: &FabricPacket) -> Option<FabricDrop> {
+    pub(super) fn drop_reason(
+        &self,
+        headers: &FrameHeaders,
+        packet: &FabricPacket,
+    ) -> Option<FabricDrop> {
         if packet.frame.bytes()[headers.ip + TTL_OFFSET] <= 1 {
             return Some(FabricDrop::HopLimit);
         }
@@ -69,7 +73,7 @@ impl NextHop {
     }
 
     #[inline]
-    pub fn rewrite(&self, headers: &FrameHeaders, packet: &mut FabricPacket) {
+    pub(super) fn rewrite(&self, headers: &FrameHeaders, packet: &mut FabricPacket) {
         let open = packet.frame.pending.partial_checksum();
         let is_partial = open.is_some_and(|(start, _)| start == headers.transport);
         let bytes = packet.frame.bytes_mut();
@@ -81,7 +85,7 @@ impl NextHop {
     }
 }
 
-pub const fn ipv4(address: IpAddr) -> Option<Ipv4Addr> {
+pub(super) const fn ipv4(address: IpAddr) -> Option<Ipv4Addr> {
     match address {
         IpAddr::V4(address) => Some(address),
         IpAddr::V6(_) => None,
@@ -144,7 +148,7 @@ impl DataPath<'_> {
             .tx
             .stack
             .interfaces
-            .owner(Tenant::KERNEL, (*tuple.to.ip()).into());
+            .find_by_address(Tenant::KERNEL, (*tuple.to.ip()).into());
         let forward = fabric
             .forwards
             .iter()
@@ -171,10 +175,10 @@ impl DataPath<'_> {
         self.path_to(*tuple.from.ip(), None)
             .filter(|back| back.interface == interface)
             .ok_or(FabricDrop::SpoofedSource)?;
-        let firewall_tuple = tuple_of(&headers.key, interface).map(|firewall_tuple| {
+        let firewall_tuple = firewall_tuple_of(&headers.key, interface).map(|firewall_tuple| {
             match fabric.gateway_at(path.interface) {
                 Some(_) => firewall_tuple,
-                None => Tuple {
+                None => PacketTuple {
                     direction: Direction::Out,
                     interface: path.interface,
                     ..firewall_tuple
@@ -282,8 +286,8 @@ impl DataPath<'_> {
             return None;
         }
         rewrite::translate(&mut message[UDP_BYTES..], &translated.reversed(), false);
-        rewrite::put_word(message, 2, 0);
-        rewrite::put_word(message, 2, checksum(message));
+        rewrite::put_be16(message, 2, 0);
+        rewrite::put_be16(message, 2, checksum(message));
         outer.to.set_ip(*translated.to.ip());
         if translated.from.ip() != reply.from.ip() {
             outer.from.set_ip(*translated.from.ip());
@@ -359,14 +363,14 @@ impl DataPath<'_> {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct NatTuple {
+pub(super) struct NatTuple {
     pub protocol: u8,
     pub from: SocketAddrV4,
     pub to: SocketAddrV4,
 }
 
 impl NatTuple {
-    pub const fn reversed(self) -> Self {
+    pub(super) const fn reversed(self) -> Self {
         Self {
             from: self.to,
             to: self.from,
@@ -376,9 +380,9 @@ impl NatTuple {
 }
 
 /// An interface, and the tuple that packets have on it.
-pub type InterfaceTuple = (u8, NatTuple);
+pub(super) type InterfaceTuple = (u8, NatTuple);
 
-pub struct RoutedConnection {
+pub(super) struct RoutedConnection {
     pub egress: InterfaceTuple,
     /// The switch port that opened the connection.
     owner: u8,
@@ -409,7 +413,7 @@ impl RoutedConnection {
     }
 }
 
-pub struct Conntrack {
+pub(super) struct Conntrack {
     /// The connections, keyed by the ingress tuple of their first packet.
     pub entries: BTreeMap<InterfaceTuple, RoutedConnection>,
     replies: BTreeMap<InterfaceTuple, InterfaceTuple>,
@@ -418,7 +422,7 @@ pub struct Conntrack {
 }
 
 impl Conntrack {
-    pub const fn new(capacity: usize) -> Self {
+    pub(super) const fn new(capacity: usize) -> Self {
         Self {
             entries: BTreeMap::new(),
             replies: BTreeMap::new(),
@@ -428,13 +432,13 @@ impl Conntrack {
     }
 
     /// The egress tuple for a packet in either direction, without refreshing the entry.
-    pub fn peek(&self, ingress: InterfaceTuple) -> Option<InterfaceTuple> {
+    pub(super) fn peek(&self, ingress: InterfaceTuple) -> Option<InterfaceTuple> {
         let reply = self.replies.get(&ingress).map(|it| reversed(*it));
         reply.or_else(|| Some(self.entries.get(&ingress)?.egress))
     }
 
     /// Tracks a reply and returns its egress tuple; `None` if the packet is not a reply.
-    pub fn on_reply(
+    pub(super) fn on_reply(
         &mut self,
         now: Instant,
         ingress: InterfaceTuple,
@@ -446,7 +450,7 @@ impl Conntrack {
     }
 
     /// Tracks a packet from the initiator and returns its egress tuple. With `random`, a NAT source port is allocated.
-    pub fn on_request(
+    pub(super) fn on_request(
         &mut self,
         now: Instant,
         owner: u8,
@@ -494,14 +498,17 @@ impl Conntrack {
         Ok(egress.1)
     }
 
-    pub fn close(&mut self, ingress: InterfaceTuple) {
+    pub(super) fn close(&mut self, ingress: InterfaceTuple) {
         if let Some(old) = self.entries.remove(&ingress) {
             self.replies.remove(&reversed(old.egress));
             self.owned[usize::from(old.owner)] -= 1;
         }
     }
 
-    pub fn close_if(&mut self, should_close: impl Fn(&InterfaceTuple, &RoutedConnection) -> bool) {
+    pub(super) fn close_if(
+        &mut self,
+        should_close: impl Fn(&InterfaceTuple, &RoutedConnection) -> bool,
+    ) {
         for (_, old) in self.entries.extract_if(.., |key, it| should_close(key, it)) {
             self.replies.remove(&reversed(old.egress));
             self.owned[usize::from(old.owner)] -= 1;

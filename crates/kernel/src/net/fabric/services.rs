@@ -5,7 +5,7 @@ use super::names::NameQuery;
 use super::packet::FabricPacket;
 use super::path::{DataPath, FabricDrop};
 use super::queues::BPDU_QUEUE;
-use super::rewrite::{DATAGRAM_HEAD_BYTES, set_macs, write_datagram_head};
+use super::rewrite::{DATAGRAM_HEADERS_BYTES, set_macs, write_datagram_headers};
 use super::spanning_tree::{BRIDGE_GROUP, Bpdu};
 use super::switch::uplink_of;
 use super::tunnel::ALL_PEERS;
@@ -50,10 +50,10 @@ impl DataPath<'_> {
             }
         };
         if let Some((to, payload)) = response
-            && let Some(mut reply) = self.packet_of(&[0; DATAGRAM_HEAD_BYTES], &payload)
+            && let Some(mut reply) = self.packet_from_parts(&[0; DATAGRAM_HEADERS_BYTES], &payload)
         {
             set_macs(reply.frame.bytes_mut(), mac, key.from);
-            write_datagram_head(
+            write_datagram_headers(
                 reply.frame.bytes_mut(),
                 own,
                 SocketAddrV4::new(to, key.ports[0]),
@@ -117,7 +117,7 @@ impl Fabric {
         let own = host
             .eq_ignore_ascii_case("gateway")
             .then_some(gateway.address);
-        own.or_else(|| gateway.leases.as_ref()?.find(host))
+        own.or_else(|| gateway.leases.as_ref()?.find_by_name(host))
             .or_else(|| switch.tunnel.as_ref()?.find(host))
     }
 }

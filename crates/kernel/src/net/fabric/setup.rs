@@ -29,9 +29,9 @@ use rayos_tcp::ServicePorts;
 use serde::{Deserialize, Serialize};
 use smoltcp::wire::EthernetAddress;
 
-pub const NO_NETWORK: &str = "no network has that name; see network list";
-pub const NO_NIC: &str = "no card has that name; see net interfaces";
-pub const NO_PORT: &str = "no port has that name; see network ports";
+pub(super) const NO_NETWORK: &str = "no network has that name; see network list";
+pub(super) const NO_NIC: &str = "no card has that name; see net interfaces";
+pub(super) const NO_PORT: &str = "no port has that name; see network ports";
 /// The maximum length of a name, which is the same as for interface names.
 const NAME_BYTES_MAX: usize = 15;
 
@@ -40,7 +40,7 @@ const LINGER: Duration = Duration::from_secs(10);
 
 /// The options of `network create`.
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub struct NetworkSpec {
+pub(super) struct NetworkSpec {
     pub uplinks: Vec<String>,
     pub subnet: Option<Prefix>,
     pub has_nat: bool,
@@ -340,7 +340,7 @@ pub struct NetworkAttachment {
 }
 
 impl Network {
-    pub fn join(
+    pub fn attach_container(
         &mut self,
         now: Instant,
         network: &str,
@@ -369,13 +369,13 @@ impl Network {
         let mut attachment = NetworkAttachment {
             network,
             address,
-            listeners: ServicePorts::at(address.into()),
+            listeners: ServicePorts::bound_to(address.into()),
             ports: Vec::new(),
         };
         for port in ports {
             if let Err(error) = self.open_service(&mut attachment.listeners, *port, timeout) {
                 attachment.listeners.unlisten(&mut self.tcp, *port);
-                self.leave(now, attachment);
+                self.detach_container(now, attachment);
                 return Err(error);
             }
             attachment.ports.push(*port);
@@ -383,7 +383,7 @@ impl Network {
         Ok(attachment)
     }
 
-    pub fn leave(&mut self, now: Instant, mut attachment: NetworkAttachment) {
+    pub fn detach_container(&mut self, now: Instant, mut attachment: NetworkAttachment) {
         for port in attachment.ports {
             attachment.listeners.unlisten(&mut self.tcp, port);
             self.stack.firewall.close_port(Tenant::KERNEL, TCP, port);
@@ -409,7 +409,11 @@ impl Network {
         let (switch, gateway) = self.switch_of(attachment)?;
         let host = name.strip_suffix(&alloc::format!(".{}.{DOMAIN}", switch.name));
         let host = Some(host.unwrap_or(name)).filter(|it| !it.is_empty())?;
-        gateway.leases.as_ref()?.find(host).map(IpAddr::from)
+        gateway
+            .leases
+            .as_ref()?
+            .find_by_name(host)
+            .map(IpAddr::from)
     }
 
     /// Whether `to` is a host of the network or a container's port in it. The node's own services, which listen on all

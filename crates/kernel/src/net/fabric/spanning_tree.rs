@@ -6,8 +6,8 @@
 //! Spanning tree BPDUs (IEEE 802.1D-2004, clause 9).
 
 use super::NIC_COUNT;
-use super::headers::{Mac, array_at, word_at};
-use super::rewrite::{put_word, set_macs};
+use super::headers::{Mac, array_at, be16_at};
+use super::rewrite::{put_be16, set_macs};
 use super::switch::UPLINK_COUNT;
 use rayos_base::time::{Duration, Instant};
 
@@ -431,7 +431,7 @@ pub struct Bpdu {
 impl Bpdu {
     pub fn parse(frame: &[u8]) -> Option<Self> {
         let body = frame
-            .get(14..14 + usize::from(word_at(frame, 12)?))?
+            .get(14..14 + usize::from(be16_at(frame, 12)?))?
             .strip_prefix(&PREAMBLE)?;
         let (kind, mask) = match array_at(body, 0)? {
             [_, 0x80] => return Some(Self::default()),
@@ -444,7 +444,7 @@ impl Bpdu {
             root: u64::from_be_bytes(array_at(body, 3)?),
             cost: u32::from_be_bytes(array_at(body, 11)?),
             bridge: u64::from_be_bytes(array_at(body, 15)?),
-            port: word_at(body, 23)?,
+            port: be16_at(body, 23)?,
         };
         let times = StpTimes {
             age,
@@ -481,7 +481,7 @@ impl Bpdu {
         ];
         let mut frame = [0; 60];
         set_macs(&mut frame, from, BRIDGE_GROUP);
-        put_word(&mut frame, 12, length as u16);
+        put_be16(&mut frame, 12, length as u16);
         for (slot, byte) in frame[14..14 + length]
             .iter_mut()
             .zip(parts.into_iter().flatten())

@@ -108,7 +108,7 @@ impl Fabric {
             let port = path
                 .fabric
                 .owner_of(gateway - NIC_COUNT, Mac::of(array_at(bytes, 6)?))?;
-            let mut packet = path.packet_of(bytes, &[])?;
+            let mut packet = path.packet_from_parts(bytes, &[])?;
             packet.frame.pending = offload;
             path.on_packet(PortPeer::at(port), packet);
             // Process replies now, so that their buffers are counted as lent before the next frame allocates more.
@@ -136,7 +136,7 @@ impl Fabric {
         visit(&usage!(VLANS_MAX, used: max_of(&|it| self.vlans_of(it).len())));
         visit(&usage!(PORT_ADDRESSES_MAX, used: addresses.unwrap_or(0), refused: refused));
         visit(&usage!(PACKET_BUFFERS_MAX, used: buffers, refused: dropped(FabricDrop::NoBuffer)));
-        visit(&usage!(CACHED_FLOWS_MAX, used: self.flows.entries.len()).ring());
+        visit(&usage!(CACHED_FLOWS_MAX, used: self.flows.entries.len()).evicting());
         visit(
             &connections
                 .used(self.connections.entries.len() as u64)
@@ -198,7 +198,7 @@ impl Network {
     }
 
     /// The frames at the mirror port of a network, as a pcap file.
-    pub fn capture(&self, name: &str, clock: &WallClock) -> Result<Vec<u8>, &'static str> {
+    pub fn mirror_pcap(&self, name: &str, clock: &WallClock) -> Result<Vec<u8>, &'static str> {
         let fabric = self.fabric().ok_or(NO_NETWORK)?;
         let mirror = fabric.switches[fabric.find(name)?].mirror.as_ref();
         Ok(mirror

@@ -19,9 +19,9 @@ use rayos_socket::address::Prefix;
 use serde::{Deserialize, Serialize};
 
 /// The number of possible uplinks: one for each NIC and one for the tunnel.
-pub const UPLINK_COUNT: usize = NIC_COUNT + 1;
+pub(super) const UPLINK_COUNT: usize = NIC_COUNT + 1;
 
-pub const MIRROR_BYTES: usize = 128 << 10;
+pub(super) const MIRROR_BYTES: usize = 128 << 10;
 const FRAMES_MAX: usize = 1024;
 /// The snapshot length; only jumbo and TSO frames are truncated.
 const SNAP_BYTES: usize = 1600;
@@ -29,7 +29,7 @@ const SNAP_BYTES: usize = 1600;
 const FILE_HEADER: [u32; 6] = [0xa1b2_3c4d, 0x0004_0002, 0, 0, SNAP_BYTES as u32, 1];
 
 /// The uplink index of a NIC or tunnel port.
-pub fn uplink_of(port: usize) -> usize {
+pub(super) fn uplink_of(port: usize) -> usize {
     port.min(NIC_COUNT)
 }
 
@@ -52,7 +52,7 @@ named_enum! {
 }
 
 /// The node's interface in a network.
-pub struct Gateway {
+pub(super) struct Gateway {
     pub port: usize,
     pub interface: usize,
     pub address: Ipv4Addr,
@@ -62,7 +62,7 @@ pub struct Gateway {
 }
 
 #[derive(Default)]
-pub struct Switch {
+pub(super) struct Switch {
     pub name: String,
     /// The options that the network was created with.
     pub spec: NetworkSpec,
@@ -80,7 +80,7 @@ pub struct Switch {
 }
 
 impl Switch {
-    pub fn new(name: &str, admin_state: NetworkState) -> Self {
+    pub(super) fn new(name: &str, admin_state: NetworkState) -> Self {
         Self {
             name: name.into(),
             admin_state,
@@ -89,25 +89,25 @@ impl Switch {
         }
     }
 
-    pub fn exists(&self) -> bool {
+    pub(super) fn exists(&self) -> bool {
         self.admin_state != NetworkState::Destroyed
     }
 
-    pub const fn is_running(&self) -> bool {
+    pub(super) const fn is_running(&self) -> bool {
         matches!(
             self.admin_state,
             NetworkState::Active | NetworkState::Deactivating
         )
     }
 
-    pub fn has_containers(&self) -> bool {
+    pub(super) fn has_containers(&self) -> bool {
         self.gateway
             .iter()
             .flat_map(|it| &it.leases)
             .any(LeasePool::has_containers)
     }
 
-    pub fn mtu(&self) -> usize {
+    pub(super) fn mtu(&self) -> usize {
         1500 - self.tunnel.as_ref().map_or(0, Tunnel::overhead_bytes)
     }
 }
@@ -203,7 +203,7 @@ impl Fabric {
 }
 
 #[derive(Default)]
-pub struct MacTable {
+pub(super) struct MacTable {
     /// Where and when each MAC address was last seen, keyed by VLAN and address.
     pub entries: BTreeMap<(u16, Mac), (PortPeer, Instant)>,
     pub counts: [usize; UPLINK_COUNT],
@@ -212,7 +212,7 @@ pub struct MacTable {
 
 impl MacTable {
     /// Records where an address was seen. Returns whether it has moved from somewhere else.
-    pub fn learn(&mut self, now: Instant, key: (u16, Mac), at: PortPeer) -> bool {
+    pub(super) fn learn(&mut self, now: Instant, key: (u16, Mac), at: PortPeer) -> bool {
         let has_moved = match self.entries.get_mut(&key) {
             Some((known, seen)) if *known == at => {
                 *seen = now;
@@ -235,7 +235,7 @@ impl MacTable {
         has_moved
     }
 
-    pub fn remove_if(&mut self, is_stale: impl Fn(PortPeer, Instant) -> bool) {
+    pub(super) fn remove_if(&mut self, is_stale: impl Fn(PortPeer, Instant) -> bool) {
         for (_, (at, _)) in self.entries.extract_if(.., |_, it| is_stale(it.0, it.1)) {
             self.counts[uplink_of(at.index())] -= 1;
         }
@@ -244,23 +244,23 @@ impl MacTable {
 
 /// The source or destination of a frame: a port, and a peer on it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct PortPeer {
+pub(super) struct PortPeer {
     pub port: u8,
     /// The index of a tunnel peer, or `NODE_PEER`.
     pub peer: u8,
 }
 
 /// The peer index of the node's own stack, which acts like one more host on a NIC's link.
-pub const NODE_PEER: u8 = u8::MAX;
+pub(super) const NODE_PEER: u8 = u8::MAX;
 
 impl PortPeer {
     #[inline]
-    pub const fn at(port: usize) -> Self {
+    pub(super) const fn at(port: usize) -> Self {
         Self::with_peer(port, 0)
     }
 
     #[inline]
-    pub const fn with_peer(port: usize, peer: u8) -> Self {
+    pub(super) const fn with_peer(port: usize, peer: u8) -> Self {
         Self {
             port: port as u8,
             peer,
@@ -268,7 +268,7 @@ impl PortPeer {
     }
 
     #[inline]
-    pub const fn index(self) -> usize {
+    pub(super) const fn index(self) -> usize {
         self.port as usize
     }
 }
@@ -285,7 +285,7 @@ named_enum! {
 }
 
 #[derive(Clone, Serialize, Deserialize)]
-pub struct PortSettings {
+pub(super) struct PortSettings {
     /// The VLAN of frames without a tag.
     pub untagged: Option<u16>,
     pub tagged: Vec<u16>,
@@ -307,12 +307,12 @@ impl Default for PortSettings {
 }
 
 impl PortSettings {
-    pub fn vlans(&self) -> impl Iterator<Item = u16> {
+    pub(super) fn vlans(&self) -> impl Iterator<Item = u16> {
         self.untagged.into_iter().chain(self.tagged.iter().copied())
     }
 
     /// The VLAN of a frame that arrives with this tag; `None` if it is not allowed.
-    pub fn vlan_of(&self, tag: u16) -> Option<u16> {
+    pub(super) fn vlan_of(&self, tag: u16) -> Option<u16> {
         match tag {
             0 => self.untagged,
             _ => self.tagged.contains(&tag).then_some(tag),
@@ -321,7 +321,7 @@ impl PortSettings {
 }
 
 #[derive(Default)]
-pub struct SwitchPort {
+pub(super) struct SwitchPort {
     pub kind: PortKind,
     pub name: String,
     /// The port's network. `None` marks a free slot, unless the port is a NIC.
@@ -347,14 +347,14 @@ pub struct SwitchPort {
 
 /// The MTU and offloads that a port supports.
 #[derive(Clone, Copy, Default)]
-pub struct PortCapabilities {
+pub(super) struct PortCapabilities {
     pub mtu: usize,
     pub completes_checksums: bool,
     pub segments_bytes_max: usize,
 }
 
 impl SwitchPort {
-    pub fn new(kind: PortKind, name: &str) -> Self {
+    pub(super) fn new(kind: PortKind, name: &str) -> Self {
         let is_local = kind != PortKind::Tunnel;
         Self {
             kind,
@@ -371,19 +371,19 @@ impl SwitchPort {
     }
 
     /// Whether the port can lead to many hosts and to other switches.
-    pub const fn is_uplink(&self) -> bool {
+    pub(super) const fn is_uplink(&self) -> bool {
         matches!(self.kind, PortKind::Nic | PortKind::Tunnel)
     }
 }
 
-pub struct MirrorRing {
+pub(super) struct MirrorRing {
     /// Timestamp and original length of each frame.
     frames: VecDeque<(Instant, usize)>,
     bytes: VecDeque<u8>,
 }
 
 impl MirrorRing {
-    pub fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self {
             frames: VecDeque::with_capacity(FRAMES_MAX),
             bytes: VecDeque::with_capacity(MIRROR_BYTES),
@@ -391,7 +391,7 @@ impl MirrorRing {
     }
 
     /// Returns the number of bytes captured.
-    pub fn record(&mut self, now: Instant, frame: &[u8]) -> usize {
+    pub(super) fn record(&mut self, now: Instant, frame: &[u8]) -> usize {
         let captured = &frame[..frame.len().min(SNAP_BYTES)];
         while (self.frames.len() == FRAMES_MAX || self.bytes.len() + captured.len() > MIRROR_BYTES)
             && let Some((_, length)) = self.frames.pop_front()
@@ -404,7 +404,7 @@ impl MirrorRing {
     }
 
     /// Exports a pcap file. Timestamps count from boot if the wall clock is not set.
-    pub fn pcap(&self, clock: &WallClock) -> Vec<u8> {
+    pub(super) fn pcap(&self, clock: &WallClock) -> Vec<u8> {
         let mut file = FILE_HEADER.map(u32::to_le_bytes).concat();
         let mut bytes = self.bytes.iter();
         for &(at, length) in &self.frames {

@@ -7,7 +7,7 @@ use super::headers::{ETHERNET_BYTES, FrameHeaders, FrameKey, IPV4, Mac, UDP_BYTE
 use super::packet::FabricPacket;
 use super::path::{DataPath, FabricDrop};
 use super::queues::QUEUE_MARKS;
-use super::rewrite::{DATAGRAM_HEAD_BYTES, set_dscp, write_datagram_head};
+use super::rewrite::{DATAGRAM_HEADERS_BYTES, set_dscp, write_datagram_headers};
 use super::router::ipv4;
 use super::switch::{PortKind, PortPeer, Switch};
 use super::{Fabric, NIC_COUNT, OVERLAY_PEERS_MAX};
@@ -26,14 +26,14 @@ const VXLAN_PORT: u16 = 4789;
 const ENCRYPTED_PORT: u16 = 7078;
 const VXLAN_BYTES: usize = 8;
 const HAS_VNI: u8 = 8;
-const OUTER_HEADER_BYTES: usize = DATAGRAM_HEAD_BYTES + VXLAN_BYTES;
+const OUTER_HEADER_BYTES: usize = DATAGRAM_HEADERS_BYTES + VXLAN_BYTES;
 /// The size of the trailer that encryption appends to a frame.
-pub const SEAL_BYTES: usize = 24;
+pub(crate) const CIPHER_TRAILER_BYTES: usize = 24;
 pub(super) const ALL_PEERS: u8 = u8::MAX - 1;
 /// Maximum hosts that a node announces; its peers learn the rest from traffic.
 const ANNOUNCED_HOSTS_MAX: usize = 64;
 
-/// Encryption between this node and one peer. `bytes` holds a frame followed by a trailer of `SEAL_BYTES`.
+/// Encryption between this node and one peer. `bytes` holds a frame followed by a trailer of `CIPHER_TRAILER_BYTES`.
 pub trait TunnelCipher {
     /// Encrypts in place. Frames with the same `queue` are sent in order.
     fn seal(&mut self, queue: u8, bytes: &mut [u8]);
@@ -67,7 +67,11 @@ pub struct Tunnel {
 
 impl Tunnel {
     const fn seal_bytes(&self) -> usize {
-        if self.is_encrypted { SEAL_BYTES } else { 0 }
+        if self.is_encrypted {
+            CIPHER_TRAILER_BYTES
+        } else {
+            0
+        }
     }
 
     pub(super) const fn overhead_bytes(&self) -> usize {
@@ -135,7 +139,7 @@ impl Fabric {
             vlan,
             mac: mac.bytes(),
             name: leases
-                .and_then(|it| it.of(mac))
+                .and_then(|it| it.lease_of(mac))
                 .map(|(address, it)| (it.name.clone(), address.octets())),
         };
         workloads
@@ -219,7 +223,7 @@ impl Fabric {
                 .as_mut()
                 .and_then(|it| it.open(frame.bytes_mut()))
                 .ok_or(FabricDrop::Forged)?;
-            frame.truncate(frame.len() - SEAL_BYTES);
+            frame.truncate(frame.len() - CIPHER_TRAILER_BYTES);
             frame.pending = Offload::None;
         }
         Ok(PortPeer::with_peer(tunnel.port, *number))
@@ -309,8 +313,8 @@ impl DataPath<'_> {
             source.set_port(ENCRYPTED_PORT);
         }
         let vxlan = u64::from(HAS_VNI) << 56 | u64::from(tunnel.vni) << 8;
-        bytes[DATAGRAM_HEAD_BYTES..OUTER_HEADER_BYTES].copy_from_slice(&vxlan.to_be_bytes());
-        write_datagram_head(bytes, source, SocketAddrV4::new(address, tunnel.udp_port()));
+        bytes[DATAGRAM_HEADERS_BYTES..OUTER_HEADER_BYTES].copy_from_slice(&vxlan.to_be_bytes());
+        write_datagram_headers(bytes, source, SocketAddrV4::new(address, tunnel.udp_port()));
         set_dscp(
             &mut bytes[ETHERNET_BYTES..],
             IPV4,

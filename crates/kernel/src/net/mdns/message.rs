@@ -22,7 +22,7 @@ const FIRST_NAME: [u8; 2] = [0xc0, 12];
 /// A record's type and data, ordered as in the probe tie-break (8.2).
 pub type Record = (u16, Vec<u8>);
 
-pub fn record(address: &IpAddr) -> Record {
+pub fn address_record(address: &IpAddr) -> Record {
     match address {
         IpAddr::V4(address) => (DnsRecordType::A.number(), address.octets().into()),
         IpAddr::V6(address) => (DnsRecordType::Aaaa.number(), address.octets().into()),
@@ -100,7 +100,7 @@ fn any_name<'a>(reader: &mut Reader<'a>, message: &'a [u8]) -> Result<DomainName
 }
 
 /// Builds a probe for `name`, with the proposed records.
-pub fn probe(name: &DomainName, records: &[Record]) -> Vec<u8> {
+pub fn build_probe(name: &DomainName, records: &[Record]) -> Vec<u8> {
     let mut out = start([0, 0, 1, 0, records.len() as u16, 0], name);
     out.extend([TYPE_ANY, CLASS_IN].map(u16::to_be_bytes).concat());
     for record in records {
@@ -111,7 +111,7 @@ pub fn probe(name: &DomainName, records: &[Record]) -> Vec<u8> {
 }
 
 /// Builds a response with all addresses, and an NSEC record that lists their types (6.1).
-pub fn answer(name: &DomainName, records: &[Record]) -> Vec<u8> {
+pub fn build_answer(name: &DomainName, records: &[Record]) -> Vec<u8> {
     let mut out = start(
         [0, IS_REPLY | AUTHORITATIVE, 0, records.len() as u16, 0, 1],
         name,

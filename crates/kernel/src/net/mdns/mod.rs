@@ -11,7 +11,7 @@ mod tests;
 
 pub use subsystem::Mdns;
 
-use self::message::{MdnsMessage, Record, TTL_SECS, record};
+use self::message::{MdnsMessage, Record, TTL_SECS, address_record};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -63,7 +63,7 @@ struct Link {
 
 impl Link {
     fn records(&self) -> Vec<Record> {
-        let mut records: Vec<_> = self.addresses.iter().map(record).collect();
+        let mut records: Vec<_> = self.addresses.iter().map(address_record).collect();
         records.sort();
         records
     }
@@ -231,7 +231,7 @@ impl MdnsResponder {
         link.answer_at = Some(link.answer_at.map_or(at, |it| it.min(at)));
         let is_unicast_reply = received.wants_unicast && at > now;
         self.counters.answers += u64::from(is_unicast_reply);
-        is_unicast_reply.then(|| message::answer(&self.name, &records))
+        is_unicast_reply.then(|| message::build_answer(&self.name, &records))
     }
 
     fn on_legacy_query(
@@ -265,7 +265,10 @@ impl MdnsResponder {
             MdnsState::Probing(sent @ ..PROBES, _) => {
                 for link in &self.links {
                     self.counters.probes += 1;
-                    send(link.interface, &message::probe(&self.name, &link.records()));
+                    send(
+                        link.interface,
+                        &message::build_probe(&self.name, &link.records()),
+                    );
                 }
                 self.state = MdnsState::Probing(sent + 1, now + PROBE_INTERVAL);
             }
@@ -288,7 +291,7 @@ impl MdnsResponder {
                 self.counters.answers += 1;
                 send(
                     link.interface,
-                    &message::answer(&self.name, &link.records()),
+                    &message::build_answer(&self.name, &link.records()),
                 );
             }
         }

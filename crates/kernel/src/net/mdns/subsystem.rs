@@ -52,7 +52,7 @@ impl Mdns {
             (None, None) => "rayos".into(),
         };
         let is_eager = config.name.is_some();
-        match stack.open_datagrams(PORT) {
+        match stack.open_udp_port(PORT) {
             Ok(socket) => Mdns::On(Box::new(MdnsResponder::new(&label, is_eager, seed)), socket),
             Err(error) => {
                 cx.write_log(Level::Error, "mdns", format_args!("{error}"));
@@ -83,7 +83,9 @@ impl Mdns {
             let is_on_link = interfaces
                 .get(interface)
                 .is_some_and(|it| it.ipv4.iter().any(|own| own.contains(from.address)));
-            let is_own = interfaces.owner(Tenant::KERNEL, from.address).is_some();
+            let is_own = interfaces
+                .find_by_address(Tenant::KERNEL, from.address)
+                .is_some();
             if !is_own
                 && (is_on_link || datagram.local.address == MDNS_GROUP)
                 && let Some(reply) =

@@ -49,7 +49,7 @@ impl ReadError for NtpError {
 
 /// Builds a request. Its transmit timestamp is a random cookie that the reply must echo, which prevents off-path
 /// forgery.
-pub fn request(cookie: u64) -> [u8; MESSAGE_BYTES] {
+pub fn build_request(cookie: u64) -> [u8; MESSAGE_BYTES] {
     let mut message = [0; MESSAGE_BYTES];
     message[0] = VERSION << 3 | CLIENT;
     message[40..].copy_from_slice(&cookie.to_be_bytes());
@@ -57,7 +57,7 @@ pub fn request(cookie: u64) -> [u8; MESSAGE_BYTES] {
 }
 
 /// Appends the key id and the AES-CMAC, if there is a key (RFC 8573).
-pub fn signed(message: &[u8; MESSAGE_BYTES], key: Option<&NtpKey>) -> Vec<u8> {
+pub fn with_mac(message: &[u8; MESSAGE_BYTES], key: Option<&NtpKey>) -> Vec<u8> {
     let mut bytes = message.to_vec();
     if let Some(key) = key {
         bytes.extend(key.id.to_be_bytes());
@@ -69,7 +69,7 @@ pub fn signed(message: &[u8; MESSAGE_BYTES], key: Option<&NtpKey>) -> Vec<u8> {
 /// Authenticates and parses a reply. If there is a key, even a kiss-o'-death must be authenticated.
 pub fn parse_signed(bytes: &[u8], cookie: u64, key: Option<&NtpKey>) -> Result<NtpReply, NtpError> {
     let is_authentic =
-        |message| key.is_none() || Secret::constant_time_eq(&signed(message, key), bytes);
+        |message| key.is_none() || Secret::constant_time_eq(&with_mac(message, key), bytes);
     match parse(bytes, cookie) {
         Err(NtpError::Mismatched) => Err(NtpError::Mismatched),
         parsed if bytes.first_chunk().is_some_and(is_authentic) => parsed,
@@ -96,7 +96,7 @@ pub fn parse(bytes: &[u8], cookie: u64) -> Result<NtpReply, NtpError> {
     let has_time = sent != 0;
     let (received, sent) = (wall_time(received), wall_time(sent));
     let is_near = root_delay / 2 + root_dispersion < ROOT_DISTANCE_MAX;
-    if !is_near || !has_time || received < WallTime::EARLIEST || sent < received {
+    if !is_near || !has_time || received < WallTime::EARLIEST_PLAUSIBLE || sent < received {
         return Err(NtpError::Unsynchronized);
     }
     Ok(NtpReply {
@@ -133,11 +133,14 @@ pub mod tests {
 
     #[test]
     fn accepts_only_matching_replies_from_synchronized_servers() {
-        let time = WallTime::EARLIEST + Duration::from_secs(5);
+        let time = WallTime::EARLIEST_PLAUSIBLE + Duration::from_secs(5);
         let good = reply(7, time);
         let parsed = parse(&good, 7).unwrap();
         assert_eq!((parsed.sent, parsed.stratum), (time, 2));
-        assert_eq!(parsed.received, WallTime::EARLIEST + Duration::from_secs(4));
+        assert_eq!(
+            parsed.received,
+            WallTime::EARLIEST_PLAUSIBLE + Duration::from_secs(4)
+        );
         assert_eq!(parse(&good, 8), Err(NtpError::Mismatched));
         for length in 0..MESSAGE_BYTES {
             assert_eq!(

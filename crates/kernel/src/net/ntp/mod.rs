@@ -252,7 +252,7 @@ impl NtpClient {
         let cookie = self.prng.next_u64();
         let to = Endpoint::new(server, PORT);
         self.has_forgery = false;
-        let request = message::signed(&message::request(cookie), self.key.as_ref());
+        let request = message::with_mac(&message::build_request(cookie), self.key.as_ref());
         if !cx.datagrams.send(socket, to, &request) {
             cx.datagrams.close(socket);
             return self.idle_for(cx.now, SEND_RETRY_DELAY, NtpStatus::NotSent(server));

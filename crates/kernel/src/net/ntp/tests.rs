@@ -1,14 +1,14 @@
 //! Tests the client against simulated servers.
 
 use super::message::tests::reply;
-use super::message::{NtpError, signed};
+use super::message::{NtpError, with_mac};
 use super::{NtpClient, NtpContext, NtpSample, NtpStatus};
 use crate::config::Config;
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::time::{Duration, Instant};
 use rayos_base::wall_time::WallTime;
 use rayos_dns::Resolver;
-use rayos_dns::rig::{self, Wire};
+use rayos_dns::rig::{self, MemoryDatagrams};
 use rayos_socket::datagram::SocketId;
 use rayos_socket::packet::Endpoint;
 use rayos_socket::stream::memory::MemoryStreams;
@@ -23,7 +23,7 @@ struct Rig {
     client: NtpClient,
     leased: Vec<Ipv4Addr>,
     resolver: Resolver,
-    wire: Wire,
+    wire: MemoryDatagrams,
     streams: MemoryStreams,
 }
 
@@ -37,7 +37,7 @@ impl Rig {
             client: NtpClient::new(1, Config::parse(settings).time_servers),
             leased: leased.into(),
             resolver: Resolver::new(1),
-            wire: Wire::default(),
+            wire: MemoryDatagrams::default(),
             streams: MemoryStreams::default(),
         }
     }
@@ -168,7 +168,10 @@ fn with_a_key_only_authenticated_replies_are_accepted() {
     kiss[1] = 0;
     for other in [None, key(7, "b"), key(8, "a")] {
         for message in [reply(request.2, TIME), kiss] {
-            assert_eq!(rig.answer(request, &signed(&message, other.as_ref())), None);
+            assert_eq!(
+                rig.answer(request, &with_mac(&message, other.as_ref())),
+                None
+            );
         }
     }
     rig.now = rig.client.next_deadline().unwrap();
@@ -181,7 +184,7 @@ fn with_a_key_only_authenticated_replies_are_accepted() {
     let good = reply(request.2, TIME);
     assert_eq!(rig.answer(request, &good), None);
     assert!(
-        rig.answer(request, &signed(&good, key(7, "a").as_ref()))
+        rig.answer(request, &with_mac(&good, key(7, "a").as_ref()))
             .is_some()
     );
     assert_eq!(rig.client.status(), NtpStatus::Authenticated);

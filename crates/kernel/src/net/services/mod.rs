@@ -16,7 +16,7 @@ use crate::net::udp::{UdpError, UdpSocket};
 use rayos_base::fixed::{Full, Map, Table, Vec};
 use rayos_base::metric::Usage;
 use rayos_base::tenant::Tenant;
-use rayos_socket::fairness::{ClientKey, greediest};
+use rayos_socket::fairness::{ClientKey, client_to_evict};
 use rayos_socket::packet::{Endpoint, protocol};
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 use rayos_tcp::{ServicePorts, Tcp, TcpStreams};
@@ -175,7 +175,7 @@ impl TestServices {
             return;
         };
         let holders = self.connections.iter();
-        let greedy = greediest(
+        let greedy = client_to_evict(
             holders.filter_map(|connection| client(connection.id)),
             incoming,
         );

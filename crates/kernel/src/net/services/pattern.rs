@@ -13,7 +13,7 @@ use rayos_base::prng::Prng;
 /// The period of the pattern, which is the largest prime below 32 KiB.
 const PERIOD_BYTES: usize = 32_749;
 /// The length of the slice that `chunk` returns.
-pub const CHUNK_BYTES: usize = 16 * 1024;
+pub(super) const CHUNK_BYTES: usize = 16 * 1024;
 const SEED: u64 = 864;
 const WORD_BYTES: usize = 8;
 

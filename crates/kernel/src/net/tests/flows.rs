@@ -46,7 +46,7 @@ fn a_ping_flood_does_not_lock_out_other_hosts() {
     let flows = rig.network.firewall().flows();
     assert!(
         flows
-            .remotes()
+            .flows_per_remote()
             .any(|(address, _)| address == core::net::IpAddr::from(other))
     );
 }
@@ -68,9 +68,9 @@ fn a_connection_survives_flow_removal_and_a_deny_all_rule() {
 
     let firewall = rig.network.firewall_mut();
     assert_eq!(firewall.flows().used(), 1);
-    firewall.remove(1).unwrap();
+    firewall.remove_rule(1).unwrap();
     let rule = parse_rule(&["deny", "in", "any"]).unwrap().rule;
-    firewall.add(rule, None).unwrap();
+    firewall.add_rule(rule, None).unwrap();
     firewall.remove_flows(&RemoteFilter::parse("10.0.0.2").unwrap());
     assert_eq!(firewall.flows().used(), 0);
 

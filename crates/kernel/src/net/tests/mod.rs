@@ -28,10 +28,10 @@ use std::boxed::Box;
 use std::collections::VecDeque;
 use std::vec::Vec;
 
-pub const OWN_MAC: [u8; 6] = [0x52, 0x54, 0, 0, 0, 1];
-pub const PEER_MAC: [u8; 6] = [0x52, 0x54, 0, 0, 0, 2];
-pub const OWN_IP: [u8; 4] = [10, 0, 0, 1];
-pub const PEER_IP: [u8; 4] = [10, 0, 0, 2];
+pub(super) const OWN_MAC: [u8; 6] = [0x52, 0x54, 0, 0, 0, 1];
+pub(super) const PEER_MAC: [u8; 6] = [0x52, 0x54, 0, 0, 0, 2];
+pub(super) const OWN_IP: [u8; 4] = [10, 0, 0, 1];
+pub(super) const PEER_IP: [u8; 4] = [10, 0, 0, 2];
 
 /// The NIC's buffer count, similar to a real device's.
 const FRAMES: usize = 600;
@@ -72,7 +72,7 @@ fn a_removed_interface_keeps_no_container_address() {
     assert!(!network.stack.is_local_address(address));
 }
 
-pub struct TestPort {
+pub(super) struct TestPort {
     facts: NicInfo,
     free: Vec<&'static mut [u8]>,
     pub incoming: VecDeque<Vec<u8>>,
@@ -148,7 +148,7 @@ impl Nics for TestPort {
     }
 }
 
-pub struct Rig {
+pub(super) struct Rig {
     pub network: Box<Network>,
     pub port: TestPort,
     pub handlers: DeviceHandlers,
@@ -157,18 +157,18 @@ pub struct Rig {
 
 impl Rig {
     /// A stack at 10.0.0.1 that has finished IPv6 DAD, with an open firewall.
-    pub fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self::with_nic_info(|_| {})
     }
 
     /// Like `new`, with the peer in the neighbour cache.
-    pub fn with_peer() -> Self {
+    pub(super) fn with_peer() -> Self {
         let mut rig = Self::new();
         rig.introduce_peer();
         rig
     }
 
-    pub fn with_nic_info(change: impl FnOnce(&mut NicInfo)) -> Self {
+    pub(super) fn with_nic_info(change: impl FnOnce(&mut NicInfo)) -> Self {
         let setup = NetworkConfig {
             secret: [7; 32],
             memory_bytes: 64 << 20,
@@ -190,20 +190,20 @@ impl Rig {
         change(&mut rig.port.facts);
         // Allow everything, so that tests exercise the stack rather than the firewall.
         let firewall = rig.network.firewall_mut();
-        firewall.add(Rule::any(Verdict::Allow), None).unwrap();
+        firewall.add_rule(Rule::any(Verdict::Allow), None).unwrap();
         rig.run_for(Duration::from_secs(20));
         rig.port.sent.clear();
         rig
     }
 
-    pub fn tick(&mut self) {
+    pub(super) fn tick(&mut self) {
         let (port, handlers) = (&mut self.port, &mut self.handlers);
         self.network.receive(self.now, port, handlers);
         self.network.step(self.now, port, handlers);
         self.network.transmit(self.now, port, handlers);
     }
 
-    pub fn run_for(&mut self, span: Duration) {
+    pub(super) fn run_for(&mut self, span: Duration) {
         let end = self.now + span;
         self.tick();
         while let Some(next) = self.network.next_deadline() {
@@ -219,49 +219,49 @@ impl Rig {
     }
 
     /// Receives a frame, runs a tick and returns the frames sent.
-    pub fn inject(&mut self, frame: &[u8]) -> Vec<Vec<u8>> {
+    pub(super) fn inject(&mut self, frame: &[u8]) -> Vec<Vec<u8>> {
         self.port.incoming.push_back(frame.to_vec());
         self.tick();
         self.take_sent()
     }
 
     /// Starts a ping, which runs until it ends or the receiver is dropped.
-    pub fn ping(&mut self, target: impl Into<IpAddr>) -> Receiver<PingView> {
+    pub(super) fn ping(&mut self, target: impl Into<IpAddr>) -> Receiver<PingView> {
         let (reply, result) = oneshot::channel();
         let request = PingRequest::new(target.into());
-        self.network.ping_for(self.now, request, reply).unwrap();
+        self.network.start_ping(self.now, request, reply).unwrap();
         result
     }
 
     /// Whether the stack sends nothing in response to the frame.
-    pub fn ignores(&mut self, frame: &[u8]) -> bool {
+    pub(super) fn ignores(&mut self, frame: &[u8]) -> bool {
         self.inject(frame).is_empty()
     }
 
-    pub fn take_sent(&mut self) -> Vec<Vec<u8>> {
+    pub(super) fn take_sent(&mut self) -> Vec<Vec<u8>> {
         let sent = core::mem::take(&mut self.port.sent);
         sent.into_iter().map(|(bytes, _)| bytes).collect()
     }
 
-    pub fn tx(&mut self) -> Tx<'_> {
+    pub(super) fn tx(&mut self) -> Tx<'_> {
         let now = self.now;
         self.network.tx(now, &mut self.port, &mut self.handlers)
     }
 
     /// Adds the peer to the neighbour cache with an ARP request.
-    pub fn introduce_peer(&mut self) {
+    pub(super) fn introduce_peer(&mut self) {
         let request = arp(1, PEER_MAC, PEER_IP, OWN_IP);
         assert_eq!(self.inject(&request).len(), 1);
     }
 
     #[track_caller]
-    pub fn assert_no_leaks(&self) {
+    pub(super) fn assert_no_leaks(&self) {
         let in_use = self.in_use();
         assert!(in_use.iter().all(|(_, used)| *used == 0), "{in_use:?}");
     }
 
     /// The usage of each pool that incoming frames can consume.
-    pub fn in_use(&self) -> Vec<(&'static str, u64)> {
+    pub(super) fn in_use(&self) -> Vec<(&'static str, u64)> {
         let mut list = std::vec![("FRAMES", (FRAMES - self.port.free.len()) as u64)];
         self.network.visit_usages(&mut |usage: &Usage| {
             if matches!(
@@ -277,20 +277,25 @@ impl Rig {
     }
 }
 
-pub const TENANT: Tenant = Tenant::KERNEL;
+pub(super) const TENANT: Tenant = Tenant::KERNEL;
 
-pub fn ethernet(to: [u8; 6], from: [u8; 6], kind: u16, payload: &[u8]) -> Vec<u8> {
+pub(super) fn ethernet(to: [u8; 6], from: [u8; 6], kind: u16, payload: &[u8]) -> Vec<u8> {
     [&to[..], &from, &kind.to_be_bytes(), payload].concat()
 }
 
-pub fn arp(operation: u8, from: [u8; 6], source: [u8; 4], target: [u8; 4]) -> Vec<u8> {
+pub(super) fn arp(operation: u8, from: [u8; 6], source: [u8; 4], target: [u8; 4]) -> Vec<u8> {
     let head = [0, 1, 8, 0, 6, 4, 0, operation];
     let packet = [&head[..], &from, &source, &[0; 6], &target].concat();
     ethernet([0xff; 6], from, 0x0806, &packet)
 }
 
 /// An IPv4 packet to the stack; `fragment` holds the identification, the byte offset and the More Fragments flag.
-pub fn ipv4(source: [u8; 4], protocol: u8, fragment: (u16, u16, bool), payload: &[u8]) -> Vec<u8> {
+pub(super) fn ipv4(
+    source: [u8; 4],
+    protocol: u8,
+    fragment: (u16, u16, bool),
+    payload: &[u8],
+) -> Vec<u8> {
     let (identification, offset, has_more) = fragment;
     let total = (20 + payload.len()) as u16;
     let flags = (offset / 8) | (u16::from(has_more) << 13);
@@ -309,11 +314,11 @@ pub fn ipv4(source: [u8; 4], protocol: u8, fragment: (u16, u16, bool), payload: 
 }
 
 /// An unfragmented IPv4 packet from the peer.
-pub fn from_peer(protocol: u8, payload: &[u8]) -> Vec<u8> {
+pub(super) fn from_peer(protocol: u8, payload: &[u8]) -> Vec<u8> {
     ipv4(PEER_IP, protocol, (0, 0, false), payload)
 }
 
-pub fn echo(size: usize) -> Vec<u8> {
+pub(super) fn echo(size: usize) -> Vec<u8> {
     let mut message = std::vec![8, 0, 0, 0, 0x12, 0x34, 0, 1];
     message.extend((0..size).map(|index| index as u8));
     let sum = rayos_socket::checksum::checksum(&message);
@@ -322,7 +327,7 @@ pub fn echo(size: usize) -> Vec<u8> {
 }
 
 /// A UDP datagram without a checksum.
-pub fn udp(from: u16, to: u16, payload: &[u8]) -> Vec<u8> {
+pub(super) fn udp(from: u16, to: u16, payload: &[u8]) -> Vec<u8> {
     let header = [from, to, 8 + payload.len() as u16, 0].map(u16::to_be_bytes);
     [header.as_flattened(), payload].concat()
 }

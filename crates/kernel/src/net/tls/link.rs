@@ -15,7 +15,7 @@ use rayos_socket::fairness::ClientKey;
 use rayos_socket::packet::Endpoint;
 use rayos_socket::stream::{SocketOwner, StreamId, StreamState};
 use rayos_tcp::Tcp;
-use rayos_tls::{Buffers, Connection, Role, TlsError};
+use rayos_tls::{Connection, Role, TlsBuffers, TlsError};
 
 /// The limit on buffered input. It fits rustls's largest handshake message (64 KiB) and the record headers.
 const INCOMING_BYTES_MAX: usize = 96 * 1024;
@@ -25,7 +25,7 @@ const RECORD_COST_BYTES: usize = 512;
 const STATE_BYTES: usize = 4096;
 /// The bytes that a connection may encrypt per tick. Once the tick's budget is spent, `SMALL_SHARE_BYTES` applies.
 const SHARE_BYTES: usize = 64 * 1024;
-pub const SMALL_SHARE_BYTES: usize = 4096;
+pub(super) const SMALL_SHARE_BYTES: usize = 4096;
 
 const HEADER_BYTES: usize = 5;
 /// The valid record content types, from `change_cipher_spec` to `application_data`.
@@ -33,9 +33,9 @@ const CONTENT_TYPES: RangeInclusive<u8> = 20..=23;
 /// Maximum size of an encrypted record's body (RFC 8446, 5.2).
 const BODY_BYTES_MAX: usize = (1 << 14) + 256;
 
-pub type Reason = &'static str;
+pub(super) type Reason = &'static str;
 
-pub enum LinkStage {
+pub(super) enum LinkStage {
     /// The handshake waits for the peer or for a worker. Its first job creates the connection.
     Handshake(Option<Box<Connection>>),
     /// A handshake job currently owns the connection.
@@ -49,7 +49,7 @@ pub enum LinkStage {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum LinkOwner {
+pub(super) enum LinkOwner {
     /// The connection is new or parked, and has no data for its service yet.
     Port,
     /// Waiting to be accepted.
@@ -61,20 +61,20 @@ pub enum LinkOwner {
 
 /// The service that a connection is delivered to.
 #[derive(Clone, Copy, Default)]
-pub struct TlsService {
+pub(super) struct TlsService {
     pub port: u16,
     /// Idle timeout, for services where the client sends first.
     pub timeout: Option<Duration>,
 }
 
-pub struct TlsLink {
+pub(super) struct TlsLink {
     pub id: StreamId,
     pub peer: Endpoint,
     pub role: Role,
     pub stage: LinkStage,
     pub owner: LinkOwner,
     pub service: TlsService,
-    pub buffers: Buffers,
+    pub buffers: TlsBuffers,
     pub began: Instant,
     /// When bytes were last read or written.
     pub active_at: Instant,
@@ -92,7 +92,7 @@ pub struct TlsLink {
 }
 
 impl TlsLink {
-    pub fn new(
+    pub(super) fn new(
         now: Instant,
         id: StreamId,
         peer: Endpoint,
@@ -107,7 +107,7 @@ impl TlsLink {
             stage: LinkStage::Handshake(None),
             owner,
             service,
-            buffers: Buffers::default(),
+            buffers: TlsBuffers::default(),
             began: now,
             active_at: now,
             deadline: Some(now + TIMEOUT),
@@ -121,11 +121,11 @@ impl TlsLink {
     }
 
     /// Sort key in the queue of handshakes waiting for a worker.
-    pub fn queue_key(&self) -> HandshakeQueueKey {
+    pub(super) fn queue_key(&self) -> HandshakeQueueKey {
         (ClientKey::of(self.peer.address), self.began, self.id)
     }
 
-    pub fn bytes(&self) -> usize {
+    pub(super) fn memory_bytes(&self) -> usize {
         let state = match self.stage {
             LinkStage::Handshake(None) | LinkStage::Failed(_) => 0,
             _ => STATE_BYTES,
@@ -135,7 +135,7 @@ impl TlsLink {
         size_of::<Self>() + state + held.iter().sum::<usize>()
     }
 
-    pub fn state(&self) -> StreamState {
+    pub(super) fn state(&self) -> StreamState {
         match self.stage {
             LinkStage::Handshake(_) | LinkStage::Computing | LinkStage::Forwarding(_) => {
                 StreamState::Connecting
@@ -149,11 +149,11 @@ impl TlsLink {
         }
     }
 
-    pub fn plaintext(&self) -> &[u8] {
+    pub(super) fn plaintext(&self) -> &[u8] {
         self.buffers.plain.get(self.consumed..).unwrap_or_default()
     }
 
-    pub fn consume(&mut self, count: usize) {
+    pub(super) fn consume(&mut self, count: usize) {
         self.consumed += count;
         if self.plaintext().is_empty() {
             (self.buffers.plain, self.consumed) = (Vec::new(), 0);
@@ -161,13 +161,13 @@ impl TlsLink {
     }
 
     /// Reads from TCP up to the end of a record. Returns whether the record is complete.
-    pub fn read_record(&mut self, tcp: &mut Tcp, tick: &mut Tick) -> Result<bool, Reason> {
+    pub(super) fn read_record(&mut self, tcp: &mut Tcp, tick: &mut Tick) -> Result<bool, Reason> {
         loop {
             let bytes = tcp.readable(self.id);
             if bytes.is_empty() {
                 return Ok(false);
             }
-            let count = self.framing.take(bytes).ok_or(TlsError::NotTls.text())?;
+            let count = self.framing.advance(bytes).ok_or(TlsError::NotTls.text())?;
             let incoming = &mut self.buffers.incoming;
             if incoming.len() + count > INCOMING_BYTES_MAX {
                 return Err("a TLS handshake message is too long");
@@ -184,14 +184,18 @@ impl TlsLink {
     }
 
     /// Whether the TCP stream has ended and been read completely.
-    pub fn is_drained(&self, tcp: &Tcp) -> bool {
+    pub(super) fn is_drained(&self, tcp: &Tcp) -> bool {
         let status = tcp.status(self.id);
         status.is_none_or(|it| it.is_end_of_stream || it.end.is_some())
             && tcp.readable(self.id).is_empty()
     }
 
     /// Decrypts until there is something to read. Returns `false` if it must continue in the next tick.
-    pub fn fill(&mut self, tcp: &mut Tcp, tick: &mut Tick) -> Result<bool, Reason> {
+    pub(super) fn fill_plaintext(
+        &mut self,
+        tcp: &mut Tcp,
+        tick: &mut Tick,
+    ) -> Result<bool, Reason> {
         let before = tick.decrypted;
         while self.plaintext().is_empty() && !self.buffers.is_ended {
             // On a closed connection an empty read means EOF, so decryption cannot be deferred.
@@ -217,9 +221,9 @@ impl TlsLink {
     }
 
     /// Runs `work` on the connection if its handshake is complete.
-    pub fn with_connection(
+    pub(super) fn with_connection(
         &mut self,
-        work: impl FnOnce(&mut Connection, &mut Buffers) -> Result<(), TlsError>,
+        work: impl FnOnce(&mut Connection, &mut TlsBuffers) -> Result<(), TlsError>,
     ) -> Result<(), Reason> {
         match &mut self.stage {
             LinkStage::Forwarding(connection) | LinkStage::Open(connection) => {
@@ -230,7 +234,7 @@ impl TlsLink {
     }
 
     /// Bytes that may still be encrypted in this tick.
-    pub fn tick_budget(&self, tick: &Tick) -> usize {
+    pub(super) fn tick_budget(&self, tick: &Tick) -> usize {
         let is_writable =
             matches!(self.stage, LinkStage::Open(_)) && !self.is_finished && !self.is_tcp_closed;
         match self.share {
@@ -241,14 +245,14 @@ impl TlsLink {
         }
     }
 
-    pub fn spend(&mut self, count: usize, tick: &mut Tick) {
+    pub(super) fn spend_budget(&mut self, count: usize, tick: &mut Tick) {
         self.share = (tick.number, self.tick_budget(tick).saturating_sub(count));
         self.active_at = tick.now;
         tick.encrypted += count;
     }
 
     /// Writes pending ciphertext to TCP, followed by FIN if the stream is finished.
-    pub fn flush(&mut self, tcp: &mut Tcp) {
+    pub(super) fn flush(&mut self, tcp: &mut Tcp) {
         let outgoing = &mut self.buffers.outgoing;
         if !outgoing.is_empty() {
             *outgoing = outgoing[tcp.write(self.id, outgoing)..].to_vec();
@@ -260,7 +264,7 @@ impl TlsLink {
 }
 
 #[derive(Default)]
-pub struct RecordFraming {
+pub(super) struct RecordFraming {
     /// Bytes of the current record seen so far.
     seen: usize,
     body_bytes: usize,
@@ -268,7 +272,7 @@ pub struct RecordFraming {
 
 impl RecordFraming {
     /// Returns how many of the bytes belong to the current record, or `None` if its header is invalid.
-    pub fn take(&mut self, bytes: &[u8]) -> Option<usize> {
+    pub(super) fn advance(&mut self, bytes: &[u8]) -> Option<usize> {
         let header = bytes.len().min(HEADER_BYTES.saturating_sub(self.seen));
         for byte in &bytes[..header] {
             match self.seen {
@@ -290,13 +294,13 @@ impl RecordFraming {
         Some(header + body)
     }
 
-    pub const fn is_between_records(&self) -> bool {
+    pub(super) const fn is_between_records(&self) -> bool {
         self.seen == 0
     }
 }
 
 #[derive(Default)]
-pub struct TlsLinks {
+pub(super) struct TlsLinks {
     /// The connections, indexed by their TCP slot.
     slots: Vec<Option<Box<Slot>>>,
     woken: VecDeque<StreamId>,
@@ -311,7 +315,7 @@ struct Slot {
 }
 
 impl TlsLinks {
-    pub fn insert(&mut self, link: TlsLink) {
+    pub(super) fn insert(&mut self, link: TlsLink) {
         let id = link.id;
         if self.slots.len() <= id.slot() {
             self.slots.resize_with(id.slot() + 1, || None);
@@ -322,11 +326,11 @@ impl TlsLinks {
             is_woken: false,
         }));
         self.count += 1;
-        self.charge(id);
+        self.update_memory_charge(id);
         self.wake(id);
     }
 
-    pub fn remove(&mut self, id: StreamId) -> Option<TlsLink> {
+    pub(super) fn remove(&mut self, id: StreamId) -> Option<TlsLink> {
         let slot = self
             .slots
             .get_mut(id.slot())?
@@ -336,12 +340,12 @@ impl TlsLinks {
         Some(slot.link)
     }
 
-    pub fn get(&self, id: StreamId) -> Option<&TlsLink> {
+    pub(super) fn get(&self, id: StreamId) -> Option<&TlsLink> {
         let link = &self.slots.get(id.slot())?.as_ref()?.link;
         (link.id == id).then_some(link)
     }
 
-    pub fn get_mut(&mut self, id: StreamId) -> Option<&mut TlsLink> {
+    pub(super) fn get_mut(&mut self, id: StreamId) -> Option<&mut TlsLink> {
         self.slot(id).map(|slot| &mut slot.link)
     }
 
@@ -350,21 +354,21 @@ impl TlsLinks {
         slot.filter(|it| it.link.id == id)
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &TlsLink> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &TlsLink> {
         self.slots.iter().flatten().map(|slot| &slot.link)
     }
 
     /// Recomputes the memory charged to a connection.
-    pub fn charge(&mut self, id: StreamId) {
+    pub(super) fn update_memory_charge(&mut self, id: StreamId) {
         if let Some(slot) = self.slot(id) {
-            let bytes = slot.link.bytes();
+            let bytes = slot.link.memory_bytes();
             let before = core::mem::replace(&mut slot.charged_bytes, bytes);
             self.bytes = self.bytes - before + bytes;
         }
     }
 
     /// Queues a connection for service, in FIFO order.
-    pub fn wake(&mut self, id: StreamId) {
+    pub(super) fn wake(&mut self, id: StreamId) {
         if self
             .slot(id)
             .is_some_and(|slot| !core::mem::replace(&mut slot.is_woken, true))
@@ -373,7 +377,7 @@ impl TlsLinks {
         }
     }
 
-    pub fn next_woken(&mut self) -> Option<StreamId> {
+    pub(super) fn next_woken(&mut self) -> Option<StreamId> {
         loop {
             let id = self.woken.pop_front()?;
             if let Some(slot) = self.slot(id) {
@@ -383,15 +387,15 @@ impl TlsLinks {
         }
     }
 
-    pub fn has_woken(&self) -> bool {
+    pub(super) fn has_woken(&self) -> bool {
         !self.woken.is_empty()
     }
 
-    pub const fn count(&self) -> usize {
+    pub(super) const fn count(&self) -> usize {
         self.count
     }
 
-    pub const fn bytes(&self) -> usize {
+    pub(super) const fn bytes(&self) -> usize {
         self.bytes
     }
 }
@@ -407,13 +411,13 @@ mod tests {
             let (mut framing, mut at, mut ends) = (RecordFraming::default(), 0, Vec::new());
             while at < bytes.len() {
                 at += framing
-                    .take(&bytes[at..bytes.len().min(at + size)])
+                    .advance(&bytes[at..bytes.len().min(at + size)])
                     .unwrap();
                 ends.extend(framing.is_between_records().then_some(at));
             }
             assert_eq!(ends, [263, 268], "in pieces of {size}");
         }
-        assert_eq!(RecordFraming::default().take(b"GET /"), None);
-        assert_eq!(RecordFraming::default().take(&[23, 3, 3, 0x41, 1]), None);
+        assert_eq!(RecordFraming::default().advance(b"GET /"), None);
+        assert_eq!(RecordFraming::default().advance(&[23, 3, 3, 0x41, 1]), None);
     }
 }

@@ -177,7 +177,7 @@ impl Tls {
     /// Aborts a stopped service's unaccepted connections, closes its TLS port and returns that port's number.
     pub fn unlisten(&mut self, tcp: &mut Tcp, port: u16) -> Option<u16> {
         self.backlogs.remove(&port);
-        for id in self.select(|it| {
+        for id in self.link_ids_where(|it| {
             it.service.port == port && matches!(it.owner, LinkOwner::Port | LinkOwner::Backlog)
         }) {
             tcp.abort(id);

@@ -17,7 +17,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_socket::fairness::ClientKey;
 use rayos_socket::stream::{StreamId, StreamState};
 use rayos_tcp::{Tcp, TcpCloseReason, TcpState};
-use rayos_tls::{Buffers, Config, Connection, Role, TlsError};
+use rayos_tls::{Config, Connection, Role, TlsBuffers, TlsError};
 
 /// Maximum number of connections served per step. This is below the number that a server accepts per tick, so that no
 /// ready connection is left waiting.
@@ -29,24 +29,24 @@ const SWEEP_PERIOD: Duration = Duration::from_secs(1);
 const BYTES_MIN: usize = 256 << 10;
 
 /// Approximate time for a key exchange and a signature.
-const COST: Duration = Duration::from_micros(300);
+const HANDSHAKE_CPU_TIME: Duration = Duration::from_micros(300);
 /// Maximum records per job; enough for a whole TLS flight unless it is fragmented.
 const RECORDS_PER_JOB: usize = 8;
 /// Limits a job's input, so that a long upload following the handshake stays in TCP's buffer.
 const BYTES_PER_JOB: usize = 8 * 1024;
 
-pub type HandshakeQueueKey = (ClientKey, Instant, StreamId);
-type JobResult = (Result<Box<Connection>, TlsError>, Buffers);
+pub(super) type HandshakeQueueKey = (ClientKey, Instant, StreamId);
+type JobResult = (Result<Box<Connection>, TlsError>, TlsBuffers);
 
 #[derive(Default)]
-pub struct Handshakes {
+pub(super) struct Handshakes {
     pub waiting: BTreeSet<HandshakeQueueKey>,
     last: Option<ClientKey>,
     running: Vec<(StreamId, Receiver<JobResult>)>,
 }
 
 impl Handshakes {
-    pub const fn running_count(&self) -> usize {
+    pub(super) const fn running_count(&self) -> usize {
         self.running.len()
     }
 
@@ -104,7 +104,7 @@ impl Tls {
 
     fn serve(&mut self, id: StreamId, tcp: &mut Tcp) -> Result<(), Reason> {
         match self.links.get(id).map(|link| &link.stage) {
-            Some(LinkStage::Handshake(_)) => self.await_flight(id, tcp),
+            Some(LinkStage::Handshake(_)) => self.read_handshake_flight(id, tcp),
             Some(LinkStage::Forwarding(_)) => {
                 self.fill(id, tcp).and_then(|()| self.forward(id, tcp))
             }
@@ -115,7 +115,7 @@ impl Tls {
 
     pub(super) fn fill(&mut self, id: StreamId, tcp: &mut Tcp) -> Result<(), Reason> {
         if let Some(link) = self.links.get_mut(id)
-            && !link.fill(tcp, &mut self.tick)?
+            && !link.fill_plaintext(tcp, &mut self.tick)?
         {
             self.links.wake(id);
         }
@@ -134,7 +134,7 @@ impl Tls {
             (Ok(()), None) => {}
             (Err(reason), _) => self.fail(id, reason, tcp),
         }
-        self.links.charge(id);
+        self.links.update_memory_charge(id);
     }
 
     fn notify_owner(&mut self, id: StreamId, tcp: &mut Tcp) {
@@ -165,7 +165,7 @@ impl Tls {
     }
 
     /// Encrypts the staged writes.
-    pub(super) fn seal(&mut self, tcp: &mut Tcp) {
+    pub(super) fn encrypt_staged(&mut self, tcp: &mut Tcp) {
         let Some(id) = self.staged_for.take() else {
             return;
         };
@@ -178,11 +178,11 @@ impl Tls {
     }
 
     pub(super) fn finish(&mut self, id: StreamId, tcp: &mut Tcp) {
-        self.seal(tcp);
+        self.encrypt_staged(tcp);
         if let Some(link) = self.links.get_mut(id)
             && !core::mem::replace(&mut link.is_finished, true)
         {
-            let finished = link.with_connection(Connection::finish);
+            let finished = link.with_connection(Connection::send_close_notify);
             self.flush_or_fail(id, finished, tcp);
         }
     }
@@ -223,22 +223,22 @@ impl Tls {
         if !has_alert || !link.buffers.outgoing.is_empty() {
             tcp.abort(id);
         }
-        self.end(id, Some(reason));
+        self.mark_failed(id, Some(reason));
     }
 
     /// Drops a connection's keys and buffers. Its owner is notified in the next step.
-    pub(super) fn end(&mut self, id: StreamId, reason: Option<Reason>) {
+    pub(super) fn mark_failed(&mut self, id: StreamId, reason: Option<Reason>) {
         let link = self.links.get_mut(id);
         if let Some(link) = link.filter(|it| !matches!(it.stage, LinkStage::Failed(_))) {
             self.handshakes.waiting.remove(&link.queue_key());
             (link.stage, link.buffers, link.deadline) =
-                (LinkStage::Failed(reason), Buffers::default(), None);
-            self.links.charge(id);
+                (LinkStage::Failed(reason), TlsBuffers::default(), None);
+            self.links.update_memory_charge(id);
             self.links.wake(id);
         }
     }
 
-    pub(super) fn select(&self, predicate: impl Fn(&TlsLink) -> bool) -> Vec<StreamId> {
+    pub(super) fn link_ids_where(&self, predicate: impl Fn(&TlsLink) -> bool) -> Vec<StreamId> {
         self.links
             .iter()
             .filter(|it| predicate(it))
@@ -248,7 +248,7 @@ impl Tls {
 
     fn sweep(&mut self, now: Instant, tcp: &mut Tcp) {
         self.sweep_at = now + SWEEP_PERIOD;
-        for id in self.select(|it| it.deadline.is_some_and(|at| at <= now)) {
+        for id in self.link_ids_where(|it| it.deadline.is_some_and(|at| at <= now)) {
             match self.links.get(id).map(|it| (it.owner, it.state())) {
                 Some((_, StreamState::Connecting)) => {
                     self.counters.timed_out += 1;
@@ -273,7 +273,7 @@ impl Tls {
     fn evict(&mut self, allowed: usize, tcp: &mut Tcp) {
         let mut held = BTreeMap::<ClientKey, usize>::new();
         for link in self.links.iter() {
-            *held.entry(ClientKey::of(link.peer.address)).or_default() += link.bytes();
+            *held.entry(ClientKey::of(link.peer.address)).or_default() += link.memory_bytes();
         }
         let weigh = |link: &TlsLink| {
             let idle_ms = self.tick.now.since(link.active_at).as_millis() + 1;
@@ -281,7 +281,7 @@ impl Tls {
             (
                 held[&ClientKey::of(link.peer.address)],
                 is_new,
-                idle_ms * link.bytes() as u64,
+                idle_ms * link.memory_bytes() as u64,
             )
         };
         let links = self
@@ -295,7 +295,7 @@ impl Tls {
         {
             self.counters.evicted += 1;
             tcp.abort(id);
-            self.end(id, Some("out of memory for TLS; see limits"));
+            self.mark_failed(id, Some("out of memory for TLS; see limits"));
         }
     }
 
@@ -305,7 +305,11 @@ impl Tls {
     }
 
     /// Queues a handshake for a worker, once it has something to compute.
-    pub(super) fn await_flight(&mut self, id: StreamId, tcp: &mut Tcp) -> Result<(), Reason> {
+    pub(super) fn read_handshake_flight(
+        &mut self,
+        id: StreamId,
+        tcp: &mut Tcp,
+    ) -> Result<(), Reason> {
         let (Some(link), Some(status)) = (self.links.get_mut(id), tcp.status(id)) else {
             return Ok(());
         };
@@ -325,7 +329,7 @@ impl Tls {
         // Fail if the peer has closed. This also avoids computing a signature for a client that left after its
         // ClientHello.
         if link.is_drained(tcp) && (is_new || !has_work) {
-            let reason = status.end.and_then(TcpCloseReason::error);
+            let reason = status.end.and_then(TcpCloseReason::error_message);
             return Err(reason.unwrap_or("connection closed during the TLS handshake"));
         }
         let is_client = matches!(link.role, Role::Client(..) | Role::NodeClient);
@@ -365,8 +369,9 @@ impl Tls {
             link.role.clone(),
             SocketAddr::new(link.peer.address, link.peer.port),
         );
-        let receiver = cx.start_job(JobOptions::normal(COST), move || {
-            let connection = begun.map_or_else(|| config.begin(&role, peer).map(Box::new), Ok);
+        let receiver = cx.start_job(JobOptions::normal(HANDSHAKE_CPU_TIME), move || {
+            let connection =
+                begun.map_or_else(|| config.new_connection(&role, peer).map(Box::new), Ok);
             let result = connection.and_then(|mut it| it.receive(&mut buffers).map(|()| it));
             (result, buffers)
         })?;
@@ -383,7 +388,7 @@ impl Tls {
         {
             let (id, receiver) = self.handshakes.running.remove(index);
             let result = receiver.try_recv().and_then(Result::ok);
-            let result = result.unwrap_or((Err(TlsError::Internal), Buffers::default()));
+            let result = result.unwrap_or((Err(TlsError::Internal), TlsBuffers::default()));
             match self.on_job_done(id, result) {
                 Ok(()) => self.links.wake(id),
                 Err(reason) => self.fail(id, reason, tcp),

@@ -4,7 +4,7 @@ use super::link::{LinkOwner, LinkStage, SMALL_SHARE_BYTES, TlsLink, TlsService};
 use super::{NODE_TLS_PORT, Tls};
 use core::net::IpAddr;
 use rayos_socket::packet::Endpoint;
-use rayos_socket::stream::{Alpn, Protection};
+use rayos_socket::stream::{Alpn, TlsMode};
 use rayos_socket::stream::{ConnectError, StreamId, StreamState, Streams};
 use rayos_tcp::TcpStreams;
 use rayos_tls::Role;
@@ -51,27 +51,27 @@ impl<'a> TlsStreams<'a> {
     fn stage(&mut self, id: StreamId, bytes: &[u8]) -> usize {
         let (tls, tcp) = (&mut *self.tls, &mut *self.plain.tcp);
         if tls.staged_for != Some(id) {
-            tls.seal(tcp);
+            tls.encrypt_staged(tcp);
         }
         let Some(link) = tls.links.get_mut(id) else {
             return 0;
         };
         // Make the record slightly larger than TCP can accept, because TCP signals writability only after a short
         // write.
-        let record_bytes = tcp.writable(id).clamp(OVERHEAD_BYTES, RECORD_BYTES);
+        let record_bytes = tcp.write_space(id).clamp(OVERHEAD_BYTES, RECORD_BYTES);
         let space = record_bytes.saturating_sub(tls.staged.len()).max(1);
         let count = bytes.len().min(link.tick_budget(&tls.tick)).min(space);
         if count == 0 {
             return 0;
         }
-        link.spend(count, &mut tls.tick);
+        link.spend_budget(count, &mut tls.tick);
         if link.tick_budget(&tls.tick) < SMALL_SHARE_BYTES {
             tls.links.wake(id);
         }
         tls.staged_for = Some(id);
         tls.staged.extend_from_slice(&bytes[..count]);
         if count == space {
-            tls.seal(tcp);
+            tls.encrypt_staged(tcp);
         }
         count
     }
@@ -79,7 +79,7 @@ impl<'a> TlsStreams<'a> {
 
 impl Drop for TlsStreams<'_> {
     fn drop(&mut self) {
-        self.tls.seal(self.plain.tcp);
+        self.tls.encrypt_staged(self.plain.tcp);
     }
 }
 
@@ -129,13 +129,13 @@ impl Streams for TlsStreams<'_> {
     fn connect_with(
         &mut self,
         remote: Endpoint,
-        tls_mode: &Protection,
+        tls_mode: &TlsMode,
         alpn: Alpn,
     ) -> Result<StreamId, ConnectError> {
         let (role, port) = match tls_mode {
-            Protection::None => return self.connect(remote),
-            Protection::Tls(name) => (Role::Client(name.clone(), alpn), remote.port),
-            Protection::Cluster => (Role::NodeClient, NODE_TLS_PORT),
+            TlsMode::None => return self.connect(remote),
+            TlsMode::Tls(name) => (Role::Client(name.clone(), alpn), remote.port),
+            TlsMode::Cluster => (Role::NodeClient, NODE_TLS_PORT),
         };
         let id = self.connect(Endpoint { port, ..remote })?;
         let service = TlsService {
@@ -155,10 +155,10 @@ impl Streams for TlsStreams<'_> {
         self.plain.set_no_delay(id);
     }
 
-    fn has_tls_mode(&self, id: StreamId, tls_mode: &Protection) -> bool {
+    fn has_tls_mode(&self, id: StreamId, tls_mode: &TlsMode) -> bool {
         match (self.link(id).map(|link| &link.role), tls_mode) {
-            (None, Protection::None) | (Some(Role::NodeClient), Protection::Cluster) => true,
-            (Some(Role::Client(name, _)), Protection::Tls(wanted)) => name == wanted,
+            (None, TlsMode::None) | (Some(Role::NodeClient), TlsMode::Cluster) => true,
+            (Some(Role::Client(name, _)), TlsMode::Tls(wanted)) => name == wanted,
             _ => false,
         }
     }
@@ -249,7 +249,7 @@ impl Streams for TlsStreams<'_> {
             .is_some_and(|it| matches!(it.stage, LinkStage::Failed(_)))
         {
             self.plain.abort(id);
-            self.tls.end(id, None);
+            self.tls.mark_failed(id, None);
         }
     }
 

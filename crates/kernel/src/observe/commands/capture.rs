@@ -2,7 +2,7 @@
 
 use crate::net::network::Network;
 use crate::observe::profile::pprof::HexLines;
-use crate::storage::commands::files::write_whole;
+use crate::storage::commands::files::write_file;
 use crate::subsystem::*;
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -11,7 +11,7 @@ use rayos_base::time::Duration;
 
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub const COMMANDS: CommandTable = &[extend_command(
+pub(crate) const COMMANDS: CommandTable = &[extend_command(
     "network",
     actions! {
         "capture" [required("NAME", ArgumentKind::Text), optional("-o", ArgumentKind::Keyword(&["-o"])), optional("FILE", ArgumentKind::File)]
@@ -22,14 +22,14 @@ pub const COMMANDS: CommandTable = &[extend_command(
 fn capture(call: &Call, kernel: &mut KernelContext, report: &mut Report) -> CommandResult {
     let pcap = kernel
         .get::<Network>()
-        .capture(call.text(0).unwrap_or_default(), &kernel.clock)?;
+        .mirror_pcap(call.text(0).unwrap_or_default(), &kernel.clock)?;
     if call.text(1).is_none() {
         report.lazy_text(Box::new(HexLines(pcap)));
         return Ok(CommandOutcome::Done);
     }
     let path = String::from(call.text(2).ok_or_else(|| call.missing_argument(2))?);
     Ok(CommandOutcome::wait(WRITE_TIMEOUT, async move |mut cx| {
-        write_whole(&mut cx, &path, &pcap).await?;
+        write_file(&mut cx, &path, &pcap).await?;
         cx.print_line(format_args!("wrote {} bytes to {path}", pcap.len()));
         Ok(())
     }))

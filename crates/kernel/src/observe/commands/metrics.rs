@@ -9,7 +9,7 @@ use rayos_base::time::Instant;
 const OPEN_METRICS: &str = "openmetrics";
 const PROMETHEUS: &str = "prometheus";
 
-pub const COMMANDS: CommandTable = &[command(
+pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Observe,
     "observe",
     "show what is measured, for people and for Prometheus",
@@ -25,13 +25,13 @@ pub const COMMANDS: CommandTable = &[command(
 )];
 
 /// The `/metrics` route for clients that accept the OpenMetrics format.
-pub const OPENMETRICS_ROUTE: CommandRoute = CommandRoute {
+pub(crate) const OPENMETRICS_ROUTE: CommandRoute = CommandRoute {
     path: "/metrics",
     line: "observe export openmetrics | text",
     content_type: "application/openmetrics-text; version=1.0.0; charset=utf-8",
 };
 
-pub const PROMETHEUS_ROUTE: CommandRoute = CommandRoute {
+pub(crate) const PROMETHEUS_ROUTE: CommandRoute = CommandRoute {
     line: "observe export prometheus | text",
     content_type: "text/plain; version=0.0.4; charset=utf-8",
     ..OPENMETRICS_ROUTE

@@ -1,16 +1,16 @@
 //! The commands of `observe`, and their command table rows.
 
-pub mod capture;
-pub mod limits;
-pub mod log;
-pub mod metrics;
-pub mod status;
-pub mod trace_ring;
+pub(crate) mod capture;
+pub(crate) mod limits;
+pub(crate) mod log;
+pub(crate) mod metrics;
+pub(crate) mod status;
+pub(crate) mod trace_ring;
 
 use super::tracing;
 use crate::subsystem::CommandTable;
 
-pub const COMMANDS: &[CommandTable] = &[
+pub(crate) const COMMANDS: &[CommandTable] = &[
     status::COMMANDS,
     metrics::COMMANDS,
     limits::COMMANDS,

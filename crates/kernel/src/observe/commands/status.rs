@@ -8,7 +8,7 @@ use crate::net::interface::LOOPBACK;
 use crate::net::network::Network;
 use crate::net::stack::Stack;
 use crate::observe::Observer;
-use crate::observe::monitor::add_firing;
+use crate::observe::monitor::add_firing_alerts;
 use crate::observe::rejections::LimitName;
 use crate::security::Security;
 use crate::storage::Storage;
@@ -20,7 +20,7 @@ use rayos_base::report::Value;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
 
-pub const COMMANDS: CommandTable = &[command(
+pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Observe,
     "status",
     "show the state of the system, missing devices and full tables",
@@ -36,7 +36,7 @@ fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure>
     if let Some(panic) = &cx.boot().last_panic {
         panic.show(report);
     }
-    add_firing(cx, report);
+    add_firing_alerts(cx, report);
     add_warnings(cx, report);
     add_rejections(cx, report);
     add_consoles(cx, report);
@@ -154,7 +154,7 @@ fn add_missing(cx: &KernelContext, report: &mut Report) {
         .boot()
         .missing
         .iter()
-        .filter(|it| !devices.provides(it.0))
+        .filter(|it| !devices.provides_feature(it.0))
     {
         table.row(cells! { *what, *reason });
     }
@@ -169,10 +169,10 @@ fn add_missing(cx: &KernelContext, report: &mut Report) {
         let reason = format_args!("shard {shard} has stopped: {error}");
         table.row(cells! { "replicated data", reason });
     }
-    if let Some(problem) = cx.get::<Notary>().problem() {
+    if let Some(problem) = cx.get::<Notary>().unavailable_reason() {
         table.row(cells! { "ledger", problem });
     }
-    if let Some(problem) = cx.get::<Database>().problem() {
+    if let Some(problem) = cx.get::<Database>().unavailable_reason() {
         table.row(cells! { "replicated data", problem });
     }
 
@@ -218,7 +218,7 @@ fn add_near_limit(cx: &KernelContext, report: &mut Report) {
         if usage.is_near_limit(NEAR_PERCENT) {
             table.row(cells! {
                 usage.name, usage.used, usage.high_water, usage.capacity,
-                Value::Ratio { of: usage.highest(), to: usage.capacity }, usage.refused
+                Value::Ratio { of: usage.peak(), to: usage.capacity }, usage.refused
             });
         }
     }

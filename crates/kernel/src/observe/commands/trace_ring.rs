@@ -9,7 +9,7 @@ const EVENT_COUNT: ArgumentKind = ArgumentKind::Number {
     max: TRACE_EVENTS_MAX as u64,
 };
 
-pub const COMMANDS: CommandTable = &[command(
+pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Observe,
     "trace-ring",
     "show the newest events of the trace ring",

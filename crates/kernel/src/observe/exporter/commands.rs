@@ -7,7 +7,7 @@ use crate::clients::commands::invalid_argument;
 use crate::subsystem::*;
 use rayos_base::report::Report;
 
-pub const COMMANDS: CommandTable = &[
+pub(super) const COMMANDS: CommandTable = &[
     extend_command(
         "log",
         actions! {
@@ -38,7 +38,7 @@ fn syslog(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRe
         None => lines.line("records are not sent any more"),
     };
     let cursor = end_cursor(cx);
-    cx.get_mut::<Exporter>().syslog.set(target, cursor);
+    cx.get_mut::<Exporter>().syslog.set_target(target, cursor);
     Ok(CommandOutcome::Done)
 }
 

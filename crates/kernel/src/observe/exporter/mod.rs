@@ -6,26 +6,26 @@
 mod commands;
 mod otlp;
 mod spans;
-pub mod syslog;
+pub(crate) mod syslog;
 #[cfg(test)]
 mod tests;
 
 use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use rayos_base::log::Level;
-use rayos_base::measurement::Visit;
+use rayos_base::measurement::MeasurementVisitor;
 use rayos_base::time::Instant;
 use spans::SpanExport;
 use syslog::{Syslog, SyslogTarget};
 
-pub const ENTRY: SubsystemEntry = SubsystemEntry {
+pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Security", "Network", "NetClients", "Cluster"],
     commands: &[commands::COMMANDS],
     ..SubsystemEntry::of(new)
 };
 
 #[derive(Default)]
-pub struct Exporter {
+pub(crate) struct Exporter {
     pub syslog: Syslog,
     pub spans: SpanExport,
 }
@@ -36,7 +36,7 @@ fn new(cx: &mut KernelContext) -> Box<dyn Subsystem> {
     let warn = |key, reason| cx.write_log(Level::Warn, "export", format_args!("{key}: {reason}"));
     match config.syslog.as_deref().map(SyslogTarget::parse) {
         // Also send the records logged before the network was up.
-        Some(Ok(target)) => exporter.syslog.set(Some(target), (0, 0)),
+        Some(Ok(target)) => exporter.syslog.set_target(Some(target), (0, 0)),
         Some(Err(reason)) => warn("syslog", reason),
         None => {}
     }
@@ -63,7 +63,7 @@ impl Subsystem for Exporter {
         self.next_deadline(cx).is_none()
     }
 
-    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
         self.syslog.counters.visit(&[], visit);
         self.spans.counters.visit(&[], visit);
     }

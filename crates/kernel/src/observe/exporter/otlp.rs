@@ -13,7 +13,7 @@ use rayos_base::wall_clock::WallClock;
 const SERVICE: &str = "rayos";
 
 /// Writes as many spans as fit into one request, and returns their number.
-pub fn write<'s>(
+pub(super) fn write_request<'s>(
     out: &mut Writer<'_>,
     instance: &str,
     clock: &WallClock,

@@ -38,7 +38,7 @@ counters! {
 }
 
 #[derive(Default)]
-pub struct SpanExport {
+pub(crate) struct SpanExport {
     url: Option<Url>,
     sender: HttpDelivery,
     pub counters: SpanCounters,
@@ -51,7 +51,7 @@ pub struct SpanExport {
 }
 
 /// Parses a collector's URL, adding the default path if it has none.
-pub fn parse_url(text: &str) -> Result<Url, &'static str> {
+pub(super) fn parse_url(text: &str) -> Result<Url, &'static str> {
     let mut url = Url::parse(text)?;
     if &*url.path == "/" {
         url.path = PATH.into();
@@ -60,7 +60,7 @@ pub fn parse_url(text: &str) -> Result<Url, &'static str> {
 }
 
 impl SpanExport {
-    pub fn set_url(&mut self, url: Option<Url>, next: u64) {
+    pub(crate) fn set_url(&mut self, url: Option<Url>, next: u64) {
         *self = Self {
             url,
             next,
@@ -70,7 +70,7 @@ impl SpanExport {
         };
     }
 
-    pub fn step(&mut self, cx: &mut KernelContext) {
+    pub(crate) fn step(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
         if let Some(outcome) = self.sender.take_outcome(now) {
             self.on_outcome(outcome);
@@ -118,13 +118,13 @@ impl SpanExport {
         instance: &str,
         body: &mut [u8],
     ) -> usize {
-        let (first, _) = spans.ended();
+        let (first, _) = spans.ended_spans();
         self.counters.dropped += first.saturating_sub(self.next);
         self.next = first.max(self.next);
         let mut out = Writer::new(body);
         let waiting = spans.ended_from(self.next).map(|(_, span)| span);
         let batch = waiting.take(BATCH_SPANS as usize);
-        let written = otlp::write(&mut out, instance, clock, batch).unwrap_or(0);
+        let written = otlp::write_request(&mut out, instance, clock, batch).unwrap_or(0);
         invariant!(written > 0, "not even one span fits a batch");
         self.in_flight_end = Some(self.next + written as u64);
         out.written().len()
@@ -146,7 +146,7 @@ impl SpanExport {
         self.next = end;
     }
 
-    pub fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
+    pub(crate) fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
         self.url.as_ref()?;
         let has_more = self.in_flight_end.is_none() && self.next < cx.spans.ended_count();
         let post = self.sender.next_deadline(has_more)?;
@@ -154,7 +154,7 @@ impl SpanExport {
         Some(self.due.map_or(Instant::ZERO, |due| due.max(post)))
     }
 
-    pub fn show(&self, report: &mut Report) {
+    pub(crate) fn show(&self, report: &mut Report) {
         let mut fields = report.fields("export");
         match &self.url {
             Some(url) => fields.value("url", format_args!("{url}")),
@@ -199,7 +199,7 @@ mod tests {
 
     fn begin_batch(export: &mut SpanExport, spans: &SpanRecorder) -> u64 {
         let mut clock = WallClock::default();
-        clock.set(Instant::ZERO, WallTime::EARLIEST, TimeSource::Rtc);
+        clock.set(Instant::ZERO, WallTime::EARLIEST_PLAUSIBLE, TimeSource::Rtc);
         let mut body = vec![0; BATCH_BYTES];
         assert!(export.begin_batch(spans, &clock, "node-1", &mut body) > 0);
         export.in_flight_end.unwrap()

@@ -28,7 +28,7 @@ fn a_record_is_a_message_of_rfc_5424() {
         trace: None,
         text: Text::truncated("eth0: no carrier"),
     };
-    let time = WallTime::from_nanos(WallTime::EARLIEST.as_nanos() + 1_500_000);
+    let time = WallTime::from_nanos(WallTime::EARLIEST_PLAUSIBLE.as_nanos() + 1_500_000);
     assert_eq!(
         line(&record, Some(time)),
         "<4>1 2025-01-01T00:00:00.001500Z 10.0.0.2 rayos - net [meta sequenceId=\"7\"] eth0: no carrier"

@@ -5,7 +5,7 @@ use crate::subsystem::*;
 use rayos_base::fixed::Text;
 use rayos_base::report::{Report, Value};
 
-pub const COMMANDS: CommandTable = &[extend_command(
+pub(crate) const COMMANDS: CommandTable = &[extend_command(
     "observe",
     actions! {
         "history" [optional("SERIES", ArgumentKind::Keyword(RECORDED))]
@@ -19,7 +19,7 @@ const SPARKLINE_BARS: usize = HISTORY_SECONDS / BAR_SECONDS;
 const HEIGHTS: [&str; 8] = ["▁", "▂", "▃", "▄", "▅", "▆", "▇", "█"];
 
 /// The table layout for series of one unit.
-struct Form {
+struct TableLayout {
     title: &'static str,
     fits: fn(&HistorySeries) -> bool,
     columns: &'static [&'static str],
@@ -28,7 +28,7 @@ struct Form {
 
 macro_rules! form {
     ($title:literal, $unit:literal, $fits:expr) => {
-        Form {
+        TableLayout {
             title: $title,
             fits: $fits,
             columns: &[
@@ -44,7 +44,7 @@ macro_rules! form {
     };
 }
 
-const FORMS: [Form; 6] = [
+const FORMS: [TableLayout; 6] = [
     form!("share of time", "_ratio", |it| it.kind == SeriesKind::Spent),
     form!("sizes", "_bytes", |it| it.kind == SeriesKind::Gauge
         && is_bytes(it)),
@@ -79,7 +79,12 @@ fn history(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-fn add_sparkline(history: &History, form: &Form, series: &HistorySeries, report: &mut Report) {
+fn add_sparkline(
+    history: &History,
+    form: &TableLayout,
+    series: &HistorySeries,
+    report: &mut Report,
+) {
     let mut table = report.continue_table(form.title, form.columns);
     let values = || history.second_rows().filter_map(|row| amount(series, &row));
     let highest = values().max();
@@ -92,7 +97,7 @@ fn add_sparkline(history: &History, form: &Form, series: &HistorySeries, report:
     });
 }
 
-fn add_points(history: &History, form: &Form, series: &HistorySeries, report: &mut Report) {
+fn add_points(history: &History, form: &TableLayout, series: &HistorySeries, report: &mut Report) {
     let mut table = report.continue_table(form.title, form.points);
     for row in history.rows() {
         let value = shown(series, amount(series, &row));

@@ -3,7 +3,7 @@
 //! Limits: `HISTORY_SERIES_MAX` series, `HISTORY_SECONDS` and `HISTORY_TENS` rows. Invariant: a series has a value or
 //! `UNKNOWN` for every row. Rows expire, but series do not.
 
-pub mod commands;
+pub(crate) mod commands;
 mod packed;
 
 use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
@@ -13,12 +13,12 @@ use core::ops::Range;
 use packed::PackedU64;
 use rayos_base::fixed::Text;
 use rayos_base::histogram::Histogram;
-use rayos_base::measurement::{Measurement, Value, Visit};
+use rayos_base::measurement::{Measurement, MeasurementVisitor, Value};
 use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 
 /// Maximum length of the label that distinguishes series of one name, such as an interface name.
-pub const LABEL_BYTES: usize = 24;
+pub(crate) const LABEL_BYTES: usize = 24;
 
 limits! {
     /// Metric series in the history, at 3 KiB each; enough for 32 cores, 4 disks and 8 network ports.
@@ -64,7 +64,7 @@ const DOWNSAMPLE_FACTOR: usize = 10;
 const SLOTS: usize = HISTORY_SECONDS + HISTORY_TENS;
 const _: () = assert!(HISTORY_SECONDS.is_multiple_of(DOWNSAMPLE_FACTOR));
 
-pub const ENTRY: SubsystemEntry = SubsystemEntry {
+pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[commands::COMMANDS],
     limits: &[LIMITS],
     ..SubsystemEntry::of(|_| Box::<History>::default())
@@ -107,7 +107,7 @@ impl Default for History {
 
 impl History {
     /// Writes the next row from the measurements that `measure` visits.
-    pub fn sample(&mut self, now: Instant, measure: impl FnOnce(&mut Visit<'_>)) {
+    pub fn sample(&mut self, now: Instant, measure: impl FnOnce(&mut MeasurementVisitor<'_>)) {
         measure(&mut |measurement| self.record(measurement));
         // The first sample only sets the counters' baselines.
         let Some(from) = self.seen.replace(now) else {
@@ -119,7 +119,9 @@ impl History {
             to: now,
             slot,
         };
-        self.series.iter_mut().for_each(|series| series.write(slot));
+        self.series
+            .iter_mut()
+            .for_each(|series| series.store_pending(slot));
         self.seconds += 1;
         if self.seconds.is_multiple_of(DOWNSAMPLE_FACTOR) {
             self.downsample(slot + 1 - DOWNSAMPLE_FACTOR, slot);
@@ -177,7 +179,7 @@ impl History {
     }
 
     /// The newest value of a series, and the duration of its row.
-    pub fn newest(&self, name: &str, label: &str) -> Option<(u64, Duration)> {
+    pub fn newest_value(&self, name: &str, label: &str) -> Option<(u64, Duration)> {
         let row = self.second_rows().next_back()?;
         let mut series = self.series.iter();
         let series = series.find(|it| it.name == name && &*it.label == label)?;
@@ -195,7 +197,7 @@ impl History {
 impl HistoryRow {
     /// The value of `series` in this row.
     pub fn value(&self, series: &HistorySeries) -> Option<u64> {
-        series.at(self.slot)
+        series.value_at(self.slot)
     }
 }
 
@@ -223,8 +225,8 @@ impl Subsystem for History {
             self.tens.min(HISTORY_TENS),
         );
         visit(&usage!(HISTORY_SERIES_MAX, used: self.series.len(), refused: self.refused));
-        visit(&usage!(HISTORY_SECONDS, used: seconds).ring());
-        visit(&usage!(HISTORY_TENS, used: tens).ring());
+        visit(&usage!(HISTORY_SECONDS, used: seconds).evicting());
+        visit(&usage!(HISTORY_TENS, used: tens).evicting());
     }
 }
 
@@ -306,7 +308,7 @@ impl HistorySeries {
     }
 
     /// Stores the pending value, or `UNKNOWN` if nothing was measured.
-    pub fn write(&mut self, slot: usize) {
+    pub fn store_pending(&mut self, slot: usize) {
         self.values[slot] = PackedU64::of(self.pending.take());
     }
 
@@ -321,7 +323,7 @@ impl HistorySeries {
         self.values[into] = PackedU64::of(value);
     }
 
-    pub fn at(&self, slot: usize) -> Option<u64> {
+    pub fn value_at(&self, slot: usize) -> Option<u64> {
         self.values[slot].get()
     }
 }

@@ -4,13 +4,13 @@ const MANTISSA_BITS: u32 = 27;
 const VALUE_MAX: u64 = 1 << 57;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct PackedU64(u32);
+pub(super) struct PackedU64(u32);
 
 impl PackedU64 {
     /// The marker for an unknown value. It is greater than the encoding of any number.
-    pub const UNKNOWN: Self = Self(u32::MAX);
+    pub(super) const UNKNOWN: Self = Self(u32::MAX);
 
-    pub fn of(value: Option<u64>) -> Self {
+    pub(super) fn of(value: Option<u64>) -> Self {
         let Some(value) = value else {
             return Self::UNKNOWN;
         };
@@ -20,7 +20,7 @@ impl PackedU64 {
         Self((value >> shift) as u32 | shift << MANTISSA_BITS)
     }
 
-    pub fn get(self) -> Option<u64> {
+    pub(super) fn get(self) -> Option<u64> {
         let value = u64::from(self.0 & ((1 << MANTISSA_BITS) - 1)) << (self.0 >> MANTISSA_BITS);
         (self != Self::UNKNOWN).then_some(value)
     }

@@ -19,7 +19,7 @@ use rayos_base::time::Duration;
 const POWERS: core::ops::Range<u32> = 10..34;
 
 /// One measurement in a snapshot.
-pub struct MetricSample {
+pub(crate) struct MetricSample {
     pub name: &'static str,
     pub help: &'static str,
     pub value: SampleValue,
@@ -27,7 +27,7 @@ pub struct MetricSample {
 }
 
 /// An owned copy of a measurement's value.
-pub enum SampleValue {
+pub(crate) enum SampleValue {
     Counter(u64),
     Gauge(u64),
     TimeCounter(Duration),
@@ -36,7 +36,7 @@ pub enum SampleValue {
 }
 
 #[derive(Default)]
-pub struct MetricsSnapshot {
+pub(crate) struct MetricsSnapshot {
     /// The samples, sorted by name so that those of one metric are adjacent.
     pub all: Vec<MetricSample>,
     /// The concatenated labels of all samples, in the form `disk="disk0",core="1"`.
@@ -45,7 +45,7 @@ pub struct MetricsSnapshot {
 
 impl MetricsSnapshot {
     /// Collects the measurements whose names contain `pattern`.
-    pub fn collect(cx: &KernelContext, pattern: &str) -> Self {
+    pub(crate) fn collect(cx: &KernelContext, pattern: &str) -> Self {
         let mut samples = Self::default();
         cx.visit_measurements(&mut |measurement| {
             if measurement.name.contains(pattern) {
@@ -73,7 +73,7 @@ impl MetricsSnapshot {
         });
     }
 
-    pub fn labels_of(&self, sample: &MetricSample) -> &str {
+    pub(crate) fn labels_of(&self, sample: &MetricSample) -> &str {
         &self.labels[sample.labels.clone()]
     }
 }
@@ -95,13 +95,13 @@ fn write_labels(labels: Labels<'_>, out: &mut String) {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ExpositionFormat {
+pub(crate) enum ExpositionFormat {
     OpenMetrics,
     /// The text format 0.0.4 of Prometheus.
     Prometheus,
 }
 
-pub struct Exposition {
+pub(crate) struct Exposition {
     pub samples: MetricsSnapshot,
     pub format: ExpositionFormat,
 }

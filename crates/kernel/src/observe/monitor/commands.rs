@@ -20,7 +20,7 @@ const COUNT: ArgumentKind = ArgumentKind::Number {
 /// Events shown by default.
 const EVENTS_SHOWN: u64 = 20;
 
-pub const COMMANDS: CommandTable = &[command(
+pub(super) const COMMANDS: CommandTable = &[command(
     Group::Observe,
     "monitor",
     "show alerts and change the rules that they come from",
@@ -157,7 +157,7 @@ fn add(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResul
     if let Some(reason) = metrics.unit_mismatch(&rule) {
         return Err(Failure::malformed(format_args!("{reason}")));
     }
-    let unknown = metrics.hint(&rule);
+    let unknown = metrics.missing_metric_hint(&rule);
     let name = rule.name.clone();
     let added = cx.with(|monitor: &mut Monitor, cx| {
         monitor.persistence.is_changed = true;
@@ -240,7 +240,7 @@ fn webhook(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandR
 }
 
 /// Adds the firing alerts to `status`, if there are any.
-pub fn add_firing(cx: &KernelContext, report: &mut Report) {
+pub(crate) fn add_firing_alerts(cx: &KernelContext, report: &mut Report) {
     let alerts = cx.get::<Monitor>().watcher.alerts();
     let columns = columns![alert about severity value for_ns];
     for (watch, series, firing) in alerts.filter_map(|(watch, it)| Some((watch, it, it.firing()?)))

@@ -11,8 +11,8 @@ mod sinks;
 mod subsystem;
 mod watcher;
 
-pub use commands::add_firing;
-pub use subsystem::ENTRY;
+pub(crate) use commands::add_firing_alerts;
+pub(crate) use subsystem::ENTRY;
 
 use crate::config::alert_rule::{ALERT_LINE_BYTES_MAX, AlertRule};
 use crate::storage::Storage;
@@ -27,7 +27,7 @@ use rayos_wal::limits::LOG_SMALL_BATCH_BYTES;
 use sinks::AlertSinks;
 use watcher::{AlertEvaluator, RuleOrigin};
 
-pub const LOG: LogArea = LogArea::small("alerts", 25, 1);
+pub(crate) const LOG: LogArea = LogArea::small("alerts", 25, 1);
 
 limits! {
     /// Alert rules, including the built-in ones.
@@ -46,7 +46,7 @@ const _: () = assert!(
 );
 
 #[derive(Default)]
-pub struct AlertPersistence {
+pub(crate) struct AlertPersistence {
     /// The newest record replayed from the disk.
     replayed: Option<String>,
     /// Whether this disk's log has been replayed.
@@ -56,7 +56,7 @@ pub struct AlertPersistence {
 }
 
 #[derive(Default)]
-pub struct Monitor {
+pub(crate) struct Monitor {
     watcher: AlertEvaluator,
     sinks: AlertSinks,
     persistence: AlertPersistence,
@@ -83,7 +83,7 @@ impl Monitor {
         let added = self.watcher.rules().iter();
         for watch in added.filter(|watch| watch.origin == RuleOrigin::Added) {
             // Writing to a string cannot fail.
-            let _ = writeln!(text, "add {}", watch.rule.line());
+            let _ = writeln!(text, "add {}", watch.rule.to_line());
         }
         for rule in shipped::rules().filter(|rule| self.watcher.find(&rule.name).is_none()) {
             let _ = writeln!(text, "remove {}", rule.name);
@@ -127,7 +127,7 @@ impl Monitor {
         let alerts = self.watcher.alerts().filter(|_| is_wanted);
         for (watch, series) in alerts.filter(|(_, series)| series.firing().is_some()) {
             let (name, labels) = (&watch.rule.name, &series.labels);
-            self.sinks.post_newest(&watch.rule, |event| {
+            self.sinks.requeue_newest(&watch.rule, |event| {
                 event.rule == *name && event.labels == *labels
             });
         }

@@ -10,7 +10,7 @@ use rayos_base::unit::Unit;
 
 /// The raw value of a measurement.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct RawSample {
+pub(super) struct RawSample {
     /// The value in its base unit; for a histogram, the sum of all times.
     pub amount: u64,
     /// The number of events, for a histogram.
@@ -21,7 +21,7 @@ pub struct RawSample {
 
 /// A sample with its time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct TimedSample {
+pub(super) struct TimedSample {
     pub at: Instant,
     pub sample: RawSample,
     /// The denominator, if the rule tests a ratio.
@@ -30,7 +30,7 @@ pub struct TimedSample {
 
 /// The value that is compared with a threshold, as a fraction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct AlertReading {
+pub(super) struct AlertReading {
     of: u64,
     to: u64,
     unit: Unit,
@@ -38,14 +38,14 @@ pub struct AlertReading {
 
 impl RawSample {
     /// Placeholder for a missing measurement.
-    pub const MISSING: Self = Self {
+    pub(super) const MISSING: Self = Self {
         amount: 0,
         events: None,
         is_counter: false,
         unit: Unit::Plain,
     };
 
-    pub fn of(measurement: &Measurement<'_>) -> Self {
+    pub(super) fn of(measurement: &Measurement<'_>) -> Self {
         let unit = match measurement.name.ends_with("_bytes") {
             true => Unit::Bytes,
             false => Unit::Plain,
@@ -69,7 +69,7 @@ impl RawSample {
     }
 
     /// Returns this sample with its counter set to zero.
-    pub fn zeroed(self) -> Self {
+    pub(super) fn zeroed(self) -> Self {
         Self {
             amount: 0,
             events: self.events.map(|_| 0),
@@ -77,11 +77,11 @@ impl RawSample {
         }
     }
 
-    pub const fn is_histogram(&self) -> bool {
+    pub(super) const fn is_histogram(&self) -> bool {
         self.events.is_some()
     }
 
-    pub const fn is_unused_counter(&self) -> bool {
+    pub(super) const fn is_unused_counter(&self) -> bool {
         self.is_counter && self.amount == 0
     }
 
@@ -99,7 +99,11 @@ const fn increase(now: u64, before: u64) -> u64 {
 
 impl TimedSample {
     /// Computes the reading. Returns `None` if it needs a previous sample, elapsed time or events, and has none.
-    pub fn read(&self, scale: &ThresholdScale, before: Option<&Self>) -> Option<AlertReading> {
+    pub(super) fn read(
+        &self,
+        scale: &ThresholdScale,
+        before: Option<&Self>,
+    ) -> Option<AlertReading> {
         let sample = &self.sample;
         let (of, to, unit) = match (scale, sample.events) {
             (ThresholdScale::Value, None) => (sample.amount, 1, sample.unit),
@@ -134,7 +138,7 @@ impl TimedSample {
 
 impl AlertReading {
     /// Whether the reading violates the threshold.
-    pub fn is_breached(&self, bound: &AlertThreshold) -> bool {
+    pub(super) fn is_breached(&self, bound: &AlertThreshold) -> bool {
         let (reading, limit) = self.cross_multiply(bound.limit.numerator, bound.limit.denominator);
         match bound.is_above {
             true => reading > limit,
@@ -143,7 +147,7 @@ impl AlertReading {
     }
 
     /// Whether the reading has recovered enough for an alert to resolve.
-    pub fn is_recovered(&self, bound: &AlertThreshold) -> bool {
+    pub(super) fn is_recovered(&self, bound: &AlertThreshold) -> bool {
         let (reading, until) = self.cross_multiply(bound.until.numerator, bound.until.denominator);
         match bound.is_above {
             true => reading <= until,

@@ -25,7 +25,7 @@ const RULES: [&str; 19] = [
     "threat threat_alerts > 0/s quiet 10m info",
 ];
 
-pub fn rules() -> impl Iterator<Item = AlertRule> {
+pub(super) fn rules() -> impl Iterator<Item = AlertRule> {
     RULES.iter().filter_map(|rule| AlertRule::parse(rule).ok())
 }
 

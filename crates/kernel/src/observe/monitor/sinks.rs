@@ -50,7 +50,7 @@ counters! {
 }
 
 #[derive(Default)]
-pub struct AlertSinks {
+pub(super) struct AlertSinks {
     pub history: Table<AlertEvent, ALERT_EVENTS_MAX>,
     pub counters: AlertCounters,
     pub webhook: Webhook,
@@ -60,7 +60,7 @@ pub struct AlertSinks {
 }
 
 impl AlertSinks {
-    pub fn notify(&mut self, cx: &KernelContext, event: &AlertEvent, rule: &AlertRule) {
+    pub(super) fn notify(&mut self, cx: &KernelContext, event: &AlertEvent, rule: &AlertRule) {
         let (counter, level) = match event.change {
             AlertTransition::Fired => (&mut self.counters.fired, level_of(event.severity)),
             AlertTransition::Escalated => (&mut self.counters.escalated, level_of(event.severity)),
@@ -80,13 +80,17 @@ impl AlertSinks {
         }
     }
 
-    pub fn set_url(&mut self, url: Option<Url>) {
+    pub(super) fn set_url(&mut self, url: Option<Url>) {
         self.webhook.reset(url.is_some());
         self.url = url;
     }
 
     /// Queues an alert's newest event for the webhook again.
-    pub fn post_newest(&mut self, rule: &AlertRule, matches: impl Fn(&AlertEvent) -> bool) {
+    pub(super) fn requeue_newest(
+        &mut self,
+        rule: &AlertRule,
+        matches: impl Fn(&AlertEvent) -> bool,
+    ) {
         let events = self.history.iter().filter(|event| matches(event));
         if let Some(event) = events.max_by_key(|event| event.number).cloned() {
             let rule = rule.clone();
@@ -95,7 +99,7 @@ impl AlertSinks {
     }
 
     /// Handles the outcome of the last notification, and posts the next one.
-    pub fn post(&mut self, cx: &mut KernelContext) {
+    pub(super) fn post_next(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
         if let Some(outcome) = self.webhook.sender.take_outcome(now) {
             self.webhook.on_outcome(outcome);
@@ -103,7 +107,7 @@ impl AlertSinks {
         let Some(url) = &self.url else {
             return;
         };
-        let Some(notice) = self.webhook.begin(now) else {
+        let Some(notice) = self.webhook.begin_delivery(now) else {
             return;
         };
         let address = cx.get::<Network>().view().first_address();
@@ -125,12 +129,12 @@ impl AlertSinks {
         }
     }
 
-    pub fn next_deadline(&self) -> Option<Instant> {
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.webhook.next_deadline()
     }
 
-    pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
-        visit(&self.history.occupancy("ALERT_EVENTS_MAX").ring());
+    pub(super) fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
+        visit(&self.history.occupancy("ALERT_EVENTS_MAX").evicting());
         visit(&self.webhook.usage());
     }
 }
@@ -145,7 +149,7 @@ const fn level_of(severity: Severity) -> Level {
 }
 
 /// An event queued for the webhook, with a copy of its rule at the time of the event.
-pub struct AlertNotice {
+pub(super) struct AlertNotice {
     pub event: AlertEvent,
     pub rule: AlertRule,
 }
@@ -163,7 +167,7 @@ counters! {
 }
 
 #[derive(Default)]
-pub struct Webhook {
+pub(super) struct Webhook {
     pub counters: WebhookCounters,
     waiting: Table<AlertNotice, ALERT_NOTICES_MAX>,
     /// Notices dropped on overflow.
@@ -174,27 +178,27 @@ pub struct Webhook {
 }
 
 impl Webhook {
-    pub fn push(&mut self, notice: AlertNotice) {
+    pub(super) fn push(&mut self, notice: AlertNotice) {
         self.dropped += u64::from(self.waiting.is_full());
         self.waiting
             .push_evicting(notice, |notice| notice.event.number);
     }
 
     /// Returns the next notice and marks it as in flight, or returns `None` if nothing may be posted now.
-    pub fn begin(&mut self, now: Instant) -> Option<&AlertNotice> {
+    pub(super) fn begin_delivery(&mut self, now: Instant) -> Option<&AlertNotice> {
         let is_free = self.sending.is_none() && self.sender.may_post(now);
         let first = self.waiting.first().filter(|_| is_free)?;
         self.sending = Some(first.event.number);
         Some(first)
     }
 
-    pub fn next_deadline(&self) -> Option<Instant> {
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
         let is_waiting = self.sending.is_none() && !self.waiting.is_empty();
         self.sender.next_deadline(is_waiting)
     }
 
     /// Handles the outcome of the notice in flight.
-    pub fn on_outcome(&mut self, outcome: DeliveryOutcome) {
+    pub(super) fn on_outcome(&mut self, outcome: DeliveryOutcome) {
         let number = self.sending.take();
         match outcome {
             DeliveryOutcome::Accepted => self.counters.delivered += 1,
@@ -209,7 +213,7 @@ impl Webhook {
     }
 
     /// Resets delivery after the URL was changed or removed, cancelling any attempt in flight.
-    pub fn reset(&mut self, is_enabled: bool) {
+    pub(super) fn reset(&mut self, is_enabled: bool) {
         if !is_enabled {
             self.waiting.clear();
         }
@@ -217,18 +221,18 @@ impl Webhook {
         self.sending = None;
     }
 
-    pub fn queued_count(&self) -> usize {
+    pub(super) fn queued_count(&self) -> usize {
         self.waiting.len()
     }
 
-    pub fn usage(&self) -> Usage {
+    pub(super) fn usage(&self) -> Usage {
         self.waiting
             .occupancy("ALERT_NOTICES_MAX")
             .refused(self.dropped)
     }
 }
 
-pub struct AlertPayload<'a> {
+pub(super) struct AlertPayload<'a> {
     pub notice: &'a AlertNotice,
     pub clock: &'a WallClock,
     /// This node's address.

@@ -6,12 +6,12 @@ use crate::config::alert_rule::{AlertRule, Severity};
 use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use rayos_base::log::Level;
-use rayos_base::measurement::{Measurement, Value, Visit};
+use rayos_base::measurement::{Measurement, MeasurementVisitor, Value};
 use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
 use rayos_http::Url;
 
-pub const ENTRY: SubsystemEntry = SubsystemEntry {
+pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Storage", "Network", "Cluster"],
     commands: &[commands::COMMANDS],
     limits: &[LIMITS],
@@ -68,14 +68,14 @@ impl Subsystem for Monitor {
     fn step(&mut self, cx: &mut KernelContext) {
         self.persist(cx);
         let now = cx.now();
-        if cx.boot().config.is_observed && self.watcher.maybe_begin(now) {
+        if cx.boot().config.is_observed && self.watcher.maybe_begin_evaluation(now) {
             cx.refresh_snapshot();
             let (watcher, sinks) = (&mut self.watcher, &mut self.sinks);
             cx.visit_measurements(&mut |measurement| watcher.record(measurement));
-            watcher.end(now, &mut |event, rule| sinks.notify(cx, event, rule));
+            watcher.end_evaluation(now, &mut |event, rule| sinks.notify(cx, event, rule));
             self.maybe_check_settings(cx);
         }
-        self.sinks.post(cx);
+        self.sinks.post_next(cx);
     }
 
     fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
@@ -96,7 +96,7 @@ impl Subsystem for Monitor {
         self.sinks.visit_usages(visit);
     }
 
-    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
         for severity in Severity::ALL {
             visit(&Measurement {
                 name: "alerts_active",

@@ -17,20 +17,20 @@ use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::unit::Unit;
 
-pub const EVALUATION_INTERVAL: Duration = Duration::from_secs(5);
+pub(super) const EVALUATION_INTERVAL: Duration = Duration::from_secs(5);
 /// After this long without an evaluation, the hold and quiet timers restart.
 const GAP: Duration = Duration::from_secs(20);
 
 /// Where a rule comes from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum RuleOrigin {
+pub(super) enum RuleOrigin {
     Shipped,
     Settings,
     /// Added in the shell.
     Added,
 }
 
-pub struct ActiveRule {
+pub(super) struct ActiveRule {
     number: u64,
     pub rule: AlertRule,
     pub origin: RuleOrigin,
@@ -45,7 +45,7 @@ pub struct ActiveRule {
 
 /// A state change of an alert.
 #[derive(Clone, Debug)]
-pub struct AlertEvent {
+pub(super) struct AlertEvent {
     /// Sequence number since boot.
     pub number: u64,
     pub at: Instant,
@@ -62,7 +62,7 @@ pub struct AlertEvent {
 
 impl AlertEvent {
     /// A human-readable summary.
-    pub fn summary(&self, rule: &AlertRule) -> impl fmt::Display {
+    pub(super) fn summary(&self, rule: &AlertRule) -> impl fmt::Display {
         fmt::from_fn(move |f| {
             let (name, labels, measurement) = (&rule.name, &self.labels, &rule.measurement);
             let blank = if labels.is_empty() { "" } else { " " };
@@ -79,10 +79,10 @@ impl AlertEvent {
 }
 
 /// Callback that receives an event and its rule.
-pub type AlertCallback<'t> = dyn FnMut(&AlertEvent, &AlertRule) + 't;
+pub(super) type AlertCallback<'t> = dyn FnMut(&AlertEvent, &AlertRule) + 't;
 
 #[derive(Default)]
-pub struct AlertEvaluator {
+pub(super) struct AlertEvaluator {
     watches: Table<ActiveRule, ALERT_RULES_MAX>,
     series: Table<AlertSeries, ALERT_SERIES_MAX>,
     evaluated_at: Option<Instant>,
@@ -92,7 +92,7 @@ pub struct AlertEvaluator {
 
 impl AlertEvaluator {
     /// Adds a rule, replacing any rule of the same name.
-    pub fn add(
+    pub(super) fn add(
         &mut self,
         now: Instant,
         rule: AlertRule,
@@ -117,7 +117,12 @@ impl AlertEvaluator {
     }
 
     /// Removes a rule, which ends its alerts.
-    pub fn remove(&mut self, now: Instant, name: &str, notify: &mut AlertCallback<'_>) -> bool {
+    pub(super) fn remove(
+        &mut self,
+        now: Instant,
+        name: &str,
+        notify: &mut AlertCallback<'_>,
+    ) -> bool {
         let index = self
             .watches
             .iter()
@@ -137,12 +142,12 @@ impl AlertEvaluator {
         true
     }
 
-    pub fn find(&self, name: &str) -> Option<&ActiveRule> {
+    pub(super) fn find(&self, name: &str) -> Option<&ActiveRule> {
         self.watches.iter().find(|it| it.rule.name.as_str() == name)
     }
 
     /// Suppresses a rule's notifications until `until`.
-    pub fn silence(&mut self, name: &str, until: Instant) -> bool {
+    pub(super) fn silence(&mut self, name: &str, until: Instant) -> bool {
         let mut watches = self.watches.iter_mut();
         let found = watches.find(|it| it.rule.name.as_str() == name);
         found
@@ -151,7 +156,7 @@ impl AlertEvaluator {
     }
 
     /// Acknowledges a rule's firing alerts; returns their number.
-    pub fn acknowledge(&mut self, name: &str) -> usize {
+    pub(super) fn acknowledge(&mut self, name: &str) -> usize {
         let number = self.find(name).map(|watch| watch.number);
         let of_rule = self.series.iter_mut().filter(|it| Some(it.rule) == number);
         let firing = of_rule.filter_map(|it| match &mut it.phase {
@@ -162,7 +167,7 @@ impl AlertEvaluator {
     }
 
     /// Begins an evaluation if one is due.
-    pub fn maybe_begin(&mut self, now: Instant) -> bool {
+    pub(super) fn maybe_begin_evaluation(&mut self, now: Instant) -> bool {
         let is_due = |at| now < at || now >= at + EVALUATION_INTERVAL;
         let is_due = self.evaluated_at.is_none_or(is_due);
         if is_due && self.evaluated_at.is_some_and(|at| now.since(at) >= GAP) {
@@ -171,12 +176,12 @@ impl AlertEvaluator {
         is_due
     }
 
-    pub fn next_evaluation(&self) -> Instant {
+    pub(super) fn next_evaluation(&self) -> Instant {
         self.evaluated_at
             .map_or(Instant::ZERO, |at| at + EVALUATION_INTERVAL)
     }
 
-    pub fn record(&mut self, measurement: &Measurement<'_>) {
+    pub(super) fn record(&mut self, measurement: &Measurement<'_>) {
         for watch in self.watches.iter_mut() {
             let rule = &watch.rule;
             if rule.measurement.as_str() == measurement.name && matches_label(rule, measurement) {
@@ -203,7 +208,7 @@ impl AlertEvaluator {
     }
 
     /// Ends an evaluation and reports the state changes.
-    pub fn end(&mut self, now: Instant, notify: &mut AlertCallback<'_>) {
+    pub(super) fn end_evaluation(&mut self, now: Instant, notify: &mut AlertCallback<'_>) {
         for watch in self.watches.iter_mut() {
             let is_absent = watch.rule.condition == AlertCondition::Absent && !watch.is_measured;
             if is_absent {
@@ -239,12 +244,12 @@ impl AlertEvaluator {
         self.evaluated_at = Some(now);
     }
 
-    pub fn rules(&self) -> &[ActiveRule] {
+    pub(super) fn rules(&self) -> &[ActiveRule] {
         &self.watches
     }
 
     /// The pending and firing alerts, each with its rule.
-    pub fn alerts(&self) -> impl Iterator<Item = (&ActiveRule, &AlertSeries)> {
+    pub(super) fn alerts(&self) -> impl Iterator<Item = (&ActiveRule, &AlertSeries)> {
         let active = self
             .series
             .iter()
@@ -256,12 +261,12 @@ impl AlertEvaluator {
     }
 
     /// Returns the number of firing alerts with the given severity.
-    pub fn firing_count(&self, severity: Severity) -> usize {
+    pub(super) fn firing_count(&self, severity: Severity) -> usize {
         let firing = self.series.iter().filter_map(AlertSeries::firing);
         firing.filter(|it| it.severity == severity).count()
     }
 
-    pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
+    pub(super) fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
         visit(&self.watches.usage("ALERT_RULES_MAX"));
         visit(&self.series.usage("ALERT_SERIES_MAX"));
     }
@@ -272,7 +277,7 @@ fn event(
     at: Instant,
     watch: &ActiveRule,
     series: &AlertSeries,
-    firing: &Firing,
+    firing: &FiringAlert,
     change: AlertTransition,
 ) -> AlertEvent {
     AlertEvent {
@@ -356,10 +361,10 @@ fn find_or_add<'s>(
 }
 
 /// The labels of a series, such as `disk=0`; empty if the metric has only one series.
-pub type AlertLabels = Text<48>;
+pub(super) type AlertLabels = Text<48>;
 
 #[derive(Default)]
-pub struct AlertSeries {
+pub(super) struct AlertSeries {
     /// The number of the rule that the series belongs to.
     pub rule: u64,
     pub labels: AlertLabels,
@@ -372,18 +377,18 @@ pub struct AlertSeries {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum AlertPhase {
+pub(super) enum AlertPhase {
     #[default]
     Inactive,
     /// The condition holds, but has not yet held long enough for the alert to fire.
     Pending {
         since: Instant,
     },
-    Firing(Firing),
+    Firing(FiringAlert),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Firing {
+pub(super) struct FiringAlert {
     pub since: Instant,
     pub severity: Severity,
     pub is_acknowledged: bool,
@@ -403,7 +408,7 @@ named_enum! {
 }
 
 impl AlertSeries {
-    pub const fn firing(&self) -> Option<&Firing> {
+    pub(super) const fn firing(&self) -> Option<&FiringAlert> {
         match &self.phase {
             AlertPhase::Firing(firing) => Some(firing),
             _ => None,
@@ -411,12 +416,12 @@ impl AlertSeries {
     }
 
     /// Whether the series has no state left and can be removed.
-    pub const fn is_stale(&self) -> bool {
+    pub(super) const fn is_stale(&self) -> bool {
         matches!(self.phase, AlertPhase::Inactive) && self.previous.is_none()
     }
 
     /// Completes an evaluation. A series without a sample counts as recovered; silenced alerts do not escalate.
-    pub fn evaluate(
+    pub(super) fn evaluate(
         &mut self,
         now: Instant,
         rule: &AlertRule,
@@ -465,7 +470,7 @@ impl AlertSeries {
         self.phase = match is_breached {
             false => AlertPhase::Inactive,
             true if now.since(since) < rule.hold => AlertPhase::Pending { since },
-            true => AlertPhase::Firing(Firing {
+            true => AlertPhase::Firing(FiringAlert {
                 since: now,
                 severity: rule.severity,
                 is_acknowledged: false,
@@ -477,7 +482,7 @@ impl AlertSeries {
     }
 
     /// Restarts the timers after a gap in evaluation, during which the state was unknown.
-    pub fn on_gap(&mut self, now: Instant) {
+    pub(super) fn on_gap(&mut self, now: Instant) {
         match &mut self.phase {
             AlertPhase::Inactive => {}
             AlertPhase::Pending { since } => *since = now,
@@ -486,7 +491,7 @@ impl AlertSeries {
     }
 }
 
-impl Firing {
+impl FiringAlert {
     fn has_recovered(&mut self, now: Instant, rule: &AlertRule, is_recovered: bool) -> bool {
         self.recovered_at = is_recovered.then(|| self.recovered_at.unwrap_or(now));
         let recovered_for = self.recovered_at.map(|since| now.since(since));
@@ -505,7 +510,7 @@ impl Firing {
 }
 
 /// Whether a sample needs its own series. A counter at 0 gets one only if the rule requires it.
-pub fn needs_series(rule: &AlertRule, sample: &RawSample) -> bool {
+pub(super) fn needs_series(rule: &AlertRule, sample: &RawSample) -> bool {
     match &rule.condition {
         AlertCondition::Absent => true,
         AlertCondition::Beyond(bound) => {
@@ -516,11 +521,11 @@ pub fn needs_series(rule: &AlertRule, sample: &RawSample) -> bool {
     }
 }
 
-pub type RuleDiagnostic = Text<200>;
+pub(super) type RuleDiagnostic = Text<200>;
 
 /// The current state of the metrics that a rule refers to.
 #[derive(Default)]
-pub struct RuleMetrics {
+pub(super) struct RuleMetrics {
     measured: Option<RawSample>,
     /// The denominator, if the rule tests a ratio.
     total: Option<RawSample>,
@@ -529,7 +534,7 @@ pub struct RuleMetrics {
 }
 
 impl RuleMetrics {
-    pub fn look_up(cx: &KernelContext, rule: &AlertRule) -> Self {
+    pub(super) fn look_up(cx: &KernelContext, rule: &AlertRule) -> Self {
         let mut metrics = Self::default();
         cx.visit_measurements(&mut |it| metrics.record(it, rule));
         metrics
@@ -549,7 +554,7 @@ impl RuleMetrics {
     }
 
     /// A hint for the user if the metric does not currently exist.
-    pub fn hint(&self, rule: &AlertRule) -> Option<RuleDiagnostic> {
+    pub(super) fn missing_metric_hint(&self, rule: &AlertRule) -> Option<RuleDiagnostic> {
         let (measured, mut hint) = (&rule.measurement, RuleDiagnostic::new());
         if self.measured.is_none() {
             hint = Text::format(format_args!("there is no measurement {measured} now"));
@@ -563,7 +568,7 @@ impl RuleMetrics {
     }
 
     /// An error message if the threshold's unit does not match the metric.
-    pub fn unit_mismatch(&self, rule: &AlertRule) -> Option<RuleDiagnostic> {
+    pub(super) fn unit_mismatch(&self, rule: &AlertRule) -> Option<RuleDiagnostic> {
         let (AlertCondition::Beyond(bound), Some(sample)) = (&rule.condition, self.measured) else {
             return None;
         };

@@ -27,7 +27,7 @@ use rayos_policy::limits::POLICY_RULES_MAX;
 use rayos_policy::{Object, ObjectClass, Policy, Verb};
 use rayos_proxy::gateway::registry::MeshRegistry;
 use rayos_proxy::gateway::workload as mesh;
-use rayos_socket::packet::PacketFacts;
+use rayos_socket::packet::PacketInfo;
 
 named_enum! {
     /// The measured operations, in order.
@@ -71,7 +71,7 @@ struct Percentiles {
 /// Private copies of the tables that the benchmark operates on.
 struct Tables {
     firewall: Firewall,
-    packets: [PacketFacts; PACKETS],
+    packets: [PacketInfo; PACKETS],
     history: History,
     spans: SpanRecorder,
     policy: Policy,
@@ -83,7 +83,7 @@ struct Tables {
 }
 
 #[derive(Default)]
-pub struct Bench {
+pub(super) struct Bench {
     running: Option<Run>,
 }
 
@@ -110,12 +110,12 @@ const TRAIL_ENTRIES: usize = 256;
 /// A subject with all capabilities, and one without any.
 const SUBJECTS: [Subject; 2] = [Subject::KERNEL, Subject::Anonymous];
 
-pub const TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Bench {
     const BUSY: &str = "a benchmark is already running; wait for it to finish";
 
-    pub fn start(&mut self, reply: Sender<BenchResults>) -> Result<(), &'static str> {
+    pub(super) fn start(&mut self, reply: Sender<BenchResults>) -> Result<(), &'static str> {
         if self.running.is_some() {
             return Err(Self::BUSY);
         }
@@ -128,7 +128,7 @@ impl Bench {
     }
 
     /// Measures the next series.
-    pub fn step(
+    pub(super) fn step(
         &mut self,
         clock: &mut dyn FnMut() -> Instant,
         grants: &Grants,
@@ -155,7 +155,7 @@ impl Bench {
     }
 
     /// Whether a benchmark is running, in which case it continues in the next tick.
-    pub const fn is_running(&self) -> bool {
+    pub(super) const fn is_running(&self) -> bool {
         self.running.is_some()
     }
 }
@@ -269,7 +269,8 @@ impl Tables {
             Series::MetricWrite => {
                 for number in 0..count {
                     self.history.record(&MetricValue::Counter(number.into()));
-                    self.history.write(number as usize % HISTORY_SECONDS);
+                    self.history
+                        .store_pending(number as usize % HISTORY_SECONDS);
                 }
             }
             Series::CapabilityCheck => {
@@ -278,11 +279,11 @@ impl Tables {
                     let capability = Capability::ALL[(number % (all - 1)) as usize];
                     let subject = SUBJECTS[(number as usize + sample) % SUBJECTS.len()];
                     let needed = CapabilitySet::of(capability);
-                    black_box(grants.allows(black_box(subject), black_box(needed)));
+                    black_box(grants.allows_unconstrained(black_box(subject), black_box(needed)));
                 }
             }
             Series::PolicyCheck => {
-                let object = Object::new(ObjectClass::Network, Policy::FILLED_LAST);
+                let object = Object::new(ObjectClass::Network, Policy::FULL_TABLE_LAST_HOST);
                 for _ in 0..count {
                     let subject = black_box(SUBJECTS[0]);
                     let decision = self.policy.check(subject, Verb::Connect, &object);
@@ -329,7 +330,7 @@ impl Tables {
 }
 
 /// The `percent`th percentile of sorted samples.
-pub fn percentile(sorted: &[u64], percent: usize) -> Option<u64> {
+pub(super) fn percentile(sorted: &[u64], percent: usize) -> Option<u64> {
     let index = (sorted.len() * percent / 100).min(sorted.len().checked_sub(1)?);
     sorted.get(index).copied()
 }

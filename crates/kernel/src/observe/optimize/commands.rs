@@ -14,7 +14,7 @@ const LEVEL: ArgumentKind = ArgumentKind::Number {
     max: OptimizeLevel::MAX,
 };
 
-pub const COMMANDS: CommandTable = &[command(
+pub(super) const COMMANDS: CommandTable = &[command(
     Group::Observe,
     "optimize",
     "trade processor time for speed, and measure fast paths",

@@ -24,7 +24,7 @@ const NUMBER: ArgumentKind = ArgumentKind::Number {
     max: u64::MAX,
 };
 
-pub const COMMANDS: CommandTable = &[command(
+pub(super) const COMMANDS: CommandTable = &[command(
     Group::Observe,
     "profile",
     "show which functions keep the cores busy",
@@ -58,7 +58,7 @@ pub const COMMANDS: CommandTable = &[command(
     },
 )];
 
-pub const PPROF_ROUTE: CommandRoute = CommandRoute {
+pub(super) const PPROF_ROUTE: CommandRoute = CommandRoute {
     path: "/debug/pprof/profile",
     line: "profile pprof | text",
     content_type: OCTET_STREAM,
@@ -157,7 +157,7 @@ fn offer_options(arguments: &[&str], offer: &mut dyn FnMut(&'static str)) {
 fn start(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     profiler(cx)?;
     let mut settings = (RATE_DEFAULT, None);
-    options::read(call.arguments, &[OPTIONS], &mut settings)?;
+    options::parse_options(call.arguments, &[OPTIONS], &mut settings)?;
     let (rate, duration) = settings;
     cx.with(|profiles: &mut Profiles, cx| profiles.start(cx, rate, duration, None));
     report.text("").line("started; see profile hotspots");
@@ -214,7 +214,7 @@ fn auto(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResu
 }
 
 /// The requested profile, and the symbols for its functions.
-fn chosen(
+fn requested_profile(
     call: &Call,
     cx: &KernelContext,
     index: usize,
@@ -235,7 +235,7 @@ fn chosen(
 }
 
 fn hotspots(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let (profile, names) = chosen(call, cx, 0)?;
+    let (profile, names) = requested_profile(call, cx, 0)?;
     show_profile(&profile, report);
     let samples = profile.tree.samples;
     let mut spots = profile.tree.hotspots();
@@ -272,7 +272,7 @@ pub(super) const fn ratio(of: u32, to: u32) -> Value<'static> {
 
 /// Shows the call tree. A callee is not indented if neither it nor its caller has siblings.
 fn tree(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let (profile, names) = chosen(call, cx, 0)?;
+    let (profile, names) = requested_profile(call, cx, 0)?;
     show_profile(&profile, report);
     let tree = &profile.tree;
     let totals = tree.totals();
@@ -306,21 +306,21 @@ fn tree(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
 }
 
 fn flame(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let (profile, names) = chosen(call, cx, 0)?;
+    let (profile, names) = requested_profile(call, cx, 0)?;
     report.lazy_text(Box::new(FoldedStacks::new(profile, names)));
     Ok(())
 }
 
 fn pprof(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let (profile, names) = chosen(call, cx, 0)?;
+    let (profile, names) = requested_profile(call, cx, 0)?;
     let started = cx.clock.at(profile.start);
     report.lazy_text(Box::new(HexLines(encode(&profile, names, started))));
     Ok(())
 }
 
 fn differences(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let (before, names) = chosen(call, cx, 0)?;
-    let (after, _) = chosen(call, cx, 1)?;
+    let (before, names) = requested_profile(call, cx, 0)?;
+    let (after, _) = requested_profile(call, cx, 1)?;
     let differences = compare(&before.tree, &after.tree);
     let significant = differences.iter().filter(|it| !it.is_noise()).count();
     report
@@ -356,14 +356,14 @@ const fn change_of(difference: &ProfileDifference) -> &'static str {
     }
 }
 
-pub fn is_allocator_frame(names: Symbolizer, frame: u32) -> bool {
+pub(super) fn is_allocator_frame(names: Symbolizer, frame: u32) -> bool {
     let name = names.name_of(frame).to_string();
     ALLOCATOR_PREFIXES
         .iter()
         .any(|start| name.starts_with(start))
 }
 
-pub fn locks(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+pub(super) fn locks(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut sites = Vec::new();
     profiler(cx)?.visit_locks(&mut |site| sites.push(*site));
     sites.sort_by_key(|site| Reverse(site.waited));
@@ -385,7 +385,11 @@ fn file_and_line(location: &'static Location<'static>) -> (&'static str, u32) {
     (short.unwrap_or(file), location.line())
 }
 
-pub fn threads_and_jobs(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+pub(super) fn threads_and_jobs(
+    _: &Call,
+    cx: &KernelContext,
+    report: &mut Report,
+) -> Result<(), Failure> {
     profiler(cx)?;
     let mut threads = cx.threads();
     threads
@@ -414,7 +418,7 @@ pub fn threads_and_jobs(_: &Call, cx: &KernelContext, report: &mut Report) -> Re
 }
 
 /// Shows heap use by allocation site: the innermost function outside the allocator.
-pub fn memory(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+pub(super) fn memory(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let profiler = profiler(cx)?;
     let names = Symbolizer(profiler.symbols().ok());
     let mut tree = CallTree::default();
@@ -427,7 +431,7 @@ pub fn memory(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
                 .or_insert_with(|| is_allocator_frame(names, function))
         };
         let site = frames.find(|function| !allocates(*function));
-        tree.add_many(site.into_iter(), (bytes / KIB) as u32);
+        tree.add_weighted(site.into_iter(), (bytes / KIB) as u32);
     });
     let view = cx.memory();
     let known = u64::from(tree.samples) * KIB;

@@ -12,7 +12,7 @@ use rayos_platform::memory::control::{AllocationSite, HeapError, control};
 
 const UNCHECKED: &str = "the heap is not checked; boot with heap-debug=check";
 
-pub const COMMANDS: CommandTable = &[
+pub(super) const COMMANDS: CommandTable = &[
     extend_command(
         "mem",
         actions! {
@@ -50,7 +50,7 @@ fn sums(
         let sum = sums.entry(call.unwrap_or(0)).or_default();
         *sum = core::array::from_fn(|index| sum[index] + of(&site)[index]);
     }
-    let name = |call| match names.source(call) {
+    let name = |call| match names.source_location(call) {
         _ if call == 0 => "unknown".into(),
         Some((file, line)) => format!("{} ({file}:{line})", names.name_of(call)),
         None => format!("{}", names.name_of(call)),

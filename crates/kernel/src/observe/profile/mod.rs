@@ -8,7 +8,7 @@ pub(super) mod pprof;
 mod rule;
 mod tree;
 
-pub use rule::ProfileTrigger;
+pub(crate) use rule::ProfileTrigger;
 
 use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
@@ -27,7 +27,7 @@ limits! {
     PROFILE_NODES_MAX = 8 * 1024;
 }
 
-pub const ENTRY: SubsystemEntry = SubsystemEntry {
+pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[commands::COMMANDS, heap::COMMANDS],
     limits: &[LIMITS],
     routes: &[commands::PPROF_ROUTE],
@@ -44,7 +44,7 @@ const SAMPLES_PER_DRAIN: u64 = 100;
 const HEAP_SHARE: u64 = 16;
 
 #[derive(Clone, Default)]
-pub struct Profile {
+pub(crate) struct Profile {
     /// Sequence number since boot.
     pub number: u64,
     /// Why the profile was retained.
@@ -79,7 +79,7 @@ struct Baseline {
     slow_ticks: u64,
 }
 
-pub struct Profiles {
+pub(crate) struct Profiles {
     running: Option<Recording>,
     /// The retained profiles, oldest first.
     retained: VecDeque<Rc<Profile>>,
@@ -162,7 +162,7 @@ impl Profiles {
         profiler.stop();
         if let Some(rule) = running.rule {
             let slow_ticks = cx.tick.overruns() - running.before.slow_ticks;
-            match rule.reason(&running.profile, slow_ticks) {
+            match rule.retention_reason(&running.profile, slow_ticks) {
                 Some(reason) => running.profile.reason = reason,
                 None => return self.count -= 1,
             }
@@ -257,7 +257,7 @@ impl Subsystem for Profiles {
     }
 
     fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
-        visit(&usage!(PROFILES_MAX, used: self.retained.len()).ring());
+        visit(&usage!(PROFILES_MAX, used: self.retained.len()).evicting());
         let running = self.running.iter().map(|it| it.profile.tree.nodes.len());
         visit(&usage!(PROFILE_NODES_MAX, used: running.sum::<usize>()));
     }

@@ -15,15 +15,15 @@ use rayos_base::wall_time::WallTime;
 
 /// Field numbers of the message `Profile`.
 mod field {
-    pub const SAMPLE_TYPE: u32 = 1;
-    pub const SAMPLE: u32 = 2;
-    pub const LOCATION: u32 = 4;
-    pub const FUNCTION: u32 = 5;
-    pub const STRING: u32 = 6;
-    pub const TIME_NANOS: u32 = 9;
-    pub const DURATION_NANOS: u32 = 10;
-    pub const PERIOD_TYPE: u32 = 11;
-    pub const PERIOD: u32 = 12;
+    pub(super) const SAMPLE_TYPE: u32 = 1;
+    pub(super) const SAMPLE: u32 = 2;
+    pub(super) const LOCATION: u32 = 4;
+    pub(super) const FUNCTION: u32 = 5;
+    pub(super) const STRING: u32 = 6;
+    pub(super) const TIME_NANOS: u32 = 9;
+    pub(super) const DURATION_NANOS: u32 = 10;
+    pub(super) const PERIOD_TYPE: u32 = 11;
+    pub(super) const PERIOD: u32 = 12;
 }
 
 /// The fixed start of the string table. Two strings per function follow.
@@ -36,7 +36,7 @@ const INITIAL_BYTES: usize = 64 * 1024;
 const BYTES_MAX: usize = 16 << 20;
 
 /// Encodes a profile. `started` is the wall time at which it began, if known.
-pub fn encode(profile: &Profile, names: Symbolizer, started: Option<WallTime>) -> Vec<u8> {
+pub(crate) fn encode(profile: &Profile, names: Symbolizer, started: Option<WallTime>) -> Vec<u8> {
     let mut bytes = INITIAL_BYTES;
     loop {
         let mut message = alloc::vec![0; bytes];
@@ -85,7 +85,7 @@ fn write(
     };
     for (index, spot) in spots.iter().enumerate() {
         let (number, string) = (index as u64 + 1, (STRINGS.len() + 2 * index) as u64);
-        let (file, line) = names.source(spot.function).unwrap_or_default();
+        let (file, line) = names.source_location(spot.function).unwrap_or_default();
         out.text(field::STRING, &format!("{}", names.name_of(spot.function)))?;
         out.text(field::STRING, file)?;
         out.message(field::FUNCTION, |out| {
@@ -96,7 +96,7 @@ fn write(
         })?;
         out.message(field::LOCATION, |out| {
             out.uint(1, number)?;
-            out.uint(3, rayos_base::profiler::address_of(spot.function))?;
+            out.uint(3, rayos_base::profiler::expand_address(spot.function))?;
             out.message(4, |out| {
                 out.uint(1, number)?;
                 out.uint(2, line.into())
@@ -138,7 +138,7 @@ fn gzip(bytes: &[u8]) -> Vec<u8> {
 }
 
 /// Formats bytes as hexadecimal lines, which the web server decodes back into binary.
-pub struct HexLines(pub Vec<u8>);
+pub(crate) struct HexLines(pub Vec<u8>);
 
 const BYTES_PER_LINE: usize = 1024;
 
@@ -164,7 +164,7 @@ mod tests {
             rate: 100,
             ..Profile::default()
         };
-        profile.tree.add_many([1, 2].into_iter(), 2);
+        profile.tree.add_weighted([1, 2].into_iter(), 2);
         profile.tree.add([3].into_iter());
         let bytes = encode(&profile, Symbolizer(None), None);
         let (header, rest) = bytes.split_at(10);

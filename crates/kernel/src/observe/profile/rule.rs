@@ -4,7 +4,7 @@ use super::Profile;
 
 /// The condition for retaining an automatic profile. Sampling is continuous, and other profiles are dropped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ProfileTrigger {
+pub(crate) enum ProfileTrigger {
     Always,
     /// The cores were busy for at least this percentage of the time.
     Busy(u64),
@@ -12,12 +12,12 @@ pub enum ProfileTrigger {
     SlowTick,
 }
 
-pub const ALWAYS: &str = "always";
-pub const BUSY: &str = "busy";
-pub const SLOW_TICK: &str = "slow-tick";
+pub(super) const ALWAYS: &str = "always";
+pub(super) const BUSY: &str = "busy";
+pub(super) const SLOW_TICK: &str = "slow-tick";
 
 impl ProfileTrigger {
-    pub fn parse(arguments: &[&str]) -> Option<Self> {
+    pub(crate) fn parse(arguments: &[&str]) -> Option<Self> {
         match arguments {
             [ALWAYS] => Some(Self::Always),
             [BUSY, percent] => {
@@ -29,7 +29,7 @@ impl ProfileTrigger {
         }
     }
 
-    pub const fn name(self) -> &'static str {
+    pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Always => ALWAYS,
             Self::Busy(_) => BUSY,
@@ -38,7 +38,11 @@ impl ProfileTrigger {
     }
 
     /// The reason to retain the profile, or `None` if it should be dropped.
-    pub fn reason(self, profile: &Profile, slow_ticks: u64) -> Option<&'static str> {
+    pub(crate) fn retention_reason(
+        self,
+        profile: &Profile,
+        slow_ticks: u64,
+    ) -> Option<&'static str> {
         let (busy, all) = profile.busy_and_total();
         let is_match = match self {
             Self::Always => true,

@@ -11,7 +11,7 @@ use alloc::rc::Rc;
 use alloc::string::ToString;
 use alloc::vec::Vec;
 use core::fmt;
-use rayos_base::profiler::address_of;
+use rayos_base::profiler::expand_address;
 use rayos_base::report::LazyLines;
 use rayos_base::symbols::Symbols;
 
@@ -19,13 +19,13 @@ use rayos_base::symbols::Symbols;
 const NONE: u16 = 0;
 
 /// The fixed-point scale of shares, which are given in millionths.
-pub const SHARE_SCALE: i64 = 1_000_000;
+pub(super) const SHARE_SCALE: i64 = 1_000_000;
 /// 3.29 squared, as a fraction; 0.1 % of a normal distribution lies beyond 3.29 standard deviations.
 const Z_SQUARED: u128 = 10_828;
 const Z_SQUARED_SCALE: u128 = 1_000;
 
 #[derive(Clone, Copy, Debug, Default)]
-pub struct CallNode {
+pub(crate) struct CallNode {
     /// The low 32 bits of the function's start address.
     pub function: u32,
     /// Samples in which this was the innermost frame.
@@ -36,7 +36,7 @@ pub struct CallNode {
 }
 
 #[derive(Clone, Debug)]
-pub struct CallTree {
+pub(crate) struct CallTree {
     /// The first node is the root, which represents no function.
     pub nodes: Vec<CallNode>,
     pub samples: u32,
@@ -44,7 +44,7 @@ pub struct CallTree {
 
 /// A function's samples, summed over all its calls.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Hotspot {
+pub(crate) struct Hotspot {
     pub function: u32,
     pub self_samples: u32,
     /// The samples in the function or its callees. A sample counts once even if the function recurses.
@@ -62,12 +62,12 @@ impl Default for CallTree {
 
 impl CallTree {
     /// Adds one sampled call stack. `functions` lists its frames, outermost first.
-    pub fn add(&mut self, functions: impl Iterator<Item = u32>) {
-        self.add_many(functions, 1);
+    pub(crate) fn add(&mut self, functions: impl Iterator<Item = u32>) {
+        self.add_weighted(functions, 1);
     }
 
     /// Counts a sample with a weight of `samples`.
-    pub fn add_many(&mut self, functions: impl Iterator<Item = u32>, samples: u32) {
+    pub(crate) fn add_weighted(&mut self, functions: impl Iterator<Item = u32>, samples: u32) {
         let mut node = NONE;
         for function in functions {
             match self.callee(node, function) {
@@ -106,7 +106,7 @@ impl CallTree {
     }
 
     /// The samples of each node, including its callees.
-    pub fn totals(&self) -> Vec<u32> {
+    pub(crate) fn totals(&self) -> Vec<u32> {
         let mut totals: Vec<u32> = self.nodes.iter().map(|node| node.self_samples).collect();
         for index in (1..totals.len()).rev() {
             totals[usize::from(self.nodes[index].caller)] += totals[index];
@@ -115,7 +115,7 @@ impl CallTree {
     }
 
     /// The path from `node` to its outermost caller, without the root.
-    pub fn callers(&self, node: usize) -> impl Iterator<Item = &CallNode> + Clone {
+    pub(crate) fn callers(&self, node: usize) -> impl Iterator<Item = &CallNode> + Clone {
         let up = |index: &usize| Some(usize::from(self.nodes[*index].caller));
         let indices = core::iter::successors(Some(node), up);
         let indices = indices.take_while(|index| *index != usize::from(NONE));
@@ -123,14 +123,14 @@ impl CallTree {
     }
 
     /// The children of `node`, in no particular order.
-    pub fn callees(&self, node: usize) -> impl Iterator<Item = usize> {
+    pub(crate) fn callees(&self, node: usize) -> impl Iterator<Item = usize> {
         let some = |index: u16| (index != NONE).then_some(usize::from(index));
         let first = some(self.nodes[node].first_callee);
         core::iter::successors(first, move |index| some(self.nodes[*index].next_sibling))
     }
 
     /// The samples of every function, sorted by address.
-    pub fn hotspots(&self) -> Vec<Hotspot> {
+    pub(crate) fn hotspots(&self) -> Vec<Hotspot> {
         let totals = self.totals();
         let mut hotspots = Vec::with_capacity(self.nodes.len());
         for (index, node) in self.nodes.iter().enumerate().skip(1) {
@@ -157,12 +157,12 @@ impl CallTree {
 
 /// The symbols of the kernel, if it was built with them.
 #[derive(Clone, Copy)]
-pub struct Symbolizer(pub Option<Symbols<'static>>);
+pub(crate) struct Symbolizer(pub Option<Symbols<'static>>);
 
 impl Symbolizer {
     /// Displays a function's name, or else its address.
-    pub fn name_of(self, function: u32) -> impl fmt::Display {
-        let address = address_of(function);
+    pub(crate) fn name_of(self, function: u32) -> impl fmt::Display {
+        let address = expand_address(function);
         fmt::from_fn(
             move |f| match self.0.and_then(|it| it.function_at(address)) {
                 Some((_, name)) => f.write_str(name),
@@ -172,21 +172,21 @@ impl Symbolizer {
     }
 
     /// The function that an address is in.
-    pub fn function_at(self, frame: u32) -> u32 {
+    pub(crate) fn function_at(self, frame: u32) -> u32 {
         let symbols = self.0;
-        let function = symbols.and_then(|symbols| symbols.function_at(address_of(frame)));
+        let function = symbols.and_then(|symbols| symbols.function_at(expand_address(frame)));
         function.map_or(frame, |(start, _)| start as u32)
     }
 
     /// Where the function is in the source.
-    pub fn source(self, function: u32) -> Option<(&'static str, u32)> {
-        let source = self.0?.lookup(address_of(function))?.source?;
+    pub(crate) fn source_location(self, function: u32) -> Option<(&'static str, u32)> {
+        let source = self.0?.lookup(expand_address(function))?.source?;
         Some((source.file, source.line))
     }
 }
 
 /// Formats a profile as folded stacks, with one `outermost;...;innermost samples` line per stack.
-pub struct FoldedStacks {
+pub(super) struct FoldedStacks {
     profile: Rc<Profile>,
     names: Symbolizer,
     /// The nodes that were the innermost frame of at least one sample.
@@ -194,7 +194,7 @@ pub struct FoldedStacks {
 }
 
 impl FoldedStacks {
-    pub fn new(profile: Rc<Profile>, names: Symbolizer) -> Self {
+    pub(super) fn new(profile: Rc<Profile>, names: Symbolizer) -> Self {
         let nodes = profile.tree.nodes.iter().enumerate();
         let leaves = nodes.filter(|(_, node)| node.self_samples > 0);
         let leaves = leaves.map(|(index, _)| index as u16).collect();
@@ -230,7 +230,7 @@ impl LazyLines for FoldedStacks {
 
 /// A function's self time in both profiles.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ProfileDifference {
+pub(super) struct ProfileDifference {
     pub function: u32,
     pub before: u32,
     pub after: u32,
@@ -241,13 +241,13 @@ pub struct ProfileDifference {
 }
 
 impl ProfileDifference {
-    pub const fn is_noise(&self) -> bool {
+    pub(super) const fn is_noise(&self) -> bool {
         self.change.abs() <= self.noise
     }
 }
 
 /// All functions with self time in either profile, the largest significant change first.
-pub fn compare(before: &CallTree, after: &CallTree) -> Vec<ProfileDifference> {
+pub(super) fn compare(before: &CallTree, after: &CallTree) -> Vec<ProfileDifference> {
     let (first, second) = (before.hotspots(), after.hotspots());
     let own = |spots: &[Hotspot], function| {
         let index = spots.binary_search_by_key(&function, |spot| spot.function);

@@ -30,7 +30,7 @@ const REQUESTS_DEFAULT: u64 = 20;
 
 const PERCENT: Argument = required("PERCENT", ArgumentKind::Number { min: 0, max: 100 });
 
-pub const COMMANDS: CommandTable = &[command(
+pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Observe,
     "trace",
     "show requests, and where their time went",
@@ -54,8 +54,8 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         .fields("tracing")
         .value("sampled_percent", spans.sampler.percent())
         .value("traces_max_per_s", spans.sampler.traces_per_second())
-        .value("spans_live", spans.live().count())
-        .value("spans_kept", spans.ended().1.count())
+        .value("spans_live", spans.live_spans().count())
+        .value("spans_kept", spans.ended_spans().1.count())
         .count("spans_ended", spans.ended_count());
     report.fields("requests").counters(spans.counts());
     Ok(())
@@ -63,7 +63,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
 
 fn requests(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let count = call.number(0).unwrap_or(REQUESTS_DEFAULT) as usize;
-    let ended = || cx.spans.ended().1.filter(|span| span.is_request);
+    let ended = || cx.spans.ended_spans().1.filter(|span| span.is_request);
     let skipped = ended().count().saturating_sub(count);
     let columns = columns![time trace name about duration_ns kept error];
     let mut table = report.table("requests", columns);
@@ -91,7 +91,7 @@ fn latency(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
         let times = &latency.times;
         let [p50, p90, p99, p999] =
             [500, 900, 990, 999].map(|share| times.quantile_per_mille(share));
-        let ended = cx.spans.ended().1;
+        let ended = cx.spans.ended_spans().1;
         let retained = ended.filter(|span| span.name == latency.name);
         let slowest = retained.max_by_key(|span| span.duration());
         let slowest = slowest.map(|span| span.context.trace.text());
@@ -135,7 +135,7 @@ fn show(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
                 let text = format_args!("no node knows trace {trace}, or not any more");
                 return Err(text.into());
             }
-            draw(trace, &gathered, report);
+            draw_timeline(trace, &gathered, report);
             Ok(())
         })
     }))
@@ -143,7 +143,7 @@ fn show(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
 
 /// The trace of the latest request other than a `trace` command.
 fn latest(spans: &SpanRecorder) -> Result<TraceId, Failure> {
-    let mut ended = spans.ended().1.rev();
+    let mut ended = spans.ended_spans().1.rev();
     let latest = ended.find(|span| span.is_request && span.name != "trace");
     let latest = latest.map(|span| span.context.trace);
     latest.ok_or("no request was traced yet; see trace sampling".into())
@@ -154,7 +154,7 @@ fn find(digits: &str, spans: &SpanRecorder) -> Result<TraceId, Failure> {
     if let Some(trace) = TraceId::parse(digits) {
         return Ok(trace);
     }
-    let all = spans.live().chain(spans.ended().1);
+    let all = spans.live_spans().chain(spans.ended_spans().1);
     let mut matching = all
         .map(|span| span.context.trace)
         .filter(|trace| trace.text().starts_with(digits));
@@ -171,7 +171,7 @@ fn find(digits: &str, spans: &SpanRecorder) -> Result<TraceId, Failure> {
 }
 
 /// A span with its position in the trace.
-pub struct AlignedSpan<'a> {
+pub(super) struct AlignedSpan<'a> {
     pub span: &'a NodeSpan,
     pub depth: usize,
     /// The span's start, measured from the start of the trace.
@@ -179,12 +179,12 @@ pub struct AlignedSpan<'a> {
 }
 
 impl AlignedSpan<'_> {
-    pub fn duration(&self) -> Option<Duration> {
+    pub(super) fn duration(&self) -> Option<Duration> {
         Some(self.span.end?.since(self.span.start))
     }
 
     /// The span's end, or its start if it is still open.
-    pub fn end(&self) -> Duration {
+    pub(super) fn end(&self) -> Duration {
         self.start
             .saturating_add(self.duration().unwrap_or_default())
     }
@@ -201,7 +201,7 @@ struct Tree<'a> {
 }
 
 /// Orders the spans reported by the nodes, omitting duplicates and cycles.
-pub fn arrange(spans: &[NodeSpan]) -> Vec<AlignedSpan<'_>> {
+pub(super) fn align_spans(spans: &[NodeSpan]) -> Vec<AlignedSpan<'_>> {
     let mut by_id = BTreeMap::new();
     for span in spans {
         by_id.entry(span.id).or_insert(span);
@@ -260,8 +260,8 @@ fn length(span: &NodeSpan) -> i128 {
     span.end.map_or(0, |end| nanos(end) - nanos(span.start))
 }
 
-pub fn draw(trace: TraceId, gathered: &CollectedTrace, report: &mut Report) {
-    let aligned = arrange(&gathered.spans);
+pub(super) fn draw_timeline(trace: TraceId, gathered: &CollectedTrace, report: &mut Report) {
+    let aligned = align_spans(&gathered.spans);
     let total = aligned
         .iter()
         .map(AlignedSpan::end)
@@ -401,7 +401,7 @@ mod tests {
     }
 
     fn shown(spans: &[NodeSpan]) -> Vec<(u8, usize, u64)> {
-        let aligned = arrange(spans);
+        let aligned = align_spans(spans);
         let last = |aligned: &AlignedSpan<'_>| aligned.span.id.bytes()[7];
         let shown = aligned
             .iter()

@@ -2,4 +2,4 @@
 
 mod commands;
 
-pub use commands::COMMANDS;
+pub(super) use commands::COMMANDS;

@@ -6,7 +6,7 @@ use crate::persist::log::{self, LogQuery, LogQueryRequest};
 use crate::security::Security;
 use crate::security::audit::{AuditTrail, Kind, Level, Outcome as AuditOutcome, VERIFY_TIMEOUT};
 use crate::storage::Storage;
-use crate::storage::commands::files::is_ready;
+use crate::storage::commands::files::is_storage_ready;
 use crate::subsystem::*;
 use rayos_base::digest::Hex;
 use rayos_base::oneshot::Sender;
@@ -19,7 +19,7 @@ const COUNT: ArgumentKind = ArgumentKind::Number {
     max: CHRONICLE_SHOWN_MAX as u64,
 };
 
-pub const COMMANDS: CommandTable = &[
+pub(super) const COMMANDS: CommandTable = &[
     command(
         Group::Observe,
         "log-previous",
@@ -103,13 +103,13 @@ fn report_persisted(cx: &KernelContext, report: &mut Report) {
 
 fn earlier(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let count = call.number(0).unwrap_or(COUNT_DEFAULT);
-    Ok(read(LogQueryRequest::Trail { count }))
+    Ok(run_query(LogQueryRequest::Trail { count }))
 }
 
 /// Runs a query and shows its result.
-pub fn read(request: LogQueryRequest) -> CommandOutcome {
+pub(super) fn run_query(request: LogQueryRequest) -> CommandOutcome {
     CommandOutcome::wait(log::TIMEOUT, async move |mut cx| {
-        cx.wait_until(is_ready).await;
+        cx.wait_until(is_storage_ready).await;
         let query = cx
             .request(|kernel, reply| begin(kernel, request, reply))
             .await?;
@@ -130,7 +130,7 @@ fn begin(
 
 fn report_verification(trail: &AuditTrail, report: &mut Report) {
     let verification = trail.verification();
-    let last = verification.last();
+    let last = verification.last_result();
     let mut fields = report.fields("last verification");
     fields.value("verified_at_ns", last.map(|last| last.at));
     match last.map(|last| last.result) {
@@ -174,7 +174,7 @@ fn report_counts<'n>(
 
 fn verify(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     Ok(CommandOutcome::wait(VERIFY_TIMEOUT, async |mut cx| {
-        cx.wait_until(is_ready).await;
+        cx.wait_until(is_storage_ready).await;
         let has_disk = cx.with(|kernel, _| kernel.get::<Storage>().system_disk.logs().is_some());
         let on_disk = match has_disk {
             true => Some(
@@ -202,10 +202,10 @@ fn verify(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
 /// Shows the previous boot's log from the system disk, and its panic if there was one.
 fn previous(_: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let Some(panic) = kernel.boot().last_panic.clone() else {
-        return Ok(read(LogQueryRequest::Messages));
+        return Ok(run_query(LogQueryRequest::Messages));
     };
     Ok(CommandOutcome::wait(log::TIMEOUT, async move |mut cx| {
-        cx.wait_until(is_ready).await;
+        cx.wait_until(is_storage_ready).await;
         if let Ok(receiver) =
             cx.start_request(|kernel, reply| begin(kernel, LogQueryRequest::Messages, reply))
         {

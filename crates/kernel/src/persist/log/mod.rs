@@ -236,7 +236,7 @@ const fn code(level: Level) -> u8 {
     (level as i8 - Level::Error as i8) as u8
 }
 
-fn emit(boot: u64, record: &Record) -> Bytes {
+fn encode_message(boot: u64, record: &Record) -> Bytes {
     let source = record.source.as_bytes();
     let source = &source[..source.len().min(SOURCE_BYTES_MAX)];
     let mut bytes = Bytes::new();
@@ -311,7 +311,7 @@ impl KernelLogWriter {
                 return;
             }
             visited += 1;
-            if log.append_evicting(&emit(boot, record)).is_err() {
+            if log.append_evicting(&encode_message(boot, record)).is_err() {
                 self.is_blocked = true;
                 return;
             }

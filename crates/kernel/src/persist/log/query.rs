@@ -11,7 +11,7 @@ use rayos_base::oneshot::Sender;
 use rayos_base::report::{Report, Value};
 use rayos_block::IoError;
 use rayos_wal::LogArea;
-use rayos_wal::{Log, LogDamage, LogError, Lsn, ReadEnd};
+use rayos_wal::{Log, LogDamage, LogError, LogReadOutcome, Lsn};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LogQueryRequest {
@@ -112,18 +112,20 @@ impl LogQuery {
             }
             return;
         }
-        let end = log.take_read(&mut |lsn, record| self.on_record(lsn, record));
+        let end = log.poll_read(&mut |lsn, record| self.on_record(lsn, record));
         match end {
             None => {}
-            Some(ReadEnd::Through(_)) => {
+            Some(LogReadOutcome::Through(_)) => {
                 if self.request == LogQueryRequest::Check && self.finding.is_none() {
-                    self.finding = self.check.end(boot, trail.chain()).err();
+                    self.finding = self.check.check_end(boot, trail.chain()).err();
                 }
                 self.end = Some(Ok(()));
             }
-            Some(ReadEnd::Damaged(damage)) => self.end = Some(Err(QueryError::Damaged(damage))),
-            Some(ReadEnd::Failed(error)) => self.end = Some(Err(QueryError::Log(error))),
-            Some(ReadEnd::Truncated | ReadEnd::Compacted) => {
+            Some(LogReadOutcome::Damaged(damage)) => {
+                self.end = Some(Err(QueryError::Damaged(damage)))
+            }
+            Some(LogReadOutcome::Failed(error)) => self.end = Some(Err(QueryError::Log(error))),
+            Some(LogReadOutcome::Truncated | LogReadOutcome::Compacted) => {
                 self.end = Some(Err(QueryError::Log(LogError::OutOfRange)));
             }
         }
@@ -150,7 +152,7 @@ impl LogQuery {
     fn on_record(&mut self, lsn: Lsn, record: &[u8]) {
         if self.request == LogQueryRequest::Check {
             if self.finding.is_none() {
-                self.finding = self.check.step(lsn.0, record).err();
+                self.finding = self.check.check_record(lsn.0, record).err();
             }
             return;
         }

@@ -85,7 +85,7 @@ impl Anchors {
     }
 
     /// Returns the anchor to extend into the PCR, if one is due.
-    pub fn due(&mut self, now: Instant, head: &ChainLink) -> Option<Anchor> {
+    pub fn take_due(&mut self, now: Instant, head: &ChainLink) -> Option<Anchor> {
         let due_at = self.due_at(head)?;
         if now < due_at || self.pending.is_some() {
             return None;
@@ -182,7 +182,7 @@ impl Anchors {
     }
 
     pub fn usage(&self) -> Usage {
-        usage!(AUDIT_ANCHORS_MAX, used: self.records.len()).ring()
+        usage!(AUDIT_ANCHORS_MAX, used: self.records.len()).evicting()
     }
 
     /// The number of entries covered by an anchor.

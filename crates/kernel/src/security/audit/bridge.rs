@@ -15,7 +15,7 @@ use rayos_base::time::Instant;
 
 /// How far the records of the device handlers have been copied.
 #[derive(Default)]
-pub struct DeviceCursor {
+pub(super) struct DeviceCursor {
     next: u64,
     open: Vec<OpenRecord, DEVICE_AUDIT_MAX>,
     /// Number of records that were overwritten before they were copied.
@@ -154,7 +154,7 @@ impl DeviceCursor {
     }
 
     /// Returns the number of denials merged into records after those records were copied.
-    pub fn uncopied_denials(&self, handlers: &DeviceHandlers) -> u64 {
+    pub(super) fn uncopied_denials(&self, handlers: &DeviceHandlers) -> u64 {
         let is_denial = |open: &&OpenRecord| {
             let record = open.record(handlers).map(|record| &record.event);
             !matches!(record, Some(AuditEvent::Used { .. }))
@@ -163,11 +163,11 @@ impl DeviceCursor {
         open.map(|open| open.uncopied(handlers)).sum()
     }
 
-    pub const fn missed(&self) -> u64 {
+    pub(super) const fn missed_count(&self) -> u64 {
         self.missed
     }
 
-    pub fn next_deadline(&self) -> Option<Instant> {
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.open.iter().map(|open| open.until).min()
     }
 }

@@ -44,16 +44,16 @@ pub struct ChainLink {
 
 /// Domain separator of the genesis hash.
 const LABEL: &[u8] = b"rayos audit trail";
-pub const ENCODED_BYTES_MAX: usize = 20 + 5 * 16 + 2 + AUDIT_OBJECT_MAX + AUDIT_TEXT_MAX;
+pub(super) const ENCODED_BYTES_MAX: usize = 20 + 5 * 16 + 2 + AUDIT_OBJECT_MAX + AUDIT_TEXT_MAX;
 const _: () = assert!(size_of::<AuditEntry>() + size_of::<Digest>() <= 192);
 
 /// The bytes of an entry that are hashed. Two different entries never have the same encoding.
-pub type Encoding = Vec<u8, ENCODED_BYTES_MAX>;
+pub(super) type EncodedEntry = Vec<u8, ENCODED_BYTES_MAX>;
 
 impl AuditEntry {
     /// Encodes three little-endian numbers, then seven strings, each prefixed with a length byte. External verifiers
     /// rely on this format.
-    pub fn encode(&self) -> Encoding {
+    pub fn encode(&self) -> EncodedEntry {
         let mut subject = Text::<16>::new();
         // Writing to a `Text` never fails, and every subject name fits.
         let _ = write!(subject, "{}", self.subject);
@@ -66,7 +66,7 @@ impl AuditEntry {
             self.outcome.name(),
             self.text.as_str(),
         ];
-        let mut bytes = Encoding::new();
+        let mut bytes = EncodedEntry::new();
         let mut put = |part: &[u8]| {
             let result = bytes.extend_from_slice(part);
             invariant!(result.is_ok(), "an entry is longer than planned");
@@ -299,11 +299,11 @@ impl TrailEvent {
     /// Creates the event for a line typed at a console or sent by a client. Each command in the line gets a separate
     /// event.
     pub fn line(subject: Subject, line: &str) -> Self {
-        Self::line_at(subject, "shell", line)
+        Self::session_line(subject, "shell", line)
     }
 
     /// Like `line`, for sessions that share a subject; `session` distinguishes them.
-    pub fn line_at(subject: Subject, session: &str, line: &str) -> Self {
+    pub fn session_line(subject: Subject, session: &str, line: &str) -> Self {
         Self::new(Kind::User, Verb::Type, session)
             .by(subject)
             .text(format_args!("{}", redacted::<LINE_MAX>(line)))
@@ -341,7 +341,7 @@ impl TrailEvent {
     }
 
     /// Creates the event for an address that is temporarily blocked after too many wrong tokens.
-    pub fn blocked(from: fmt::Arguments<'_>) -> Self {
+    pub fn address_blocked(from: fmt::Arguments<'_>) -> Self {
         Self::remote(Verb::ShutOut, from)
             .level(Level::Error)
             .outcome(Outcome::Denied)
@@ -354,7 +354,7 @@ impl TrailEvent {
     }
 
     /// Creates the event for a change of the TPM's state.
-    pub fn tpm(state: &str, is_healthy: bool, why: fmt::Arguments<'_>) -> Self {
+    pub fn tpm_state(state: &str, is_healthy: bool, why: fmt::Arguments<'_>) -> Self {
         let event = Self::new(Kind::Security, Verb::Tpm, state).text(why);
         match is_healthy {
             true => event.level(Level::Notice),

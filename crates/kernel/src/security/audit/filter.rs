@@ -58,7 +58,7 @@ const CLAUSES: &[OptionSpec<AuditFilter>] = choices! { it, word;
 impl AuditFilter {
     pub fn parse(clauses: &[&str]) -> Result<Self, Failure> {
         let mut filter = Self::default();
-        options::read(clauses, &[CLAUSES], &mut filter)?;
+        options::parse_options(clauses, &[CLAUSES], &mut filter)?;
         Ok(filter)
     }
 

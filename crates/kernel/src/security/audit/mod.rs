@@ -12,7 +12,7 @@
 
 mod anchors;
 mod bridge;
-pub mod compliance;
+pub(crate) mod compliance;
 mod entry;
 mod export;
 mod filter;
@@ -29,7 +29,7 @@ pub use entry::{
 pub use export::{BaseLine, EntryLine, HeadLine};
 pub use filter::{AuditFilter, COMPLETIONS as FILTER_COMPLETIONS};
 pub use verify::{
-    ChainCheck, ChainFinding, ChainSource, IntactChain, LinkedEntry, Tamper, VERIFY_PERIOD,
+    ChainCheck, ChainFinding, ChainSource, IntactChain, LinkedEntry, TamperKind, VERIFY_PERIOD,
     VERIFY_TIMEOUT, Verification, VerificationResult, verify,
 };
 
@@ -153,8 +153,8 @@ impl AuditTrail {
 
     /// Returns an anchor to extend into PCR 12 when one is due; the caller reports the result
     /// to `on_anchored`.
-    pub fn anchor_due(&mut self, now: Instant) -> Option<Anchor> {
-        self.anchors.due(now, &self.chain.head())
+    pub fn take_due_anchor(&mut self, now: Instant) -> Option<Anchor> {
+        self.anchors.take_due(now, &self.chain.head())
     }
 
     /// Records the result of an anchor.
@@ -205,19 +205,19 @@ impl AuditTrail {
 
     /// Returns the number of device handler records that were overwritten before they were copied.
     pub const fn device_records_missed(&self) -> u64 {
-        self.devices.missed()
+        self.devices.missed_count()
     }
 
     /// Returns the number of denied operations in the trail, including repeats that have no entry yet.
     pub fn operations_denied(&self, handlers: &DeviceHandlers) -> u64 {
-        let waiting = self.repeats.waiting();
+        let waiting = self.repeats.pending_repeats();
         let denied = waiting.filter(|(event, _)| event.is_operation_denied());
         let merged: u64 = denied.map(|(_, times)| u64::from(times)).sum();
         self.counts.operations_denied + merged + self.devices.uncopied_denials(handlers)
     }
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
-        visit(&usage!(AUDIT_ENTRIES_MAX, used: self.chain.len()).ring());
+        visit(&usage!(AUDIT_ENTRIES_MAX, used: self.chain.len()).evicting());
         visit(&self.repeats.usage());
         visit(&self.anchors.usage());
     }
@@ -406,7 +406,7 @@ impl RepeatMerger {
     }
 
     /// Events that are being merged, with the repeats that have no entry yet.
-    pub fn waiting(&self) -> impl Iterator<Item = (&TrailEvent, u32)> {
+    pub fn pending_repeats(&self) -> impl Iterator<Item = (&TrailEvent, u32)> {
         self.open.iter().map(|repeat| (&repeat.event, repeat.times))
     }
 

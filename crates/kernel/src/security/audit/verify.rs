@@ -331,7 +331,7 @@ struct Run {
 }
 
 impl Verification {
-    pub const fn last(&self) -> Option<&VerificationResult> {
+    pub const fn last_result(&self) -> Option<&VerificationResult> {
         self.last.as_ref()
     }
 
@@ -386,7 +386,7 @@ impl Verification {
 
 /// The ways to corrupt an entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Tamper {
+pub enum TamperKind {
     /// Changes the entry's text.
     Change,
     Drop,
@@ -494,23 +494,23 @@ impl AuditTrail {
         }
     }
 
-    pub fn tamper(&mut self, tamper: Tamper, number: u64) -> Result<(), &'static str> {
+    pub fn tamper(&mut self, tamper: TamperKind, number: u64) -> Result<(), &'static str> {
         let entries = &mut self.chain.entries;
         let is_match = |sealed: &SealedEntry| sealed.entry.number == number;
         let index = entries.iter().position(is_match);
         let index = index.ok_or("no entry with that number in memory; see audit tail")?;
         match tamper {
-            Tamper::Change | Tamper::Rewrite => {
+            TamperKind::Change | TamperKind::Rewrite => {
                 entries[index].entry.text = AuditText::new("nothing happened");
-                if tamper == Tamper::Rewrite {
+                if tamper == TamperKind::Rewrite {
                     self.chain.seal_from(index);
                 }
             }
-            Tamper::Drop => drop(entries.remove(index)),
-            Tamper::Reorder if entries.len() < 2 => {
+            TamperKind::Drop => drop(entries.remove(index)),
+            TamperKind::Reorder if entries.len() < 2 => {
                 return Err("there is only one entry; nothing to swap it with");
             }
-            Tamper::Reorder => {
+            TamperKind::Reorder => {
                 let other = if index + 1 < entries.len() {
                     index + 1
                 } else {
@@ -518,10 +518,10 @@ impl AuditTrail {
                 };
                 entries.swap(index, other);
             }
-            Tamper::Insert if entries.len() == AUDIT_ENTRIES_MAX => {
+            TamperKind::Insert if entries.len() == AUDIT_ENTRIES_MAX => {
                 return Err("the trail in memory is full; use change, drop or reorder");
             }
-            Tamper::Insert => {
+            TamperKind::Insert => {
                 let genuine = entries[index];
                 let text = AuditText::new("this never happened");
                 let entry = AuditEntry {

@@ -20,7 +20,7 @@ const NUMBER: ArgumentKind = ArgumentKind::Number {
 const CLAUSES: ArgumentKind =
     ArgumentKind::Phrase(|_, offer| FILTER_COMPLETIONS.iter().for_each(|word| offer(word)));
 
-pub const COMMANDS: CommandTable = &[extend_command(
+pub(crate) const COMMANDS: CommandTable = &[extend_command(
     "audit",
     actions! {
         "tail" [optional("COUNT", COUNT)] "show the newest entries", AUDIT, read_only(tail);
@@ -35,7 +35,7 @@ pub const COMMANDS: CommandTable = &[extend_command(
 )];
 
 /// Maximum number of entries in one report.
-pub const SHOWN_MAX: usize = 256;
+pub(crate) const SHOWN_MAX: usize = 256;
 const SHOWN_DEFAULT: u64 = 16;
 /// The size of an export page. It leaves space in the report's text buffer for one separator byte per line.
 const EXPORT_BYTES: usize = REPORT_TEXT_BYTES - 1024;

@@ -31,7 +31,7 @@ const NUMBER: ArgumentKind = ArgumentKind::Number {
     max: u64::MAX,
 };
 
-pub const COMMANDS: CommandTable = &[command(
+pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Security,
     "cap",
     "show, grant, delegate and revoke capabilities",
@@ -75,7 +75,7 @@ pub const COMMANDS: CommandTable = &[command(
 type Name = Text<16>;
 
 /// Maximum number of events in one report.
-pub const EVENTS_SHOWN_MAX: usize = 512;
+pub(crate) const EVENTS_SHOWN_MAX: usize = 512;
 const EVENTS_SHOWN: usize = 32;
 
 fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
@@ -95,10 +95,10 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
         let own = rights().filter(|right| right.to == subject);
         let temporary = own.fold(CapabilitySet::NONE, |all, right| all | right.capabilities);
         // ADMIN is not part of the mask, because the policy is checked for each command that needs it.
-        let policy = grants.mandatory(subject).intersection(Policy::MASKED);
+        let policy = grants.policy_limit(subject).intersection(Policy::MASKED);
         table.row(cells! {
             format_args!("{subject}"),
-            &*set_text(grants.standing(subject), CapabilitySet::ALL),
+            &*set_text(grants.standing_capabilities(subject), CapabilitySet::ALL),
             &*set_text(temporary, CapabilitySet::ALL),
             &*set_text(policy, Policy::MASKED)
         });
@@ -199,7 +199,7 @@ fn check(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
         ..CapabilityRequest::of(subject, capability)
     };
     let grants = cx.handlers.grants();
-    let found = grants.explain(cx.now(), &request);
+    let found = grants.access_basis(cx.now(), &request);
     let mut fields = report.fields("");
     fields
         .value("subject", format_args!("{subject}"))
@@ -265,7 +265,7 @@ fn invalid(what: &'static str, word: &str, usage: &'static str) -> Failure {
 }
 
 /// Parses `SUBJECT CAPABILITIES TTL [CONSTRAINT...]`.
-pub fn parse_grant(arguments: &[&str]) -> ParseResult<GrantRequest> {
+pub(crate) fn parse_grant(arguments: &[&str]) -> ParseResult<GrantRequest> {
     let word = |index: usize| arguments.get(index).copied().unwrap_or_default();
     Ok(GrantRequest {
         to: parse_subject(word(0))?,
@@ -275,7 +275,7 @@ pub fn parse_grant(arguments: &[&str]) -> ParseResult<GrantRequest> {
     })
 }
 
-pub fn parse_subject(word: &str) -> ParseResult<Subject> {
+pub(crate) fn parse_subject(word: &str) -> ParseResult<Subject> {
     Subject::parse(word).ok_or_else(|| {
         invalid(
             "subject",
@@ -286,7 +286,7 @@ pub fn parse_subject(word: &str) -> ParseResult<Subject> {
 }
 
 /// Parses `all`, `none`, or capability names separated by commas or bars.
-pub fn parse_capabilities(word: &str) -> ParseResult<CapabilitySet> {
+pub(crate) fn parse_capabilities(word: &str) -> ParseResult<CapabilitySet> {
     match word {
         "all" => return Ok(CapabilitySet::ALL),
         "none" => return Ok(CapabilitySet::NONE),
@@ -318,14 +318,14 @@ const CONSTRAINTS: &[OptionSpec<Constraints>] = choices! { it, word;
     "concurrency=" "a number above 0" => it.concurrency = Some(word.parse().ok()?);
 };
 
-pub const CONSTRAINT: ArgumentKind =
+pub(crate) const CONSTRAINT: ArgumentKind =
     ArgumentKind::Phrase(|words, offer| options::complete_unused(words, &[CONSTRAINTS], offer));
 
 fn parse_constraints(arguments: &[&str]) -> ParseResult<Constraints> {
     let mut constraints = Constraints::NONE;
-    options::read(arguments, &[CONSTRAINTS], &mut constraints)?;
+    options::parse_options(arguments, &[CONSTRAINTS], &mut constraints)?;
     for (index, word) in arguments.iter().enumerate() {
-        let (name, _) = options::split(word);
+        let (name, _) = options::split_option(word);
         if arguments[..index].iter().any(|it| it.starts_with(name)) {
             return Err(invalid(
                 "constraint",

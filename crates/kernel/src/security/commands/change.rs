@@ -6,7 +6,7 @@ use crate::subsystem::*;
 use rayos_base::capability::{Capability, CapabilitySet};
 use rayos_base::report::Report;
 use rayos_policy::limits::POLICY_RULES_MAX;
-use rayos_policy::parser::offer_next;
+use rayos_policy::parser::complete_rule;
 use rayos_policy::parser::parse_rule;
 use rayos_policy::{
     CapabilityBits, Label, Name, NewContext, ObjectName, Owner, PermissionMode, PolicyChange,
@@ -18,14 +18,14 @@ const ID: ArgumentKind = ArgumentKind::Number {
     min: 0,
     max: u32::MAX as u64,
 };
-const RULE: ArgumentKind = ArgumentKind::Phrase(offer_next);
+const RULE: ArgumentKind = ArgumentKind::Phrase(complete_rule);
 const LEVEL: ArgumentKind = ArgumentKind::Keyword(&SensitivityLevel::NAMES);
 const NUMBER: ArgumentKind = ArgumentKind::Number {
     min: 1,
     max: POLICY_RULES_MAX as u64,
 };
 
-pub const COMMANDS: CommandTable = &[extend_command(
+pub(crate) const COMMANDS: CommandTable = &[extend_command(
     "security",
     actions! {
         "label set" [

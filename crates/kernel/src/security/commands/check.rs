@@ -16,7 +16,7 @@ const VERB: ArgumentKind = ArgumentKind::Keyword(&Verb::NAMES);
 /// Shows the result of every stage, not only of the one that decides.
 const WHY: ArgumentKind = ArgumentKind::Keyword(&["--why"]);
 
-pub const COMMANDS: CommandTable = &[extend_command(
+pub(crate) const COMMANDS: CommandTable = &[extend_command(
     "security",
     actions! {
         "check" [
@@ -37,7 +37,7 @@ fn check(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
     let verb = call.text(1).and_then(Verb::parse);
     let verb = invariant!(some verb, "the catalog has checked it");
     let explanation = policy.explain(id, verb, &object);
-    let (Some(explanation), Some(context)) = (explanation, &policy.resolve(id)) else {
+    let (Some(explanation), Some(context)) = (explanation, &policy.resolve_context(id)) else {
         return Ok(());
     };
     let access = CheckedAccess {
@@ -55,7 +55,7 @@ fn check(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
 }
 
 /// Converts a policy syntax error into a command failure.
-pub fn malformed(error: PolicySyntaxError) -> Failure {
+pub(crate) fn malformed(error: PolicySyntaxError) -> Failure {
     Failure::malformed(format_args!("{error}"))
 }
 
@@ -66,7 +66,7 @@ fn read_subject(policy: &Policy, word: &str) -> Result<ContextId, Failure> {
     id.ok_or_else(|| malformed(PolicySyntaxError::UnknownSubject(excerpt(word))))
 }
 
-pub fn read_object(word: &str) -> Result<ObjectName, Failure> {
+pub(crate) fn read_object(word: &str) -> Result<ObjectName, Failure> {
     let object = ObjectName::parse(word);
     object.ok_or_else(|| malformed(PolicySyntaxError::NotAnObject(excerpt(word))))
 }

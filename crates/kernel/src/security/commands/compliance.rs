@@ -6,7 +6,7 @@ use crate::subsystem::*;
 use rayos_base::report::Report;
 use rayos_base::report::Value;
 
-pub const COMMANDS: CommandTable = &[extend_command(
+pub(crate) const COMMANDS: CommandTable = &[extend_command(
     "audit",
     actions! {
         "compliance" [] "show the compliance requirements and their violations", READ_ONLY, read_only(run);
@@ -15,7 +15,7 @@ pub const COMMANDS: CommandTable = &[extend_command(
 
 fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let compliance = &cx.get::<Security>().compliance;
-    let rows = compliance.rows();
+    let rows = compliance.requirements();
     let count = |wanted: fn(&ComplianceStatus) -> bool| {
         let matching = rows.iter().filter(|row| wanted(&row.status));
         matching.count()

@@ -1,17 +1,17 @@
 //! The shell commands of the security subsystem.
 
-pub mod audit;
-pub mod cap;
-pub mod change;
-pub mod check;
-pub mod compliance;
-pub mod policy;
-pub mod tamper;
-pub mod tpm;
+pub(crate) mod audit;
+pub(crate) mod cap;
+pub(crate) mod change;
+pub(crate) mod check;
+pub(crate) mod compliance;
+pub(crate) mod policy;
+pub(crate) mod tamper;
+pub(crate) mod tpm;
 
 use crate::subsystem::CommandTable;
 
-pub const COMMANDS: &[CommandTable] = &[
+pub(super) const COMMANDS: &[CommandTable] = &[
     policy::COMMANDS,
     check::COMMANDS,
     change::COMMANDS,

@@ -9,7 +9,7 @@ use rayos_base::report::Value;
 use rayos_base::subject::Subject;
 use rayos_policy::{ContextId, Effect, Label, ObjectClass, Policy, PolicyStage, PolicyTable};
 
-pub const COMMANDS: CommandTable = &[command(
+pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Security,
     "security",
     "show and change the security policy",
@@ -67,7 +67,7 @@ fn contexts(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
         table.row(cells! {
             context.name.as_str(), context.level.name(), u64::from(context.owner.uid),
             u64::from(context.owner.gid), if context.is_trusted { "yes" } else { "no" },
-            subjects_in(policy, id).as_str(), format_args!("{}", context.capabilities.named())
+            subjects_in(policy, id).as_str(), format_args!("{}", context.capabilities.to_set())
         });
     }
     Ok(())

@@ -1,7 +1,7 @@
 //! `debug audit`: corrupts the trail to exercise its verification.
 
 use crate::security::Security;
-use crate::security::audit::Tamper;
+use crate::security::audit::TamperKind;
 use crate::subsystem::*;
 use rayos_base::report::Report;
 
@@ -10,20 +10,20 @@ const NUMBER: ArgumentKind = ArgumentKind::Number {
     max: u64::MAX,
 };
 
-pub const COMMANDS: CommandTable = &[extend_command(
+pub(crate) const COMMANDS: CommandTable = &[extend_command(
     "debug",
     actions! {
         "audit change" [required("NUMBER", NUMBER)] "change the text of an audit entry",
-            ADMINISTER, change(|call, cx, report| tamper_with_trail(Tamper::Change, call, cx, report));
+            ADMINISTER, change(|call, cx, report| tamper_with_trail(TamperKind::Change, call, cx, report));
         "audit drop" [required("NUMBER", NUMBER)] "delete an audit entry",
-            ADMINISTER, change(|call, cx, report| tamper_with_trail(Tamper::Drop, call, cx, report));
+            ADMINISTER, change(|call, cx, report| tamper_with_trail(TamperKind::Drop, call, cx, report));
         "audit reorder" [required("NUMBER", NUMBER)] "swap an audit entry with the next one",
-            ADMINISTER, change(|call, cx, report| tamper_with_trail(Tamper::Reorder, call, cx, report));
+            ADMINISTER, change(|call, cx, report| tamper_with_trail(TamperKind::Reorder, call, cx, report));
         "audit insert" [required("NUMBER", NUMBER)] "insert a forged entry before an audit entry",
-            ADMINISTER, change(|call, cx, report| tamper_with_trail(Tamper::Insert, call, cx, report));
+            ADMINISTER, change(|call, cx, report| tamper_with_trail(TamperKind::Insert, call, cx, report));
         "audit rewrite" [required("NUMBER", NUMBER)]
             "change an audit entry, and compute all hashes from there on again",
-            ADMINISTER, change(|call, cx, report| tamper_with_trail(Tamper::Rewrite, call, cx, report));
+            ADMINISTER, change(|call, cx, report| tamper_with_trail(TamperKind::Rewrite, call, cx, report));
     },
 )];
 
@@ -31,7 +31,7 @@ const OFF: &str = "debug commands are disabled; boot with debug=1 to enable them
 
 /// Corrupts an audit entry; requires `debug=1`.
 fn tamper_with_trail(
-    how: Tamper,
+    how: TamperKind,
     call: &Call,
     cx: &mut KernelContext,
     report: &mut Report,
@@ -43,7 +43,7 @@ fn tamper_with_trail(
     let trail = &mut cx.get_mut::<Security>().audit;
     trail.tamper(how, number)?;
     report.text("").line(match how {
-        Tamper::Rewrite => "done; only older anchors show it: audit verify, audit notary",
+        TamperKind::Rewrite => "done; only older anchors show it: audit verify, audit notary",
         _ => "done; audit verify will detect it",
     });
     Ok(CommandOutcome::Done)

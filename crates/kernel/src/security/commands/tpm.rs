@@ -18,7 +18,7 @@ const OFFSET: ArgumentKind = ArgumentKind::Number {
     max: EVENT_LOG_BYTES_MAX as u64,
 };
 
-pub const COMMANDS: CommandTable = &[command(
+pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Security,
     "tpm",
     "show the measured boot, and get quotes from the TPM",
@@ -71,7 +71,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         .fields("event log")
         .count("events", log.len() as u64)
         .count("firmware_events", log.firmware_event_count() as u64)
-        .text("firmware_log", measured.firmware_log_name())
+        .text("firmware_log", measured.firmware_log_status())
         .count("bytes", log.bytes().len() as u64)
         .count("refused", log.refused());
     let mut table = report.table("phases", columns![phase state at_ns]);

@@ -27,9 +27,9 @@ use rayos_tpm::codec::pcr::BankDigests;
 use rayos_tpm::limits::{PCRS_SHOWN, TPM_JOBS_MAX};
 
 /// Maximum length of the reason why no TPM is in use.
-pub const REASON_BYTES: usize = 120;
+pub(crate) const REASON_BYTES: usize = 120;
 
-pub type Reason = Text<REASON_BYTES>;
+pub(crate) type Reason = Text<REASON_BYTES>;
 
 /// Where the PCRs are kept: in the TPM or in software.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -67,7 +67,7 @@ const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 
 /// The state that reports show when part of the boot is missing from the TPM's PCRs.
-pub const NOT_MEASURED: &str = "not attested: a measurement is missing";
+pub(crate) const NOT_MEASURED: &str = "not attested: a measurement is missing";
 const UNLOGGED_EVENTS: &str =
     "not attested: the PCRs contain events that the firmware's log does not";
 
@@ -77,7 +77,7 @@ const BOOT_TIMEOUT: Duration = Duration::from_secs(20);
 const ENTROPY_BYTES: usize = 32;
 
 /// The ordinal number of a measurement.
-pub type Sequence = u64;
+pub(crate) type MeasurementNumber = u64;
 
 pub struct MeasuredBoot {
     pub(super) client: Box<TpmClient>,
@@ -111,7 +111,7 @@ pub struct MeasuredBoot {
     policy: Option<(u64, Digest)>,
     /// A policy that cannot be measured because the log is full.
     unmeasured: Option<(u64, Digest)>,
-    logged: Sequence,
+    logged: MeasurementNumber,
     entropy_job: Option<TpmJobId>,
     /// Random bytes from the TPM that have not been used yet.
     random_bytes: Option<[u8; ENTROPY_BYTES]>,
@@ -164,7 +164,7 @@ impl MeasuredBoot {
         let has_tpm = port.is_some();
         self.active_policy = Some((policy.version(), *policy.digest()));
         self.client.step(now, port);
-        while let Some((id, result)) = self.client.take_done() {
+        while let Some((id, result)) = self.client.take_result() {
             self.on_done(now, id, result);
         }
         if let TpmClientState::Failed(error) = self.client.state() {
@@ -187,7 +187,9 @@ impl MeasuredBoot {
     }
 
     pub fn on_pause(&mut self, pause: Pause, port: Option<&mut dyn TpmPort>) {
-        self.deadline.iter_mut().for_each(|it| pause.postpone(it));
+        self.deadline
+            .iter_mut()
+            .for_each(|it| pause.extend_deadline(it));
         if let Some(port) = port {
             self.client.on_pause(pause, port);
         }
@@ -216,9 +218,9 @@ impl MeasuredBoot {
             }
             TpmClientState::Ready if self.pcr_job.is_none() => {
                 // The queue is still empty, so these requests fit.
-                self.pcr_job = self.client.request(TpmJob::ReadPcrs).ok();
+                self.pcr_job = self.client.submit(TpmJob::ReadPcrs).ok();
                 let bytes = ENTROPY_BYTES;
-                self.entropy_job = self.client.request(TpmJob::Random { bytes }).ok();
+                self.entropy_job = self.client.submit(TpmJob::Random { bytes }).ok();
                 self.load_nv_record();
             }
             _ => {}
@@ -228,27 +230,27 @@ impl MeasuredBoot {
     /// Reads the policy record from the TPM.
     pub(super) fn load_nv_record(&mut self) {
         let index = NV_INDEX;
-        self.nv_job = self.client.request(TpmJob::NvLoad { index }).ok();
+        self.nv_job = self.client.submit(TpmJob::NvLoad { index }).ok();
     }
 
     /// Starts measuring, once the root of trust is known.
     fn begin(&mut self, now: Instant, root: RootOfTrust) {
         let is_tpm = root == RootOfTrust::Tpm;
         match is_tpm {
-            true => self.log.begin(&Vec::from_iter(self.client.banks().iter())),
-            false => self.log.begin(&[HashAlgorithm::Sha256]),
+            true => self.log.reset(&Vec::from_iter(self.client.banks().iter())),
+            false => self.log.reset(&[HashAlgorithm::Sha256]),
         }
         let firmware_log = core::mem::take(&mut self.inputs.firmware_log);
         let mut is_adopted = false;
         // Without the TPM's PCRs the firmware's log cannot be verified, so it is not used.
         if (is_tpm || self.is_recovering()) && !firmware_log.is_empty() {
-            match self.log.adopt(&firmware_log) {
+            match self.log.adopt_firmware_log(&firmware_log) {
                 Ok(_) => is_adopted = true,
                 Err(error) => self.firmware_problem = Some(error.reason()),
             }
         }
         // Extends that are not logged cannot be replayed, so log and PCRs will never match.
-        if is_tpm && self.initial_pcrs != Some(self.log.expected_pcrs().shown()) {
+        if is_tpm && self.initial_pcrs != Some(self.log.expected_pcrs().first_pcrs()) {
             self.unattested_reason = Some(UNLOGGED_EVENTS);
             self.warning = Some(Text::truncated(UNLOGGED_EVENTS));
         }
@@ -274,26 +276,26 @@ impl MeasuredBoot {
             ),
             None => Measurement::new(pcr::PCR_CONFIG, format_args!("rayos token none")),
         };
-        self.measure_required(now, token.ending(MeasuredPhase::Configuration));
+        self.measure_required(now, token.ending_phase(MeasuredPhase::Configuration));
     }
 
     /// Returns the kernel code to hash, or `None` outside the hashing stage.
-    pub fn code(&self) -> Option<[&'static [u8]; 2]> {
+    pub fn code_to_hash(&self) -> Option<[&'static [u8]; 2]> {
         (self.stage == Stage::Hashing).then_some(self.inputs.code)
     }
 
     /// Measures the kernel's code, and everything that has waited for it.
-    pub fn on_code(&mut self, now: Instant, code: &SizedDigest, policy: &Policy) {
+    pub fn on_code_hashed(&mut self, now: Instant, code: &SizedDigest, policy: &Policy) {
         self.measure_required(now, Measurement::of(pcr::PCR_KERNEL, "kernel-code", code));
         let data =
             Measurement::of_optional(pcr::PCR_KERNEL, "kernel-data", self.inputs.data.as_ref());
-        self.measure_required(now, data.ending(MeasuredPhase::Kernel));
+        self.measure_required(now, data.ending_phase(MeasuredPhase::Kernel));
         let ramdisk =
             Measurement::of_optional(pcr::PCR_RAMDISK, "ramdisk", self.inputs.ramdisk.as_ref());
-        self.measure_required(now, ramdisk.ending(MeasuredPhase::Ramdisk));
+        self.measure_required(now, ramdisk.ending_phase(MeasuredPhase::Ramdisk));
         self.policy = self.active_policy;
         let measurement = Measurement::policy(policy.version(), policy.digest());
-        self.measure_required(now, measurement.ending(MeasuredPhase::Policy));
+        self.measure_required(now, measurement.ending_phase(MeasuredPhase::Policy));
         self.stage = Stage::Measuring;
     }
 
@@ -335,7 +337,7 @@ impl MeasuredBoot {
         &mut self,
         now: Instant,
         measurement: Measurement,
-    ) -> Result<Sequence, MeasureError> {
+    ) -> Result<MeasurementNumber, MeasureError> {
         self.log
             .reserve(measurement.pcr, DATA_BYTES_MAX, self.waiting.len() + 1)?;
         if self.waiting.space() == 0 {
@@ -354,7 +356,7 @@ impl MeasuredBoot {
 
     fn extend(&mut self, pcr: u32, data: &[u8]) -> Result<TpmJobId, MeasureError> {
         let digests = BankDigests::of_data(self.client.banks(), data);
-        let job = self.client.request(TpmJob::Extend { pcr, digests });
+        let job = self.client.submit(TpmJob::Extend { pcr, digests });
         job.map_err(|_| MeasureError::TooMany)
     }
 
@@ -449,7 +451,7 @@ impl MeasuredBoot {
     fn maybe_retry(&mut self, now: Instant) {
         if self.retry_at().is_some_and(|at| at <= now) {
             self.client.restart(now);
-            let job = self.client.request(TpmJob::ReadPcrs);
+            let job = self.client.submit(TpmJob::ReadPcrs);
             self.recovery = Some(job.map_or_else(|_| self.back_off(now), Recovery::Reading));
         }
     }
@@ -509,12 +511,12 @@ impl MeasuredBoot {
     }
 
     /// Whether the TPM has failed.
-    pub const fn is_lost(&self) -> bool {
+    pub const fn has_tpm_failed(&self) -> bool {
         self.is_lost
     }
 
     /// The number of logged measurements.
-    pub const fn logged_count(&self) -> Sequence {
+    pub const fn logged_count(&self) -> MeasurementNumber {
         self.logged
     }
 
@@ -560,7 +562,7 @@ impl MeasuredBoot {
     }
 
     /// Whether the firmware's log was adopted, or why not.
-    pub const fn firmware_log_name(&self) -> &'static str {
+    pub const fn firmware_log_status(&self) -> &'static str {
         match self.firmware_problem {
             Some(reason) => reason,
             None if self.log.firmware_event_count() > 0 => "included",

@@ -26,11 +26,11 @@ use rayos_tpm::limits::PCRS_SHOWN;
 const HEAP_SHARE_DIVISOR: usize = 16;
 
 /// Number of PCRs in a PC Client TPM. The last eight are for debugging and dynamic launch.
-pub const PCR_COUNT: usize = 24;
+pub(crate) const PCR_COUNT: usize = 24;
 const STARTUP_LOCALITY: &[u8] = b"StartupLocality\0";
 
 /// Maximum size of an event's data. The longest text holds a digest and a number.
-pub const DATA_BYTES_MAX: usize = 160;
+pub(crate) const DATA_BYTES_MAX: usize = 160;
 
 #[derive(Default)]
 pub struct EventLog {
@@ -48,7 +48,7 @@ pub struct EventLog {
 
 /// Why the firmware's log cannot be adopted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum AdoptError {
+pub enum FirmwareLogError {
     Damaged(EventLogError),
     TooLong,
     /// The firmware's log has a bank whose hash this kernel cannot compute.
@@ -57,7 +57,7 @@ pub enum AdoptError {
     NoSha256,
 }
 
-impl AdoptError {
+impl FirmwareLogError {
     pub const fn reason(self) -> &'static str {
         match self {
             Self::Damaged(error) => error.reason(),
@@ -76,12 +76,12 @@ impl EventLog {
                 .clamp(2 * FIRMWARE_LOG_BYTES_MAX, EVENT_LOG_BYTES_MAX),
             ..Self::default()
         };
-        log.begin(&[HashAlgorithm::Sha256]);
+        log.reset(&[HashAlgorithm::Sha256]);
         log
     }
 
     /// Starts an empty log with these banks.
-    pub fn begin(&mut self, banks: &[HashAlgorithm]) {
+    pub fn reset(&mut self, banks: &[HashAlgorithm]) {
         self.bytes.clear();
         self.event_hashes.clear();
         self.firmware_events = 0;
@@ -92,23 +92,23 @@ impl EventLog {
     }
 
     /// Replaces the log with the firmware's log and returns its event count. On error, the log is unchanged.
-    pub fn adopt(&mut self, firmware: &[u8]) -> Result<usize, AdoptError> {
-        let events = format::read(firmware).map_err(AdoptError::Damaged)?;
+    pub fn adopt_firmware_log(&mut self, firmware: &[u8]) -> Result<usize, FirmwareLogError> {
+        let events = format::read(firmware).map_err(FirmwareLogError::Damaged)?;
         let banks = events.banks().clone();
         if !banks.are_all_known() {
-            return Err(AdoptError::UnknownBank);
+            return Err(FirmwareLogError::UnknownBank);
         }
         if banks
             .known_algorithms()
             .all(|bank| bank != HashAlgorithm::Sha256)
         {
-            return Err(AdoptError::NoSha256);
+            return Err(FirmwareLogError::NoSha256);
         }
         if let Some(error) = events.clone().find_map(Result::err) {
-            return Err(AdoptError::Damaged(error));
+            return Err(FirmwareLogError::Damaged(error));
         }
         if firmware.len() > FIRMWARE_LOG_BYTES_MAX {
-            return Err(AdoptError::TooLong);
+            return Err(FirmwareLogError::TooLong);
         }
         self.bytes.clear();
         self.bytes.extend_from_slice(firmware);
@@ -155,7 +155,7 @@ impl EventLog {
     pub fn push(&mut self, pcr: u8, kind: u32, data: &[u8]) {
         let begin = self.bytes.len();
         let bytes = &mut self.bytes;
-        format::emit(pcr, kind, data, &self.banks, &mut |part| {
+        format::emit_event(pcr, kind, data, &self.banks, &mut |part| {
             bytes.extend_from_slice(part)
         });
         let digest = HashAlgorithm::Sha256.hash(&[data]);
@@ -169,7 +169,7 @@ impl EventLog {
     /// Returns the number of leading events whose replay gives `pcrs`; the prefix includes all firmware events.
     pub fn matching_prefix(&self, pcrs: &[Digest; PCRS_SHOWN]) -> Option<usize> {
         let (mut bank, mut events, mut count) = (PcrBank::new(), self.events(), 0);
-        while count < self.firmware_events || bank.shown::<PCRS_SHOWN>() != *pcrs {
+        while count < self.firmware_events || bank.first_pcrs::<PCRS_SHOWN>() != *pcrs {
             bank.replay(&events.next()?, &self.banks);
             count += 1;
         }
@@ -242,7 +242,7 @@ impl PcrBank {
         self.0.get(pcr)
     }
 
-    pub fn shown<const N: usize>(&self) -> [Digest; N] {
+    pub fn first_pcrs<const N: usize>(&self) -> [Digest; N] {
         core::array::from_fn(|pcr| self.0.get(pcr).copied().unwrap_or_default())
     }
 
@@ -282,14 +282,14 @@ impl Default for PcrBank {
 }
 
 /// PCR numbers by purpose.
-pub mod pcr {
-    pub const PCR_FIRMWARE: u8 = 0;
-    pub const PCR_CONFIG: u8 = 4;
-    pub const PCR_KERNEL: u8 = 8;
-    pub const PCR_RAMDISK: u8 = 9;
-    pub const PCR_POLICY: u8 = 10;
-    pub const PCR_LAUNCHES: u8 = 11;
-    pub const PCR_AUDIT: u8 = 12;
+pub(crate) mod pcr {
+    pub(crate) const PCR_FIRMWARE: u8 = 0;
+    pub(crate) const PCR_CONFIG: u8 = 4;
+    pub(crate) const PCR_KERNEL: u8 = 8;
+    pub(crate) const PCR_RAMDISK: u8 = 9;
+    pub(crate) const PCR_POLICY: u8 = 10;
+    pub(crate) const PCR_LAUNCHES: u8 = 11;
+    pub(crate) const PCR_AUDIT: u8 = 12;
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -370,7 +370,7 @@ impl Measurement {
         }
     }
 
-    pub fn ending(self, phase: MeasuredPhase) -> Self {
+    pub fn ending_phase(self, phase: MeasuredPhase) -> Self {
         Self {
             ends: Some(phase),
             ..self
@@ -402,7 +402,7 @@ impl MeasureError {
 
 /// A mismatch in the log, or between log and PCRs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum EventLogMismatch {
+pub(crate) enum EventLogMismatch {
     /// The log is unreadable from this event on.
     Damaged { event: usize, error: EventLogError },
     /// The event's data does not match its digest.
@@ -418,7 +418,7 @@ pub enum EventLogMismatch {
 
 impl EventLogMismatch {
     /// The first mismatching event, if the mismatch is at an event.
-    pub const fn event(&self) -> Option<usize> {
+    pub(crate) const fn event(&self) -> Option<usize> {
         match self {
             Self::Damaged { event, .. }
             | Self::ForgedData { event, .. }
@@ -428,7 +428,7 @@ impl EventLogMismatch {
         }
     }
 
-    pub const fn pcr(&self) -> Option<u32> {
+    pub(crate) const fn pcr(&self) -> Option<u32> {
         match self {
             Self::ForgedData { pcr, .. }
             | Self::ChangedEvent { pcr, .. }
@@ -437,7 +437,7 @@ impl EventLogMismatch {
         }
     }
 
-    pub const fn reason(&self) -> &'static str {
+    pub(crate) const fn reason(&self) -> &'static str {
         match self {
             Self::Damaged { error, .. } => error.reason(),
             Self::ForgedData { .. } => "its data does not match its digest",
@@ -451,7 +451,7 @@ impl EventLogMismatch {
 }
 
 /// Compares the log with the current PCRs.
-pub fn verify(log: &EventLog, live: &[Digest; PCRS_SHOWN]) -> Result<(), EventLogMismatch> {
+pub(crate) fn verify(log: &EventLog, live: &[Digest; PCRS_SHOWN]) -> Result<(), EventLogMismatch> {
     let damaged = |event, error| EventLogMismatch::Damaged { event, error };
     let events = format::read(log.bytes()).map_err(|error| damaged(0, error))?;
     let banks = events.banks().clone();

@@ -1,8 +1,8 @@
 //! Measured boot, and requests to the TPM.
 
-pub mod boot;
-pub mod format;
-pub mod log;
+pub(crate) mod boot;
+pub(crate) mod format;
+pub(crate) mod log;
 pub mod record;
 pub mod request;
 

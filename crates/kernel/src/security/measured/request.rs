@@ -88,7 +88,7 @@ pub(super) struct Requests {
 }
 
 impl Requests {
-    pub fn usage(&self) -> Usage {
+    pub(super) fn usage(&self) -> Usage {
         usage!(TPM_REQUESTS_MAX, used: self.all.len(), refused: self.refused)
     }
 
@@ -99,7 +99,7 @@ impl Requests {
 }
 
 /// The purpose of a PCR.
-pub const fn purpose(pcr: usize) -> &'static str {
+pub const fn pcr_purpose(pcr: usize) -> &'static str {
     match pcr {
         0 => "firmware code",
         1 => "firmware configuration",
@@ -125,7 +125,7 @@ impl MeasuredBoot {
     const NO_TPM: &str = "the PCRs are software (not attested); this command needs a TPM";
 
     /// Starts a request. `current` is the record to write if the request is `Store`.
-    pub fn start(
+    pub fn start_request(
         &mut self,
         reply: Sender<TpmExchange>,
         kind: TpmRequest,
@@ -140,7 +140,7 @@ impl MeasuredBoot {
         let job = match (self.root(), &kind) {
             (RootOfTrust::Tpm, _) => {
                 let job = self.job_of(&kind, current, owner);
-                Some(self.client.request(job).map_err(|_| Self::FULL)?)
+                Some(self.client.submit(job).map_err(|_| Self::FULL)?)
             }
             (_, TpmRequest::Pcrs | TpmRequest::Verify) => None,
             _ => return Err(Self::NO_TPM),
@@ -223,7 +223,7 @@ impl MeasuredBoot {
     pub fn report(&self, request: &TpmExchange, report: &mut Report) {
         match &request.outcome {
             None => {
-                let pcrs = self.log().expected_pcrs().shown();
+                let pcrs = self.log().expected_pcrs().first_pcrs();
                 self.report_pcrs(request, &pcrs, report);
             }
             Some(Ok(answer)) => self.report_response(request, answer, report),
@@ -362,6 +362,6 @@ impl PolicyRecord {
 fn add_pcrs(pcrs: &[Digest; PCRS_SHOWN], report: &mut Report) {
     let mut table = report.table("pcrs", columns![pcr sha256 what]);
     for (pcr, value) in pcrs.iter().enumerate() {
-        table.row(cells! { pcr, format_args!("{}", Hex(value)), purpose(pcr) });
+        table.row(cells! { pcr, format_args!("{}", Hex(value)), pcr_purpose(pcr) });
     }
 }

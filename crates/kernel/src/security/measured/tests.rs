@@ -2,7 +2,7 @@
 
 use super::boot::MeasuredBoot;
 use super::format::{self, EV_ACTION, EV_IPL, EV_NO_ACTION, EV_SEPARATOR, EventLogError, LogBanks};
-use super::log::{AdoptError, EventLog, EventLogMismatch, PcrBank, verify};
+use super::log::{EventLog, EventLogMismatch, FirmwareLogError, PcrBank, verify};
 use rayos_base::boot_inputs::{BootInputs, SizedDigest};
 use rayos_base::digest::{Digest, sha256};
 use rayos_base::hash::HashAlgorithm;
@@ -19,17 +19,17 @@ fn firmware_log() -> Vec<u8> {
     let mut bytes = Vec::new();
     let put = &mut |part: &[u8]| bytes.extend_from_slice(part);
     format::emit_header(&algorithms, put);
-    format::emit(0, EV_NO_ACTION, b"StartupLocality\0\x03", &banks, put);
-    format::emit(0, EV_ACTION, b"a firmware", &banks, put);
+    format::emit_event(0, EV_NO_ACTION, b"StartupLocality\0\x03", &banks, put);
+    format::emit_event(0, EV_ACTION, b"a firmware", &banks, put);
     for pcr in 0..8 {
-        format::emit(pcr, EV_SEPARATOR, &[0; 4], &banks, put);
+        format::emit_event(pcr, EV_SEPARATOR, &[0; 4], &banks, put);
     }
     bytes
 }
 
 fn filled() -> EventLog {
     let mut log = EventLog::new(0);
-    assert_eq!(log.adopt(&firmware_log()), Ok(10));
+    assert_eq!(log.adopt_firmware_log(&firmware_log()), Ok(10));
     for (pcr, text) in [
         (4, "rayos command-line"),
         (8, "rayos kernel-code"),
@@ -41,7 +41,7 @@ fn filled() -> EventLog {
 }
 
 fn live(log: &EventLog) -> [Digest; PCRS_SHOWN] {
-    log.expected_pcrs().shown()
+    log.expected_pcrs().first_pcrs()
 }
 
 #[test]
@@ -125,26 +125,29 @@ fn an_invalid_log_is_rejected_and_the_old_one_remains() {
     for (bytes, error) in [
         (
             &whole[..whole.len() - 1],
-            AdoptError::Damaged(EventLogError::Truncated),
+            FirmwareLogError::Damaged(EventLogError::Truncated),
         ),
-        (&[][..], AdoptError::Damaged(EventLogError::Truncated)),
-        (&legacy, AdoptError::Damaged(EventLogError::NotCryptoAgile)),
-        (&strange, AdoptError::UnknownBank),
+        (&[][..], FirmwareLogError::Damaged(EventLogError::Truncated)),
+        (
+            &legacy,
+            FirmwareLogError::Damaged(EventLogError::NotCryptoAgile),
+        ),
+        (&strange, FirmwareLogError::UnknownBank),
     ] {
-        assert_eq!(log.adopt(bytes), Err(error));
+        assert_eq!(log.adopt_firmware_log(bytes), Err(error));
     }
     // The header claims 20-byte SHA-256 digests, which would make all later events unparsable.
     let mut short_digests = EventLog::new(0).bytes().to_vec();
     short_digests[32 + 30] = 20;
-    let wrong = AdoptError::Damaged(EventLogError::WrongBanks);
-    assert_eq!(log.adopt(&short_digests), Err(wrong));
+    let wrong = FirmwareLogError::Damaged(EventLogError::WrongBanks);
+    assert_eq!(log.adopt_firmware_log(&short_digests), Err(wrong));
     for (banks, error) in [
-        (&[HashAlgorithm::Sha1][..], AdoptError::NoSha256),
+        (&[HashAlgorithm::Sha1][..], FirmwareLogError::NoSha256),
         (&[], wrong),
     ] {
         let mut header = EventLog::new(0);
-        header.begin(banks);
-        assert_eq!(log.adopt(header.bytes()), Err(error));
+        header.reset(banks);
+        assert_eq!(log.adopt_firmware_log(header.bytes()), Err(error));
     }
     assert_eq!(log.bytes(), before);
 }
@@ -213,7 +216,7 @@ fn ten_thousand_damaged_logs_are_read_to_their_end() {
         let mut bytes = whole.bytes().to_vec();
         damage(&mut bytes, &mut prng);
         let mut log = EventLog::new(0);
-        match log.adopt(&bytes) {
+        match log.adopt_firmware_log(&bytes) {
             Ok(events) => {
                 adopted += 1;
                 assert_eq!(log.events().count(), events);
@@ -270,6 +273,6 @@ fn a_slow_hash_of_the_code_does_not_keep_the_loop_awake() {
     for now in [Instant::ZERO, late] {
         boot.step(now, None, &Policy::default());
     }
-    assert!(boot.code().is_some());
+    assert!(boot.code_to_hash().is_some());
     assert_eq!(boot.next_deadline(late), None);
 }

@@ -6,7 +6,7 @@ use crate::subsystem::*;
 use rayos_base::report::Report;
 use rayos_editor::filter::FILTER_USAGE;
 
-pub const COMMANDS: CommandTable = &[command(
+pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Shell,
     "help",
     "list the commands, explain one, or search with -s",

@@ -1,13 +1,13 @@
 //! The shell's built-in commands.
 
-pub mod echo;
-pub mod help;
-pub mod session;
-pub mod watch;
+pub(crate) mod echo;
+pub(crate) mod help;
+pub(crate) mod session;
+pub(crate) mod watch;
 
 use crate::subsystem::CommandTable;
 
-pub const COMMANDS: &[CommandTable] = &[
+pub(crate) const COMMANDS: &[CommandTable] = &[
     help::COMMANDS,
     echo::COMMANDS,
     session::COMMANDS,

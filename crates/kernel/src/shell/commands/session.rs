@@ -4,7 +4,7 @@ use crate::subsystem::*;
 use rayos_base::report::Report;
 use rayos_editor::history::History;
 
-pub const COMMANDS: CommandTable = &[
+pub(crate) const COMMANDS: CommandTable = &[
     command(
         Group::Shell,
         "clear",
@@ -52,7 +52,7 @@ pub const COMMANDS: CommandTable = &[
 ];
 
 /// Lists the calling console's history, oldest first.
-pub fn history(history: Option<&History>, report: &mut Report) {
+pub(crate) fn history(history: Option<&History>, report: &mut Report) {
     let mut table = report.table("history", columns![number line]);
     let Some(history) = history else {
         return;

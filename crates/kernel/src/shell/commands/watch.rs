@@ -3,7 +3,7 @@
 use crate::subsystem::*;
 use rayos_base::report::Report;
 
-pub const COMMANDS: CommandTable = &[command(
+pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Shell,
     "watch",
     "repeat a command until a key is pressed",

@@ -11,7 +11,7 @@ use rayos_base::subject::Subject;
 use rayos_editor::line::{Candidates, Complete};
 
 /// The session's completer, created for each key. It borrows the report, which is unused during typing.
-pub struct SessionCompleter<'a> {
+pub(super) struct SessionCompleter<'a> {
     cx: &'a KernelContext,
     report: RefCell<&'a mut Report>,
     files: &'a FileNameCache,
@@ -20,7 +20,11 @@ pub struct SessionCompleter<'a> {
 }
 
 impl<'a> SessionCompleter<'a> {
-    pub fn new(cx: &'a KernelContext, report: &'a mut Report, files: &'a FileNameCache) -> Self {
+    pub(super) fn new(
+        cx: &'a KernelContext,
+        report: &'a mut Report,
+        files: &'a FileNameCache,
+    ) -> Self {
         Self {
             cx,
             report: RefCell::new(report),
@@ -30,7 +34,7 @@ impl<'a> SessionCompleter<'a> {
     }
 
     /// Returns the directory that must be listed before the Tab key is replayed.
-    pub fn directory_to_list(self) -> Option<String> {
+    pub(super) fn directory_to_list(self) -> Option<String> {
         self.directory_to_list.into_inner()
     }
 
@@ -80,7 +84,7 @@ impl Complete for SessionCompleter<'_> {
                 out.offer(next);
             }
         }
-        if let Some((action, words)) = command.action_of(words) {
+        if let Some((action, words)) = command.find_action(words) {
             self.offer_argument(action, words, out);
         }
     }

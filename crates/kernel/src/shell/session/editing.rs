@@ -21,7 +21,7 @@ use rayos_fat::files::{FileAction, FileRequest};
 const LISTING_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An open text editor, and the command to resume when it exits.
-pub struct EditSession {
+pub(super) struct EditSession {
     pub editor: TextEditor,
     /// Whether the screen shows the editor's current state.
     pub is_drawn: bool,
@@ -29,7 +29,7 @@ pub struct EditSession {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum InternalRequest {
+pub(super) enum InternalRequest {
     /// Lists file names for completion, until the given deadline.
     Listing(Instant),
     Saving,
@@ -37,7 +37,7 @@ pub enum InternalRequest {
 
 /// The entries of one directory, cached for the line being typed.
 #[derive(Default)]
-pub struct FileNameCache {
+pub(super) struct FileNameCache {
     directory: String,
     /// One name per line; directory names end in a slash.
     names: String,
@@ -46,11 +46,11 @@ pub struct FileNameCache {
 
 impl FileNameCache {
     /// The entries of `directory`, if cached.
-    pub fn entries_of(&self, directory: &str) -> Option<impl Iterator<Item = &str>> {
+    pub(super) fn entries_of(&self, directory: &str) -> Option<impl Iterator<Item = &str>> {
         (self.is_known && self.directory == directory).then(|| self.names.lines())
     }
 
-    pub fn invalidate(&mut self) {
+    pub(super) fn invalidate(&mut self) {
         self.is_known = false;
     }
 }
@@ -182,7 +182,7 @@ impl ShellSession {
         match (permit, FileRequest::new(path, FileAction::Put { text })) {
             (Some(Ok(permit)), Ok(request)) => {
                 let execution = CommandExecution {
-                    task: Some(files::task(request, TaskPurpose::Show)),
+                    task: Some(files::file_task(request, TaskPurpose::Show)),
                     permit: Some(permit),
                     ..CommandExecution::default()
                 };

@@ -7,14 +7,14 @@ use rayos_base::fixed::Table;
 use rayos_base::limits::LINE_MAX;
 use rayos_base::metric::Usage;
 
-pub const READY: &[u8] = b"\x05";
-pub const START: &[u8] = b"\x02";
+pub(super) const READY: &[u8] = b"\x05";
+pub(super) const START: &[u8] = b"\x02";
 /// The byte that ends a response. A status digit follows it; see `base::verdict`.
-pub const END: u8 = 0x03;
+pub(super) const END: u8 = 0x03;
 
 /// Why a line was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum FramedLineError {
+pub(super) enum FramedLineError {
     #[error("the line has {bytes} bytes; at most {LINE_MAX} are taken")]
     TooLong { bytes: usize },
     #[error("the line is not UTF-8 text at byte {position}")]
@@ -23,7 +23,7 @@ pub enum FramedLineError {
 
 /// The line that is being received.
 #[derive(Default)]
-pub struct FramedLine {
+pub(super) struct FramedLine {
     bytes: Table<u8, LINE_MAX>,
     /// Number of bytes that did not fit.
     excess: usize,
@@ -32,7 +32,7 @@ pub struct FramedLine {
 
 impl FramedLine {
     /// Adds a byte; returns whether it ended the line.
-    pub fn push(&mut self, byte: u8) -> bool {
+    pub(super) fn push(&mut self, byte: u8) -> bool {
         match byte {
             b'\n' => {
                 self.lines_refused += u64::from(self.excess > 0);
@@ -45,7 +45,7 @@ impl FramedLine {
         false
     }
 
-    pub fn text(&self) -> Result<&str, FramedLineError> {
+    pub(super) fn text(&self) -> Result<&str, FramedLineError> {
         if self.excess > 0 {
             return Err(FramedLineError::TooLong {
                 bytes: LINE_MAX + self.excess,
@@ -56,12 +56,12 @@ impl FramedLine {
         })
     }
 
-    pub fn clear(&mut self) {
+    pub(super) fn clear(&mut self) {
         self.bytes.clear();
         self.excess = 0;
     }
 
-    pub fn usage(&self) -> Usage {
+    pub(super) fn usage(&self) -> Usage {
         self.bytes.occupancy("LINE_MAX").refused(self.lines_refused)
     }
 }

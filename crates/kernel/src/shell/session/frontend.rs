@@ -14,16 +14,16 @@ use rayos_editor::keys::Key;
 use rayos_editor::limits::HISTORY_MAX;
 use rayos_editor::line::{Complete, EditorEvent, LineEditor, STEP_OUTPUT_MAX, TerminalSize};
 
-pub const PROMPT: &str = "rayos> ";
-pub const CLEAR_SCREEN: &[u8] = b"\x1b[H\x1b[2J\x1b[3J";
+pub(super) const PROMPT: &str = "rayos> ";
+pub(super) const CLEAR_SCREEN: &[u8] = b"\x1b[H\x1b[2J\x1b[3J";
 
-pub enum ShellFrontend {
+pub(super) enum ShellFrontend {
     Editor(Box<LineEditor>),
     Framed(Box<FramedLine>),
 }
 
 /// The result of processing an input byte.
-pub enum InputOutcome {
+pub(super) enum InputOutcome {
     Nothing,
     /// `line` is ready to run.
     Line,
@@ -48,26 +48,26 @@ impl From<EditorEvent> for InputOutcome {
 }
 
 impl ShellFrontend {
-    pub fn new(mode: ShellMode) -> Self {
+    pub(super) fn new(mode: ShellMode) -> Self {
         match mode {
             ShellMode::Interactive => Self::Editor(Box::default()),
             ShellMode::Framed | ShellMode::FramedJson => Self::Framed(Box::default()),
         }
     }
 
-    pub const fn is_terminal(&self) -> bool {
+    pub(super) const fn is_terminal(&self) -> bool {
         matches!(self, Self::Editor(_))
     }
 
     /// Sets the terminal size, for a console that already knows it.
-    pub fn set_size(&mut self, size: TerminalSize) {
+    pub(super) fn set_size(&mut self, size: TerminalSize) {
         if let Self::Editor(editor) = self {
             editor.set_size(size);
         }
     }
 
     /// The terminal size, if known.
-    pub fn size(&self) -> Option<TerminalSize> {
+    pub(super) fn size(&self) -> Option<TerminalSize> {
         match self {
             Self::Editor(editor) => editor.size(),
             Self::Framed(_) => None,
@@ -75,7 +75,7 @@ impl ShellFrontend {
     }
 
     /// Prompts for a line.
-    pub fn begin_line(&mut self, output: &mut SessionOutput) {
+    pub(super) fn begin_line(&mut self, output: &mut SessionOutput) {
         match self {
             Self::Editor(editor) => editor.start(PROMPT, output.queue()),
             Self::Framed(line) => {
@@ -86,14 +86,14 @@ impl ShellFrontend {
     }
 
     /// Output space required to process one input byte.
-    pub const fn space_per_byte(&self) -> usize {
+    pub(super) const fn space_per_byte(&self) -> usize {
         match self {
             Self::Editor(_) => STEP_OUTPUT_MAX,
             Self::Framed(_) => framed::START.len(),
         }
     }
 
-    pub fn feed(
+    pub(super) fn feed(
         &mut self,
         now: Instant,
         byte: u8,
@@ -113,7 +113,7 @@ impl ShellFrontend {
     }
 
     /// Decodes a byte into keys outside line editing; framed input yields none.
-    pub fn decode_keys(
+    pub(super) fn decode_keys(
         &mut self,
         now: Instant,
         byte: u8,
@@ -126,40 +126,40 @@ impl ShellFrontend {
     }
 
     /// The key produced by an escape timeout, if any.
-    pub fn key_on_time(&mut self, now: Instant) -> Option<Key> {
+    pub(super) fn key_on_timeout(&mut self, now: Instant) -> Option<Key> {
         match self {
-            Self::Editor(editor) => editor.key_on_time(now),
+            Self::Editor(editor) => editor.key_on_timeout(now),
             Self::Framed(_) => None,
         }
     }
 
     /// Whether a pasted line must run before more input is read.
-    pub fn has_pasted(&self) -> bool {
+    pub(super) fn has_pasted(&self) -> bool {
         matches!(self, Self::Editor(editor) if editor.has_pasted())
     }
 
-    pub fn take_pasted(&mut self, output: &mut SessionOutput) -> Option<InputOutcome> {
+    pub(super) fn take_pasted(&mut self, output: &mut SessionOutput) -> Option<InputOutcome> {
         match self {
             Self::Editor(editor) => editor.take_pasted(output.queue()).map(InputOutcome::from),
             Self::Framed(_) => None,
         }
     }
 
-    pub fn drop_pasted(&mut self) {
+    pub(super) fn drop_pasted(&mut self) {
         if let Self::Editor(editor) = self {
             editor.drop_pasted();
         }
     }
 
     /// The line to run after `InputOutcome::Line`.
-    pub fn line(&self) -> &str {
+    pub(super) fn line(&self) -> &str {
         match self {
             Self::Editor(editor) => editor.line(),
             Self::Framed(line) => line.text().unwrap_or_default(),
         }
     }
 
-    pub fn history(&self) -> Option<&History> {
+    pub(super) fn history(&self) -> Option<&History> {
         match self {
             Self::Editor(editor) => Some(editor.history()),
             Self::Framed(_) => None,
@@ -167,14 +167,14 @@ impl ShellFrontend {
     }
 
     /// The next escape or paste timeout.
-    pub fn next_deadline(&self) -> Option<Instant> {
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
         match self {
             Self::Editor(editor) => editor.next_deadline(),
             Self::Framed(_) => None,
         }
     }
 
-    pub fn on_time(&mut self, now: Instant, output: &mut SessionOutput) {
+    pub(super) fn on_time(&mut self, now: Instant, output: &mut SessionOutput) {
         if let Self::Editor(editor) = self
             && editor
                 .next_deadline()
@@ -185,24 +185,24 @@ impl ShellFrontend {
     }
 
     /// Erases the line being typed; `redraw` restores it.
-    pub fn hide(&mut self, output: &mut SessionOutput) {
+    pub(super) fn hide(&mut self, output: &mut SessionOutput) {
         if let Self::Editor(editor) = self {
             editor.hide(output.queue());
         }
     }
 
-    pub fn redraw(&mut self, output: &mut SessionOutput) {
+    pub(super) fn redraw(&mut self, output: &mut SessionOutput) {
         if let Self::Editor(editor) = self {
             editor.redraw(output.queue());
         }
     }
 
-    pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
+    pub(super) fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
         match self {
             Self::Editor(editor) => {
                 let refused = editor.refused_characters();
                 visit(&usage!(LINE_MAX, used: editor.line().len(), refused: refused));
-                visit(&usage!(HISTORY_MAX, used: editor.history().len()).ring());
+                visit(&usage!(HISTORY_MAX, used: editor.history().len()).evicting());
             }
             Self::Framed(line) => visit(&line.usage()),
         }

@@ -13,7 +13,7 @@ mod remote;
 mod run;
 mod typing;
 
-pub use remote::RemoteSession;
+pub(crate) use remote::RemoteSession;
 
 use crate::config::ShellMode;
 use crate::subsystem::{ContextOwner, DeferredAction, Task, TaskPurpose, Terminal};
@@ -106,7 +106,7 @@ struct Progress {
     is_repeat: bool,
 }
 
-pub struct ShellSession {
+pub(crate) struct ShellSession {
     mode: ShellMode,
     frontend: ShellFrontend,
     state: State,
@@ -144,7 +144,7 @@ pub struct ShellSession {
 }
 
 impl ShellSession {
-    pub fn new(mode: ShellMode) -> Self {
+    pub(crate) fn new(mode: ShellMode) -> Self {
         Self {
             mode,
             frontend: ShellFrontend::new(mode),
@@ -153,7 +153,7 @@ impl ShellSession {
             has_more_input: false,
             line: Box::default(),
             scratch: Box::default(),
-            report: rayos_editor::filter::report(),
+            report: rayos_editor::filter::prefiltered_report(),
             renderer: ReportRenderer::new(RenderMode::Json),
             output: SessionOutput::new(mode == ShellMode::Interactive),
             is_paging: true,
@@ -173,7 +173,7 @@ impl ShellSession {
 
     /// Creates a session for API requests, whose callers have fewer rights than a local user and need to know the kind
     /// of failure.
-    pub fn for_requests() -> Self {
+    pub(crate) fn for_requests() -> Self {
         Self {
             is_for_requests: true,
             caller: Caller::read_only(Subject::Anonymous),
@@ -182,21 +182,21 @@ impl ShellSession {
     }
 
     /// Sets the caller for subsequent lines.
-    pub const fn set_caller(&mut self, caller: Caller) {
+    pub(crate) const fn set_caller(&mut self, caller: Caller) {
         self.caller = caller;
     }
 
-    pub const fn mode(&self) -> ShellMode {
+    pub(crate) const fn mode(&self) -> ShellMode {
         self.mode
     }
 
     /// Whether the session has prompted for a line since its console connected.
-    pub const fn has_been_ready(&self) -> bool {
+    pub(crate) const fn has_been_ready(&self) -> bool {
         !matches!(self.state, State::Disconnected)
     }
 
     /// Whether the next step can run a command; false while waiting for a line.
-    pub fn may_run(&self) -> bool {
+    pub(crate) fn may_run(&self) -> bool {
         match self.state {
             State::Disconnected | State::Ended => false,
             State::Editing => self.has_input(),
@@ -205,20 +205,20 @@ impl ShellSession {
     }
 
     /// Whether there is nothing to run or print.
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         !self.may_run() && self.output.is_empty()
     }
 
-    pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
+    pub(crate) fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
         visit(&self.output.usage());
         let waiting = SESSION_INPUT_BYTES - self.input.space();
-        visit(&usage!(SESSION_INPUT_BYTES, used: waiting).ring());
+        visit(&usage!(SESSION_INPUT_BYTES, used: waiting).evicting());
         self.report.usages().iter().for_each(&mut *visit);
         self.frontend.visit_usages(visit);
     }
 
     /// Reads from the console until it is empty or `input` is full.
-    pub fn receive(&mut self, console: &mut dyn Console) {
+    pub(crate) fn receive(&mut self, console: &mut dyn Console) {
         if let (Some(columns), Some(rows)) = (console.columns(), console.rows()) {
             self.frontend.set_size(TerminalSize { columns, rows });
         }
@@ -256,7 +256,11 @@ impl ShellSession {
     }
 
     /// Writes output to the console. Returns the deferred action, if any, once the output has drained or timed out.
-    pub fn send(&mut self, now: Instant, console: &mut dyn Console) -> Option<DeferredAction> {
+    pub(crate) fn send(
+        &mut self,
+        now: Instant,
+        console: &mut dyn Console,
+    ) -> Option<DeferredAction> {
         self.output.send(console);
         let State::Draining { deadline, .. } = self.state else {
             return None;
@@ -274,7 +278,7 @@ impl ShellSession {
     }
 
     /// Does up to one tick's work.
-    pub fn step(&mut self, cx: &mut ContextOwner) {
+    pub(crate) fn step(&mut self, cx: &mut ContextOwner) {
         let now = cx.now();
         // Wait until the caller has taken the line for the audit trail.
         if self.has_started_line {
@@ -288,7 +292,7 @@ impl ShellSession {
     }
 
     /// When the next tick is needed even without input; `now` means immediately.
-    pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
+    pub(crate) fn next_deadline(&self, now: Instant) -> Option<Instant> {
         if self.has_more_input && self.input.space() > 0 {
             return Some(now);
         }
@@ -334,7 +338,7 @@ impl ShellSession {
             State::Editing => {}
             State::Disconnected => {
                 if self.frontend.is_terminal() && self.is_interactive() {
-                    output::greet(cx.boot(), &mut self.output);
+                    output::print_banner(cx.boot(), &mut self.output);
                 }
                 self.start_editing();
                 // The prompt goes out before anything else is done.
@@ -498,7 +502,7 @@ impl ShellSession {
     }
 
     /// Returns the line that is about to run, at most once.
-    pub fn take_started_line(&mut self) -> Option<&str> {
+    pub(crate) fn take_started_line(&mut self) -> Option<&str> {
         core::mem::take(&mut self.has_started_line).then_some(&self.line)
     }
 
@@ -567,7 +571,7 @@ impl ShellSession {
     }
 
     /// Resets the session after its console disconnects, so that the next console starts afresh.
-    pub fn disconnect(&mut self) {
+    pub(crate) fn disconnect(&mut self) {
         if let State::Disconnected = self.state {
             return;
         }

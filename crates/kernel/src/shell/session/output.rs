@@ -26,10 +26,10 @@ const RECORDS_PER_STEP: usize = 8;
 /// Maximum output of one record, with every byte escaped.
 const RECORD_BYTES_MAX: usize = 64 + LOG_TEXT_MAX * "\\u{ff}".len();
 /// Output space required by `LogNotices::show`.
-pub const NOTICE_BYTES_MAX: usize = RECORDS_PER_STEP * RECORD_BYTES_MAX;
+pub(super) const NOTICE_BYTES_MAX: usize = RECORDS_PER_STEP * RECORD_BYTES_MAX;
 
 /// Queued output bytes; overflow is dropped and counted.
-pub struct SessionOutput {
+pub(super) struct SessionOutput {
     queue: Box<Queue<u8, SESSION_OUTPUT_BYTES>>,
     /// Whether lines end in CR LF.
     is_terminal: bool,
@@ -41,7 +41,7 @@ pub struct SessionOutput {
 }
 
 impl SessionOutput {
-    pub fn new(is_terminal: bool) -> Self {
+    pub(super) fn new(is_terminal: bool) -> Self {
         Self {
             queue: Box::new(Queue::new()),
             is_terminal,
@@ -52,43 +52,43 @@ impl SessionOutput {
     }
 
     /// Selects between overwriting the screen and appending to it.
-    pub fn set_overpainting(&mut self, is_overpainting: bool) {
+    pub(super) fn set_overpainting(&mut self, is_overpainting: bool) {
         self.line_end = if is_overpainting { ERASE_REST } else { "" };
     }
 
     /// The raw queue, for editors that produce terminal output themselves.
-    pub fn queue(&mut self) -> &mut Queue<u8, SESSION_OUTPUT_BYTES> {
+    pub(super) fn queue(&mut self) -> &mut Queue<u8, SESSION_OUTPUT_BYTES> {
         &mut self.queue
     }
 
-    pub fn space(&self) -> usize {
+    pub(super) fn space(&self) -> usize {
         self.queue.space()
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.queue.is_empty()
     }
 
     /// Maximum output of `push_lines` for `length` bytes.
-    pub const fn output_bytes_max(length: usize) -> usize {
+    pub(super) const fn output_bytes_max(length: usize) -> usize {
         // The worst case is all line feeds.
         length * (ERASE_REST.len() + "\r\n".len())
     }
 
     /// Adds bytes as they are.
-    pub fn push(&mut self, bytes: &[u8]) {
+    pub(super) fn push(&mut self, bytes: &[u8]) {
         let pushed = self.queue.push_partial(bytes);
         self.refused += (bytes.len() - pushed) as u64;
     }
 
-    pub fn push_frame(&mut self, bytes: &[u8]) {
+    pub(super) fn push_frame(&mut self, bytes: &[u8]) {
         if self.has_frames {
             self.push(bytes);
         }
     }
 
     /// Adds text, converting line feeds to this console's line ending.
-    pub fn push_lines(&mut self, text: &[u8]) {
+    pub(super) fn push_lines(&mut self, text: &[u8]) {
         for (index, line) in text.split(|byte| *byte == b'\n').enumerate() {
             if index > 0 {
                 self.push(self.line_end.as_bytes());
@@ -99,7 +99,7 @@ impl SessionOutput {
     }
 
     /// Writes as much as the console accepts.
-    pub fn send(&mut self, console: &mut dyn Console) {
+    pub(super) fn send(&mut self, console: &mut dyn Console) {
         while !self.queue.is_empty() && console.write_space() > 0 {
             let taken = console.write(self.queue.front_slice());
             self.queue.skip(taken);
@@ -110,11 +110,11 @@ impl SessionOutput {
     }
 
     /// Discards unsent output.
-    pub fn clear(&mut self) {
+    pub(super) fn clear(&mut self) {
         self.queue.clear();
     }
 
-    pub fn usage(&self) -> Usage {
+    pub(super) fn usage(&self) -> Usage {
         let level = self.queue.occupancy("SESSION_OUTPUT_BYTES");
         level.refused(self.refused)
     }
@@ -240,14 +240,14 @@ impl ShellSession {
             }
         }
         match self.input.is_empty() {
-            true => self.frontend.key_on_time(now),
+            true => self.frontend.key_on_timeout(now),
             false => None,
         }
     }
 }
 
 /// Prints the version and any boot problems.
-pub fn greet(boot: &BootView, output: &mut SessionOutput) {
+pub(super) fn print_banner(boot: &BootView, output: &mut SessionOutput) {
     // Writing lines cannot fail: the output counts what does not fit.
     let _ = writeln!(output, "RayOS {VERSION} ({})", boot.path);
     for (what, reason) in &boot.missing {
@@ -265,19 +265,19 @@ pub fn greet(boot: &BootView, output: &mut SessionOutput) {
 
 /// A cursor over log records of level warn or worse, starting at record `seen`.
 #[derive(Default)]
-pub struct LogNotices {
+pub(super) struct LogNotices {
     seen: u64,
 }
 
 impl LogNotices {
-    pub fn from_now(log: &Log) -> Self {
+    pub(super) fn from_now(log: &Log) -> Self {
         Self {
             seen: log.view().written,
         }
     }
 
     /// Whether any record of level warn or worse has not been shown yet.
-    pub fn has_pending(&mut self, log: &Log) -> bool {
+    pub(super) fn has_pending(&mut self, log: &Log) -> bool {
         let written = log.view().written;
         if written == self.seen {
             return false;
@@ -293,7 +293,7 @@ impl LogNotices {
     }
 
     /// Shows up to `RECORDS_PER_STEP` pending records.
-    pub fn show(&mut self, log: &Log, output: &mut SessionOutput) {
+    pub(super) fn show(&mut self, log: &Log, output: &mut SessionOutput) {
         let (mut shown, mut next) = (0, self.seen);
         log.visit_from(self.seen, |record| {
             if shown == RECORDS_PER_STEP {

@@ -28,14 +28,14 @@ pub(super) struct Remote {
     verdict: Verdict,
 }
 
-pub struct RemoteSession {
+pub(crate) struct RemoteSession {
     session: ShellSession,
     pipe: SharedPipe,
     is_last_line_ended: bool,
 }
 
 impl RemoteSession {
-    pub fn new(login: Login, cx: &KernelContext) -> Self {
+    pub(crate) fn new(login: Login, cx: &KernelContext) -> Self {
         let is_interactive = login.has_terminal && login.script.is_none();
         let mut session = ShellSession::new(match login.has_terminal {
             true => ShellMode::Interactive,
@@ -58,12 +58,12 @@ impl RemoteSession {
         }
     }
 
-    pub const fn session(&self) -> &ShellSession {
+    pub(crate) const fn session(&self) -> &ShellSession {
         &self.session
     }
 
     /// Does up to one tick's work; returns whether the session is still alive.
-    pub fn step(&mut self, cx: &mut ContextOwner) -> bool {
+    pub(crate) fn step(&mut self, cx: &mut ContextOwner) -> bool {
         if self.pipe.borrow().is_disconnected || self.pipe.borrow().verdict.is_some() {
             return false;
         }
@@ -88,7 +88,7 @@ impl RemoteSession {
         self.session.receive(pipe);
     }
 
-    pub fn send(&mut self, cx: &mut KernelContext) {
+    pub(crate) fn send(&mut self, cx: &mut KernelContext) {
         let deferred = self.session.send(cx.now(), &mut *self.pipe.borrow_mut());
         if let (State::Ended, Some(remote)) = (&self.session.state, &self.session.remote)
             && self.session.output.is_empty()
@@ -100,7 +100,7 @@ impl RemoteSession {
         }
     }
 
-    pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
+    pub(crate) fn next_deadline(&self, now: Instant) -> Option<Instant> {
         let pipe = self.pipe.borrow();
         // End of input is detected one step after the last line finishes.
         let is_at_eof = matches!(self.session.state, State::Editing)

@@ -26,7 +26,7 @@ use rayos_editor::limits::SCRIPT_DEPTH_MAX;
 use rayos_editor::parse::{ParsedCommand, ParsedLine, TokenBuffer};
 
 /// A command to run, with its caller and the session's capabilities.
-pub struct CommandInvocation<'a> {
+pub(super) struct CommandInvocation<'a> {
     pub line: &'a str,
     /// Index of the command in the line.
     pub command: usize,
@@ -40,7 +40,7 @@ pub struct CommandInvocation<'a> {
 }
 
 /// The state and effects of a started command, other than its report.
-pub struct CommandExecution {
+pub(super) struct CommandExecution {
     /// The command's position in its line.
     pub(super) progress: Progress,
     /// The task that will produce the report.
@@ -87,7 +87,7 @@ impl CommandInvocation<'_> {
     /// Runs the command; `None` if the index is past the end of the line.
     ///
     /// A line with a syntax error counts as a single failing command.
-    pub fn run(
+    pub(super) fn run(
         &self,
         scratch: &mut TokenBuffer,
         cx: &mut KernelContext,
@@ -132,7 +132,9 @@ impl CommandInvocation<'_> {
         let call = invocation::resolve(command.words, self.caller.subject)?;
         let (named, action) = (call.command, call.action);
         let now = cx.now();
-        let open = cx.spans.begin_for(now, named.name, self.caller.cause);
+        let open = cx
+            .spans
+            .begin_child_or_root(now, named.name, self.caller.cause);
         if named.has_actions() {
             cx.spans.set_attribute(&open, "action", action.name);
         }
@@ -144,7 +146,7 @@ impl CommandInvocation<'_> {
                 action,
             };
             let text = format_args!("{name} needs POST and the kernel's token");
-            return Err(Failure::of(Verdict::NotReadOnly, text));
+            return Err(Failure::with_verdict(Verdict::NotReadOnly, text));
         }
         if command.watch.is_some() && !self.is_terminal {
             return Err(unsupported("watch needs an interactive console"));
@@ -222,7 +224,7 @@ impl CommandInvocation<'_> {
 
 impl CommandExecution {
     /// Writes `reason` to the report, and returns the state of a command that could not start.
-    pub fn failed(
+    pub(super) fn failed(
         on_failure: Verdict,
         reason: &dyn core::fmt::Display,
         report: &mut Report,
@@ -235,7 +237,7 @@ impl CommandExecution {
     }
 
     /// Ends the span of a completed or abandoned command.
-    pub fn end_span(&mut self, cx: &mut KernelContext, error: Option<&str>) {
+    pub(super) fn end_span(&mut self, cx: &mut KernelContext, error: Option<&str>) {
         let now = cx.now();
         if let Some(open) = self.span.take() {
             match error {
@@ -247,7 +249,7 @@ impl CommandExecution {
 }
 
 /// Notifies subsystems that an authorised command failed. Malformed commands are not reported.
-pub fn notify_failure(cx: &mut KernelContext, permit: &Permit, failure: &Failure) {
+pub(super) fn notify_failure(cx: &mut KernelContext, permit: &Permit, failure: &Failure) {
     if failure.verdict == Verdict::Failed {
         cx.for_each(|subsystem, cx| subsystem.on_refused(cx, permit, &failure.text));
     }
@@ -258,7 +260,7 @@ fn unsupported(reason: &str) -> Failure {
 }
 
 /// A running script and the suspended line that invoked it.
-pub struct Script {
+pub(super) struct Script {
     text: String,
     /// Byte offset of the next line; `number` counts the lines read.
     at: usize,

@@ -30,7 +30,7 @@ impl ShellSession {
         self.record_verdict(verdict);
         let verdict = match self.is_for_requests {
             true => verdict,
-            false => verdict.coarse(),
+            false => verdict.success_or_failure(),
         };
         self.output.push_frame(&[framed::END, verdict.digit()]);
     }

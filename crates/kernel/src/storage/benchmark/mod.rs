@@ -9,7 +9,7 @@
 
 mod task;
 
-pub use task::{NAMES, READS};
+pub(crate) use task::{LOAD_NAMES, READ_LOAD_NAMES};
 
 use crate::storage::limits::MEASURE_DEPTH_MAX;
 use alloc::boxed::Box;
@@ -24,17 +24,18 @@ use rayos_base::report::{Report, Value};
 use rayos_base::time::{Duration, Instant};
 use rayos_block::overwrite::OverwritePermit;
 use rayos_block::schedulers::IoPolicy;
-use rayos_block::{IoDone, IoError, IoMemory, IoOwner, IoRequest, SubmitIo};
+use rayos_block::{IoCompletion, IoError, IoMemory, IoOwner, IoRequest, SubmitIo};
 use rayos_partition::DiskState;
-use task::{DiskBenchTask, LARGE_BYTES, TASKS};
+use task::{DiskBenchTask, LARGE_REQUEST_BYTES, TASKS};
 
 /// Sectors skipped at each end of a disk, where the partition tables are.
 const EDGE_SECTORS: u64 = (1 << 20) / SECTOR_BYTES as u64;
 /// Maximum number of sectors that a benchmark covers, so that results from different disks are comparable.
 const SPAN_SECTORS_MAX: u64 = (256 << 20) / SECTOR_BYTES as u64;
-pub const SECONDS_MAX: u64 = 10;
-pub const DEFAULT_SECONDS: u64 = 1;
-pub const TIMEOUT: Duration = Duration::from_secs(TASKS.len() as u64 * (SECONDS_MAX + 1) + 30);
+pub(crate) const SECONDS_MAX: u64 = 10;
+pub(crate) const DEFAULT_SECONDS: u64 = 1;
+pub(crate) const TIMEOUT: Duration =
+    Duration::from_secs(TASKS.len() as u64 * (SECONDS_MAX + 1) + 30);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DiskBenchConfig {
@@ -150,11 +151,13 @@ impl DiskBenchmark {
         }
         let inside = facts.sectors.saturating_sub(2 * EDGE_SECTORS);
         let span_sectors = inside.min(SPAN_SECTORS_MAX);
-        if span_sectors < EDGE_SECTORS || facts.transfer_bytes_max < LARGE_BYTES {
+        if span_sectors < EDGE_SECTORS || facts.transfer_bytes_max < LARGE_REQUEST_BYTES {
             return Err(Self::TOO_SMALL);
         }
         while !self.buffers.is_full() {
-            let buffer = memory.take_buffer(LARGE_BYTES).ok_or(Self::NO_MEMORY)?;
+            let buffer = memory
+                .take_buffer(LARGE_REQUEST_BYTES)
+                .ok_or(Self::NO_MEMORY)?;
             // Cannot fail: the list is not full.
             let _ = self.buffers.push(buffer);
         }
@@ -207,7 +210,7 @@ impl DiskBenchmark {
         }
     }
 
-    pub fn on_done(&mut self, now: Instant, done: IoDone) {
+    pub fn on_done(&mut self, now: Instant, done: IoCompletion) {
         let number = done.request.tag.number as usize;
         if let Some(run) = &mut self.run {
             run.on_done(now, number, done.request.operation, done.result);
@@ -225,7 +228,7 @@ impl DiskBenchmark {
 
     pub fn usage(&self) -> Usage {
         let used = self.run.as_ref().map_or(0, |run| run.load.in_flight);
-        usage!(MEASURE_DEPTH_MAX, used: used, refused: self.refused).ring()
+        usage!(MEASURE_DEPTH_MAX, used: used, refused: self.refused).evicting()
     }
 
     /// Sends the result once all requests have completed. Stops early if the caller has gone.
@@ -276,7 +279,7 @@ impl DiskBenchRun {
 
     fn request(&self, tag: usize, operation: DiskOperation, sector: u64, count: u64) -> IoRequest {
         let owner = IoOwner::Bench(self.config.permission);
-        let mut request = IoRequest::kernel(owner, self.config.disk, operation, sector, count);
+        let mut request = IoRequest::for_kernel(owner, self.config.disk, operation, sector, count);
         request.tag.number = tag as u64;
         request
     }
@@ -491,7 +494,7 @@ impl Load {
     }
 }
 
-pub struct IoPolicyComparison {
+pub(crate) struct IoPolicyComparison {
     /// The scheduler to restore.
     original: IoPolicy,
     /// The disk's current scheduler.
@@ -501,7 +504,7 @@ pub struct IoPolicyComparison {
 }
 
 impl IoPolicyComparison {
-    pub const fn new(original: IoPolicy) -> Self {
+    pub(crate) const fn new(original: IoPolicy) -> Self {
         Self {
             original,
             applied: original,
@@ -509,35 +512,35 @@ impl IoPolicyComparison {
         }
     }
 
-    pub fn target_policy(&self) -> IoPolicy {
+    pub(crate) fn target_policy(&self) -> IoPolicy {
         let current = IoPolicy::ALL.get(self.index);
         current.copied().unwrap_or(self.original)
     }
 
     /// Whether the disk has the wanted scheduler.
-    pub fn is_applied(&self) -> bool {
+    pub(crate) fn is_applied(&self) -> bool {
         self.applied == self.target_policy()
     }
 
     /// Returns the scheduler that the caller must switch the disk to, or `None` if the disk already uses it.
-    pub fn take_change(&mut self) -> Option<IoPolicy> {
+    pub(crate) fn take_change(&mut self) -> Option<IoPolicy> {
         let is_applied = self.is_applied();
         self.applied = self.target_policy();
         (!is_applied).then_some(self.applied)
     }
 
     /// Moves to the next scheduler; returns false after the last.
-    pub const fn advance(&mut self) -> bool {
+    pub(crate) const fn advance(&mut self) -> bool {
         self.index += 1;
         self.index < IoPolicy::ALL.len()
     }
 
     /// Whether all schedulers have run and the original is restored.
-    pub fn is_over(&self) -> bool {
+    pub(crate) fn is_over(&self) -> bool {
         self.index >= IoPolicy::ALL.len() && self.is_applied()
     }
 
-    pub const fn end(&mut self) {
+    pub(crate) const fn end(&mut self) {
         self.index = IoPolicy::ALL.len();
     }
 }

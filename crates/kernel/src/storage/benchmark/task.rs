@@ -4,7 +4,7 @@ use crate::storage::limits::MEASURE_DEPTH_MAX;
 use rayos_base::disk::{DiskOperation, SECTOR_BYTES};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct DiskBenchTask {
+pub(super) struct DiskBenchTask {
     pub name: &'static str,
     pub operation: DiskOperation,
     pub bytes: usize,
@@ -17,7 +17,7 @@ pub struct DiskBenchTask {
 
 const SMALL: usize = 4 << 10;
 /// The size of the largest request, in bytes.
-pub const LARGE_BYTES: usize = 128 << 10;
+pub(super) const LARGE_REQUEST_BYTES: usize = 128 << 10;
 
 const fn task(
     name: &'static str,
@@ -39,21 +39,21 @@ const fn task(
 const DEEP: usize = MEASURE_DEPTH_MAX;
 
 /// All benchmark tasks, in order. Sequential writes come first, to fill a thinly provisioned disk before it is read.
-pub const TASKS: [DiskBenchTask; 17] = {
+pub(super) const TASKS: [DiskBenchTask; 17] = {
     use DiskOperation::{Read, Write};
     [
-        task("write-128k", Write, LARGE_BYTES, false, 1),
-        task("write-128k", Write, LARGE_BYTES, false, DEEP),
-        task("read-128k", Read, LARGE_BYTES, false, 1),
-        task("read-128k", Read, LARGE_BYTES, false, DEEP),
-        task("randread-128k", Read, LARGE_BYTES, true, 1),
-        task("randread-128k", Read, LARGE_BYTES, true, DEEP),
+        task("write-128k", Write, LARGE_REQUEST_BYTES, false, 1),
+        task("write-128k", Write, LARGE_REQUEST_BYTES, false, DEEP),
+        task("read-128k", Read, LARGE_REQUEST_BYTES, false, 1),
+        task("read-128k", Read, LARGE_REQUEST_BYTES, false, DEEP),
+        task("randread-128k", Read, LARGE_REQUEST_BYTES, true, 1),
+        task("randread-128k", Read, LARGE_REQUEST_BYTES, true, DEEP),
         task("read-4k", Read, SMALL, false, 1),
         task("read-4k", Read, SMALL, false, DEEP),
         task("randread-4k", Read, SMALL, true, 1),
         task("randread-4k", Read, SMALL, true, DEEP),
-        task("randwrite-128k", Write, LARGE_BYTES, true, 1),
-        task("randwrite-128k", Write, LARGE_BYTES, true, DEEP),
+        task("randwrite-128k", Write, LARGE_REQUEST_BYTES, true, 1),
+        task("randwrite-128k", Write, LARGE_REQUEST_BYTES, true, DEEP),
         task("write-4k", Write, SMALL, false, 1),
         task("write-4k", Write, SMALL, false, DEEP),
         task("randwrite-4k", Write, SMALL, true, 1),
@@ -66,10 +66,11 @@ pub const TASKS: [DiskBenchTask; 17] = {
 };
 
 /// The read-only loads.
-pub const READS: &[&str] = &["read-128k", "randread-128k", "read-4k", "randread-4k"];
+pub(crate) const READ_LOAD_NAMES: &[&str] =
+    &["read-128k", "randread-128k", "read-4k", "randread-4k"];
 
 /// The names of the loads, in the order in which they run.
-pub const NAMES: &[&str] = &[
+pub(crate) const LOAD_NAMES: &[&str] = &[
     "write-128k",
     "read-128k",
     "randread-128k",
@@ -82,7 +83,7 @@ pub const NAMES: &[&str] = &[
 ];
 
 impl DiskBenchTask {
-    pub const fn sectors(&self) -> u64 {
+    pub(super) const fn sectors(&self) -> u64 {
         (self.bytes / SECTOR_BYTES) as u64
     }
 }
@@ -93,13 +94,18 @@ mod tests {
 
     #[test]
     fn every_load_has_a_name_that_can_be_asked_for() {
-        assert!(TASKS.iter().all(|task| NAMES.contains(&task.name)));
-        for name in NAMES {
+        assert!(TASKS.iter().all(|task| LOAD_NAMES.contains(&task.name)));
+        for name in LOAD_NAMES {
             assert!(TASKS.iter().any(|task| task.name == *name), "{name}");
         }
         for task in TASKS {
             let is_read = task.operation == DiskOperation::Read;
-            assert_eq!(READS.contains(&task.name), is_read, "{}", task.name);
+            assert_eq!(
+                READ_LOAD_NAMES.contains(&task.name),
+                is_read,
+                "{}",
+                task.name
+            );
         }
     }
 }

@@ -5,7 +5,7 @@ use rayos_base::disk::DiskInfo;
 use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::report::Report;
 use rayos_block::limits::IO_REQUESTS_MAX;
-use rayos_block::rig::Rig;
+use rayos_block::rig::RamDisks;
 use rayos_partition::{DiskContents, DiskLayout};
 use std::string::String;
 
@@ -22,7 +22,7 @@ const READ_ONLY: DiskBenchConfig = DiskBenchConfig {
 
 /// A disk that can be unplugged, and whose queue can be made to appear full.
 struct FakeIo {
-    rig: Rig,
+    rig: RamDisks,
     is_gone: bool,
     is_full: bool,
 }
@@ -67,10 +67,10 @@ impl Fixture {
     }
 
     fn start(config: DiskBenchConfig) -> Self {
-        let mut rig = Rig::new(&[SECTORS]);
+        let mut rig = RamDisks::new(&[SECTORS]);
         let mut benchmark = DiskBenchmark::default();
         let (reply, answer) = channel();
-        let memory = &mut Rig::default();
+        let memory = &mut RamDisks::default();
         benchmark.start(reply, config, STATE, &rig, memory).unwrap();
         rig.done.clear();
         let io = FakeIo {
@@ -182,8 +182,9 @@ fn a_rayos_disk_is_not_written_to_even_with_force() {
         permission: OverwritePermit::authorize(0, Some("force"), None).ok(),
         ..READ_ONLY
     };
-    let rig = Rig::new(&[65_536]);
-    let started = DiskBenchmark::default().start(reply, config, state, &rig, &mut Rig::default());
+    let rig = RamDisks::new(&[65_536]);
+    let started =
+        DiskBenchmark::default().start(reply, config, state, &rig, &mut RamDisks::default());
     assert_eq!(started, Err(DiskBenchmark::IN_USE));
 }
 
@@ -293,7 +294,7 @@ fn a_depth_at_which_no_load_runs_is_rejected() {
         depth: Some(2),
         ..READ_ONLY
     };
-    let (rig, memory) = (Rig::new(&[SECTORS]), &mut Rig::default());
+    let (rig, memory) = (RamDisks::new(&[SECTORS]), &mut RamDisks::default());
     let result = DiskBenchmark::default().start(channel().0, config, STATE, &rig, memory);
     assert_eq!(result, Err(DiskBenchmark::BAD_DEPTH));
 }

@@ -1,7 +1,7 @@
 //! `storage read`, `storage put` and other commands on volume contents.
 
-use super::disk::too_long;
-use super::volumes::{VOLUME, bytes, name, not_a_size, submit};
+use super::disk::text_too_long;
+use super::volumes::{VOLUME, name_argument, not_a_size, parse_size, submit};
 use crate::subsystem::*;
 use rayos_base::report::Report;
 use rayos_volumes::limits::VOLUME_KEY_MAX;
@@ -14,7 +14,7 @@ const COUNT: ArgumentKind = ArgumentKind::Number {
 const OFFSET: Argument = required("OFFSET", ArgumentKind::Text);
 const KEY: Argument = required("KEY", ArgumentKind::Text);
 
-pub const COMMANDS: CommandTable = &[extend_command(
+pub(crate) const COMMANDS: CommandTable = &[extend_command(
     "storage",
     actions! {
         "read" [VOLUME, OFFSET, optional("COUNT", COUNT)]
@@ -34,7 +34,7 @@ fn read(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let left = BLOCK_BYTES - (offset % BLOCK_BYTES as u64) as usize;
     let count = call.number(2).unwrap_or(256) as usize;
     submit(VolumeCommand::Read {
-        volume: name(call, 0)?,
+        volume: name_argument(call, 0)?,
         offset,
         bytes: count.min(left),
     })
@@ -46,10 +46,10 @@ fn write(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let max = BLOCK_BYTES - (offset % BLOCK_BYTES as u64) as usize;
     if text.len() > max {
         let bytes = text.len();
-        return Err(too_long(bytes, max));
+        return Err(text_too_long(bytes, max));
     }
     submit(VolumeCommand::Write {
-        volume: name(call, 0)?,
+        volume: name_argument(call, 0)?,
         offset,
         text: text.into(),
     })
@@ -62,7 +62,7 @@ fn put(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
 
 fn submit_key(call: &Call, operation: KeyOperation, bytes: &[u8]) -> CommandResult {
     submit(VolumeCommand::Object {
-        volume: name(call, 0)?,
+        volume: name_argument(call, 0)?,
         key: key(call)?,
         operation,
         bytes: bytes.into(),
@@ -79,5 +79,5 @@ fn key(call: &Call) -> Result<VolumeKey, Failure> {
 
 fn offset(call: &Call) -> Result<u64, Failure> {
     let word = call.text(1).unwrap_or_default();
-    bytes(word).ok_or_else(|| not_a_size(word))
+    parse_size(word).ok_or_else(|| not_a_size(word))
 }

@@ -55,7 +55,7 @@ const DISK: Argument = required("DISK", ArgumentKind::Text);
 
 const FORCE: Argument = optional("FORCE", ArgumentKind::Keyword(&[overwrite::FORCE]));
 
-pub const COMMANDS: CommandTable = &[command(
+pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Storage,
     "disk",
     "list disks, read and write single sectors, run benchmarks",
@@ -74,9 +74,9 @@ pub const COMMANDS: CommandTable = &[command(
             DISK_WRITE, change(|call, cx, _| submit(call, cx, Discard));
         "flush" [DISK] "flush the disk's write cache",
             DISK_WRITE, change(|call, cx, _| submit(call, cx, Flush));
-        "bench" [DISK, SECONDS, optional("LOAD", ArgumentKind::Keyword(benchmark::READS)), DEPTH]
+        "bench" [DISK, SECONDS, optional("LOAD", ArgumentKind::Keyword(benchmark::READ_LOAD_NAMES)), DEPTH]
             "measure the read performance of a disk", DISK_READ, change(bench);
-        "bench write" [DISK, FORCE, SECONDS, optional("LOAD", ArgumentKind::Keyword(benchmark::NAMES)), DEPTH]
+        "bench write" [DISK, FORCE, SECONDS, optional("LOAD", ArgumentKind::Keyword(benchmark::LOAD_NAMES)), DEPTH]
             "measure reads and writes; overwrites the disk", DISK_WRITE, change(bench_writes);
     },
 )];
@@ -118,7 +118,7 @@ fn bench(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
 
 fn bench_writes(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     // Reject a disk that is in use or read-only before asking for `force`, because `force` would not help.
-    let disk = disk_of(call, cx)?;
+    let disk = disk_argument(call, cx)?;
     let is_ours = cx.get::<Storage>().layouts.state(disk).layout().is_some();
     let is_read_only = facts_of(disk, cx).is_some_and(|facts| facts.is_read_only);
     if is_ours || is_read_only {
@@ -144,9 +144,11 @@ fn measure(
     cx: &mut KernelContext,
 ) -> CommandResult {
     let word = call.text(first + 1);
-    let load = benchmark::NAMES.iter().find(|name| Some(**name) == word);
+    let load = benchmark::LOAD_NAMES
+        .iter()
+        .find(|name| Some(**name) == word);
     let request = benchmark::DiskBenchConfig {
-        disk: disk_of(call, cx)?,
+        disk: disk_argument(call, cx)?,
         seconds: call.number(first).unwrap_or(benchmark::DEFAULT_SECONDS),
         load: load.copied(),
         depth: call.number(first + 2).map(|depth| depth as usize),
@@ -157,7 +159,7 @@ fn measure(
 }
 
 /// Runs a benchmark once the disks have been probed.
-pub fn run_benchmark(request: benchmark::DiskBenchConfig) -> CommandOutcome {
+pub(crate) fn run_benchmark(request: benchmark::DiskBenchConfig) -> CommandOutcome {
     CommandOutcome::wait(benchmark::TIMEOUT, async move |mut cx| {
         cx.wait_until(|kernel| kernel.get::<Storage>().layouts.is_idle())
             .await;
@@ -178,9 +180,9 @@ pub fn run_benchmark(request: benchmark::DiskBenchConfig) -> CommandOutcome {
 
 /// Authorises a raw write to a disk. `index` is the position of the `force` argument.
 fn permission(call: &Call, index: usize, cx: &KernelContext) -> Result<OverwritePermit, Failure> {
-    let disk = disk_of(call, cx)?;
+    let disk = disk_argument(call, cx)?;
     let state = cx.get::<Storage>().layouts.state(disk);
-    OverwritePermit::authorize(disk, call.text(index), state.contents())
+    OverwritePermit::authorize(disk, call.text(index), state.describe_contents())
         .map_err(|error| Failure::new(format_args!("{}: {error}", call.excerpt(0))))
 }
 
@@ -193,23 +195,23 @@ fn submit(call: &Call, kernel: &KernelContext, operation: DiskOperation) -> Comm
         Read | WriteZeroes | Discard => (call.number(2).unwrap_or(1), ""),
     };
     if text.len() > SECTOR_BYTES {
-        return Err(too_long(text.len(), SECTOR_BYTES));
+        return Err(text_too_long(text.len(), SECTOR_BYTES));
     }
     let permit = match operation {
         Read | Flush => None,
         Write | WriteZeroes | Discard => Some(permission(call, 3, kernel)?),
     };
-    let disk = disk_of(call, kernel)?;
+    let disk = disk_argument(call, kernel)?;
     let DiskInfo { name, sectors, .. } =
         invariant!(some facts_of(disk, kernel), "the disk is listed");
     if first.saturating_add(count) > sectors {
         let last = sectors.saturating_sub(1);
         return Err(format_args!("{name} has sectors 0 to {last}").into());
     }
-    let request = IoRequest::kernel(IoOwner::Raw(permit), disk, operation, first, count);
+    let request = IoRequest::for_kernel(IoOwner::Raw(permit), disk, operation, first, count);
     let text = String::from(text);
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
-        let bytes = match raw_runner::execute(&mut cx, request, text.as_bytes()).await? {
+        let bytes = match raw_runner::run_raw_request(&mut cx, request, text.as_bytes()).await? {
             Ok(bytes) => bytes,
             Err(failure) => {
                 cx.show(|report| report.fail(format_args!("{}", failure.text)));
@@ -241,7 +243,7 @@ fn submit(call: &Call, kernel: &KernelContext, operation: DiskOperation) -> Comm
     }))
 }
 
-pub fn too_long(bytes: usize, max: usize) -> Failure {
+pub(crate) fn text_too_long(bytes: usize, max: usize) -> Failure {
     Failure::new(format_args!("text too long: {bytes} bytes (at most {max})"))
 }
 
@@ -250,7 +252,7 @@ fn facts_of(disk: usize, cx: &KernelContext) -> Option<DiskInfo> {
 }
 
 /// The index of the disk that the first argument names.
-pub fn disk_of(call: &Call, cx: &KernelContext) -> Result<usize, Failure> {
+pub(crate) fn disk_argument(call: &Call, cx: &KernelContext) -> Result<usize, Failure> {
     let mut disks = cx.snapshot.disks.iter();
     let disk = disks.find(|disk| Some(disk.info.name) == call.text(0));
     disk.map(|disk| disk.index).ok_or_else(|| {

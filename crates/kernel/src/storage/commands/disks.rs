@@ -1,6 +1,6 @@
 //! `storage status`, `storage format` and `install`.
 
-use super::disk::disk_of;
+use super::disk::disk_argument;
 use crate::storage::Storage;
 use crate::subsystem::*;
 use rayos_base::disk::SECTOR_BYTES;
@@ -9,7 +9,7 @@ use rayos_base::report::Value;
 use rayos_partition::gpt::GptError;
 use rayos_partition::{DiskContents, DiskState, FormatRequest};
 
-pub const COMMANDS: CommandTable = &[
+pub(crate) const COMMANDS: CommandTable = &[
     command(
         Group::Storage,
         "storage",
@@ -48,7 +48,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         };
         note(&state, row);
     }
-    super::pool::view(cx.get::<Storage>(), report);
+    super::pool::report_pool(cx.get::<Storage>(), report);
     Ok(())
 }
 
@@ -80,14 +80,14 @@ fn note(state: &DiskState, row: impl FnOnce(Value<'_>)) {
 }
 
 fn format(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let disk = disk_of(call, cx)?;
-    let code = call.text(1).map(parse_code).transpose()?;
+    let disk = disk_argument(call, cx)?;
+    let code = call.text(1).map(parse_confirmation_code).transpose()?;
     run_layout(FormatRequest::Format { disk, code })
 }
 
 fn install(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let disk = disk_of(call, cx)?;
-    let code = call.text(1).map(parse_code).transpose()?;
+    let disk = disk_argument(call, cx)?;
+    let code = call.text(1).map(parse_confirmation_code).transpose()?;
     run_layout(FormatRequest::Install { disk, code })
 }
 
@@ -99,7 +99,9 @@ fn run_layout(request: FormatRequest) -> CommandResult {
                 .await;
             let outcome = cx.request(|kernel, reply| {
                 let storage = kernel.get_mut::<Storage>();
-                storage.layouts.start(reply, request, &storage.queues)
+                storage
+                    .layouts
+                    .start_format(reply, request, &storage.queues)
             });
             let outcome = outcome.await?;
             cx.show(|report| outcome.report(report));
@@ -109,7 +111,7 @@ fn run_layout(request: FormatRequest) -> CommandResult {
 }
 
 /// Parses a confirmation code, as shown by `format` and `accept-loss`.
-pub fn parse_code(word: &str) -> Result<u32, Failure> {
+pub(crate) fn parse_confirmation_code(word: &str) -> Result<u32, Failure> {
     let is_code = word.len() == 8 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
     let code = u32::from_str_radix(word, 16).ok().filter(|_| is_code);
     code.ok_or_else(|| {

@@ -16,7 +16,7 @@ const TEXT: Argument = any_number_of("TEXT", ArgumentKind::Text);
 const DESTINATION: Argument = required("DESTINATION", ArgumentKind::File);
 const SOURCE: Argument = required("SOURCE", ArgumentKind::File);
 
-pub const COMMANDS: CommandTable = &[
+pub(crate) const COMMANDS: CommandTable = &[
     command(
         Group::Storage,
         "ls",
@@ -170,7 +170,7 @@ fn run(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
 }
 
 /// Builds a request; fails if `path` is invalid.
-pub fn request(path: &str, action: FileAction) -> Result<FileRequest, Failure> {
+pub(crate) fn file_request(path: &str, action: FileAction) -> Result<FileRequest, Failure> {
     FileRequest::new(path, action)
         .map_err(|error| Failure::malformed(format_args!("\"{}\": {error}", excerpt(path))))
 }
@@ -182,18 +182,21 @@ fn submit(call: &Call, action: FileAction) -> CommandResult {
         FileAction::Edit => TaskPurpose::Edit(path.into()),
         _ => TaskPurpose::Show,
     };
-    Ok(CommandOutcome::Wait(task(request(path, action)?, purpose)))
+    Ok(CommandOutcome::Wait(file_task(
+        file_request(path, action)?,
+        purpose,
+    )))
 }
 
 /// Returns a task that runs the request and streams its output.
-pub fn task(request: FileRequest, purpose: TaskPurpose) -> Task {
+pub(crate) fn file_task(request: FileRequest, purpose: TaskPurpose) -> Task {
     Task::new(files::TIMEOUT, purpose, async move |mut cx| {
-        cx.wait_until(is_ready).await;
+        cx.wait_until(is_storage_ready).await;
         let (notifier, mut notifications) = channel();
         let id = cx.with(|kernel, _| files(kernel).start(request, Some(notifier)))?;
         loop {
             notifications.recv().await?;
-            if cx.with(|kernel, report| files(kernel).show(id, report)) {
+            if cx.with(|kernel, report| files(kernel).poll_output(id, report)) {
                 return Ok(());
             }
         }
@@ -201,7 +204,11 @@ pub fn task(request: FileRequest, purpose: TaskPurpose) -> Task {
 }
 
 /// Reads a file of at most `max` bytes into memory.
-pub async fn read_whole(cx: &mut TaskContext, path: &str, max: usize) -> Result<Vec<u8>, Failure> {
+pub(crate) async fn read_file(
+    cx: &mut TaskContext,
+    path: &str,
+    max: usize,
+) -> Result<Vec<u8>, Failure> {
     let mut contents = Vec::new();
     read_chunks(cx, path, &mut |chunk| {
         let fits = contents.len() + chunk.len() <= max && contents.try_grow(chunk.len()).is_ok();
@@ -212,7 +219,7 @@ pub async fn read_whole(cx: &mut TaskContext, path: &str, max: usize) -> Result<
 }
 
 /// Passes a file to `consume` in chunks. `consume` returns `None` if the file is too large.
-pub async fn read_chunks(
+pub(crate) async fn read_chunks(
     cx: &mut TaskContext,
     path: &str,
     consume: &mut dyn FnMut(&[u8]) -> Option<()>,
@@ -225,14 +232,14 @@ pub async fn read_chunks(
 }
 
 /// Like `read_chunks`, with an asynchronous callback.
-pub async fn stream_chunks(
+pub(crate) async fn stream_chunks(
     cx: &mut TaskContext,
     path: &str,
     mut consume: impl AsyncFnMut(&mut TaskContext, &[u8]) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let request = request(path, FileAction::Send)?;
+    let request = file_request(path, FileAction::Send)?;
     let about = |reason: &dyn fmt::Display| Failure::new(format_args!("{path}: {reason}"));
-    cx.wait_until(is_ready).await;
+    cx.wait_until(is_storage_ready).await;
     let (notifier, mut notifications) = channel();
     let id = cx.with(|kernel, _| files(kernel).start(request, Some(notifier)))?;
     loop {
@@ -246,12 +253,20 @@ pub async fn stream_chunks(
 }
 
 /// Writes a file. An existing file is kept until the new one is durable.
-pub async fn write_whole(cx: &mut TaskContext, path: &str, bytes: &[u8]) -> Result<(), Failure> {
+pub(crate) async fn write_file(
+    cx: &mut TaskContext,
+    path: &str,
+    bytes: &[u8],
+) -> Result<(), Failure> {
     execute(cx, path, FileAction::Receive, bytes).await
 }
 
 /// Runs an operation that has no output.
-pub async fn perform(cx: &mut TaskContext, path: &str, action: FileAction) -> Result<(), Failure> {
+pub(crate) async fn run_file_action(
+    cx: &mut TaskContext,
+    path: &str,
+    action: FileAction,
+) -> Result<(), Failure> {
     execute(cx, path, action, &[]).await
 }
 
@@ -261,8 +276,8 @@ async fn execute(
     action: FileAction,
     mut rest: &[u8],
 ) -> Result<(), Failure> {
-    let request = request(path, action)?;
-    cx.wait_until(is_ready).await;
+    let request = file_request(path, action)?;
+    cx.wait_until(is_storage_ready).await;
     let (notifier, mut notifications) = channel();
     let id = cx.with(|kernel, _| files(kernel).start(request, Some(notifier)))?;
     loop {
@@ -282,7 +297,7 @@ async fn execute(
     }
 }
 
-pub fn is_ready(cx: &KernelContext) -> bool {
+pub(crate) fn is_storage_ready(cx: &KernelContext) -> bool {
     !cx.get::<Storage>().is_preparing()
 }
 

@@ -1,6 +1,6 @@
 //! `io`: disk queues and their schedulers.
 
-use super::disk::{disk_of, run_benchmark};
+use super::disk::{disk_argument, run_benchmark};
 use super::volumes::{limit, none_or};
 use crate::storage::Storage;
 use crate::storage::benchmark;
@@ -25,7 +25,7 @@ const DEPTH: ArgumentKind = ArgumentKind::Number {
 };
 const DISK: Argument = required("DISK", ArgumentKind::Text);
 
-pub const COMMANDS: CommandTable = &[command(
+pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Storage,
     "io",
     "show and tune the disk queues and their schedulers",
@@ -42,7 +42,7 @@ pub const COMMANDS: CommandTable = &[command(
         "limit" [required("TENANT", ArgumentKind::Tenant { min: 1 }), required("LIMIT", ArgumentKind::Text)]
             "limit a tenant's bytes per second on each disk; none removes the limit",
             ADMINISTER, change(set_limit);
-        "bench" [DISK, optional("LOAD", ArgumentKind::Keyword(benchmark::READS))]
+        "bench" [DISK, optional("LOAD", ArgumentKind::Keyword(benchmark::READ_LOAD_NAMES))]
             "compare all schedulers on a disk; it is only read, for a second each",
             ADMINISTER, change(bench);
     },
@@ -63,7 +63,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         });
     });
     let queues = &cx.get::<Storage>().queues;
-    let limits = Tenant::all().filter_map(|tenant| Some((tenant, queues.limit(tenant)?)));
+    let limits = Tenant::all().filter_map(|tenant| Some((tenant, queues.bandwidth_limit(tenant)?)));
     let mut limits = limits.peekable();
     if limits.peek().is_some() {
         let mut table = report.table("limits", columns![tenant limit_bytes_per_s]);
@@ -178,7 +178,7 @@ fn visit(cx: &KernelContext, visit: &mut dyn FnMut(&'static str, IoPolicy, &Bloc
 }
 
 fn set_policy(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let disk = disk_of(call, cx)?;
+    let disk = disk_argument(call, cx)?;
     let policy = call.text(1).and_then(IoPolicy::parse);
     let policy = invariant!(some policy, "the argument was validated");
     report
@@ -191,7 +191,7 @@ fn set_policy(call: &Call, cx: &mut KernelContext, report: &mut Report) -> Comma
 }
 
 fn set_depth(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let disk = disk_of(call, cx)?;
+    let disk = disk_argument(call, cx)?;
     let depth = call.number(1).unwrap_or(1) as usize;
     report
         .fields("")
@@ -215,12 +215,15 @@ fn set_limit(call: &Call, cx: &mut KernelContext, report: &mut Report) -> Comman
 }
 
 fn bench(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let disk = disk_of(call, cx)?;
+    let disk = disk_argument(call, cx)?;
     let load = call.text(1).unwrap_or(DEFAULT_LOAD);
     let request = benchmark::DiskBenchConfig {
         disk,
         seconds: 1,
-        load: benchmark::READS.iter().find(|name| **name == load).copied(),
+        load: benchmark::READ_LOAD_NAMES
+            .iter()
+            .find(|name| **name == load)
+            .copied(),
         // Use the maximum depth, so that the scheduler has requests to reorder.
         depth: Some(MEASURE_DEPTH_MAX),
         permission: None,

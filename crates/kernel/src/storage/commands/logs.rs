@@ -12,7 +12,7 @@ use rayos_base::report::Value;
 use rayos_wal::LogArea;
 use rayos_wal::{Log, LogDamage, LogState};
 
-pub const COMMANDS: CommandTable = &[extend_command(
+pub(crate) const COMMANDS: CommandTable = &[extend_command(
     "storage",
     actions! {
         "logs" [] "show the write-ahead logs", READ_ONLY, read_only(run);
@@ -40,7 +40,7 @@ fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure>
         return Ok(());
     }
     let mut table = report.table("logs", columns);
-    for (log, name) in logs(storage) {
+    for (log, name) in all_logs(storage) {
         let view = log.view();
         let is_known = !matches!(view.state, LogState::Recovering);
         let known = |number: u64| is_known.then_some(number);
@@ -67,7 +67,7 @@ fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure>
 
 const ONE_COPY: &str = "written once: an earlier version formatted this disk";
 
-pub fn logs(storage: &Storage) -> impl Iterator<Item = (&Log, &'static str)> {
+pub(crate) fn all_logs(storage: &Storage) -> impl Iterator<Item = (&Log, &'static str)> {
     let of_volumes = storage.pool.logs().map(|log| (log, VOLUMES));
     let others = storage
         .system_disk
@@ -78,8 +78,11 @@ pub fn logs(storage: &Storage) -> impl Iterator<Item = (&Log, &'static str)> {
 }
 
 /// Calls `visit` with a message for each damaged log, and for a pool that cannot be mounted.
-pub fn visit_problems(storage: &Storage, visit: &mut dyn FnMut(&'static str, fmt::Arguments<'_>)) {
-    for (log, name) in logs(storage) {
+pub(crate) fn visit_problems(
+    storage: &Storage,
+    visit: &mut dyn FnMut(&'static str, fmt::Arguments<'_>),
+) {
+    for (log, name) in all_logs(storage) {
         if let Some(damage) = log.damage() {
             let disk = log.view().region.disk;
             visit(
@@ -98,13 +101,16 @@ pub fn visit_problems(storage: &Storage, visit: &mut dyn FnMut(&'static str, fmt
 
 /// Shows the lost records and a confirmation code. When called with that code, deletes the records.
 fn accept_loss(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let given = call.text(1).map(super::disks::parse_code).transpose()?;
+    let given = call
+        .text(1)
+        .map(super::disks::parse_confirmation_code)
+        .transpose()?;
     let storage = cx.get::<Storage>();
     let wanted = call.text(0).unwrap_or_default();
-    if logs(storage).next().is_none() {
+    if all_logs(storage).next().is_none() {
         return Err(SubsystemLogs::NO_DISK.into());
     }
-    let Some((_, name)) = logs(storage).find(|(_, name)| *name == wanted) else {
+    let Some((_, name)) = all_logs(storage).find(|(_, name)| *name == wanted) else {
         return Err(format_args!("no log \"{wanted}\"; see storage logs").into());
     };
     let mut code = None;
@@ -161,6 +167,6 @@ fn show_loss(storage: &Storage, name: &str, code: u32, report: &mut Report) {
 
 /// Returns each damaged log called `name`.
 fn damaged<'a>(storage: &'a Storage, name: &str) -> impl Iterator<Item = (&'a Log, LogDamage)> {
-    let named = logs(storage).filter(move |(_, of)| *of == name);
+    let named = all_logs(storage).filter(move |(_, of)| *of == name);
     named.filter_map(|(log, _)| Some((log, *log.damage()?)))
 }

@@ -1,17 +1,17 @@
 //! Shell commands of the storage subsystem.
 
-pub mod contents;
-pub mod disk;
-pub mod disks;
-pub mod files;
-pub mod io;
-pub mod logs;
-pub mod pool;
-pub mod volumes;
+pub(crate) mod contents;
+pub(crate) mod disk;
+pub(crate) mod disks;
+pub(crate) mod files;
+pub(crate) mod io;
+pub(crate) mod logs;
+pub(crate) mod pool;
+pub(crate) mod volumes;
 
 use crate::subsystem::CommandTable;
 
-pub const COMMANDS: &[CommandTable] = &[
+pub(crate) const COMMANDS: &[CommandTable] = &[
     disk::COMMANDS,
     io::COMMANDS,
     files::COMMANDS,

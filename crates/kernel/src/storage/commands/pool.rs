@@ -1,12 +1,12 @@
 //! `storage join`, `storage degraded`, and the pool in `storage status`.
 
-use super::disk::disk_of;
+use super::disk::disk_argument;
 use crate::storage::Storage;
 use crate::storage::pool::MountDecision;
 use crate::subsystem::*;
 use rayos_base::report::Report;
 
-pub const COMMANDS: CommandTable = &[extend_command(
+pub(crate) const COMMANDS: CommandTable = &[extend_command(
     "storage",
     actions! {
         "join" [required("DISK", ArgumentKind::Text)] "mirror the pool to another disk",
@@ -18,7 +18,7 @@ pub const COMMANDS: CommandTable = &[extend_command(
 
 /// The reason why the pool is not mounted. Its text includes the remedy.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
-pub enum PoolProblem {
+pub(crate) enum PoolProblem {
     #[error("the volumes log on disk{disk} is damaged; see storage accept-loss volumes")]
     Damaged { disk: usize },
     #[error(
@@ -34,14 +34,14 @@ pub enum PoolProblem {
 }
 
 impl PoolProblem {
-    pub fn of(storage: &Storage) -> Option<Self> {
+    pub(crate) fn of(storage: &Storage) -> Option<Self> {
         if storage.volumes.is_mounted() {
             return None;
         }
         if let Some(disk) = storage.pool.damaged_disk() {
             return Some(Self::Damaged { disk });
         }
-        match storage.pool.decision() {
+        match storage.pool.mount_decision() {
             MountDecision::NoPool | MountDecision::Mount { .. } => None,
             MountDecision::MissingDisks { missing, members } => {
                 Some(Self::MissingDisks { missing, members })
@@ -60,9 +60,9 @@ impl PoolProblem {
 }
 
 /// Reports the pool, mounted or not, for `storage status`.
-pub fn view(storage: &Storage, report: &mut Report) {
+pub(crate) fn report_pool(storage: &Storage, report: &mut Report) {
     if storage.volumes.is_mounted() {
-        super::volumes::pool(&storage.volumes, report);
+        super::volumes::report_mounted_pool(&storage.volumes, report);
     } else if let Some(problem) = PoolProblem::of(storage) {
         report
             .fields("pool")
@@ -72,10 +72,10 @@ pub fn view(storage: &Storage, report: &mut Report) {
 }
 
 fn join(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let disk = disk_of(call, cx)?;
+    let disk = disk_argument(call, cx)?;
     let name = call.text(0).unwrap_or_default();
     let storage = cx.get_mut::<Storage>();
-    storage.pool.join(disk, &mut storage.volumes)?;
+    storage.pool.add_disk(disk, &mut storage.volumes)?;
     report.text("").line(format_args!(
         "mirroring the pool to {name}; see storage status"
     ));

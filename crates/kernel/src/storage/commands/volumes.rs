@@ -11,16 +11,16 @@ use rayos_base::report::Value;
 use rayos_base::unit::Unit;
 use rayos_volumes::{
     BLOCK_BYTES, DistributedChange, ScrubMode, VolumeChange, VolumeCommand, VolumeError,
-    VolumeKind, VolumeLimits, VolumeName, Volumes, commands, is_name,
+    VolumeKind, VolumeLimits, VolumeName, Volumes, commands, is_valid_name,
 };
 
 const SIZE: Argument = required("SIZE", ArgumentKind::Text);
 const TENANT: Argument = required("TENANT", ArgumentKind::Tenant { min: 1 });
-const TYPE: Argument = required("TYPE", ArgumentKind::Keyword(TYPES));
+const TYPE: Argument = required("TYPE", ArgumentKind::Keyword(VOLUME_TYPES));
 pub(super) const VOLUME: Argument = required("VOLUME", ArgumentKind::Text);
 const SNAPSHOT: Argument = required("SNAPSHOT", ArgumentKind::Text);
 
-pub const COMMANDS: CommandTable = &[extend_command(
+pub(crate) const COMMANDS: CommandTable = &[extend_command(
     "storage",
     actions! {
         "volumes" [] "list volumes", READ_ONLY, read_only(volumes);
@@ -45,10 +45,10 @@ pub const COMMANDS: CommandTable = &[extend_command(
 )];
 
 /// The volume types that `storage create` accepts. `distributed` needs a cluster.
-pub const TYPES: &[&str] = &["block", "object", "file", "distributed"];
+pub(crate) const VOLUME_TYPES: &[&str] = &["block", "object", "file", "distributed"];
 
 /// Reports the mounted pool for `storage status`.
-pub fn pool(volumes: &Volumes, report: &mut Report) {
+pub(crate) fn report_mounted_pool(volumes: &Volumes, report: &mut Report) {
     let view = volumes.view();
     let mut fields = report.fields("pool");
     fields.text("state", view.state);
@@ -169,11 +169,11 @@ fn snapshots(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
 
 fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let word = call.text(2).unwrap_or_default();
-    let bytes = bytes(word).ok_or_else(|| not_a_size(word))?;
-    let name = name(call, 0)?;
+    let bytes = parse_size(word).ok_or_else(|| not_a_size(word))?;
+    let name = name_argument(call, 0)?;
     // The only other type is `distributed`.
     let Some(kind) = call.text(1).and_then(VolumeKind::parse) else {
-        cx.get::<Storage>().volumes.check_new(&name)?;
+        cx.get::<Storage>().volumes.check_new_name(&name)?;
         return change_distributed(cx, name, Some(bytes));
     };
     submit_change(VolumeChange::Create { name, kind, bytes })
@@ -181,41 +181,41 @@ fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
 
 fn attach(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     submit_change(VolumeChange::Attach {
-        volume: name(call, 0)?,
+        volume: name_argument(call, 0)?,
         tenant: invariant!(some call.tenant(1), "the argument was validated"),
     })
 }
 
 fn detach(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     submit_change(VolumeChange::Detach {
-        volume: name(call, 0)?,
+        volume: name_argument(call, 0)?,
     })
 }
 
 fn snapshot(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     submit_change(VolumeChange::Snapshot {
-        volume: name(call, 0)?,
-        name: name(call, 1)?,
+        volume: name_argument(call, 0)?,
+        name: name_argument(call, 1)?,
     })
 }
 
 fn restore(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     submit_change(VolumeChange::Restore {
-        volume: name(call, 0)?,
-        snapshot: name(call, 1)?,
+        volume: name_argument(call, 0)?,
+        snapshot: name_argument(call, 1)?,
     })
 }
 
 fn clone(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     submit_change(VolumeChange::Clone {
-        snapshot: name(call, 0)?,
-        name: name(call, 1)?,
+        snapshot: name_argument(call, 0)?,
+        name: name_argument(call, 1)?,
     })
 }
 
 fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let name = name(call, 0)?;
-    match cx.get::<Storage>().volumes.distributed_named(&name) {
+    let name = name_argument(call, 0)?;
+    match cx.get::<Storage>().volumes.find_distributed(&name) {
         Some(_) => change_distributed(cx, name, None),
         None => submit_change(VolumeChange::Delete { name }),
     }
@@ -225,7 +225,7 @@ fn qos(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let requests_per_s = limit(call, 1, Unit::Plain, "requests/s")?;
     let bytes_per_s = limit(call, 2, Unit::Bytes, "bytes/s")?;
     submit_change(VolumeChange::Limit {
-        volume: name(call, 0)?,
+        volume: name_argument(call, 0)?,
         limits: VolumeLimits {
             requests_per_s,
             bytes_per_s,
@@ -272,13 +272,18 @@ pub(super) fn submit(request: VolumeCommand) -> CommandResult {
     Ok(CommandOutcome::wait(
         commands::TIMEOUT,
         async move |mut cx| {
-            cx.wait_until(super::files::is_ready).await;
+            cx.wait_until(super::files::is_storage_ready).await;
             let result = cx.request(|kernel, reply| {
                 let volumes = &mut kernel.get_mut::<Storage>().volumes;
-                volumes.start(reply, Box::new(request))
+                volumes.start_command(reply, Box::new(request))
             });
             let result = result.await?;
-            cx.with(|kernel, report| kernel.get::<Storage>().volumes.report(&result, report));
+            cx.with(|kernel, report| {
+                kernel
+                    .get::<Storage>()
+                    .volumes
+                    .report_command(&result, report)
+            });
             Ok(())
         },
     ))
@@ -291,15 +296,15 @@ pub(super) fn not_a_size(word: &str) -> Failure {
     ))
 }
 
-pub(super) fn name(call: &Call, index: usize) -> Result<VolumeName, Failure> {
+pub(super) fn name_argument(call: &Call, index: usize) -> Result<VolumeName, Failure> {
     let word = call.text(index).unwrap_or_default();
-    match is_name(word) {
+    match is_valid_name(word) {
         true => Ok(VolumeName::truncated(word)),
         false => Err(VolumeError::BadName.into()),
     }
 }
 
-pub(super) fn bytes(word: &str) -> Option<u64> {
+pub(super) fn parse_size(word: &str) -> Option<u64> {
     to_integer(Quantity::parse(word, Unit::Bytes)?)
 }
 

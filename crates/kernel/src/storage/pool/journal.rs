@@ -10,7 +10,7 @@ use rayos_base::limits::DISKS_MAX;
 use rayos_base::time::Instant;
 use rayos_block::IoMemory;
 use rayos_block::retry::DiskBackoff;
-use rayos_partition::{DiskLayout, setup};
+use rayos_partition::{DiskLayout, log_setup};
 use rayos_volumes::limits::{VOLUME_SNAPSHOTS_MAX, VOLUMES_MAX};
 use rayos_volumes::{
     Journal, JournalError, Lsn, MemberLocation, PoolRow, RowError, VolumeName, VolumeTable,
@@ -19,7 +19,7 @@ use rayos_wal::{Log, LogArea, LogState};
 
 impl DiskPool {
     /// Returns the logs that receive the pool's records, each with its disk number.
-    fn joined(&mut self) -> impl Iterator<Item = (usize, &mut Log, &mut Joined)> {
+    fn joined(&mut self) -> impl Iterator<Item = (usize, &mut Log, &mut JournalMembership)> {
         let copies = self.copies.iter_mut().enumerate();
         copies.filter_map(|(disk, copy)| {
             let JournalCopy { log, state, .. } = copy.as_mut()?;
@@ -138,7 +138,7 @@ impl Journal for DiskPool {
     }
 }
 
-pub struct JournalCopy {
+pub(super) struct JournalCopy {
     pub layout: DiskLayout,
     /// The log, or `None` if it could not be opened for lack of memory or space.
     pub log: Option<Box<Log>>,
@@ -147,11 +147,11 @@ pub struct JournalCopy {
     pub retry: DiskBackoff,
 }
 
-pub enum JournalCopyState {
+pub(super) enum JournalCopyState {
     /// The log is open. It may still be recovering, have recovered, or be damaged.
     Open(JournalReplay),
     /// The log has joined the pool and receives its records.
-    Joined(Joined),
+    Joined(JournalMembership),
     /// The disk is gone, but requests are still in flight.
     Closing,
     /// Waiting to be reopened.
@@ -159,7 +159,7 @@ pub enum JournalCopyState {
 }
 
 /// State built from the recovered records.
-pub struct JournalReplay {
+pub(super) struct JournalReplay {
     /// The replayed volume table. It is moved out when the pool is mounted.
     pub table: Option<Box<VolumeTable>>,
     pub pool: Option<PoolRow>,
@@ -170,7 +170,7 @@ pub struct JournalReplay {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Joined {
+pub(super) struct JournalMembership {
     pub member: usize,
     /// The offset from the pool's LSNs to this log's (wrapping). `None` until the volume table is first written here.
     pub offset: Option<u64>,
@@ -189,7 +189,7 @@ impl JournalReplay {
         }
     }
 
-    pub fn replay(&mut self, record: &[u8]) {
+    pub(super) fn replay(&mut self, record: &[u8]) {
         let Some(table) = self.table.as_mut().filter(|_| self.error.is_none()) else {
             return;
         };
@@ -199,7 +199,7 @@ impl JournalReplay {
     }
 
     /// Notes which volumes `record` changed. The record is readable, but is lost because it follows a damaged one.
-    pub fn record_loss(&mut self, record: &[u8]) {
+    pub(super) fn record_loss(&mut self, record: &[u8]) {
         let (Some(table), lost) = (&self.table, &mut self.lost) else {
             return;
         };
@@ -213,8 +213,8 @@ impl JournalReplay {
 
 impl JournalCopy {
     #[inline(never)]
-    pub fn open(layout: DiskLayout, retry: DiskBackoff, memory: &mut dyn IoMemory) -> Self {
-        let log = Log::open(&setup(&layout, &LogArea::VOLUMES), memory);
+    pub(super) fn open(layout: DiskLayout, retry: DiskBackoff, memory: &mut dyn IoMemory) -> Self {
+        let log = Log::open(&log_setup(&layout, &LogArea::VOLUMES), memory);
         let log = log.ok().map(Box::new);
         let state = match log {
             Some(_) => JournalCopyState::Open(JournalReplay::new()),
@@ -229,14 +229,14 @@ impl JournalCopy {
     }
 
     /// The log and its replayed state, once recovery is complete.
-    pub fn recovered(&self) -> Option<(&Log, &JournalReplay)> {
+    pub(super) fn recovered(&self) -> Option<(&Log, &JournalReplay)> {
         match (&self.state, self.log.as_deref()?) {
             (JournalCopyState::Open(replay), log) if log.is_open() => Some((log, replay)),
             _ => None,
         }
     }
 
-    pub fn is_recovering(&self) -> bool {
+    pub(super) fn is_recovering(&self) -> bool {
         match (&self.state, &self.log) {
             (JournalCopyState::Open(_), Some(log)) => {
                 matches!(log.view().state, LogState::Recovering)
@@ -246,7 +246,7 @@ impl JournalCopy {
         }
     }
 
-    pub const fn joined(&self) -> Option<&Joined> {
+    pub(super) const fn joined(&self) -> Option<&JournalMembership> {
         match &self.state {
             JournalCopyState::Joined(joined) => Some(joined),
             _ => None,
@@ -254,7 +254,7 @@ impl JournalCopy {
     }
 
     /// The disk's location as a pool member.
-    pub fn location(&self) -> Option<MemberLocation> {
+    pub(super) fn location(&self) -> Option<MemberLocation> {
         Some(MemberLocation {
             region: self.layout.pool,
             journal: self.log.as_ref()?.identity(),
@@ -262,8 +262,8 @@ impl JournalCopy {
     }
 
     /// Starts appending the pool's records to this log.
-    pub fn join(&mut self, member: usize, offset: Option<u64>) {
-        self.state = JournalCopyState::Joined(Joined {
+    pub(super) fn join(&mut self, member: usize, offset: Option<u64>) {
+        self.state = JournalCopyState::Joined(JournalMembership {
             member,
             offset,
             is_behind: false,
@@ -271,7 +271,7 @@ impl JournalCopy {
     }
 
     /// Reopens a failed log if a retry is due.
-    pub fn maybe_reopen(&mut self, now: Instant) {
+    pub(super) fn maybe_reopen(&mut self, now: Instant) {
         if let (JournalCopyState::Failed, Some(log)) = (&self.state, &mut self.log)
             && log.may_reopen()
             && self.retry.is_due(now)
@@ -283,11 +283,11 @@ impl JournalCopy {
     }
 
     /// Whether it is time to retry a failed open.
-    pub fn should_retry_open(&mut self, now: Instant) -> bool {
+    pub(super) fn should_retry_open(&mut self, now: Instant) -> bool {
         self.log.is_none() && self.retry.is_due(now)
     }
 
-    pub fn next_deadline(&self) -> Option<Instant> {
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
         match (&self.state, &self.log) {
             (JournalCopyState::Closing, _) => None,
             // No timer is needed: either I/O is still in flight, or the error is permanent.
@@ -304,7 +304,7 @@ mod tests {
     use super::*;
     use rayos_base::buffer::Buffer;
     use rayos_base::time::Duration;
-    use rayos_block::rig::Rig;
+    use rayos_block::rig::RamDisks;
 
     const SECTORS: u64 = 24 << 11;
 
@@ -331,7 +331,7 @@ mod tests {
     #[test]
     fn a_failed_log_is_reopened_by_its_timer() {
         let layout = DiskLayout::plan(0, SECTORS).expect("it is large enough");
-        let mut rig = Rig::new(&[SECTORS]);
+        let mut rig = RamDisks::new(&[SECTORS]);
         rig.bad_sectors = (0..SECTORS).collect();
         let mut copy = JournalCopy::open(layout, DiskBackoff::default(), &mut rig);
         let now = Instant::from_nanos(1);

@@ -15,13 +15,13 @@ mod journal;
 use super::buffer_pool::DmaBufferPool;
 use super::system_disk::{accept_loss_message, log_events};
 use alloc::vec::Vec;
-use journal::{Joined, JournalCopy, JournalCopyState};
+use journal::{JournalCopy, JournalCopyState, JournalMembership};
 use rayos_base::limits::DISKS_MAX;
 use rayos_base::log::LogFn;
 use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
 use rayos_block::retry::DiskBackoff;
-use rayos_block::{IoDone, IoMemory, SubmitIo};
+use rayos_block::{IoCompletion, IoMemory, SubmitIo};
 use rayos_partition::{DiskLayouts, DiskState};
 use rayos_volumes::limits::{VOLUME_RECORD_BYTES, VOLUME_REPLICAS_MAX};
 use rayos_volumes::{MemberLocations, PoolFailure, PoolRow, VolumeName, Volumes};
@@ -105,7 +105,7 @@ impl DiskPool {
     }
 
     /// Submits the records that were just appended, so that they do not wait for the next tick.
-    pub fn send(&mut self, now: Instant, io: &mut dyn SubmitIo) {
+    pub fn submit_appended(&mut self, now: Instant, io: &mut dyn SubmitIo) {
         (0..DISKS_MAX).for_each(|disk| self.step_log(disk, now, io));
     }
 
@@ -145,7 +145,7 @@ impl DiskPool {
         }
     }
 
-    pub fn on_done(&mut self, now: Instant, done: IoDone) {
+    pub fn on_done(&mut self, now: Instant, done: IoCompletion) {
         let disk = LogId::of_tag(done.request.tag.number).disk();
         let copy = disk.and_then(|disk| self.copies.get_mut(disk)?.as_mut());
         if let Some(log) = copy.and_then(|copy| copy.log.as_mut()) {
@@ -231,7 +231,7 @@ impl DiskPool {
         new_id: u64,
         memory: &mut dyn IoMemory,
     ) {
-        self.decision = choose(&self.entries(), self.allow_degraded);
+        self.decision = decide_mount(&self.entries(), self.allow_degraded);
         let (source, members, stale) = match self.decision {
             MountDecision::Mount {
                 source,
@@ -287,7 +287,7 @@ impl DiskPool {
             let is_member = |pool: &rayos_volumes::PoolRow, journal| pool.disks.contains(&journal);
             let Some(location) = self.copies[disk].as_ref().and_then(|copy| {
                 let (log, replay) = copy.recovered()?;
-                let (own, pool) = (replay.pool.as_ref()?, volumes.pool()?);
+                let (own, pool) = (replay.pool.as_ref()?, volumes.pool_row()?);
                 let is_ours = own.id == pool.id && is_member(pool, log.identity());
                 // The disks have diverged (split brain) if each member is marked as stale by either the returning disk
                 // or the mounted pool.
@@ -315,7 +315,7 @@ impl DiskPool {
     }
 
     /// Adds a disk as a member.
-    pub fn join(&mut self, disk: usize, volumes: &mut Volumes) -> Result<(), &'static str> {
+    pub fn add_disk(&mut self, disk: usize, volumes: &mut Volumes) -> Result<(), &'static str> {
         let copy = self.copies.get_mut(disk).and_then(Option::as_mut);
         let copy = copy.ok_or("the disk is not formatted; see storage format")?;
         if copy.joined().is_some() {
@@ -327,7 +327,7 @@ impl DiskPool {
         if replay.pool.is_some() || replay.error.is_some() {
             return Err("the disk has its own pool; format it again with storage format");
         }
-        let (pool, journal) = (volumes.pool(), log.identity());
+        let (pool, journal) = (volumes.pool_row(), log.identity());
         if pool.is_some_and(|pool| pool.disks.contains(&journal)) {
             return Err(
                 "the disk is a copy of one in the pool; format it again with storage format",
@@ -341,7 +341,7 @@ impl DiskPool {
         Ok(())
     }
 
-    fn all_joined(&self) -> impl Iterator<Item = (&Log, &Joined)> {
+    fn all_joined(&self) -> impl Iterator<Item = (&Log, &JournalMembership)> {
         let copies = self.copies.iter().flatten();
         copies.filter_map(|copy| copy.log.as_deref().zip(copy.joined()))
     }
@@ -376,7 +376,7 @@ impl DiskPool {
     }
 
     /// The last mount decision, which explains why the pool is not mounted.
-    pub const fn decision(&self) -> MountDecision {
+    pub const fn mount_decision(&self) -> MountDecision {
         self.decision
     }
 
@@ -403,14 +403,14 @@ const fn member_mask(members: u8) -> u8 {
 
 /// The state replayed from one disk's journal.
 #[derive(Clone, Debug)]
-pub struct JournalSummary {
+pub(crate) struct JournalSummary {
     /// The id assigned to the journal at creation.
     pub journal: u64,
     pub generation: u64,
     pub pool: PoolRow,
 }
 
-pub type JournalSummaries = [Option<JournalSummary>; DISKS_MAX];
+pub(crate) type JournalSummaries = [Option<JournalSummary>; DISKS_MAX];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MountDecision {
@@ -433,7 +433,7 @@ pub enum MountDecision {
 }
 
 /// Decides whether and how to mount the pool. With `allow_degraded`, disks may be missing.
-pub fn choose(entries: &JournalSummaries, allow_degraded: bool) -> MountDecision {
+pub(crate) fn decide_mount(entries: &JournalSummaries, allow_degraded: bool) -> MountDecision {
     let Some(first) = entries.iter().flatten().next() else {
         return MountDecision::NoPool;
     };
@@ -513,7 +513,7 @@ mod tests {
         for (slot, entry) in entries.iter_mut().zip(list) {
             *slot = Some(entry.clone());
         }
-        choose(&entries, allow_degraded)
+        decide_mount(&entries, allow_degraded)
     }
 
     fn mount(source: usize, members: &[Option<usize>], stale: u8) -> MountDecision {

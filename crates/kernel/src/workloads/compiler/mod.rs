@@ -5,7 +5,7 @@
 use crate::storage::Storage;
 use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry, TaskContext};
 use crate::workloads::containers::program::{ProgramError, install_compiler, trust};
-use crate::workloads::containers::{LOAD_TIMEOUT, finish_file};
+use crate::workloads::containers::{LOAD_TIMEOUT, run_file_task};
 use alloc::boxed::Box;
 use alloc::format;
 use rayos_base::digest::Digest;
@@ -16,7 +16,7 @@ use rayos_base::oneshot::Receiver;
 use rayos_base::time::{Duration, Instant};
 use rayos_fat::files::{FileAction, FileTask};
 
-pub const ENTRY: SubsystemEntry = SubsystemEntry {
+pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Storage"],
     ..SubsystemEntry::of(|cx| Box::new(Compiler::new(cx)))
 };
@@ -30,7 +30,7 @@ const LOAD_ESTIMATE: Duration = Duration::from_millis(200);
 const DISK_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-pub struct Compiler {
+pub(crate) struct Compiler {
     /// The trusted digest of the compiler; `None` once the loading task has started.
     trusted: Option<Digest>,
     task: Option<Receiver<Result<(), Failure>>>,
@@ -46,7 +46,7 @@ impl Compiler {
     }
 
     /// Whether loading has finished, with or without a compiler.
-    pub fn is_done(&self) -> bool {
+    pub(crate) fn is_done(&self) -> bool {
         self.trusted.is_none() && self.task.as_ref().is_none_or(Receiver::is_ready)
     }
 }
@@ -58,7 +58,7 @@ async fn load(cx: &mut TaskContext, trusted: Digest) -> Result<(), ProgramError>
         FileTask::read(files, FILE, FileAction::Send, FILE_BYTES_MAX)
     };
     let file = cx.retry(RETRY_INTERVAL, deadline, open).await?;
-    let bytes = finish_file(cx, file).await?;
+    let bytes = run_file_task(cx, file).await?;
     let install = move || install_compiler(&bytes, &trusted);
     let installed =
         cx.with(|kernel, _| kernel.start_job(JobOptions::long(LOAD_ESTIMATE), install))?;

@@ -3,7 +3,9 @@
 //! Invariant: if a service fails to come up, the containers that were stopped for the file are brought back.
 
 use super::Containers;
-use super::commands::{create, halt, resolve, start_container, wait_until_ended};
+use super::commands::{
+    resolve_image, run_container, start_container, stop_container, wait_until_ended,
+};
 use super::compose::{self, Dependencies, DependencyCondition};
 use super::container::{Container, State};
 use super::images::{command_task, remove_if_unused, wait_until_persisted};
@@ -22,7 +24,7 @@ use rayos_base::time::{Duration, Instant};
 /// How long a service may take to pass its probes.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub const COMMANDS: CommandTable = &[extend_command(
+pub(super) const COMMANDS: CommandTable = &[extend_command(
     "containers",
     actions! {
         "apply" [required("FILE", ArgumentKind::File)]
@@ -41,11 +43,11 @@ struct Update {
     added: Vec<ContainerSettings>,
 }
 
-pub fn apply(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
+pub(super) fn apply(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let path: Box<str> = call.text(0).unwrap_or_default().into();
     let subject = call.subject;
     command_task(async move |mut cx| {
-        let bytes = files::read_whole(&mut cx, &path, compose::FILE_BYTES_MAX).await?;
+        let bytes = files::read_file(&mut cx, &path, compose::FILE_BYTES_MAX).await?;
         let with_path = |why: &str| Failure::new(format_args!("{path}: {why}"));
         let text = String::from_utf8(bytes).map_err(|_| with_path("not a text file"))?;
         if compose::is_for_cluster(&text) {
@@ -57,7 +59,7 @@ pub fn apply(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResul
         for (service, _) in &mut services {
             service.project = Some(project.clone());
             cx.with(|kernel, _| check_service(kernel.get(), service))?;
-            resolve(&mut cx, subject, service).await?;
+            resolve_image(&mut cx, subject, service).await?;
         }
         let mut update = cx.with(|kernel, _| Update::new(kernel.get(), &project, services));
         let mut failures = update.perform(&mut cx).await;
@@ -216,7 +218,7 @@ fn add(cx: &mut TaskContext, settings: &ContainerSettings, state: State) -> Resu
 
 /// Stops and removes a container, but leaves its program on disk.
 async fn remove(cx: &mut TaskContext, name: &str) {
-    halt(cx, name).await;
+    stop_container(cx, name).await;
     // Ignore the error, because the container may never have been added.
     let _ = cx.with(|kernel, _| kernel.get_mut::<Containers>().table.remove(name));
 }
@@ -230,7 +232,7 @@ async fn wait_for(
         Some(container) => container.outcome(kernel.now(), condition),
         None => Some(Err("its container is gone".into())),
     };
-    cx.poll(check).await
+    cx.poll_each_tick(check).await
 }
 
 impl Container {
@@ -239,7 +241,7 @@ impl Container {
         match self.state {
             State::Starting | State::Stopping => None,
             State::Running if condition == DependencyCondition::Completed => None,
-            State::Running if self.probes.is_ready() => self.has_come_up().then_some(Ok(())),
+            State::Running if self.probes.is_ready() => self.is_initialised().then_some(Ok(())),
             State::Running => (now.since(self.started) >= READY_TIMEOUT)
                 .then(|| Err("its probes did not pass within a minute".into())),
             State::Created | State::Paused => Some(Err("it is not running".into())),
@@ -282,7 +284,7 @@ fn exec(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
     let settings = settings.for_exec(name, arguments.iter().copied().map(String::from).collect());
     command_task(async move |mut cx| {
         let name = settings.name.clone();
-        create(&mut cx, settings).await?;
+        run_container(&mut cx, settings).await?;
         wait_until_ended(&mut cx, &name).await;
         let (state, exit_reason) = cx.with(|kernel, report| {
             let containers = kernel.get_mut::<Containers>();

@@ -51,7 +51,7 @@ pub struct ContainerBehaviour<'a> {
 
 impl Container {
     /// Reports a slice's suspicious actions. Returns how long the program must pause to stay within `cpu_cap`.
-    pub(super) fn watch_slice(
+    pub(super) fn inspect_slice(
         &mut self,
         now: Instant,
         slice: &mut SliceResult,
@@ -89,7 +89,7 @@ impl Container {
         Duration::from_nanos(self.behaviour.cpu_cap.map_or(0, pause))
     }
 
-    pub(super) fn watch_uploads(&mut self, now: Instant, evidence: &mut EvidenceQueue) {
+    pub(super) fn report_mining(&mut self, now: Instant, evidence: &mut EvidenceQueue) {
         if core::mem::take(&mut self.links.meter.uploads.is_mining) {
             let suspect = Suspect::Container(self.settings.name.clone());
             evidence.push(now, suspect, SuspectAction::MiningProtocol);

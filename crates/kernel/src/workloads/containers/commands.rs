@@ -19,7 +19,7 @@ use rayos_base::subject::Subject;
 
 const NAME: Argument = required("NAME", ArgumentKind::Text);
 
-pub const COMMANDS: CommandTable = &[command(
+pub(super) const COMMANDS: CommandTable = &[command(
     Group::Workloads,
     "containers",
     "run WebAssembly programs",
@@ -61,7 +61,7 @@ fn offer(arguments: &[&str], offer: &mut dyn FnMut(&'static str)) {
     }
 }
 
-pub fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+pub(super) fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = columns![
         name image state engine for_ns busy_ns memory_bytes restarts ports ending
     ];
@@ -87,7 +87,7 @@ pub fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
 }
 
 /// Whether the argument names a program file rather than an image.
-pub fn is_file(argument: &str) -> bool {
+pub(super) fn is_program_file(argument: &str) -> bool {
     [".wasm", ".native"]
         .iter()
         .any(|end| argument.ends_with(end))
@@ -99,12 +99,12 @@ fn new_container(call: &Call, is_started: bool) -> CommandResult {
         .ok_or("missing IMAGE; every option but -d takes a value")?;
     let mut settings = ContainerSettings::parse(image, &arguments)?;
     command_task(async move |mut cx| {
-        cx.wait_until(files::is_ready).await;
+        cx.wait_until(files::is_storage_ready).await;
         cx.with(|kernel, _| kernel.get::<Containers>().table.check_name(&settings))?;
-        resolve(&mut cx, subject, &mut settings).await?;
+        resolve_image(&mut cx, subject, &mut settings).await?;
         let name = settings.name.clone();
         if is_started {
-            create(&mut cx, settings).await?;
+            run_container(&mut cx, settings).await?;
             cx.print_line(format_args!("started {name}"));
             return Ok(());
         }
@@ -119,7 +119,7 @@ fn new_container(call: &Call, is_started: bool) -> CommandResult {
 }
 
 /// Looks up or imports the image that `settings` names, and stores its canonical name and digest in `settings`.
-pub async fn resolve(
+pub(crate) async fn resolve_image(
     cx: &mut TaskContext,
     subject: Subject,
     settings: &mut ContainerSettings,
@@ -140,23 +140,26 @@ async fn image_of(
     if let Some(image) = known {
         return Ok(image);
     }
-    if !is_file(argument) {
+    if !is_program_file(argument) {
         let reference = ImageReference::parse(argument).ok_or(Containers::NO_IMAGE)?;
         let download = ImageDownload {
             subject,
-            name: images::name_of(&reference.name)?,
+            name: images::canonical_name(&reference.name)?,
             headers: String::new(),
             login: None,
         };
         return download.pull(cx, &reference).await;
     }
-    let bytes = images::read(cx, argument).await?;
+    let bytes = images::read_program(cx, argument).await?;
     let name = parse_name(stem(argument)).or_else(|| parse_name(container));
     images::store_image(cx, name.ok_or(Containers::NO_IMAGE)?, bytes, None).await
 }
 
 /// Runs a program in a new container.
-pub async fn create(cx: &mut TaskContext, settings: ContainerSettings) -> Result<(), Failure> {
+pub(super) async fn run_container(
+    cx: &mut TaskContext,
+    settings: ContainerSettings,
+) -> Result<(), Failure> {
     let started = cx.request(|kernel, reply| {
         let now = kernel.now();
         kernel
@@ -206,7 +209,7 @@ fn inspect(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
 
 /// A change to a container's life cycle.
 #[derive(Clone, Copy)]
-pub enum Operation {
+pub(super) enum Operation {
     Start,
     Stop,
     Restart,
@@ -220,17 +223,19 @@ impl Operation {
     }
 
     /// Applies the operation to each container in turn, until it fails for one.
-    pub fn run_on(self, names: Vec<String>) -> CommandResult {
+    pub(super) fn run_on(self, names: Vec<String>) -> CommandResult {
         command_task(async move |mut cx| {
             for name in &names {
                 if matches!(self, Self::Stop | Self::Restart | Self::StopAndRemove) {
-                    halt(&mut cx, name).await;
+                    stop_container(&mut cx, name).await;
                 }
                 let (result, verb) = match self {
                     Self::Start => (start_container(&mut cx, name).await, "started"),
                     Self::Restart => (start_container(&mut cx, name).await, "restarted"),
                     Self::Stop => (Ok(()), "stopped"),
-                    Self::Remove | Self::StopAndRemove => (discard(&mut cx, name).await, "removed"),
+                    Self::Remove | Self::StopAndRemove => {
+                        (remove_container(&mut cx, name).await, "removed")
+                    }
                 };
                 result?;
                 cx.print_line(format_args!("{verb} {name}"));
@@ -241,7 +246,7 @@ impl Operation {
 }
 
 /// Starts an existing container.
-pub async fn start_container(cx: &mut TaskContext, name: &str) -> Result<(), Failure> {
+pub(super) async fn start_container(cx: &mut TaskContext, name: &str) -> Result<(), Failure> {
     let started = cx.request(|kernel, reply| {
         let now = kernel.now();
         let containers = kernel.get_mut::<Containers>();
@@ -262,7 +267,7 @@ fn stop(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
 }
 
 /// Stops a container if it runs.
-pub async fn halt(cx: &mut TaskContext, name: &str) {
+pub(super) async fn stop_container(cx: &mut TaskContext, name: &str) {
     cx.with(|kernel, _| {
         let now = kernel.now();
         // Ignore the error, because the container may have ended already.
@@ -276,8 +281,8 @@ pub async fn halt(cx: &mut TaskContext, name: &str) {
 }
 
 /// Waits until the program has ended and that state is persisted.
-pub async fn wait_until_ended(cx: &mut TaskContext, name: &str) {
-    cx.poll(|it| it.get::<Containers>().table.has_ended(name).then_some(()))
+pub(super) async fn wait_until_ended(cx: &mut TaskContext, name: &str) {
+    cx.poll_each_tick(|it| it.get::<Containers>().table.has_ended(name).then_some(()))
         .await;
     wait_until_persisted(cx).await;
 }
@@ -318,7 +323,7 @@ fn resume(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRe
 }
 
 /// Removes a container that is not running, and its program if nothing else refers to it.
-pub async fn discard(cx: &mut TaskContext, name: &str) -> Result<(), Failure> {
+pub(super) async fn remove_container(cx: &mut TaskContext, name: &str) -> Result<(), Failure> {
     let digest = cx.with(|kernel, _| {
         let containers = kernel.get_mut::<Containers>();
         let digest = containers.table.find(name)?.settings.digest;

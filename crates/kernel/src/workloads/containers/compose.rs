@@ -118,7 +118,7 @@ pub fn is_for_cluster(text: &str) -> bool {
 }
 
 /// Parses services for the cluster, in file order.
-pub fn parse_deployed(text: &str) -> Result<Vec<(ContainerSettings, DeployOptions)>, String> {
+pub fn parse_for_cluster(text: &str) -> Result<Vec<(ContainerSettings, DeployOptions)>, String> {
     let deployed = |it: Service| match it.dependencies.is_empty() {
         true => it.settings(),
         false => Err(format!(

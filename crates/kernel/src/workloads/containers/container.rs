@@ -4,7 +4,7 @@
 
 use super::behaviour::BehaviourCounters;
 use super::links::Links;
-use super::network::Outgoing;
+use super::network::OutgoingState;
 use super::probe::{ProbeResult, Probes};
 use super::program::{Instance, Program, ProgramError, SliceOutcome};
 use super::settings::{ContainerSettings, RestartPolicy};
@@ -80,7 +80,7 @@ pub enum InstanceSlot {
 }
 
 /// The channel on which a caller learns whether its program has started.
-pub type StartSender = Sender<Result<(), ProgramError>>;
+pub(crate) type StartSender = Sender<Result<(), ProgramError>>;
 
 #[derive(Default)]
 pub struct Container {
@@ -123,7 +123,7 @@ pub struct Container {
     pub probes: Probes,
     /// Where to send the result, if this container is an exec probe.
     pub prober: Option<Sender<ProbeResult>>,
-    pub outgoing: Outgoing,
+    pub outgoing: OutgoingState,
     pub checked: Option<RightsSnapshot>,
     /// The pod's own tenant, leased at the first start.
     pub lease: Option<TenantLease>,
@@ -254,7 +254,7 @@ impl Container {
     }
 
     /// Moves a due restart to `Starting`. Returns whether the program can start now.
-    pub fn take_start(&mut self, now: Instant) -> bool {
+    pub fn prepare_start(&mut self, now: Instant) -> bool {
         let is_due = self.due.is_some_and(|due| due <= now);
         match self.state {
             State::Restarting if is_due => {
@@ -268,7 +268,7 @@ impl Container {
     }
 
     /// Completes a start with the new instance or the error.
-    pub fn begin(&mut self, now: Instant, instance: Result<Box<Instance>, ProgramError>) {
+    pub fn finish_start(&mut self, now: Instant, instance: Result<Box<Instance>, ProgramError>) {
         let starter = self.starter.take();
         let result = match instance {
             Ok(instance) => {
@@ -276,7 +276,7 @@ impl Container {
                 (self.state, self.started, self.due) = (State::Running, now, Some(now));
                 (self.has_run, self.lacks_volume) = (true, false);
                 self.probes = Probes::new(now, &self.settings.probes);
-                self.outgoing = Outgoing::default();
+                self.outgoing = OutgoingState::default();
                 self.apply_bandwidth();
                 Ok(())
             }
@@ -298,7 +298,7 @@ impl Container {
         let settings = &self.settings;
         self.links
             .meter
-            .set(self.tenant(), settings.network_bytes_per_s);
+            .configure(self.tenant(), settings.network_bytes_per_s);
     }
 
     pub fn stop(&mut self, now: Instant) -> Result<(), &'static str> {
@@ -334,12 +334,12 @@ impl Container {
     }
 
     /// Whether the program appears to be CPU-bound.
-    pub fn is_busy(&self) -> bool {
+    pub fn is_cpu_bound(&self) -> bool {
         self.burst >= BURST
     }
 
     /// Whether start-up is over: the program has blocked, or computed for a while.
-    pub fn has_come_up(&self) -> bool {
+    pub fn is_initialised(&self) -> bool {
         self.has_waited || self.burst >= STARTUP_CPU_TIME
     }
 
@@ -348,7 +348,7 @@ impl Container {
     }
 
     /// Takes the instance if its next slice is due.
-    pub fn take_due(&mut self, now: Instant) -> Option<Box<Instance>> {
+    pub fn take_due_instance(&mut self, now: Instant) -> Option<Box<Instance>> {
         let is_due =
             self.state == State::Running && self.next_slice().is_some_and(|due| due <= now);
         match core::mem::replace(&mut self.instance, InstanceSlot::Empty) {
@@ -428,7 +428,7 @@ impl StdoutBuffer {
     }
 
     /// Offset at which the last `lines` lines start.
-    pub fn start_of_last(&self, lines: usize) -> u64 {
+    pub fn tail_offset(&self, lines: usize) -> u64 {
         let backwards = self.bytes.iter().rev().enumerate();
         let mut ends = backwards.filter(|(back, byte)| *back == 0 || **byte == b'\n');
         ends.nth(lines)

@@ -21,21 +21,21 @@ use rayos_tpm::client::TpmError;
 use sha2::Sha256;
 
 #[derive(Clone, Copy)]
-pub struct DiskKey(Digest);
+pub(super) struct DiskKey(Digest);
 
 impl DiskKey {
     /// Whether the key is all zeros. An earlier version stored such a key in the TPM when it had no entropy.
-    pub fn is_zero(self) -> bool {
+    pub(super) fn is_zero(self) -> bool {
         self.0 == [0; DIGEST_BYTES]
     }
 
     /// Derives a key for one purpose, as the HMAC of `purpose`.
-    pub fn derive(self, purpose: &[u8]) -> Self {
+    pub(super) fn derive(self, purpose: &[u8]) -> Self {
         Self(Hkdf::<Sha256>::extract(Some(&self.0), purpose).0.into())
     }
 
     /// Encrypts a value. Each value has its own key, so no nonce is needed.
-    pub fn encrypt(self, value: &[u8]) -> Vec<u8> {
+    pub(super) fn encrypt(self, value: &[u8]) -> Vec<u8> {
         let salt = self.derive(b"salt").derive(value).0;
         let mut sealed = [&salt, value].concat();
         let tag = cipher::seal(&self.derive(&salt).0, 0, &[], &mut sealed[DIGEST_BYTES..]);
@@ -43,18 +43,18 @@ impl DiskKey {
         sealed
     }
 
-    pub fn decrypt(self, sealed: &[u8]) -> Option<Vec<u8>> {
+    pub(super) fn decrypt(self, sealed: &[u8]) -> Option<Vec<u8>> {
         let (salt, rest) = sealed.split_at_checked(DIGEST_BYTES)?;
         cipher::open(&self.derive(salt).0, 0, &[], &mut rest.to_vec()).map(Vec::from)
     }
 
     /// The tag appended to data with this digest, to prove that this node wrote it.
-    pub fn tag(self, digest: &Digest) -> [u8; cipher::TAG_BYTES] {
+    pub(super) fn tag(self, digest: &Digest) -> [u8; cipher::TAG_BYTES] {
         cipher::seal(&self.derive(digest).0, 0, &[], &mut [])
     }
 
     /// Returns the bytes before the tag, if the tag is valid.
-    pub fn verify(self, file: &[u8]) -> Option<Hashed<'_>> {
+    pub(super) fn verify(self, file: &[u8]) -> Option<Hashed<'_>> {
         let (bytes, &(mut tag)) = file.split_last_chunk::<{ cipher::TAG_BYTES }>()?;
         let hashed = Hashed::new(bytes);
         cipher::open(&self.derive(&hashed.digest()).0, 0, &[], &mut tag).map(|_| hashed)
@@ -62,7 +62,7 @@ impl DiskKey {
 }
 
 #[derive(Default)]
-pub enum DiskKeyLookup {
+pub(super) enum DiskKeyLookup {
     #[default]
     Unneeded,
     /// Waiting for TPM detection, or for the TPM to accept a request.
@@ -78,23 +78,23 @@ pub enum DiskKeyLookup {
 }
 
 impl DiskKeyLookup {
-    pub fn begin(&mut self, cx: &mut KernelContext) {
+    pub(super) fn begin(&mut self, cx: &mut KernelContext) {
         if matches!(self, Self::Unneeded) {
             *self = Self::Needed;
             self.step(cx);
         }
     }
 
-    pub const fn is_pending(&self) -> bool {
+    pub(super) const fn is_pending(&self) -> bool {
         matches!(self, Self::Needed | Self::Requested(..))
     }
 
-    pub fn is_due(&self) -> bool {
+    pub(super) fn is_due(&self) -> bool {
         matches!(self, Self::Requested(receiver, _) if receiver.is_ready())
     }
 
     /// Returns the key. Fails if the machine should have one but lacks it, so nothing falls back to plain text.
-    pub fn key(&self) -> Result<Option<DiskKey>, String> {
+    pub(super) fn key(&self) -> Result<Option<DiskKey>, String> {
         match self {
             Self::Done(key) => Ok(*key),
             Self::Refused(error) => Err(format!("no disk key from the TPM: {error}")),
@@ -102,7 +102,7 @@ impl DiskKeyLookup {
         }
     }
 
-    pub fn step(&mut self, cx: &mut KernelContext) {
+    pub(super) fn step(&mut self, cx: &mut KernelContext) {
         *self = match self {
             Self::Needed | Self::Unavailable => Self::locate(cx),
             Self::Requested(receiver, new) => match receiver.try_recv() {
@@ -122,7 +122,7 @@ impl DiskKeyLookup {
         let measured = &cx.get::<Security>().measured;
         match measured.root() {
             RootOfTrust::Unknown => Self::Needed,
-            RootOfTrust::Software(_) if measured.is_lost() => Self::Unavailable,
+            RootOfTrust::Software(_) if measured.has_tpm_failed() => Self::Unavailable,
             RootOfTrust::Software(_) => Self::Done(None),
             RootOfTrust::Tpm => Self::send_request(cx, None),
         }
@@ -152,7 +152,7 @@ impl DiskKeyLookup {
             },
             Some(Err(error)) if error.is_transient() => Self::Unavailable,
             Some(Err(TpmError::NotStored { .. })) if new.is_none() => {
-                let key = DiskKey(cx.seed());
+                let key = DiskKey(cx.random_bytes());
                 Self::send_request(cx, Some(key))
             }
             Some(Err(error)) => {

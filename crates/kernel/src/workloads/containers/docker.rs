@@ -10,10 +10,10 @@ use rayos_base::report::Report;
 use rayos_base::time::Duration;
 
 /// Docker's detach options. They have no effect, because containers always run in the background.
-pub const DETACH: [&str; 2] = ["-d", "--detach"];
+pub(super) const DETACH: [&str; 2] = ["-d", "--detach"];
 const FORCE: [&str; 2] = ["-f", "--force"];
 
-pub const COMMANDS: CommandTable = &[extend_command(
+pub(super) const COMMANDS: CommandTable = &[extend_command(
     "containers",
     actions! {
         "ps" [optional("ALL", ArgumentKind::Keyword(&["-a"]))] "the same as list", READ_ONLY, read_only(list);
@@ -40,7 +40,7 @@ fn remove(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
 }
 
 /// Separates the image from its options. If options precede the image, the arguments after it go to the program.
-pub fn split_image<'a>(arguments: &[&'a str]) -> Option<(&'a str, Vec<&'a str>)> {
+pub(super) fn split_image<'a>(arguments: &[&'a str]) -> Option<(&'a str, Vec<&'a str>)> {
     let mut at = 0;
     while arguments.get(at)?.starts_with('-') {
         let is_whole = arguments[at].contains('=') || DETACH.contains(&arguments[at]);
@@ -55,7 +55,7 @@ pub fn split_image<'a>(arguments: &[&'a str]) -> Option<(&'a str, Vec<&'a str>)>
 }
 
 /// Translates the name of a Docker option.
-pub fn native_name(option: &str) -> &str {
+pub(super) fn native_name(option: &str) -> &str {
     match option {
         "-p" | "--publish" => "--port",
         "-e" => "--env",
@@ -67,7 +67,7 @@ pub fn native_name(option: &str) -> &str {
 }
 
 /// Parses a duration such as `10s` or `1m30s`.
-pub fn parse_go_duration(mut text: &str) -> Option<Duration> {
+pub(super) fn parse_go_duration(mut text: &str) -> Option<Duration> {
     let mut nanos = 0_u64;
     loop {
         let unit = text.find(char::is_alphabetic)?;

@@ -52,7 +52,7 @@ pub struct Footprint {
 
 impl Footprint {
     /// Fails if the module is invalid, or could take more than `budget_bytes`.
-    pub fn of(module: &[u8], budget_bytes: usize) -> Result<Self, String> {
+    pub fn estimate(module: &[u8], budget_bytes: usize) -> Result<Self, String> {
         let mut scan = Scan {
             budget_bytes,
             ..Scan::default()

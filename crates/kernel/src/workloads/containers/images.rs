@@ -24,19 +24,20 @@ use rayos_policy::{Object, Verb};
 /// The timeout of an image command. It is long enough for a large program on a slow disk.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 /// Number of digest bytes shown, which is enough to tell programs apart.
-pub const SHOWN_BYTES: usize = 6;
+pub(super) const SHORT_DIGEST_BYTES: usize = 6;
 const SMALL_BYTES: usize = 64 << 10;
 const IMAGE: Argument = required("IMAGE", ArgumentKind::Text);
 /// The number of the HTTP request that uploaded a file.
-pub const REQUEST: Argument = required("REQUEST", ArgumentKind::Number { min: 0, max: 1_000 });
+pub(super) const UPLOAD_ARGUMENT: Argument =
+    required("REQUEST", ArgumentKind::Number { min: 0, max: 1_000 });
 
-pub const COMMANDS: CommandTable = &[extend_command(
+pub(super) const COMMANDS: CommandTable = &[extend_command(
     "containers",
     actions! {
         "images" [] "list images", READ_ONLY, read_only(list);
         "images remove" [IMAGE] "remove an image that no container uses", ADMINISTER_TO_FILE, change(remove);
         "images prune" [] "remove all images that no container uses", ADMINISTER_TO_FILE, change(prune);
-        "receive" [IMAGE, REQUEST]
+        "receive" [IMAGE, UPLOAD_ARGUMENT]
             "store a program that a client uploads as an image", ADMINISTER_TO_FILE, change(receive);
     },
 )];
@@ -49,10 +50,10 @@ limits! {
 const NAME_BYTES_MAX: usize = 64;
 const DEFAULT_TAG: &str = "latest";
 /// Image directory on the exchange partition.
-pub const FOLDER: &str = "images";
+pub(crate) const FOLDER: &str = "images";
 
 /// A name and tag, such as `hello:1`.
-pub type ImageName = Text<NAME_BYTES_MAX>;
+pub(super) type ImageName = Text<NAME_BYTES_MAX>;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Image {
@@ -62,7 +63,7 @@ pub struct Image {
 }
 
 #[derive(Default)]
-pub struct Images {
+pub(crate) struct Images {
     all: Vec<Image>,
     refused: u64,
     /// Whether there are changes that have not been written to the log.
@@ -70,20 +71,20 @@ pub struct Images {
 }
 
 impl Images {
-    pub const FULL: &str = "too many images; remove one";
+    pub(crate) const FULL: &str = "too many images; remove one";
 
-    pub fn iter(&self) -> impl Iterator<Item = &Image> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Image> {
         self.all.iter()
     }
 
     /// Finds an image by name; the tag is optional.
-    pub fn find(&self, text: &str) -> Option<&Image> {
+    pub(crate) fn find(&self, text: &str) -> Option<&Image> {
         let name = parse_name(text)?;
         self.all.iter().find(|image| image.name == name)
     }
 
     /// Adds an image. If it replaces an image of the same name, returns the old image's digest.
-    pub fn set(&mut self, image: Image) -> Result<Option<Digest>, &'static str> {
+    pub(crate) fn set(&mut self, image: Image) -> Result<Option<Digest>, &'static str> {
         if let Some(old) = self.all.iter_mut().find(|old| old.name == image.name) {
             let old = core::mem::replace(old, image);
             self.is_dirty = true;
@@ -98,23 +99,23 @@ impl Images {
         Ok(None)
     }
 
-    pub fn remove(&mut self, name: &str) -> Option<Image> {
+    pub(crate) fn remove(&mut self, name: &str) -> Option<Image> {
         let index = self.all.iter().position(|image| image.name == *name)?;
         self.is_dirty = true;
         Some(self.all.remove(index))
     }
 
-    pub fn contains(&self, digest: &Digest) -> bool {
+    pub(crate) fn contains(&self, digest: &Digest) -> bool {
         self.all.iter().any(|image| image.digest == *digest)
     }
 
-    pub fn usage(&self) -> rayos_base::metric::Usage {
+    pub(crate) fn usage(&self) -> rayos_base::metric::Usage {
         usage!(IMAGES_MAX, used: self.all.len(), refused: self.refused)
     }
 }
 
 /// Parses `NAME[:TAG]`; the tag defaults to `latest`.
-pub fn parse_name(text: &str) -> Option<ImageName> {
+pub(super) fn parse_name(text: &str) -> Option<ImageName> {
     let (name, tag) = text.split_once(':').unwrap_or((text, DEFAULT_TAG));
     let is_valid = |part: &str, punctuation: &[u8]| {
         let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || punctuation.contains(&byte);
@@ -126,23 +127,23 @@ pub fn parse_name(text: &str) -> Option<ImageName> {
 }
 
 /// The last component of a file or image name, without extension and tag.
-pub fn stem(name: &str) -> &str {
+pub(super) fn stem(name: &str) -> &str {
     let file = name.rsplit('/').next().unwrap_or(name);
     file.split(['.', ':', '?']).next().unwrap_or(file)
 }
 
 /// Path of the program with this digest.
-pub fn path_of(digest: &Digest) -> String {
+pub(crate) fn path_of(digest: &Digest) -> String {
     format!("{FOLDER}/{}.wasm", Hex(digest))
 }
 
 /// Path of the program's cached machine code.
-pub fn code_path_of(digest: &Digest) -> String {
+pub(super) fn code_path_of(digest: &Digest) -> String {
     format!("{FOLDER}/{}.code", Hex(digest))
 }
 
 /// Continues a command as a task that has time to read or write images.
-pub fn command_task(
+pub(crate) fn command_task(
     work: impl AsyncFnOnce(TaskContext) -> Result<(), Failure> + 'static,
 ) -> CommandResult {
     Ok(CommandOutcome::wait(COMMAND_TIMEOUT, work))
@@ -152,7 +153,7 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
     let containers = cx.get::<Containers>();
     let mut table = report.table("images", columns![image digest size_bytes used_by]);
     for image in containers.images.iter() {
-        let digest = Hex(&image.digest[..SHOWN_BYTES]);
+        let digest = Hex(&image.digest[..SHORT_DIGEST_BYTES]);
         let users: Vec<&str> = containers.table.users(image.digest).collect();
         table.row(cells! {
             image.name.as_str(), Value::Format(format_args!("{digest}")), image.size,
@@ -163,7 +164,7 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
 }
 
 /// Parses an image name into its canonical form.
-pub fn name_of(text: &str) -> Result<ImageName, Failure> {
+pub(super) fn canonical_name(text: &str) -> Result<ImageName, Failure> {
     parse_name(text).ok_or_else(|| {
         let text = excerpt(text);
         Failure::malformed(format_args!(
@@ -172,8 +173,8 @@ pub fn name_of(text: &str) -> Result<ImageName, Failure> {
     })
 }
 
-pub fn remove(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let name = name_of(call.text(0).unwrap_or_default())?;
+pub(super) fn remove(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let name = canonical_name(call.text(0).unwrap_or_default())?;
     let containers = cx.get_mut::<Containers>();
     let image = containers.images.find(&name);
     let digest = image.ok_or(Containers::NO_IMAGE)?.digest;
@@ -197,12 +198,12 @@ fn prune(_: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
 
 fn removing(names: Vec<ImageName>) -> CommandResult {
     command_task(async move |mut cx| {
-        remove_all(&mut cx, names).await;
+        remove_images(&mut cx, names).await;
         Ok(())
     })
 }
 
-pub async fn remove_all(cx: &mut TaskContext, names: Vec<ImageName>) {
+pub(super) async fn remove_images(cx: &mut TaskContext, names: Vec<ImageName>) {
     for name in names {
         let removed = cx.with(|kernel, _| kernel.get_mut::<Containers>().images.remove(&name));
         if let Some(image) = removed {
@@ -214,30 +215,30 @@ pub async fn remove_all(cx: &mut TaskContext, names: Vec<ImageName>) {
 }
 
 /// Removes a program's files if no image or container refers to it.
-pub async fn remove_if_unused(cx: &mut TaskContext, digest: Digest) {
+pub(super) async fn remove_if_unused(cx: &mut TaskContext, digest: Digest) {
     let is_needed = cx.with(|kernel, _| {
         let containers = kernel.get::<Containers>();
         containers.images.contains(&digest) || containers.table.users(digest).next().is_some()
     });
     if !is_needed {
         // Ignore errors, because a leftover file only wastes space.
-        let _ = files::perform(cx, &path_of(&digest), FileAction::Remove).await;
-        let _ = files::perform(cx, &code_path_of(&digest), FileAction::Remove).await;
+        let _ = files::run_file_action(cx, &path_of(&digest), FileAction::Remove).await;
+        let _ = files::run_file_action(cx, &code_path_of(&digest), FileAction::Remove).await;
     }
 }
 
 /// Waits until all changes are on disk.
-pub async fn wait_until_persisted(cx: &mut TaskContext) {
+pub(super) async fn wait_until_persisted(cx: &mut TaskContext) {
     cx.wait_until(|kernel| kernel.get::<Containers>().is_persisted(kernel))
         .await;
 }
 
 /// Reads a program file. Fails if the file is too large to validate with the free memory.
-pub async fn read(cx: &mut TaskContext, path: &str) -> Result<Vec<u8>, Failure> {
+pub(super) async fn read_program(cx: &mut TaskContext, path: &str) -> Result<Vec<u8>, Failure> {
     // Validation needs several times the program's size; small programs are always allowed.
     let free = cx.with(|kernel, _| kernel.get::<Containers>().free_bytes(false));
     let max_bytes = PROGRAM_BYTES_MAX.min(free / 4).max(SMALL_BYTES);
-    files::read_whole(cx, path, max_bytes).await
+    files::read_file(cx, path, max_bytes).await
 }
 
 impl Containers {
@@ -256,7 +257,7 @@ impl Containers {
 }
 
 fn receive(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let name = name_of(call.text(0).unwrap_or_default())?;
+    let name = canonical_name(call.text(0).unwrap_or_default())?;
     let bytes = take_upload(call, kernel)
         .ok_or("no program came with the request; use curl -T FILE http://NODE/images/NAME")?;
     command_task(async move |mut cx| {
@@ -267,21 +268,21 @@ fn receive(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandRe
 }
 
 /// Takes the upload whose request number is the command's second argument.
-pub fn take_upload(call: &Call, cx: &mut KernelContext) -> Option<Vec<u8>> {
+pub(super) fn take_upload(call: &Call, cx: &mut KernelContext) -> Option<Vec<u8>> {
     let uploads = &mut cx.get_mut::<Containers>().uploads;
     let request = call.number(1)? as usize;
     let index = uploads.iter().position(|it| it.0 == request)?;
     Some(uploads.swap_remove(index).1)
 }
 
-pub async fn report_stored(cx: &mut TaskContext, image: &Image) {
+pub(super) async fn report_stored(cx: &mut TaskContext, image: &Image) {
     wait_until_persisted(cx).await;
     let digest = Hex(&image.digest);
     cx.print_line(format_args!("stored {} with sha256 {digest}", image.name));
 }
 
 /// Validates a program and stores it on disk under a name.
-pub async fn store_image(
+pub(super) async fn store_image(
     cx: &mut TaskContext,
     name: ImageName,
     bytes: Vec<u8>,
@@ -306,8 +307,8 @@ pub async fn store_image(
     let checked = checked.await?;
     let (digest, bytes) = checked.map_err(|why| Failure::new(format_args!("{name}: {why}")))?;
     // Ignore the error, because the directory may exist already.
-    let _ = files::perform(cx, FOLDER, FileAction::MakeDirectory).await;
-    files::write_whole(cx, &path_of(&digest), &bytes).await?;
+    let _ = files::run_file_action(cx, FOLDER, FileAction::MakeDirectory).await;
+    files::write_file(cx, &path_of(&digest), &bytes).await?;
     let image = Image { name, digest, size };
     let replaced = cx.with(|kernel, _| kernel.get_mut::<Containers>().images.set(image.clone()))?;
     if let Some(old) = replaced {

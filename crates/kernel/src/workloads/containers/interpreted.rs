@@ -13,8 +13,8 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use rayos_base::digest::Digest;
 use rayos_base::heap;
-use rayos_wasi::transit::{self, InstanceState, Transit};
-use rayos_wasi::{EXIT, HostFunction, IMPORTS, MODULE, WasiArguments, WasiContext, WasiStop};
+use rayos_wasi::transit::{self, EngineMigration, InstanceState};
+use rayos_wasi::{HostFunction, IMPORTS, MODULE, PROC_EXIT, WasiArguments, WasiContext, WasiStop};
 use wasmi::errors::{ErrorKind, InstantiationError, LimiterError, TableError};
 use wasmi::{
     Caller, Config, Engine, Error, ExternType, FuncType, Linker, Memory, Module, ResourceLimiter,
@@ -32,7 +32,7 @@ const DEPTH_MAX: usize = 10_000;
 const PAGE_BYTES: u64 = 64 << 10;
 
 #[derive(Clone)]
-pub struct Program {
+pub(super) struct Program {
     linker: Arc<Linker<HostState>>,
     module: Module,
     footprint: Footprint,
@@ -90,13 +90,13 @@ fn config() -> Config {
 }
 
 impl Program {
-    pub fn new(bytes: &[u8], budget_bytes: usize) -> Result<Self, ProgramError> {
+    pub(super) fn new(bytes: &[u8], budget_bytes: usize) -> Result<Self, ProgramError> {
         sections::check(bytes)?;
-        let footprint = Footprint::of(bytes, budget_bytes)?;
+        let footprint = Footprint::estimate(bytes, budget_bytes)?;
         let parse = |engine| Module::new(&engine, bytes).map_err(|error| error.to_string());
         let mut module = parse(engine())?;
         // Translate eagerly, because lazy translation could lengthen a migration's downtime.
-        if module.get_export(transit::STATE).is_some() {
+        if module.get_export(transit::ASYNCIFY_STATE).is_some() {
             drop(module);
             module = parse(Engine::new(
                 config().compilation_mode(wasmi::CompilationMode::Eager),
@@ -217,7 +217,7 @@ fn linker(engine: &Engine) -> Result<Linker<HostState>, Error> {
             'I' => ValType::I64,
             _ => ValType::I32,
         });
-        let result = (import.name != EXIT).then_some(ValType::I32);
+        let result = (import.name != PROC_EXIT).then_some(ValType::I32);
         let kind = FuncType::new(kinds.collect::<Vec<_>>(), result);
         linker.func_new(MODULE, import.name, kind, move |caller, inputs, outputs| {
             call(caller, function, inputs, outputs)
@@ -329,7 +329,7 @@ impl Instance {
                 .insert(linker.instantiate_and_start(&mut *store, module)?);
             store.data_mut().memory = instance.get_memory(&*store, "memory");
         }
-        if self.with_transit(Transit::on_entry)? {
+        if self.with_transit(EngineMigration::on_entry)? {
             self.next = Next::Begin;
             return Ok(None);
         }
@@ -346,7 +346,7 @@ impl Instance {
     /// Runs a migration hook. Returns `false` if there is no migration.
     fn with_transit(
         &mut self,
-        hook: impl FnOnce(&mut Transit, &mut dyn InstanceState) -> Option<bool>,
+        hook: impl FnOnce(&mut EngineMigration, &mut dyn InstanceState) -> Option<bool>,
     ) -> Result<bool, Error> {
         let (Some(instantiated), Some(mut transit)) =
             (self.instantiated, self.wasi_mut().transit.take())

@@ -38,7 +38,7 @@ pub struct Links {
 }
 
 #[derive(Clone, Copy)]
-pub struct Link {
+pub(super) struct Link {
     pub slot: usize,
     pub stream: StreamId,
     /// The server's port.
@@ -92,7 +92,7 @@ impl Links {
             };
             match link.transfer(connection, &mut self.meter, io) {
                 Ok(has_moved) => has_changed |= has_moved,
-                Err(Forbidden) => io.streams.abort(link.stream),
+                Err(TrafficForbidden) => io.streams.abort(link.stream),
             }
             has_changed |= link.sync_state(connection, io.streams);
             if connection.is_over() {
@@ -163,13 +163,13 @@ impl Links {
 
     /// Closes all connections after the program has ended. Pending data is sent if it fits; otherwise the connection is
     /// reset.
-    pub fn end(&mut self, instance: Option<&mut Instance>, streams: &mut dyn Streams) {
+    pub fn close_all(&mut self, instance: Option<&mut Instance>, streams: &mut dyn Streams) {
         let mut connections = instance.map(|it| &mut it.wasi_mut().connections);
         self.has_pipe_activity = !self.pipes.is_empty() || !self.backlog.is_empty();
         self.backlog.clear();
         for (slot, pipe) in self.pipes.drain(..) {
             if let Some(Ok(connection)) = connections.as_mut().map(|it| it.get(slot)) {
-                pipe.close_after(connection);
+                pipe.flush_and_close(connection);
             }
         }
         for Link { slot, stream, .. } in self.streams.drain(..) {
@@ -197,7 +197,7 @@ impl Link {
         connection: &mut WasiConnection,
         meter: &mut TrafficMeter,
         io: &mut LinkIo<'_>,
-    ) -> Result<bool, Forbidden> {
+    ) -> Result<bool, TrafficForbidden> {
         let streams = &mut *io.streams;
         let mut take = |meter: &mut TrafficMeter, wanted, operation: fn(usize) -> Operation| {
             meter.admit_bytes(io.now, io.handlers, self.port, wanted, operation)
@@ -338,7 +338,7 @@ impl Pipe {
     }
 
     /// Closes this end after its program has exited. The last bytes stay readable, even if the pipe is full.
-    pub fn close_after(self, connection: &WasiConnection) {
+    pub fn flush_and_close(self, connection: &WasiConnection) {
         self.own.written.borrow_mut().extend(connection.sent.iter());
     }
 }
@@ -354,10 +354,10 @@ pub struct TrafficMeter {
 }
 
 /// An error meaning that the tenant may not use this connection, even after waiting.
-pub struct Forbidden;
+pub struct TrafficForbidden;
 
 impl TrafficMeter {
-    pub fn set(&mut self, tenant: Tenant, bytes_per_s: Option<u64>) {
+    pub fn configure(&mut self, tenant: Tenant, bytes_per_s: Option<u64>) {
         let bucket = |rate| TokenBucket::new(rate, (rate / BURSTS_PER_S).max(CHUNK_BYTES as u64));
         self.tenant = Some(tenant);
         (self.bucket, self.held_until) = (bytes_per_s.map(bucket), None);
@@ -371,7 +371,7 @@ impl TrafficMeter {
         port: u16,
         wanted: usize,
         operation: fn(usize) -> Operation,
-    ) -> Result<usize, Forbidden> {
+    ) -> Result<usize, TrafficForbidden> {
         let bytes = wanted.min(CHUNK_BYTES);
         if bytes == 0 || self.held_until.is_some() {
             return Ok(0);
@@ -387,7 +387,7 @@ impl TrafficMeter {
             if let Some(bucket) = &mut self.bucket {
                 bucket.refund(bytes as u64);
             }
-            self.held_until = Some(error.ready_at().ok_or(Forbidden)?);
+            self.held_until = Some(error.ready_at().ok_or(TrafficForbidden)?);
             return Ok(0);
         }
         self.bytes += bytes as u64;
@@ -409,7 +409,7 @@ mod tests {
             near.transfer(&mut writer);
             far.transfer(&mut reader);
         }
-        near.close_after(&writer);
+        near.flush_and_close(&writer);
         let mut received = 0;
         while !reader.is_broken {
             far.transfer(&mut reader);

@@ -5,7 +5,7 @@
 use super::ContainerTable;
 use super::container::Container;
 use super::disk_key::{DiskKey, DiskKeyLookup};
-use super::images::{SHOWN_BYTES, code_path_of, path_of};
+use super::images::{SHORT_DIGEST_BYTES, code_path_of, path_of};
 use super::program::{Program, ProgramError};
 use crate::security::Security;
 use crate::storage::Storage;
@@ -23,21 +23,21 @@ use rayos_base::time::{Duration, Instant};
 use rayos_fat::files::{FileAction, FileError, FileTask};
 
 /// Maximum program size; a web server in Go is about 10 MiB.
-pub const PROGRAM_BYTES_MAX: usize = 32 << 20;
+pub(super) const PROGRAM_BYTES_MAX: usize = 32 << 20;
 /// Estimated time to validate a program.
-pub const CHECK_ESTIMATE: Duration = Duration::from_millis(5);
+pub(super) const CHECK_ESTIMATE: Duration = Duration::from_millis(5);
 /// Retry interval while the disk, the file system or all cores are busy.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// A disk that is not ready within this time counts as missing.
 const DISK_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout of a loading task. It is in effect unlimited, because compiling may take very long.
-pub const LOAD_TIMEOUT: Duration = Duration::from_secs(365 * 86_400);
+pub(crate) const LOAD_TIMEOUT: Duration = Duration::from_secs(365 * 86_400);
 
 const CHECK_FAILED: &str = "the program could not be checked";
 
 /// Loads the programs that containers are waiting for, one at a time.
 #[derive(Default)]
-pub struct ProgramLoader(Option<RunningLoad>);
+pub(super) struct ProgramLoader(Option<RunningLoad>);
 
 struct RunningLoad {
     digest: Digest,
@@ -46,12 +46,17 @@ struct RunningLoad {
 }
 
 impl ProgramLoader {
-    pub const fn is_idle(&self) -> bool {
+    pub(super) const fn is_idle(&self) -> bool {
         self.0.is_none()
     }
 
     /// Whether a load has finished or can start. Starting needs the disk key, the compiler and saved networks.
-    pub fn is_due(&self, table: &ContainerTable, key: &DiskKeyLookup, cx: &KernelContext) -> bool {
+    pub(super) fn is_due(
+        &self,
+        table: &ContainerTable,
+        key: &DiskKeyLookup,
+        cx: &KernelContext,
+    ) -> bool {
         if let Some(load) = &self.0 {
             return load.result.is_ready();
         }
@@ -61,7 +66,7 @@ impl ProgramLoader {
             && cx.get::<Compiler>().is_done()
     }
 
-    pub fn step(
+    pub(super) fn step(
         &mut self,
         table: &mut ContainerTable,
         key: &DiskKeyLookup,
@@ -119,7 +124,7 @@ impl ContainerTable {
             }
             match result {
                 Ok(program) => container.program = Some(program.clone()),
-                Err(error) => container.begin(now, Err(error.clone())),
+                Err(error) => container.finish_start(now, Err(error.clone())),
             }
         }
     }
@@ -149,7 +154,7 @@ impl Load {
         }
         let (program, code) = self.read_and_check(cx, None).await??;
         if let Some(file) = code.and_then(|code| self.tag(cx, &program, code))
-            && let Err(why) = files::write_whole(cx, &code_path_of(&self.digest), &file).await
+            && let Err(why) = files::write_file(cx, &code_path_of(&self.digest), &file).await
         {
             self.warn(cx, &why.text);
         }
@@ -165,7 +170,7 @@ impl Load {
         loop {
             let open = |kernel: &mut KernelContext| self.open(kernel, key.is_some());
             let file = cx.retry(RETRY_INTERVAL, self.disk_deadline, open).await?;
-            let bytes = finish_file(cx, file).await?;
+            let bytes = run_file_task(cx, file).await?;
             match cx.with(|kernel, _| self.check(kernel, key, bytes)) {
                 Some(checked) => {
                     return Ok(checked.await.unwrap_or_else(|_| Err(CHECK_FAILED.into())));
@@ -224,7 +229,7 @@ impl Load {
     fn tag(&self, cx: &mut TaskContext, program: &Program, mut code: Vec<u8>) -> Option<Vec<u8>> {
         let text = format_args!(
             "compiled {} to {} bytes",
-            Hex(&self.digest[..SHOWN_BYTES]),
+            Hex(&self.digest[..SHORT_DIGEST_BYTES]),
             code.len()
         );
         cx.with(|kernel, _| kernel.write_log(Level::Info, "compiler", text));
@@ -236,13 +241,19 @@ impl Load {
 
     /// Logs a cache error; the program can run without cached code.
     fn warn(&self, cx: &mut TaskContext, why: &str) {
-        let text = format_args!("kept code of {}: {why}", Hex(&self.digest[..SHOWN_BYTES]));
+        let text = format_args!(
+            "kept code of {}: {why}",
+            Hex(&self.digest[..SHORT_DIGEST_BYTES])
+        );
         cx.with(|kernel, _| kernel.write_log(Level::Warn, "compiler", text));
     }
 }
 
 /// Runs a file operation to its end.
-pub async fn finish_file(cx: &mut TaskContext, mut file: FileTask) -> Result<Vec<u8>, FileError> {
-    cx.poll(|kernel| file.step(&mut kernel.get_mut::<Storage>().files))
+pub(crate) async fn run_file_task(
+    cx: &mut TaskContext,
+    mut file: FileTask,
+) -> Result<Vec<u8>, FileError> {
+    cx.poll_each_tick(|kernel| file.step(&mut kernel.get_mut::<Storage>().files))
         .await
 }

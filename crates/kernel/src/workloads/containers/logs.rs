@@ -10,7 +10,7 @@ use rayos_base::report::Report;
 const CTRL_C: u8 = 0x03;
 const DEFAULT_LINES: usize = 20;
 
-pub const COMMANDS: CommandTable = &[extend_command(
+pub(super) const COMMANDS: CommandTable = &[extend_command(
     "containers",
     actions! {
         "logs" [required("NAME", ArgumentKind::Text), any_number_of("OPTION", ArgumentKind::Text)]
@@ -39,7 +39,7 @@ fn logs(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResu
     if follows {
         return Ok(CommandOutcome::Attach(Box::new(Follower {
             name: container.settings.name.clone(),
-            offset: lines.map_or(0, |lines| output.start_of_last(lines)),
+            offset: lines.map_or(0, |lines| output.tail_offset(lines)),
         })));
     }
     let mut text = report.text("");

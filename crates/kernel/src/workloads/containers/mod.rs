@@ -12,7 +12,7 @@ mod commands;
 #[cfg(target_os = "none")]
 mod compiler;
 pub mod compose;
-pub mod container;
+pub(crate) mod container;
 mod disk_key;
 mod docker;
 mod footprint;
@@ -42,10 +42,10 @@ mod tenants;
 mod throttle;
 mod volumes;
 
-pub(super) use self::commands::resolve;
+pub(super) use self::commands::resolve_image;
 pub(super) use self::container::{Container, State as ContainerState};
 pub(super) use self::images::{FOLDER as IMAGE_FOLDER, command_task, path_of as image_path};
-pub(super) use self::loader::{LOAD_TIMEOUT, finish_file};
+pub(super) use self::loader::{LOAD_TIMEOUT, run_file_task};
 pub use self::secrets::SECRET_BYTES_MAX;
 pub(super) use self::settings::{ContainerSettings, RestartPolicy};
 pub use self::throttle::ProgramUsage;

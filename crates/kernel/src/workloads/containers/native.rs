@@ -23,9 +23,9 @@ use rayos_platform::memory::free_bytes;
 use rayos_platform::memory::instances::stack;
 use rayos_platform::memory::native::{engine, load};
 use rayos_platform::memory::paging::is_compressing;
-use rayos_platform::memory::programs::{is_lost, sync_tlb};
-use rayos_wasi::transit::{self, InstanceState, Transit};
-use rayos_wasi::{EXIT, HostFunction, IMPORTS, MODULE, WasiArguments, WasiContext, WasiStop};
+use rayos_platform::memory::programs::{has_lost_pages, sync_tlb};
+use rayos_wasi::transit::{self, EngineMigration, InstanceState};
+use rayos_wasi::{HostFunction, IMPORTS, MODULE, PROC_EXIT, WasiArguments, WasiContext, WasiStop};
 use spin::{Mutex, Once};
 use wasmtime::{
     AsContextMut, Caller, Engine, Error, FuncType, InstancePre, Linker, Memory, Module,
@@ -234,12 +234,12 @@ fn call(instance_pre: InstancePre<HostState>, host: HostState) -> wasmtime::Resu
     let entry = instance.get_typed_func::<(), ()>(&mut store, "_start")?;
     store.data_mut().instance = Some(instance);
     loop {
-        while with_transit(&mut store, Transit::on_entry)? {
+        while with_transit(&mut store, EngineMigration::on_entry)? {
             store.data().shared.lock().stop = Some(WasiStop::Blocked(None));
             fiber::suspend().map_err(|_| Error::msg("the program was stopped"))?;
         }
         let result = entry.call(&mut store, ());
-        if is_lost(start) {
+        if has_lost_pages(start) {
             return Err(Error::msg(LOST));
         }
         result?;
@@ -252,7 +252,7 @@ fn call(instance_pre: InstancePre<HostState>, host: HostState) -> wasmtime::Resu
 /// Runs a migration hook. Returns `false` if there is no migration.
 fn with_transit(
     mut store: impl AsContextMut<Data = HostState>,
-    hook: impl FnOnce(&mut Transit, &mut dyn InstanceState) -> Option<bool>,
+    hook: impl FnOnce(&mut EngineMigration, &mut dyn InstanceState) -> Option<bool>,
 ) -> wasmtime::Result<bool> {
     let take = |host: &HostState| {
         Some((
@@ -264,7 +264,7 @@ fn with_transit(
         return Ok(false);
     };
     let result = hook(&mut transit, &mut WasmtimeState(instance, &mut store));
-    if is_lost(store.as_context().data().shared.lock().memory_start) {
+    if has_lost_pages(store.as_context().data().shared.lock().memory_start) {
         return Err(Error::msg(LOST));
     }
     if let Some(wasi) = &mut store.as_context().data().shared.lock().wasi {
@@ -281,7 +281,7 @@ fn linker(engine: &Engine) -> wasmtime::Result<Linker<HostState>> {
             'I' => ValType::I64,
             _ => ValType::I32,
         });
-        let result = (import.name != EXIT).then_some(ValType::I32);
+        let result = (import.name != PROC_EXIT).then_some(ValType::I32);
         let kind = FuncType::new(engine, kinds, result);
         linker.func_new(
             MODULE,
@@ -324,7 +324,7 @@ fn poll_host_call(
     };
     let (bytes, host) = memory.data_and_store_mut(caller);
     let shared = &mut *host.shared.lock();
-    if is_lost(shared.memory_start) {
+    if has_lost_pages(shared.memory_start) {
         return Poll::Ready(Err(Error::msg(LOST)));
     }
     let Some(wasi) = &mut shared.wasi else {
@@ -418,7 +418,7 @@ impl EngineInstance for Instance {
                 shared.wasi.take(),
                 shared.stop.take(),
                 shared.result.take(),
-                is_lost(shared.memory_start),
+                has_lost_pages(shared.memory_start),
             )
         };
         self.wasi = wasi;

@@ -60,14 +60,14 @@ impl fmt::Display for Destination {
 }
 
 #[derive(Default)]
-pub struct Outgoing {
+pub struct OutgoingState {
     lookup: Option<(String, Receiver<Result<IpAddr, rayos_dns::DnsError>>)>,
     /// The address most recently returned to the program for each allowed host name.
     pub(super) resolved: BTreeMap<String, IpAddr>,
     held_until: Option<Instant>,
 }
 
-impl Outgoing {
+impl OutgoingState {
     pub fn next_deadline(&self) -> Option<Instant> {
         let is_ready = self.lookup.as_ref().is_some_and(|it| it.1.is_ready());
         is_ready.then_some(Instant::ZERO).or(self.held_until)
@@ -76,7 +76,7 @@ impl Outgoing {
 
 /// The node's side of the containers' ports and connections.
 #[derive(Default)]
-pub struct ContainerNetwork {
+pub(super) struct ContainerNetwork {
     pub ports: ServicePorts,
 }
 
@@ -142,7 +142,8 @@ impl Container {
         let settings = &self.settings;
         if let (Some(name), None) = (&settings.network, &self.attachment) {
             let own: Vec<_> = settings.listeners().collect();
-            let attachment = network.join(now, name, &settings.name, &own, FIRST_BYTE_TIMEOUT);
+            let attachment =
+                network.attach_container(now, name, &settings.name, &own, FIRST_BYTE_TIMEOUT);
             self.attachment = Some(
                 attachment
                     .map_err(|why| format!("network {name}: {why}"))?
@@ -174,7 +175,7 @@ impl Container {
                 .for_each(|it| network.close_service(ports, *it));
         }
         if let Some(attachment) = self.attachment.take() {
-            network.leave(now, *attachment);
+            network.detach_container(now, *attachment);
         }
     }
 
@@ -212,7 +213,7 @@ impl ContainerNetwork {
     ) {
         let now = cx.now();
         for index in 0..all.len() {
-            all[index].watch_uploads(now, &mut cx.evidence);
+            all[index].report_mining(now, &mut cx.evidence);
             all[index].look_up(cx);
             while let Some((slot, to)) = all[index].take_dialed(now) {
                 let port = to.port;

@@ -18,16 +18,16 @@ use rayos_base::fixed::Text;
 use rayos_base::time::Instant;
 use rayos_wal::LogArea;
 
-pub const LOG: LogArea = LogArea::small("containers", 26, 4);
+pub(super) const LOG: LogArea = LogArea::small("containers", 26, 4);
 /// Maximum snapshot size; the log holds several snapshots.
-pub const SNAPSHOT_BYTES_MAX: usize = 64 << 10;
+pub(super) const SNAPSHOT_BYTES_MAX: usize = 64 << 10;
 const PART_BYTES: usize = 4096;
 /// The separators between entries and between fields. Neither character can be typed in a command.
 const ENTRY_END: char = '\0';
 const FIELD_END: char = '\n';
 
 #[derive(Default)]
-pub struct ContainerPersistence {
+pub(super) struct ContainerPersistence {
     /// The snapshot being written, and the number of parts written.
     writing: Option<(String, usize)>,
     /// The snapshot being replayed, and the number of parts read.
@@ -236,6 +236,6 @@ fn restored(
     container
 }
 
-pub fn digest_of(text: &str) -> Option<Digest> {
+pub(super) fn digest_of(text: &str) -> Option<Digest> {
     parse_hex(text, &mut Digest::default())?.try_into().ok()
 }

@@ -27,7 +27,7 @@ limits! {
 
 const POD: Argument = required("POD", ArgumentKind::Text);
 
-pub const COMMANDS: CommandTable = &[extend_command(
+pub(super) const COMMANDS: CommandTable = &[extend_command(
     "containers",
     actions! {
         "pods" [] "list pods", READ_ONLY, read_only(list);
@@ -116,7 +116,7 @@ impl ContainerTable {
         [
             usage!(PODS_MAX, used: pods.len()),
             // A full pod is normal, so do not report it as overload.
-            usage!(POD_CONTAINERS_MAX, used: largest.unwrap_or(0)).ring(),
+            usage!(POD_CONTAINERS_MAX, used: largest.unwrap_or(0)).evicting(),
         ]
     }
 }

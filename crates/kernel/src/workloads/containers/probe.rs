@@ -40,7 +40,7 @@ pub enum ProbeAttempt {
 }
 
 /// A callback that starts a probe attempt. It returns `None` if the program's backlog is full.
-pub type BeginAttempt<'a> = dyn FnMut(&ProbeSettings) -> Option<ProbeAttempt> + 'a;
+pub(super) type BeginAttempt<'a> = dyn FnMut(&ProbeSettings) -> Option<ProbeAttempt> + 'a;
 
 #[derive(Default)]
 pub struct Probes(pub Vec<Probe>);
@@ -68,7 +68,7 @@ impl Probes {
             due: now + settings.delay,
             began: now + settings.delay,
             last_passed: None,
-            health: ServerHealth::assume(false),
+            health: ServerHealth::with_initial_state(false),
             error: String::new(),
         };
         Self(settings.iter().map(probe).collect())
@@ -197,7 +197,7 @@ impl Probe {
 
 impl ProbeAttempt {
     /// Begins a TCP or HTTP attempt on a new connection.
-    pub fn over(mut pipe: Pipe, now: Instant, settings: &ProbeSettings) -> Self {
+    pub fn on_pipe(mut pipe: Pipe, now: Instant, settings: &ProbeSettings) -> Self {
         let deadline = now + settings.timeout;
         let ProbeAction::Http(path) = &settings.action else {
             return Self::Connection(pipe, ProbeExchange::tcp(deadline));
@@ -332,7 +332,7 @@ impl ProbeSettings {
 
 impl ContainerTable {
     /// Advances the probes, and returns the number of attempts that failed.
-    pub(super) fn probe(&mut self, now: Instant) -> u64 {
+    pub(super) fn step_probes(&mut self, now: Instant) -> u64 {
         let (mut added, mut failed) = (Vec::new(), 0);
         for container in &mut self.all {
             if container.prober.as_ref().is_some_and(Sender::is_closed) {
@@ -374,7 +374,7 @@ impl Container {
                 let pipe = self
                     .links
                     .connect(probe.listener(self.settings.listeners())?)?;
-                return Some(ProbeAttempt::over(pipe, now, probe));
+                return Some(ProbeAttempt::on_pipe(pipe, now, probe));
             };
             // This name cannot clash with that of an ordinary container, which never contains a space.
             let settings = self
@@ -415,7 +415,7 @@ mod tests {
             probes.step(now, &mut |settings| {
                 let (near, far) = Pipe::pair();
                 far.write(response);
-                Some(ProbeAttempt::over(near, now, settings))
+                Some(ProbeAttempt::on_pipe(near, now, settings))
             });
         }
     }

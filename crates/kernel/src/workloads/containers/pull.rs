@@ -1,12 +1,12 @@
 //! `containers pull` and `serve`: downloads and serves images.
 
 use super::Containers;
-use super::commands::is_file;
+use super::commands::is_program_file;
 use super::images::{
-    FOLDER, Image, ImageName, command_task, name_of, parse_name, path_of, read, report_stored,
-    stem, store_image,
+    FOLDER, Image, ImageName, canonical_name, command_task, parse_name, path_of, read_program,
+    report_stored, stem, store_image,
 };
-use crate::clients::commands::{get, may_use};
+use crate::clients::commands::{check_capability, fetch_url};
 use crate::clients::{FETCH_TIMEOUT, report};
 use crate::storage::commands::files;
 use crate::subsystem::TaskContext;
@@ -66,13 +66,13 @@ fn pull(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
     let secrets = &kernel.get::<Containers>().secrets;
     let (arguments, headers, login) = match call.arguments {
         [arguments @ .., "--token", name] => {
-            let line = bearer(secrets.get(name)?.trim_ascii());
+            let line = bearer_header(secrets.get(name)?.trim_ascii());
             let line =
                 line.ok_or("the secret is not a token: it has spaces or unprintable characters")?;
             (arguments, line, None)
         }
         [arguments @ .., "--login", name] => {
-            let line = basic(secrets.get(name)?.trim_ascii());
+            let line = basic_auth_header(secrets.get(name)?.trim_ascii());
             (
                 arguments,
                 String::new(),
@@ -90,11 +90,11 @@ fn pull(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
             )));
         }
     };
-    let reference = ImageReference::parse(&source).filter(|_| !is_file(&source));
+    let reference = ImageReference::parse(&source).filter(|_| !is_program_file(&source));
     let default_name = reference.as_ref().map_or(stem(&source), |it| &it.name);
     let mut download = ImageDownload {
         subject: call.subject,
-        name: name_of(name.unwrap_or(default_name))?,
+        name: canonical_name(name.unwrap_or(default_name))?,
         headers,
         login,
     };
@@ -104,7 +104,7 @@ fn pull(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
         } else {
             let bytes = match source.contains("://") {
                 true => download.fetch(&mut cx, &source, "").await?,
-                false => read(&mut cx, &source).await?,
+                false => read_program(&mut cx, &source).await?,
             };
             store_image(&mut cx, download.name, bytes, None).await?
         };
@@ -169,17 +169,17 @@ impl ImageDownload {
         url: &str,
         accept: &str,
     ) -> Result<Vec<u8>, Failure> {
-        let allowed = cx.with(|kernel, _| may_use(Capability::Net, self.subject, kernel));
+        let allowed = cx.with(|kernel, _| check_capability(Capability::Net, self.subject, kernel));
         allowed.ok_or("fetching an image needs NET, which you may not use; see cap list")?;
         let refused = |reason| Failure::malformed(format_args!("\"{url}\": {reason}"));
         let url = Url::parse(url).map_err(refused)?;
         // Ignore the error, because the directory may exist already.
-        let _ = files::perform(cx, FOLDER, FileAction::MakeDirectory).await;
+        let _ = files::run_file_action(cx, FOLDER, FileAction::MakeDirectory).await;
         let part = format!("{FOLDER}/{}.part", self.name.replace(['/', ':'], "-"));
         let mut has_logged_in = false;
         let fetched = loop {
-            let request = Some(files::request(&part, FileAction::Receive)?);
-            let fetched = get(
+            let request = Some(files::file_request(&part, FileAction::Receive)?);
+            let fetched = fetch_url(
                 cx,
                 url.clone(),
                 request,
@@ -197,8 +197,8 @@ impl ImageDownload {
         if let Some(Err(error)) = fetched.result() {
             return Err(report::failure(error, &fetched).into());
         }
-        let bytes = read(cx, &part).await;
-        let _ = files::perform(cx, &part, FileAction::Remove).await;
+        let bytes = read_program(cx, &part).await;
+        let _ = files::run_file_action(cx, &part, FileAction::Remove).await;
         bytes
     }
 }
@@ -215,7 +215,8 @@ fn serve(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
 }
 
 async fn content(cx: &mut TaskContext, path: &str) -> Result<Vec<u8>, Failure> {
-    let unknown = || Failure::of(Verdict::Unknown, format_args!("{}", Containers::NO_IMAGE));
+    let unknown =
+        || Failure::with_verdict(Verdict::Unknown, format_args!("{}", Containers::NO_IMAGE));
     if let Some((name, tag)) = path.rsplit_once("/manifests/") {
         let name = format!("{name}:{tag}");
         let image = cx.with(|kernel, _| kernel.get::<Containers>().images.find(&name).cloned());
@@ -224,7 +225,7 @@ async fn content(cx: &mut TaskContext, path: &str) -> Result<Vec<u8>, Failure> {
     let (_, digest) = path.rsplit_once("/blobs/").ok_or_else(unknown)?;
     let digest = parse_digest(digest).ok_or_else(unknown)?;
     match cx.with(|kernel, _| kernel.get::<Containers>().images.contains(&digest)) {
-        true => read(cx, &path_of(&digest)).await,
+        true => read_program(cx, &path_of(&digest)).await,
         false if digest == sha256(&[EMPTY_CONFIG]) => Ok(EMPTY_CONFIG.into()),
         false => Err(unknown()),
     }
@@ -328,14 +329,14 @@ pub fn manifest_of(image: &Image) -> String {
 }
 
 /// Builds the `Authorization` header line for a bearer token.
-pub fn bearer(token: &[u8]) -> Option<String> {
+pub fn bearer_header(token: &[u8]) -> Option<String> {
     let text = str::from_utf8(token).ok()?;
     let is_valid = token.iter().all(u8::is_ascii_graphic);
     is_valid.then(|| format!("Authorization: Bearer {text}\r\n"))
 }
 
 /// Builds the Basic `Authorization` header line for `USER:PASSWORD`.
-pub fn basic(login: &[u8]) -> Option<String> {
+pub fn basic_auth_header(login: &[u8]) -> Option<String> {
     let is_valid = login.contains(&b':');
     is_valid.then(|| format!("Authorization: Basic {}\r\n", base64(login)))
 }
@@ -357,7 +358,7 @@ pub async fn answer_challenge(
     if registry.is_https && !url.is_https {
         return Err("the registry's token server does not use HTTPS".into());
     }
-    let fetched = get(cx, url, None, login.unwrap_or_default()).await?;
+    let fetched = fetch_url(cx, url, None, login.unwrap_or_default()).await?;
     match fetched.result() {
         Some(Err(error)) => return Err(report::failure(error, &fetched).into()),
         Some(Ok(facts)) if facts.status != 200 => {
@@ -370,7 +371,7 @@ pub async fn answer_challenge(
     }
     let body: Value = serde_json::from_slice(fetched.preview()).unwrap_or_default();
     let token = body["token"].as_str().or(body["access_token"].as_str());
-    let line = token.and_then(|it| bearer(it.as_bytes()));
+    let line = token.and_then(|it| bearer_header(it.as_bytes()));
     Ok(Some(line.ok_or("the token server sent no valid token")?))
 }
 

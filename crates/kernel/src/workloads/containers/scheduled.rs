@@ -77,7 +77,7 @@ impl Images {
     }
 
     /// Pins a program if this node has it. Returns `true` if the node has the program.
-    pub fn maybe_pin(&mut self, digest: &Digest) -> bool {
+    pub(crate) fn maybe_pin(&mut self, digest: &Digest) -> bool {
         let named = self.iter().filter(|it| it.digest == *digest);
         let known = named
             .map(|it| (it.name.starts_with(PIN_PREFIX), it.size))
@@ -90,13 +90,13 @@ impl Images {
     }
 
     /// Pins a program. Its file must already be on the disk.
-    pub fn pin(&mut self, digest: Digest, size: u64) -> Result<(), &'static str> {
+    pub(crate) fn pin(&mut self, digest: Digest, size: u64) -> Result<(), &'static str> {
         let name = ImageName::format(format_args!("{PIN_PREFIX}{}", Hex(&digest[..8])));
         self.set(Image { name, digest, size }).map(drop)
     }
 
     /// Unpins one program that is neither needed nor used. Returns its digest if its file can be removed.
-    pub fn unpin_unused(
+    pub(crate) fn unpin_unused(
         &mut self,
         needed: &BTreeSet<Digest>,
         table: &ContainerTable,

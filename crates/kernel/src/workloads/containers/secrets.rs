@@ -5,7 +5,7 @@
 //! Limits: `CONTAINER_SECRETS_MAX`, each of `SECRET_BYTES_MAX`.
 
 use super::disk_key::{DiskKey, DiskKeyLookup};
-use super::images::{REQUEST, command_task, take_upload, wait_until_persisted};
+use super::images::{UPLOAD_ARGUMENT, command_task, take_upload, wait_until_persisted};
 use super::persistence::SNAPSHOT_BYTES_MAX;
 use super::program::ProgramError;
 use super::{ContainerTable, Containers};
@@ -32,19 +32,19 @@ pub const SECRET_BYTES_MAX: usize = 4096;
 const NO_KEY: &str = "this node has no disk key; boot with its TPM or disk-key";
 const NAME: Argument = required("NAME", ArgumentKind::Text);
 
-pub const COMMANDS: CommandTable = &[extend_command(
+pub(super) const COMMANDS: CommandTable = &[extend_command(
     "containers",
     actions! {
         "secrets" [] "list secrets, without their values", AUDIT, read_only(list);
         "secrets create" [NAME, required("FILE", ArgumentKind::File)]
             "store the contents of a file as a secret", ADMINISTER_FROM_FILE, change(create);
-        "secrets receive" [NAME, REQUEST] "store what a client uploads as a secret", ADMINISTER, change(receive);
+        "secrets receive" [NAME, UPLOAD_ARGUMENT] "store what a client uploads as a secret", ADMINISTER, change(receive);
         "secrets remove" [NAME] "remove a secret that no container uses", ADMINISTER, change(remove);
     },
 )];
 
 #[derive(Default)]
-pub struct Secrets {
+pub(super) struct Secrets {
     pub all: BTreeMap<String, Secret>,
     pub key: DiskKeyLookup,
     /// Whether there are changes that have not been written to the log.
@@ -52,7 +52,7 @@ pub struct Secrets {
 }
 
 /// A secret as stored on disk.
-pub struct Secret {
+pub(super) struct Secret {
     pub bytes: Vec<u8>,
     pub is_encrypted: bool,
 }
@@ -70,7 +70,7 @@ impl Secrets {
         secret.ok_or_else(|| format!("no secret is called {name}; see containers secrets"))
     }
 
-    pub fn get(&self, name: &str) -> Result<Vec<u8>, ProgramError> {
+    pub(super) fn get(&self, name: &str) -> Result<Vec<u8>, ProgramError> {
         let secret = self.find(name)?;
         if !secret.is_encrypted {
             return Ok(secret.bytes.clone());
@@ -85,11 +85,15 @@ impl Secrets {
     }
 
     /// Copies the named secrets into the program's private in-memory files.
-    pub fn inject(&self, names: &[Name], wasi: &mut WasiContext) -> Result<(), ProgramError> {
+    pub(super) fn inject(
+        &self,
+        names: &[Name],
+        wasi: &mut WasiContext,
+    ) -> Result<(), ProgramError> {
         if names.is_empty() {
             return Ok(());
         }
-        let now = wasi.time();
+        let now = wasi.wall_time_ns();
         let mut create = |folder, name: &str, content| {
             let created = wasi.files.create(folder, name, content, now);
             created.map_err(|_| "no memory for its secrets")
@@ -103,7 +107,7 @@ impl Secrets {
         Ok(())
     }
 
-    pub fn usage(&self) -> Usage {
+    pub(super) fn usage(&self) -> Usage {
         usage!(CONTAINER_SECRETS_MAX, used: self.all.len())
     }
 }
@@ -166,7 +170,7 @@ fn create(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let name = name_of(call)?;
     let path: Box<str> = call.text(1).unwrap_or_default().into();
     command_task(async move |mut cx| {
-        let value = files::read_whole(&mut cx, &path, SECRET_BYTES_MAX).await?;
+        let value = files::read_file(&mut cx, &path, SECRET_BYTES_MAX).await?;
         store(&mut cx, &name, value).await
     })
 }
@@ -182,7 +186,7 @@ fn receive(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandRe
 async fn store(cx: &mut TaskContext, name: &str, value: Vec<u8>) -> Result<(), Failure> {
     cx.with(|kernel, _| kernel.with(|it: &mut Containers, kernel| it.secrets.key.begin(kernel)));
     let is_ready = |kernel: &KernelContext| {
-        files::is_ready(kernel) && !kernel.get::<Containers>().secrets.key.is_pending()
+        files::is_storage_ready(kernel) && !kernel.get::<Containers>().secrets.key.is_pending()
     };
     cx.wait_until(is_ready).await;
     let is_encrypted = cx.with(|kernel, _| {

@@ -22,7 +22,7 @@ const COUNT_LIMITS: [(u8, u32, &str); 8] = [
 ];
 
 /// Rejects excessive counts: the engine allocates per declaration, and a few bytes can declare many.
-pub fn check(bytes: &[u8]) -> Result<(), ProgramError> {
+pub(super) fn check(bytes: &[u8]) -> Result<(), ProgramError> {
     let rest = bytes.strip_prefix(HEADER);
     let mut reader = BinaryReader::new(rest.ok_or("not a WebAssembly module")?, 0);
     while let Ok(id) = &reader.read_u8() {

@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 use rayos_base::digest::Digest;
 use rayos_base::failure::Failure;
 use rayos_base::fixed::Text;
-use rayos_base::options::{OptionSpec, read};
+use rayos_base::options::{OptionSpec, parse_options};
 use rayos_base::quantity::Quantity;
 use rayos_base::tenant::Tenant;
 use rayos_base::unit::Unit;
@@ -351,7 +351,7 @@ impl ContainerSettings {
         }
         let option = docker::native_name(option);
         let words = [&[option], value.as_slice()].concat();
-        read(&words, allowed.tables(), self).map_err(|mut failure| {
+        parse_options(&words, allowed.tables(), self).map_err(|mut failure| {
             if allowed == ContainerOptions::All && !allowed.contains(option) {
                 failure.text += ", and arguments of the program follow --";
             }

@@ -70,7 +70,7 @@ pub fn set_alone(is_alone: bool) {
 /// Preempts all running slices.
 pub fn end_all() {
     if RUNNING.load(SeqCst) > 0 {
-        fiber::advance(native::SLICE_TICKS);
+        fiber::advance_ticks(native::SLICE_TICKS);
     }
 }
 
@@ -78,7 +78,7 @@ fn run(_: usize) {
     loop {
         while RUNNING.load(SeqCst) > 0 {
             park_until(clock::now() + length());
-            fiber::advance(1);
+            fiber::advance_ticks(1);
         }
         IS_TICKING.store(false, SeqCst);
         // Check again before parking: a slice that began just before the store did not wake this thread.

@@ -18,7 +18,7 @@ use alloc::vec::Vec;
 use rayos_base::evidence::EvidenceQueue;
 use rayos_base::job::JobOptions;
 use rayos_base::log::Level;
-use rayos_base::measurement::{Value, Visit, emit};
+use rayos_base::measurement::{MeasurementVisitor, Value, emit};
 use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 use rayos_wasi::{WasiConfig, WasiContext};
@@ -35,12 +35,12 @@ impl Containers {
     fn start_programs(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
         for index in 0..self.table.all.len() {
-            if self.table.all[index].take_start(now)
+            if self.table.all[index].prepare_start(now)
                 && let Some(instance) = self.prepare(index, cx).transpose()
             {
                 let container = &mut self.table.all[index];
                 self.counters.started += u64::from(instance.is_ok() && container.prober.is_none());
-                container.begin(now, instance);
+                container.finish_start(now, instance);
             }
         }
     }
@@ -54,7 +54,7 @@ impl Containers {
         let table = &mut self.table;
         if table.all[index].checked.is_none() {
             table.all[index].volumes = table.volumes_of(&table.all[index].settings);
-            self.leases.join(&mut table.all, index, cx)?;
+            self.leases.assign_tenant(&mut table.all, index, cx)?;
             table.all[index].check_rights(cx)?;
         }
         let container = &mut table.all[index];
@@ -96,7 +96,7 @@ impl Containers {
                     let exchange = &mut slice.instance.wasi_mut().exchange;
                     self.counters.requests_answered += core::mem::take(&mut exchange.answered);
                     self.counters.requests_failed += core::mem::take(&mut exchange.failed);
-                    let pause = container.watch_slice(now, &mut slice, evidence);
+                    let pause = container.inspect_slice(now, &mut slice, evidence);
                     container.on_slice(now, slice, self.throttle.halvings);
                     container.throttled_until = container.throttled_until.max(now + pause);
                 }
@@ -146,11 +146,11 @@ impl ContainerNetwork {
                             }
                         }
                         InstanceSlot::Idle(instance) => {
-                            links.end(Some(instance), streams);
+                            links.close_all(Some(instance), streams);
                             volumes.release(instance.wasi_mut());
                             container.instance = InstanceSlot::Empty;
                         }
-                        InstanceSlot::Empty => links.end(None, streams),
+                        InstanceSlot::Empty => links.close_all(None, streams),
                     }
                 }
             });
@@ -160,7 +160,7 @@ impl ContainerNetwork {
 
 /// Decides which programs run next, and for how long.
 #[derive(Default)]
-pub struct SliceScheduler {
+pub(super) struct SliceScheduler {
     /// Round-robin cursor: the container that runs first in this tick.
     round_robin: usize,
     /// Slices are shortened until this time.
@@ -182,8 +182,8 @@ impl SliceScheduler {
         let mut has_urgent = false;
         for offset in 0..count {
             let container = &mut all[(self.round_robin + offset) % count];
-            container.maybe_end_forbidden(cx);
-            let Some(mut instance) = container.take_due(now) else {
+            container.end_if_rights_lost(cx);
+            let Some(mut instance) = container.take_due_instance(now) else {
                 continue;
             };
             if !cx.jobs.has_capacity() {
@@ -200,7 +200,7 @@ impl SliceScheduler {
             instance.wasi_mut().files.bytes_max = container.disk_bytes_max(cx);
             let order = JobOptions {
                 tenant: container.tenant(),
-                priority: (!container.is_busy()).into(),
+                priority: (!container.is_cpu_bound()).into(),
                 ..JobOptions::normal(SLICE)
             };
             has_urgent |= order.priority > 0;
@@ -217,7 +217,7 @@ impl SliceScheduler {
             container.instance = receiver.map_or(InstanceSlot::Empty, InstanceSlot::OnWorker);
         }
         let is_on_worker =
-            |it: &Container| it.is_busy() && matches!(it.instance, InstanceSlot::OnWorker(_));
+            |it: &Container| it.is_cpu_bound() && matches!(it.instance, InstanceSlot::OnWorker(_));
         if has_urgent && all.iter().any(is_on_worker) {
             end_slices();
         }
@@ -316,7 +316,7 @@ fn instance(
             FILE_BYTES
         },
         mounts: container.mounts.clone(),
-        seed: cx.seed(),
+        seed: cx.random_bytes(),
         clock: cx.machine.clock_handle(),
         wall: cx.clock,
     });
@@ -351,7 +351,7 @@ impl Subsystem for Containers {
             return;
         }
         let table = &mut self.table;
-        self.counters.probes_failed += table.probe(cx.now());
+        self.counters.probes_failed += table.step_probes(cx.now());
         self.network.exchange(&mut table.all, &mut self.volumes, cx);
         self.network.dial(&mut table.all, &mut self.counters, cx);
         self.loader.step(table, &self.secrets.key, cx);
@@ -407,7 +407,7 @@ impl Subsystem for Containers {
         self.table.pod_usages().iter().for_each(visit);
     }
 
-    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
         self.counters.visit(&[], visit);
         for container in self.table.listed() {
             let labels = [("container", container.settings.name.as_str())];

@@ -22,10 +22,10 @@ use rayos_policy::{Object, ObjectClass, Verb};
 use rayos_socket::packet::Endpoint;
 
 /// A leased tenant. The containers of a pod and the list of leases each hold a reference to it.
-pub type TenantLease = Arc<Tenant>;
+pub(super) type TenantLease = Arc<Tenant>;
 
 /// The inputs of a rights check: the policy's epoch and the tenant's capabilities.
-pub type RightsSnapshot = (u64, CapabilitySet);
+pub(super) type RightsSnapshot = (u64, CapabilitySet);
 
 impl Container {
     /// The tenant that the container acts as.
@@ -76,7 +76,7 @@ impl Container {
     }
 
     /// Ends a program whose tenant has lost a right, before it runs again.
-    pub fn maybe_end_forbidden(&mut self, cx: &mut KernelContext) {
+    pub fn end_if_rights_lost(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
         let is_between_slices =
             self.state == State::Running && matches!(self.instance, InstanceSlot::Idle(_));
@@ -148,7 +148,8 @@ impl Container {
         let (now, subject) = (cx.now(), Subject::Tenant(self.tenant()));
         let security = cx.get_mut::<Security>();
         // An administrator chose the pod's options, so a leased tenant needs no allow rule for them.
-        let is_given = self.lease.is_some() && !security.policy.has_denial(subject, verb, &object);
+        let is_given =
+            self.lease.is_some() && !security.policy.is_explicitly_denied(subject, verb, &object);
         let subject = if is_given { Subject::KERNEL } else { subject };
         security.check_access(now, subject, verb, &object, self.settings.owner())
     }
@@ -156,11 +157,11 @@ impl Container {
 
 /// The tenants that pods have leased.
 #[derive(Default)]
-pub struct TenantLeases(Vec<TenantLease>);
+pub(super) struct TenantLeases(Vec<TenantLease>);
 
 impl TenantLeases {
     /// Assigns the tenant at a container's first start. A restart does not restore rights that an operator has revoked.
-    pub(super) fn join(
+    pub(super) fn assign_tenant(
         &mut self,
         all: &mut [Container],
         index: usize,
@@ -177,7 +178,7 @@ impl TenantLeases {
         if brings_rights {
             let (now, subject) = (cx.now(), Subject::Tenant(*lease));
             let grants = cx.handlers.grants_mut();
-            let held = grants.standing(subject) | all[index].needs();
+            let held = grants.standing_capabilities(subject) | all[index].needs();
             grants
                 .set_standing(now, Subject::KERNEL, subject, held)
                 .map_err(|it| it.reason())?;

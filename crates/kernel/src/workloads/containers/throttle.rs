@@ -67,7 +67,7 @@ impl ContainerTable {
             memory_bytes: it.memory_bytes as u64,
             limit_bytes: it.memory_bytes_max() as u64,
             busy: it.busy,
-            is_computing: it.state == State::Running && it.is_busy(),
+            is_computing: it.state == State::Running && it.is_cpu_bound(),
             is_on_core: matches!(it.instance, InstanceSlot::OnWorker(_)),
             is_paused: it.state == State::Paused,
             is_scheduled: it.settings.is_scheduled,
@@ -105,16 +105,16 @@ impl Containers {
     }
 
     pub async fn restart(cx: &mut TaskContext, name: &str) -> Result<(), Failure> {
-        commands::halt(cx, name).await;
+        commands::stop_container(cx, name).await;
         commands::start_container(cx, name).await
     }
 
     /// Removes the unused images.
-    pub async fn prune(cx: &mut TaskContext) {
+    pub async fn prune_images(cx: &mut TaskContext) {
         let names = cx.with(|kernel, _| {
             let Self { images, table, .. } = kernel.get();
             images.prunable(table).cloned().collect()
         });
-        images::remove_all(cx, names).await;
+        images::remove_images(cx, names).await;
     }
 }

@@ -31,13 +31,13 @@ limits! {
 }
 
 #[derive(Default)]
-pub struct ContainerVolumes {
+pub(super) struct ContainerVolumes {
     slots: [Option<ContainerVolume>; CONTAINER_VOLUMES_MAX],
     pub bytes_max: usize,
 }
 
 impl ContainerVolumes {
-    pub const fn new(bytes_max: usize) -> Self {
+    pub(super) const fn new(bytes_max: usize) -> Self {
         Self {
             slots: [const { None }; CONTAINER_VOLUMES_MAX],
             bytes_max,
@@ -45,7 +45,7 @@ impl ContainerVolumes {
     }
 
     /// Memory reserved for the volumes in use.
-    pub fn reserved_bytes(&self) -> usize {
+    pub(super) fn reserved_bytes(&self) -> usize {
         self.slots.iter().flatten().count() * self.bytes_max
     }
 
@@ -68,7 +68,7 @@ impl ContainerVolumes {
     }
 
     /// Opens a container's volumes. Returns their mounts, or `None` while any is loading.
-    pub fn open_all(
+    pub(super) fn open_all(
         &mut self,
         now: Instant,
         wanted: &[(Name, String)],
@@ -82,7 +82,7 @@ impl ContainerVolumes {
     }
 
     /// Lends a program its volumes for one slice. Returns `false` if any is unavailable.
-    pub fn lend(&mut self, wasi: &mut WasiContext) -> bool {
+    pub(super) fn lend(&mut self, wasi: &mut WasiContext) -> bool {
         let numbers: Vec<u8> = wasi.files.mounts.iter().map(|it| it.number).collect();
         let is_available = |it: &mut ContainerVolume| it.is_loaded && it.tree.is_some();
         let is_available = |number: &u8| self.slot_mut(*number).is_some_and(is_available);
@@ -97,7 +97,7 @@ impl ContainerVolumes {
         true
     }
 
-    pub fn take_back(&mut self, wasi: &mut WasiContext) {
+    pub(super) fn take_back(&mut self, wasi: &mut WasiContext) {
         for (number, tree) in wasi.files.take_back() {
             if let Some(volume) = self.slot_mut(number) {
                 volume.tree = Some(tree);
@@ -106,7 +106,7 @@ impl ContainerVolumes {
     }
 
     /// Releases the inodes that a program left open when it ended.
-    pub fn release(&mut self, wasi: &WasiContext) {
+    pub(super) fn release(&mut self, wasi: &WasiContext) {
         for node in wasi.descriptors.nodes().filter(|node| node.tree() > 0) {
             if let Some(volume) = self.slot_mut(node.tree()) {
                 volume.released.push(node);
@@ -115,7 +115,7 @@ impl ContainerVolumes {
     }
 
     /// Reloads volumes that were lost with an instance; only data already on disk survives.
-    pub fn reload(&mut self, now: Instant, mounts: &[Mount]) {
+    pub(super) fn reload(&mut self, now: Instant, mounts: &[Mount]) {
         let bytes_max = self.bytes_max;
         for number in mounts.iter().map(|it| it.number) {
             if let Some(volume) = self.slot_mut(number) {
@@ -125,7 +125,7 @@ impl ContainerVolumes {
     }
 
     /// Requests immediate write-back before a shutdown.
-    pub fn flush(&mut self) {
+    pub(super) fn flush(&mut self) {
         let trees = self
             .slots
             .iter_mut()
@@ -136,7 +136,7 @@ impl ContainerVolumes {
     }
 
     /// Advances loading and write-back. Returns whether programs should be woken.
-    pub fn step(
+    pub(super) fn step(
         &mut self,
         now: Instant,
         files: &mut Files,
@@ -154,19 +154,19 @@ impl ContainerVolumes {
         has_changed
     }
 
-    pub fn next_deadline(&self) -> Option<Instant> {
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
         let volumes = self.slots.iter().flatten();
         volumes.filter_map(ContainerVolume::next_deadline).min()
     }
 
     /// Whether all changes are on disk.
-    pub fn are_saved(&self) -> bool {
+    pub(super) fn are_saved(&self) -> bool {
         let is_unsaved =
             |it: &ContainerVolume| it.tree.as_ref().is_some_and(|tree| tree.is_unsaved());
         !self.slots.iter().flatten().any(is_unsaved)
     }
 
-    pub fn usage(&self) -> Usage {
+    pub(super) fn usage(&self) -> Usage {
         usage!(CONTAINER_VOLUMES_MAX, used: self.slots.iter().flatten().count())
     }
 
@@ -195,7 +195,7 @@ enum SyncError {
 /// Checks that a name can be stored on FAT, which restricts names and ignores case.
 fn check_name(name: &str, entries: &BTreeMap<Box<str>, InodeId>) -> Result<(), Errno> {
     let name = LongName::parse(name).map_err(|_| Errno::NameTooLong)?;
-    name.check_new().map_err(|_| Errno::Invalid)?;
+    name.check_creatable().map_err(|_| Errno::Invalid)?;
     let is_alike = |other: &str| LongName::parse(other).is_ok_and(|it| it.eq_ignore_case(&name));
     match entries.keys().any(|other| is_alike(other)) {
         true => Err(Errno::Exists),
@@ -203,7 +203,7 @@ fn check_name(name: &str, entries: &BTreeMap<Box<str>, InodeId>) -> Result<(), E
     }
 }
 
-pub struct ContainerVolume {
+pub(super) struct ContainerVolume {
     pub name: Name,
     /// The volume's files, or `None` while they are lent to a program.
     pub tree: Option<Box<FileTree>>,
@@ -235,7 +235,7 @@ enum Step {
 }
 
 impl ContainerVolume {
-    pub fn new(name: Name, number: u8, bytes_max: usize, now: Instant) -> Self {
+    pub(super) fn new(name: Name, number: u8, bytes_max: usize, now: Instant) -> Self {
         Self {
             name,
             tree: Some(Box::new(FileTree::new(number, bytes_max))),
@@ -256,12 +256,12 @@ impl ContainerVolume {
         }
     }
 
-    pub fn is_idle(&self) -> bool {
+    pub(super) fn is_idle(&self) -> bool {
         let is_saved = self.tree.as_ref().is_some_and(|tree| !tree.is_unsaved());
         self.running.is_none() && self.steps.is_empty() && is_saved
     }
 
-    pub fn next_deadline(&self) -> Option<Instant> {
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
         let tree = self.tree.as_ref()?;
         if self.running.is_some() || self.failure.is_some() {
             return None;
@@ -278,7 +278,7 @@ impl ContainerVolume {
         }
     }
 
-    pub fn step(
+    pub(super) fn step(
         &mut self,
         now: Instant,
         files: &mut Files,
@@ -406,7 +406,7 @@ impl ContainerVolume {
             }
             Step::List(path) => {
                 let listed = result?;
-                for row in listing::rows(&listed) {
+                for row in listing::parse_rows(&listed) {
                     let below = join(&path, row.name);
                     if row.is_directory {
                         self.add(&below, InodeContent::Directory(BTreeMap::new()))?;

@@ -4,7 +4,7 @@ use crate::net::network::Network;
 use crate::security::Security;
 use crate::subsystem::*;
 use crate::workloads::load::SECONDS_MAX;
-use crate::workloads::load::{AMOUNT_MAX, LoadKind, LoadSpec, LoadView, Loads};
+use crate::workloads::load::{LoadKind, LoadSpec, LoadView, Loads, RATE_MAX};
 use core::net::SocketAddr;
 use rayos_base::quantity::Quantity;
 use rayos_base::report::Report;
@@ -22,7 +22,7 @@ const TENANT: ArgumentKind = ArgumentKind::Tenant { min: 0 };
 const GUEST: ArgumentKind = ArgumentKind::Tenant { min: 1 };
 const WORK: ArgumentKind = ArgumentKind::Keyword(&LoadKind::NAMES);
 
-pub const COMMANDS: CommandTable = &[extend_command(
+pub(super) const COMMANDS: CommandTable = &[extend_command(
     "device",
     actions! {
         "tenant" [required("TENANT", GUEST)]
@@ -120,7 +120,7 @@ fn launch(loads: &mut Loads, spec: LoadSpec, cx: &mut KernelContext) -> Result<(
         let (work, per_s) = (spec.work.name(), spec.per_s);
         let description = format_args!("file={LOAD_PROGRAM} work={work} per_s={per_s}");
         let security = cx.get_mut::<Security>();
-        security.launch(now, subject, &program, description)?;
+        security.authorize_launch(now, subject, &program, description)?;
     }
     loads.start(now, spec)
 }
@@ -130,7 +130,7 @@ fn amount(word: &str) -> Result<u64, Failure> {
     let amount = quantity.map(|own| own.numerator / i128::from(own.denominator));
     let amount = amount.and_then(|amount| u64::try_from(amount).ok());
     amount
-        .filter(|amount| (1..=AMOUNT_MAX).contains(amount))
+        .filter(|amount| (1..=RATE_MAX).contains(amount))
         .ok_or_else(|| {
             Failure::new(format_args!(
                 "invalid rate \"{}\"; use a number above 0, such as 5MB or 200",

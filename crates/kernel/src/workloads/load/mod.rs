@@ -26,7 +26,7 @@ use rayos_base::metric::Usage;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::token_bucket::TokenBucket;
-use rayos_block::{IoDone, IoOwner, IoPriority, IoRequest, IoTag, SubmitIo};
+use rayos_block::{IoCompletion, IoOwner, IoPriority, IoRequest, IoTag, SubmitIo};
 use rayos_socket::packet::Endpoint;
 
 /// How often loads check whether operations are due.
@@ -35,7 +35,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Maximum duration of a load: one hour.
 pub const SECONDS_MAX: u64 = 3_600;
 /// Maximum rate per second; higher than any current machine can reach.
-pub const AMOUNT_MAX: u64 = 100_000_000_000;
+pub const RATE_MAX: u64 = 100_000_000_000;
 
 /// Payload bytes of a datagram; fits an Ethernet frame with an IPv6 header.
 pub const DATAGRAM_BYTES: usize = 1_400;
@@ -153,7 +153,7 @@ impl Loads {
     }
 
     /// Handles the completion of a disk read.
-    pub fn on_done(&mut self, done: IoDone, handlers: &mut DeviceHandlers) {
+    pub fn on_done(&mut self, done: IoCompletion, handlers: &mut DeviceHandlers) {
         let tenant = Tenant::new(done.request.tag.number as usize);
         if let Some(run) = tenant.and_then(|tenant| self.runs.get_mut(&tenant)) {
             run.on_read(&done, handlers);
@@ -443,7 +443,7 @@ impl LoadRun {
     }
 
     /// Handles the completion of a read.
-    pub fn on_read(&mut self, done: &IoDone, handlers: &mut DeviceHandlers) {
+    pub fn on_read(&mut self, done: &IoCompletion, handlers: &mut DeviceHandlers) {
         let sector = done.request.sector;
         let mut tickets = self.read_tickets.iter();
         let index = tickets.position(|(of, _)| *of == sector);

@@ -6,7 +6,7 @@ use crate::workloads::name::{self, Name};
 use rayos_base::failure::Failure;
 use rayos_base::job::JobOptions;
 use rayos_base::limits::CORES_MAX;
-use rayos_base::options::{self, OptionSpec, read};
+use rayos_base::options::{self, OptionSpec, parse_options};
 use rayos_base::quantity::parse_duration;
 use rayos_base::report::Report;
 use rayos_base::tenant::Tenant;
@@ -26,10 +26,10 @@ const CORE: Argument = required(
     },
 );
 const TASK_OPTIONS: Argument = phrase(|arguments, offer| {
-    options::complete_options(arguments, &[TIMING, PLACEMENT_OPTIONS], offer)
+    options::complete_options(arguments, &[TIMING_SPECS, PLACEMENT_OPTIONS], offer)
 });
 const TIMING_OPTIONS: Argument =
-    phrase(|arguments, offer| options::complete_options(arguments, &[TIMING], offer));
+    phrase(|arguments, offer| options::complete_options(arguments, &[TIMING_SPECS], offer));
 const PROBE_OPTIONS: Argument =
     phrase(|arguments, offer| options::complete_options(arguments, &[PROBE], offer));
 const PERCENT: ArgumentKind = ArgumentKind::Number { min: 1, max: 90 };
@@ -44,7 +44,7 @@ const fn phrase(expect: CompleteFn) -> Argument {
     any_number_of("OPTION", ArgumentKind::Phrase(expect))
 }
 
-pub const COMMANDS: CommandTable = &[command(
+pub(super) const COMMANDS: CommandTable = &[command(
     Group::Workloads,
     "rt",
     "run real-time tasks",
@@ -104,7 +104,7 @@ fn policy(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRe
         let task = real_time.named(name)?;
         let (id, spec) = (
             task.id,
-            TaskOptions::changed(task.spec, &call.arguments[1..])?,
+            TaskOptions::update_spec(task.spec, &call.arguments[1..])?,
         );
         real_time.admit(id.core, Some((id.index, spec)))?;
         cores(cx)?.change(id, spec);
@@ -169,7 +169,7 @@ fn latency(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult 
         core: None,
         has_load: false,
     };
-    options::read(call.arguments, &[PROBE], &mut probe_options)?;
+    options::parse_options(call.arguments, &[PROBE], &mut probe_options)?;
     let spec = RealTimeSpec {
         priority: PRIORITY_MAX,
         strictness: Strictness::Soft,
@@ -228,7 +228,7 @@ fn bench(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResu
     }))
 }
 
-pub struct TaskOptions {
+pub(super) struct TaskOptions {
     pub spec: RealTimeSpec,
     pub core: Option<usize>,
     pub client: Option<Client>,
@@ -243,7 +243,7 @@ fn time(word: &str) -> Option<Nanos> {
 }
 
 /// Options that can be changed on an existing task.
-pub const TIMING: &[OptionSpec<TaskOptions>] = choices! { it, word;
+pub(super) const TIMING_SPECS: &[OptionSpec<TaskOptions>] = choices! { it, word;
     "--policy" "fixed, rm, dm, edf, llf, share, cbs or sporadic" => it.spec.algorithm = SchedulingAlgorithm::parse(word)?;
     "--budget" TIME => it.spec.budget = time(word)?;
     "--period" TIME => it.spec.period = time(word)?;
@@ -256,7 +256,7 @@ pub const TIMING: &[OptionSpec<TaskOptions>] = choices! { it, word;
     "--run" "a time, or forever" => it.run = Some(if word == "forever" { NEVER } else { time(word)? });
 };
 
-pub const PLACEMENT_OPTIONS: &[OptionSpec<TaskOptions>] = choices! { it, word;
+pub(super) const PLACEMENT_OPTIONS: &[OptionSpec<TaskOptions>] = choices! { it, word;
     "--core" "a number" => it.core = Some(word.parse().ok()?);
     "--container" "a name" => it.set_work(RealTimeWork::Tenant, Some(Client::Container(name::parse(word)?)));
     "--vm" "a name" => it.set_work(RealTimeWork::Tenant, Some(Client::Guest(name::parse(word)?)));
@@ -270,7 +270,7 @@ pub const PLACEMENT_OPTIONS: &[OptionSpec<TaskOptions>] = choices! { it, word;
 };
 
 impl TaskOptions {
-    pub fn of(spec: RealTimeSpec, core: Option<usize>) -> Self {
+    pub(super) fn of(spec: RealTimeSpec, core: Option<usize>) -> Self {
         let deadline = (spec.deadline != spec.period).then_some(spec.deadline);
         Self {
             spec,
@@ -288,11 +288,11 @@ impl TaskOptions {
     }
 
     /// Parses the options of a new task.
-    pub fn read(arguments: &[&str]) -> Result<Self, Failure> {
+    pub(super) fn read(arguments: &[&str]) -> Result<Self, Failure> {
         let defaults =
             RealTimeSpec::new(SchedulingAlgorithm::ConstantBandwidth, 0, PERIOD_MAX / 100);
         let mut options = Self::of(defaults, None);
-        read(arguments, &[TIMING, PLACEMENT_OPTIONS], &mut options)?;
+        parse_options(arguments, &[TIMING_SPECS, PLACEMENT_OPTIONS], &mut options)?;
         let spec = &mut options.spec;
         spec.deadline = options.deadline.unwrap_or(spec.period);
         // By default, run for 90% of the budget, leaving the rest for interrupts and context switches.
@@ -305,9 +305,12 @@ impl TaskOptions {
         Ok(options)
     }
 
-    pub fn changed(spec: RealTimeSpec, arguments: &[&str]) -> Result<RealTimeSpec, Failure> {
+    pub(super) fn update_spec(
+        spec: RealTimeSpec,
+        arguments: &[&str],
+    ) -> Result<RealTimeSpec, Failure> {
         let mut options = Self::of(spec, None);
-        read(arguments, &[TIMING], &mut options)?;
+        parse_options(arguments, &[TIMING_SPECS], &mut options)?;
         options.spec.deadline = options.deadline.unwrap_or(options.spec.period);
         options.spec.run = options.run.unwrap_or(spec.run);
         options.spec.check()?;
@@ -315,14 +318,14 @@ impl TaskOptions {
     }
 }
 
-pub struct ProbeOptions {
+pub(super) struct ProbeOptions {
     pub span: Nanos,
     pub interval: Nanos,
     pub core: Option<usize>,
     pub has_load: bool,
 }
 
-pub const PROBE: &[OptionSpec<ProbeOptions>] = choices! { it, word;
+pub(super) const PROBE: &[OptionSpec<ProbeOptions>] = choices! { it, word;
     "--for" "a time of up to 24h" => it.span = time(word).filter(|it| *it <= DAY)?;
     "--interval" "100us to 1s" => it.interval = time(word).filter(|it| (PERIOD_MIN..=PERIOD_MAX).contains(it))?;
     "--core" "a number" => it.core = Some(word.parse().ok()?);

@@ -18,7 +18,7 @@ use commands::TaskOptions;
 use rayos_base::failure::Failure;
 use rayos_base::limits::{CORES_MAX, THREADS_MAX};
 use rayos_base::log::Level;
-use rayos_base::measurement::Visit;
+use rayos_base::measurement::MeasurementVisitor;
 use rayos_base::metric::Usage;
 use rayos_base::oneshot::Sender;
 use rayos_base::tenant::Tenant;
@@ -28,7 +28,7 @@ use rayos_realtime::spec::{PERIOD_MAX, RealTimeSpec, RealTimeWork, Resource, Str
 use rayos_realtime::task::{DeadlineMiss, RealTimeStatistics};
 use rayos_realtime::{CORE_TASKS_MAX, RealTimeCores, TaskId};
 
-pub const NO_CORE: &str = "no such core; see cpu";
+pub(crate) const NO_CORE: &str = "no such core; see cpu";
 
 limits! {
     /// Real-time tasks per node; each has its own thread.
@@ -40,7 +40,7 @@ limits! {
 // Leave room for an idle thread and a worker per core, plus the kernel's other threads.
 const _: () = assert!(REAL_TIME_TASKS_MAX + 2 * CORES_MAX + 16 <= THREADS_MAX);
 
-pub const ENTRY: SubsystemEntry = SubsystemEntry {
+pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Storage", "Containers", "Guests"],
     commands: &[commands::COMMANDS],
     limits: &[LIMITS, rayos_realtime::LIMITS],
@@ -118,7 +118,7 @@ struct Probe {
 }
 
 #[derive(Default)]
-pub struct RealTime {
+pub(crate) struct RealTime {
     tasks: Vec<NamedTask>,
     is_isolated: [bool; CORES_MAX],
     /// CPU share reserved for ordinary threads on cores that are not isolated.
@@ -135,7 +135,7 @@ fn cores(cx: &KernelContext) -> Result<&'static dyn RealTimeCores, &'static str>
         .ok_or("not available on a simulated machine")
 }
 
-pub fn online_cores(cx: &KernelContext) -> Vec<usize> {
+pub(crate) fn online_cores(cx: &KernelContext) -> Vec<usize> {
     cx.cpu()
         .cores
         .iter()
@@ -458,10 +458,10 @@ impl Subsystem for RealTime {
             .max();
         visit(&usage!(REAL_TIME_TASKS_MAX, used: self.tasks.len()));
         visit(&usage!(CORE_TASKS_MAX, used: fullest.unwrap_or(0)));
-        visit(&usage!(MISSES_KEPT, used: self.misses.len()).ring());
+        visit(&usage!(MISSES_KEPT, used: self.misses.len()).evicting());
     }
 
-    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
         if self.counters != Counters::default() {
             self.counters.visit(&[], visit);
         }

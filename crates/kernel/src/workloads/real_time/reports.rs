@@ -16,7 +16,7 @@ use rayos_realtime::task::RealTimeStatistics;
 /// The number of computation steps that are shown. The middle of a longer computation is left out.
 const STEPS_SHOWN: usize = 6;
 
-pub fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+pub(super) fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let real_time = cx.get::<RealTime>();
     let reserve = Value::Ratio {
         of: real_time.reserve_percent,
@@ -39,7 +39,7 @@ pub fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-pub fn tasks(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+pub(super) fn tasks(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let real_time = cx.get::<RealTime>();
     let mut table = report.table(
         "tasks",
@@ -109,7 +109,7 @@ fn work(real_time: &RealTime, task: &NamedTask) -> String {
     }
 }
 
-pub fn misses(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+pub(super) fn misses(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table("misses", columns![due_at_ns task cause by took_ns]);
     for it in cx.get::<RealTime>().misses.iter().rev() {
         table.row(cells! { it.miss.deadline, it.task.as_str(), it.cause, it.culprit.as_str(), it.miss.culprit_time });
@@ -117,7 +117,7 @@ pub fn misses(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-pub fn analyze(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+pub(super) fn analyze(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let real_time = cx.get::<RealTime>();
     let new = match call.arguments {
         [] => None,
@@ -164,7 +164,7 @@ fn steps(check: &SchedulabilityCheck) -> String {
     )
 }
 
-pub fn latency(statistics: &RealTimeStatistics, report: &mut Report) {
+pub(super) fn latency(statistics: &RealTimeStatistics, report: &mut Report) {
     let times = &statistics.latency;
     report
         .fields("latency")

@@ -5,7 +5,7 @@ use crate::subsystem::*;
 use rayos_base::memory_settings::{CompressionLevel, OVERCOMMIT_PERCENT_MAX};
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Duration;
-use rayos_platform::memory::compression::{self, KINDS, PAGE_BYTES};
+use rayos_platform::memory::compression::{self, ENCODING_NAMES, PAGE_BYTES};
 use rayos_platform::memory::control::{Fragmentation, control};
 use rayos_platform::memory::sweep::SweepMode;
 
@@ -30,7 +30,7 @@ const PERCENT: Argument = required(
     },
 );
 
-pub const COMMANDS: CommandTable = &[
+pub(super) const COMMANDS: CommandTable = &[
     command(
         Group::Workloads,
         "compress",
@@ -83,7 +83,7 @@ fn stats(_: &Call, _: &KernelContext, report: &mut Report) -> Result<(), Failure
     let statistics = compression::statistics().unwrap_or_default();
     report.fields("counters").counters(&statistics.counters);
     let mut table = report.table("pages", columns![encoding pages size_bytes]);
-    for (kind, (pages, bytes)) in KINDS.into_iter().zip(statistics.held) {
+    for (kind, (pages, bytes)) in ENCODING_NAMES.into_iter().zip(statistics.held) {
         table.row(cells! { kind, pages, bytes });
     }
     Ok(())
@@ -179,7 +179,7 @@ fn frag(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
     Ok(())
 }
 
-pub async fn defragment(cx: &mut TaskContext) -> Result<(), Failure> {
+pub(crate) async fn defragment(cx: &mut TaskContext) -> Result<(), Failure> {
     let shrink = control()?.shrink_heap;
     cx.with(|kernel, _| kernel.start_job(JOB, shrink))?.await?;
     pass(cx, &[SweepMode::Compact; DEFRAG_PASSES], "moved").await

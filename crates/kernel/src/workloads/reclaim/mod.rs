@@ -5,7 +5,7 @@
 
 mod commands;
 
-pub use self::commands::defragment;
+pub(crate) use self::commands::defragment;
 
 use super::containers::Containers;
 use super::vm::Guests;
@@ -13,7 +13,7 @@ use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use core::fmt;
 use rayos_base::job::JobOptions;
-use rayos_base::measurement::Visit;
+use rayos_base::measurement::MeasurementVisitor;
 use rayos_base::memory_settings::CompressionLevel;
 use rayos_base::oneshot::{Receiver, Sender};
 use rayos_base::time::{Duration, Instant};
@@ -22,7 +22,7 @@ use rayos_platform::memory::control::control;
 use rayos_platform::memory::sweep::{SweepMode, SweepProgress};
 use rayos_platform::memory::view::MemoryView;
 
-pub const ENTRY: SubsystemEntry = SubsystemEntry {
+pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Containers", "Guests"],
     commands: &[commands::COMMANDS],
     ..SubsystemEntry::of(|cx| Box::new(Reclaim::new(cx)))
@@ -37,7 +37,7 @@ const DEFAULT_SECONDS: u64 = 60;
 /// Below this much free memory, programs compress their own pages, and VM pages are compressed too.
 const DEMAND_BYTES: u64 = 4 << 20;
 
-pub struct Reclaim {
+pub(crate) struct Reclaim {
     level: CompressionLevel,
     policy: ReclaimPolicy,
     overcommit_percent: u64,
@@ -130,7 +130,7 @@ impl Reclaim {
         let (goal, (owner, from)) = (is_wanted.then_some(pass.goal)?, self.cursor);
         let job = match owner
             .checked_sub(1)
-            .map(|index| cx.get::<Guests>().sweeper(index))
+            .map(|index| cx.get::<Guests>().sweep_job(index))
         {
             None => {
                 let sweep = control().ok()?.sweep;
@@ -186,7 +186,7 @@ impl Subsystem for Reclaim {
         self.pass.is_none()
     }
 
-    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
         if let Some(statistics) = compression::statistics() {
             statistics.counters.visit(&[], visit);
         }
@@ -194,7 +194,7 @@ impl Subsystem for Reclaim {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ReclaimPolicy {
+pub(crate) enum ReclaimPolicy {
     /// Compresses pages while more than this percentage of memory is in use.
     Threshold(u64),
     /// Compresses pages that have been unused for this many seconds.
@@ -204,10 +204,10 @@ pub enum ReclaimPolicy {
 }
 
 impl ReclaimPolicy {
-    pub const DEFAULT: Self = Self::Threshold(DEFAULT_PERCENT);
-    pub const NAMES: [&str; 3] = ["threshold", "time", "demand"];
+    pub(crate) const DEFAULT: Self = Self::Threshold(DEFAULT_PERCENT);
+    pub(crate) const NAMES: [&str; 3] = ["threshold", "time", "demand"];
 
-    pub fn parse(name: &str, value: Option<u64>) -> Result<Self, &'static str> {
+    pub(crate) fn parse(name: &str, value: Option<u64>) -> Result<Self, &'static str> {
         match (name, value) {
             ("threshold", Some(100..)) => Err("the threshold is a percentage below 100"),
             ("threshold", _) => Ok(Self::Threshold(value.unwrap_or(DEFAULT_PERCENT))),
@@ -218,7 +218,7 @@ impl ReclaimPolicy {
     }
 
     /// The number of passes that must find a page unused before it is cold.
-    pub const fn cold_age(self) -> u64 {
+    pub(crate) const fn cold_age(self) -> u64 {
         match self {
             Self::Time(_) => 4,
             Self::Threshold(_) => 2,
@@ -227,14 +227,14 @@ impl ReclaimPolicy {
     }
 
     /// The pause between two passes.
-    pub const fn period(self) -> Duration {
+    pub(crate) const fn period(self) -> Duration {
         match self {
             Self::Time(seconds) => Duration::from_millis(seconds * 1000 / self.cold_age()),
             _ => Duration::from_secs(1),
         }
     }
 
-    pub const fn should_compress(self, memory: &MemoryView) -> bool {
+    pub(crate) const fn should_compress(self, memory: &MemoryView) -> bool {
         match self {
             Self::Threshold(percent) => {
                 memory.free_bytes * 100 < memory.total_bytes * (100 - percent)

@@ -248,10 +248,10 @@ fn status(now: Instant, container: &Container) -> ReplicaStatus {
             ReplicaStatus::Ready
         }
         (ContainerState::Running, Some(error)) if uptime >= READY_TIMEOUT => {
-            failed(&container.stdout, error)
+            crash_status(&container.stdout, error)
         }
         (ContainerState::Running, Some(error)) => ReplicaStatus::Unready(error.clone()),
-        (ContainerState::Restarting, _) => failed(&container.stdout, &container.exit_reason),
+        (ContainerState::Restarting, _) => crash_status(&container.stdout, &container.exit_reason),
         (ContainerState::Paused, _) => ReplicaStatus::Unready("paused".into()),
         _ => ReplicaStatus::Starting,
     }
@@ -262,7 +262,7 @@ pub const fn failed_to_start(reason: String) -> ReplicaStatus {
     ReplicaStatus::Failed(ReplicaCrash { reason, output })
 }
 
-pub fn failed(stdout: &StdoutBuffer, reason: &str) -> ReplicaStatus {
+pub fn crash_status(stdout: &StdoutBuffer, reason: &str) -> ReplicaStatus {
     let mut output = String::new();
     stdout.visit_lines(OUTPUT_LINES, |line| output.extend([line, "\n"]));
     output.truncate(output.floor_char_boundary(OUTPUT_BYTES));

@@ -19,7 +19,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::failure::{Failure, excerpt};
-use rayos_base::membership::parse_node;
+use rayos_base::membership::parse_node_id;
 use rayos_base::options::OptionSpec;
 use rayos_base::report::Report;
 use rayos_base::subject::Subject;
@@ -27,7 +27,7 @@ use rayos_base::subject::Subject;
 /// Encoded services may use 1/1024 of the heap: a node keeps several plans, each with three versions per service.
 const SERVICES_HEAP_DIVISOR: usize = 1024;
 
-pub const COMMANDS: CommandTable = &[extend_command(
+pub(super) const COMMANDS: CommandTable = &[extend_command(
     "schedule",
     actions! {
         "run" [required("IMAGE", ArgumentKind::File), any_number_of("OPTION", ArgumentKind::Phrase(offer))]
@@ -50,7 +50,7 @@ const OPTIONS: &[OptionSpec<ServiceSpec>] = choices! { it, word;
     "--group" "at most 32 letters, digits, - or _" => it.needs.group = name::parse(word)?.to_string();
     "--placement" "spread, cluster, partition or anti-affinity" =>
         it.needs.placement = Placement::parse(word)?;
-    "--node" "the number of a node" => it.needs.node = Some(parse_node(word).ok()?);
+    "--node" "the number of a node" => it.needs.node = Some(parse_node_id(word).ok()?);
     "--priority" "a number from 0 to 255" => it.needs.priority = word.parse().ok()?;
     "--gpus" "a number" => it.needs.resources.gpus = word.parse().ok()?;
     "--exclusive" "true or false" => it.needs.is_exclusive = word.parse().ok()?;
@@ -63,7 +63,7 @@ const NAME_BYTES_MAX: usize = name::NAME_BYTES_MAX - 11;
 const DEFAULT_MEMORY_BYTES: usize = 2 << 20;
 const VOLUMES_STAY: &str = "volumes stay on their node; add --node NUMBER";
 
-pub fn offer(arguments: &[&str], offer: &mut dyn FnMut(&'static str)) {
+pub(super) fn offer(arguments: &[&str], offer: &mut dyn FnMut(&'static str)) {
     if arguments.last().is_none_or(|last| !last.starts_with('-')) {
         option_names()
             .chain(ContainerOptions::All.names())
@@ -80,18 +80,18 @@ fn offer_for_machine(_: &[&str], offer: &mut dyn FnMut(&'static str)) {
 }
 
 /// Refreshes and returns this node's view of the state.
-pub fn state(cx: &mut KernelContext) -> &ScheduleState {
+pub(super) fn refreshed_state(cx: &mut KernelContext) -> &ScheduleState {
     cx.with(Scheduler::round);
     &cx.get::<Scheduler>().state
 }
 
-pub async fn store(cx: &mut TaskContext, request: TableUpdate) -> Result<(), Failure> {
+pub(super) async fn store(cx: &mut TaskContext, request: TableUpdate) -> Result<(), Failure> {
     kv::update(cx, request).await?;
     cx.with(|kernel, _| kernel.with(Scheduler::round));
     Ok(())
 }
 
-pub fn store_and_report(request: TableUpdate, done: String) -> CommandResult {
+pub(super) fn store_and_report(request: TableUpdate, done: String) -> CommandResult {
     command_task(async move |mut cx| {
         store(&mut cx, request).await?;
         cx.print_line(format_args!("{done}"));
@@ -102,7 +102,7 @@ pub fn store_and_report(request: TableUpdate, done: String) -> CommandResult {
 fn run(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let options = call.arguments.get(1..).unwrap_or_default();
     let parse = if call.action.name == "vm" {
-        ServiceSpec::of_machine
+        ServiceSpec::parse_vm
     } else {
         ServiceSpec::parse
     };
@@ -114,19 +114,19 @@ fn run(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
 fn apply(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let (subject, path) = (call.subject, String::from(call.text(0).unwrap_or_default()));
     command_task(async move |mut cx| {
-        let bytes = files::read_whole(&mut cx, &path, compose::FILE_BYTES_MAX).await?;
+        let bytes = files::read_file(&mut cx, &path, compose::FILE_BYTES_MAX).await?;
         apply_text(&mut cx, subject, &path, &String::from_utf8_lossy(&bytes)).await
     })
 }
 
 /// Creates or updates the services of a Compose file.
-pub async fn apply_text(
+pub(crate) async fn apply_text(
     cx: &mut TaskContext,
     subject: Subject,
     path: &str,
     text: &str,
 ) -> Result<(), Failure> {
-    let services = compose::parse_deployed(text);
+    let services = compose::parse_for_cluster(text);
     let services = services
         .map_err(|why| format!("{path}: {why}"))?
         .into_iter();
@@ -143,14 +143,14 @@ async fn deploy(
     subject: Subject,
     mut services: Vec<ServiceSpec>,
 ) -> Result<(), Failure> {
-    cx.wait_until(files::is_ready).await;
+    cx.wait_until(files::is_storage_ready).await;
     cx.with(|kernel, _| kernel.get::<Database>().check_running())?;
     // Nothing is changed unless all the images are available.
     for ServiceSpec { settings, .. } in services.iter_mut().filter(|it| !it.needs.is_machine()) {
-        if let Err(failure) = containers::resolve(cx, subject, settings).await {
+        if let Err(failure) = containers::resolve_image(cx, subject, settings).await {
             // Only the node that received an image has its tag; the others find it through the services that use it.
             let known = cx.with(|kernel, _| {
-                let rollouts = state(kernel).plan.rollouts.values();
+                let rollouts = refreshed_state(kernel).plan.rollouts.values();
                 let names = [settings.image.clone(), format!("{}:latest", settings.image)];
                 rollouts
                     .flat_map(|it| it.templates())
@@ -164,9 +164,9 @@ async fn deploy(
     for description in services {
         let name = description.settings.name.as_str();
         let (request, done) = cx.with(|kernel, _| {
-            let revision = u32::from_le_bytes(kernel.seed());
+            let revision = u32::from_le_bytes(kernel.random_bytes());
             let bytes_max = kernel.memory().heap_bytes as usize / SERVICES_HEAP_DIVISOR;
-            let state = state(kernel);
+            let state = refreshed_state(kernel);
             let (service, verb) = revise(state, &description, revision);
             let others = state
                 .desired
@@ -257,7 +257,7 @@ fn set_service(
         .into());
     }
     if service.template.needs.is_machine()
-        && is_unique(&service.template.options)
+        && has_exclusive_resource(&service.template.options)
         && service.replicas > 1
     {
         return Err("too many replicas: a machine with disk= or mac= can have 1".into());
@@ -266,7 +266,10 @@ fn set_service(
 }
 
 fn scale(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let (state, replicas) = (state(cx), call.number(1).unwrap_or_default() as usize);
+    let (state, replicas) = (
+        refreshed_state(cx),
+        call.number(1).unwrap_or_default() as usize,
+    );
     let (name, service) = service(call, state)?;
     let template = service.template.clone();
     let request = set_service(state, name, Service { replicas, template })?;
@@ -274,7 +277,7 @@ fn scale(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
 }
 
 fn rollback(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let state = state(cx);
+    let state = refreshed_state(cx);
     let (name, service) = service(call, state)?;
     let rollout = state.plan.rollouts.get(name);
     let mut earlier = rollout
@@ -291,7 +294,7 @@ fn rollback(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResul
 }
 
 fn remove(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let (name, service) = service(call, state(cx))?;
+    let (name, service) = service(call, refreshed_state(cx))?;
     store_and_report(
         DesiredEntry::Service(name.clone(), service.clone()).delete(),
         format!("removed {name}"),
@@ -299,7 +302,7 @@ fn remove(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
 }
 
 fn policy(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let before = state(cx).desired.policy;
+    let before = refreshed_state(cx).desired.policy;
     let strategy = call.text(0).and_then(PlacementStrategy::parse);
     let policy = PlacementPolicy {
         strategy: strategy.unwrap_or(before.strategy),
@@ -313,7 +316,7 @@ fn policy(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
     store_and_report(DesiredEntry::Policy(policy).set(), done)
 }
 
-pub fn option_names() -> impl Iterator<Item = &'static str> {
+pub(super) fn option_names() -> impl Iterator<Item = &'static str> {
     OPTIONS.iter().map(|it| it.name)
 }
 
@@ -325,14 +328,14 @@ fn deploy_key(option: &str) -> Option<String> {
 }
 
 /// Whether two virtual machines with these options would conflict.
-pub fn is_unique(options: &[String]) -> bool {
+pub(super) fn has_exclusive_resource(options: &[String]) -> bool {
     options
         .iter()
         .any(|it| it.starts_with("disk=") || it.starts_with("mac="))
 }
 
 /// A service as specified by the user.
-pub struct ServiceSpec {
+pub(super) struct ServiceSpec {
     pub settings: ContainerSettings,
     /// `None` keeps the service's current count.
     pub replicas: Option<usize>,
@@ -342,7 +345,7 @@ pub struct ServiceSpec {
 }
 
 impl ServiceSpec {
-    pub fn parse(image: &str, arguments: &[&str]) -> Result<Self, Failure> {
+    pub(super) fn parse(image: &str, arguments: &[&str]) -> Result<Self, Failure> {
         let (mut own, mut others) = (Vec::new(), Vec::new());
         let mut arguments = arguments.iter().copied();
         while let Some(argument) = arguments.next() {
@@ -366,7 +369,7 @@ impl ServiceSpec {
         Self::new(settings.with_options(&others)?, &own)
     }
 
-    pub fn of_machine(name: &str, arguments: &[&str]) -> Result<Self, Failure> {
+    pub(super) fn parse_vm(name: &str, arguments: &[&str]) -> Result<Self, Failure> {
         let (of_machine, own): (Vec<&str>, Vec<_>) = arguments
             .iter()
             .partition(|it| it.contains('=') && !it.starts_with('-'));
@@ -389,13 +392,13 @@ impl ServiceSpec {
         if !machine.volume.is_empty() && it.needs.node.is_none() {
             return Err(Failure::malformed(format_args!("{VOLUMES_STAY}")));
         }
-        it.needs.is_exclusive |= is_unique(&machine.options);
+        it.needs.is_exclusive |= has_exclusive_resource(&machine.options);
         (it.settings.name, it.settings.image, it.machine) =
             (machine.name, machine.kernel, Some(machine.options));
         it.validated()
     }
 
-    pub fn new(
+    pub(super) fn new(
         mut settings: ContainerSettings,
         options: &[(String, String)],
     ) -> Result<Self, Failure> {
@@ -467,7 +470,7 @@ impl ServiceSpec {
         Err(Failure::malformed(format_args!("{why}")))
     }
 
-    pub fn template(&self, revision: u32) -> ServiceTemplate {
+    pub(super) fn template(&self, revision: u32) -> ServiceTemplate {
         ServiceTemplate {
             revision,
             needs: self.needs.clone(),

@@ -2,7 +2,7 @@
 
 use super::Scheduler;
 use super::changes::{ServiceSpec, offer};
-use super::images::holders;
+use super::images::nodes_with_image;
 use super::placement::PlacementRequest;
 use super::state::{NodeNumber, Replica, ReplicaStatus, Resources, ScheduleState, Service};
 use crate::subsystem::*;
@@ -12,9 +12,9 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::report::{Report, Value};
 
-pub const SERVICE: Argument = required("SERVICE", ArgumentKind::Text);
+pub(super) const SERVICE: Argument = required("SERVICE", ArgumentKind::Text);
 
-pub const COMMANDS: CommandTable = &[command(
+pub(super) const COMMANDS: CommandTable = &[command(
     Group::Workloads,
     "schedule",
     "keep containers running on the nodes of the cluster",
@@ -32,7 +32,7 @@ pub const COMMANDS: CommandTable = &[command(
     },
 )];
 
-pub fn service<'a>(
+pub(super) fn service<'a>(
     call: &Call,
     state: &'a ScheduleState,
 ) -> Result<(&'a String, &'a Service), Failure> {
@@ -200,7 +200,9 @@ fn reserved(state: &ScheduleState, node: NodeNumber) -> Resources {
         .plan
         .replicas_on(node)
         .filter(|it| !it.needs.is_machine());
-    on_node.fold(Resources::NONE, |sum, it| sum.plus(it.needs.resources))
+    on_node.fold(Resources::NONE, |sum, it| {
+        sum.saturating_add(it.needs.resources)
+    })
 }
 
 fn resources(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
@@ -238,7 +240,7 @@ fn place(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
         service: &settings.name,
         needs,
     };
-    let chosen = request.choose(state, &|_| true);
+    let chosen = request.choose_node(state, &|_| true);
     explain_no_reports(state, report);
     let mut table = report.table("nodes", columns![node chosen eligible reason]);
     for it in request.candidates(state, &|_| false) {
@@ -302,7 +304,7 @@ fn why(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         needs,
     };
     for it in request.candidates(state, &|_| false) {
-        let has_image = holders(state, &template.digest).any(|node| node == it.node);
+        let has_image = nodes_with_image(state, &template.digest).any(|node| node == it.node);
         let reason = it.rejection.map(|it| it.to_string()).unwrap_or_default();
         table.row(cells! { it.node, (!needs.is_machine()).then_some(has_image), it.rejection.is_none(), reason.as_str() });
     }

@@ -8,7 +8,7 @@ use crate::cluster::Cluster;
 use crate::storage::Storage;
 use crate::subsystem::{KernelContext, TaskContext};
 use crate::workloads::containers::{
-    Containers, IMAGE_FOLDER, LOAD_TIMEOUT, finish_file, image_path,
+    Containers, IMAGE_FOLDER, LOAD_TIMEOUT, image_path, run_file_task,
 };
 use alloc::collections::BTreeSet;
 use alloc::string::String;
@@ -77,7 +77,7 @@ pub fn short_id(digest: &Digest) -> u64 {
     digest.first_chunk().copied().map_or(0, u64::from_be_bytes)
 }
 
-pub fn holders<'a>(
+pub fn nodes_with_image<'a>(
     state: &'a ScheduleState,
     digest: &Digest,
 ) -> impl Iterator<Item = NodeNumber> + Clone + use<'a> {
@@ -126,7 +126,7 @@ impl ImageReplicator {
                 let failed = self.failure.as_ref().map(|(digest, ..)| digest);
                 let offered = missing
                     .iter()
-                    .filter(|it| holders(state, it).next().is_some());
+                    .filter(|it| nodes_with_image(state, it).next().is_some());
                 self.fetch = offered
                     .min_by_key(|it| Some(*it) <= failed)
                     .map(|digest| (*digest, Fetch::default()));
@@ -142,7 +142,7 @@ impl ImageReplicator {
     pub fn step(&mut self, state: &ScheduleState, cx: &mut KernelContext) {
         let now = cx.now();
         cx.with(|cluster: &mut Cluster, cx| {
-            while let Some((from, message)) = cluster.take(ClusterChannel::Images) {
+            while let Some((from, message)) = cluster.next_message(ClusterChannel::Images) {
                 if let Some(response) = self.on_message(message, cx) {
                     // If sending fails, the other node repeats its request.
                     let _ = cluster.send(from, ClusterChannel::Images, &response);
@@ -251,7 +251,8 @@ impl Fetch {
         }
         // A node needs time to read the file, so retry it several times before trying the next node.
         if self.from.is_none() || self.tries % 4 == 3 {
-            self.from = holders(state, &digest).min_by_key(|node| Some(*node) <= self.from);
+            self.from =
+                nodes_with_image(state, &digest).min_by_key(|node| Some(*node) <= self.from);
         }
         let node = self
             .from
@@ -283,8 +284,8 @@ async fn store(cx: &mut TaskContext, digest: Digest, bytes: Vec<u8>) -> Result<(
     };
     let folder = start(cx, IMAGE_FOLDER, FileAction::MakeDirectory, Vec::new())?;
     // Ignore the error, because the directory may exist already.
-    let _ = finish_file(cx, folder).await;
+    let _ = run_file_task(cx, folder).await;
     let file = start(cx, &image_path(&digest), FileAction::Receive, bytes)?;
-    finish_file(cx, file).await?;
+    run_file_task(cx, file).await?;
     Ok(cx.with(|kernel, _| kernel.get_mut::<Containers>().images.pin(digest, size))?)
 }

@@ -37,12 +37,12 @@ pub enum ReplicaAction {
 }
 
 impl NodeLeases {
-    pub const fn on_sent(&mut self, now: Instant, heartbeat: u64) {
+    pub const fn on_heartbeat_sent(&mut self, now: Instant, heartbeat: u64) {
         self.sent = Some((heartbeat, now));
     }
 
     /// Records a heartbeat found in the log. The caller must have read the plan at the same log position.
-    pub fn on_seen(&mut self, now: Instant, node: NodeNumber, heartbeat: u64) {
+    pub fn on_heartbeat_seen(&mut self, now: Instant, node: NodeNumber, heartbeat: u64) {
         if self
             .seen
             .get(&node)

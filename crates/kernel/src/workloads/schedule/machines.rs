@@ -1,11 +1,11 @@
 //! Starts, stops and moves this node's virtual machines as the plan says.
 
-use super::agent::{DRAIN_MAX, failed, failed_to_start};
+use super::agent::{DRAIN_MAX, crash_status, failed_to_start};
 use super::lease::{NodeLeases, ReplicaAction};
 use super::migrator::Mover;
 use super::state::{
     MigrationOutcome, MigrationStats, NodeNumber, Plan, PlannedMigration, Replica, ReplicaId,
-    ReplicaStatus, ScheduleState, UNCOUNTED,
+    ReplicaStatus, ScheduleState, UNKNOWN_CONNECTIONS,
 };
 use crate::subsystem::KernelContext;
 use crate::workloads::vm::Guests;
@@ -22,7 +22,7 @@ const READY_AFTER: Duration = Duration::from_secs(1);
 const RESTART_AFTER: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
-pub struct MachineAgent {
+pub(super) struct MachineAgent {
     /// Each machine that may be on this node: its name, and its kill deadline if it is stopping.
     pub started: BTreeMap<ReplicaId, (String, Option<Instant>)>,
     /// The VMs that migrated here. They count as ready at once, so that a drain migrates rather than replaces them.
@@ -40,7 +40,7 @@ struct ActiveMigration {
 
 impl MachineAgent {
     /// Returns the status of each machine that is on this node or assigned to it.
-    pub fn step(
+    pub(super) fn step(
         &mut self,
         node: NodeNumber,
         plan: &Plan,
@@ -127,11 +127,11 @@ fn status(now: Instant, state: MachineState<'_>, since: Instant, was_ready: bool
         MachineState::Running if was_ready || now >= since + READY_AFTER => ReplicaStatus::Ready,
         MachineState::Running | MachineState::Changing => ReplicaStatus::Starting,
         MachineState::Paused => ReplicaStatus::Unready("paused".into()),
-        MachineState::Off(why, output) => failed(output, why),
+        MachineState::Off(why, output) => crash_status(output, why),
     }
 }
 
-pub struct MachineMover<'a> {
+pub(super) struct MachineMover<'a> {
     pub node: NodeNumber,
     pub state: &'a ScheduleState,
     pub agent: &'a mut MachineAgent,
@@ -163,7 +163,7 @@ impl MachineMover<'_> {
         let stats = moved.map(|it| MigrationStats {
             pause_ns: it.downtime.as_nanos(),
             sent_bytes: it.sent_bytes as u64,
-            connections: UNCOUNTED,
+            connections: UNKNOWN_CONNECTIONS,
         });
         Some(if self.has(&active.replica) {
             MigrationOutcome::Kept(why)
@@ -175,7 +175,9 @@ impl MachineMover<'_> {
     fn poll_destination(&mut self, active: &mut ActiveMigration) -> Option<MigrationOutcome> {
         let guests = self.cx.get_mut::<Guests>();
         let outcome = match guests.has_arrived() {
-            true => MigrationOutcome::Arrived { broken: UNCOUNTED },
+            true => MigrationOutcome::Arrived {
+                broken: UNKNOWN_CONNECTIONS,
+            },
             false => MigrationOutcome::Missed(active.failure.take()?),
         };
         if let MigrationOutcome::Missed(_) = outcome {

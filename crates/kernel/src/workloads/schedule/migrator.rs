@@ -110,7 +110,7 @@ fn abort_reason(
     migration: PlannedMigration,
 ) -> Option<String> {
     let other = replica.nodes().find(|it| *it != node)?;
-    match state.outcome(other, migration) {
+    match state.migration_outcome(other, migration) {
         Some(MigrationOutcome::Kept(why) | MigrationOutcome::Missed(why)) => Some(why.clone()),
         Some(_) => Some("it was lost on the way".into()),
         None => state

@@ -1,9 +1,11 @@
 //! `schedule migrate`, `move` and `drain`: move containers between nodes.
 
-use super::changes::{state, store, store_and_report};
+use super::changes::{refreshed_state, store, store_and_report};
 use super::placement::PlacementRequest;
 use super::planner::migration_blocker;
-use super::state::{DesiredEntry, MigrationResult, NodeNumber, Replica, ScheduleState, UNCOUNTED};
+use super::state::{
+    DesiredEntry, MigrationResult, NodeNumber, Replica, ScheduleState, UNKNOWN_CONNECTIONS,
+};
 use super::{Scheduler, subsystem};
 use crate::subsystem::*;
 use alloc::format;
@@ -16,7 +18,7 @@ use rayos_base::time::Duration;
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 const NODE: Argument = required("NODE", ArgumentKind::Number { min: 1, max: 254 });
 
-pub const COMMANDS: CommandTable = &[extend_command(
+pub(super) const COMMANDS: CommandTable = &[extend_command(
     "schedule",
     actions! {
         "migrate" [required("CONTAINER", ArgumentKind::Text), NODE]
@@ -56,7 +58,10 @@ fn replica<'a>(state: &'a ScheduleState, name: &str) -> Result<&'a Replica, Fail
 }
 
 fn migrate(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let (request_id, state) = (u32::from_le_bytes(kernel.seed()), state(kernel));
+    let (request_id, state) = (
+        u32::from_le_bytes(kernel.random_bytes()),
+        refreshed_state(kernel),
+    );
     let (chosen, node) = (
         replica(state, call.text(0).unwrap_or_default())?,
         node(call, 1, state)?,
@@ -109,7 +114,7 @@ fn migrate(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandRe
 }
 
 fn counted(connections: usize) -> Option<usize> {
-    (connections != UNCOUNTED).then_some(connections)
+    (connections != UNKNOWN_CONNECTIONS).then_some(connections)
 }
 
 fn migrations(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
@@ -151,7 +156,7 @@ fn node(call: &Call, index: usize, state: &ScheduleState) -> Result<NodeNumber, 
 }
 
 fn move_replica(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let (state, name) = (state(cx), call.text(0).unwrap_or_default());
+    let (state, name) = (refreshed_state(cx), call.text(0).unwrap_or_default());
     let replica = replica(state, name)?;
     let node = node(call, 1, state)?;
     let why = match PlacementRequest::for_replica(replica).rejection_on(state, node) {
@@ -171,7 +176,7 @@ fn move_replica(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandR
 }
 
 fn drain(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let node = node(call, 0, state(kernel))?;
+    let node = node(call, 0, refreshed_state(kernel))?;
     Ok(CommandOutcome::wait(
         COMMAND_TIMEOUT,
         async move |mut cx| {
@@ -186,7 +191,7 @@ fn drain(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResu
 
 async fn begin_drain(cx: &mut TaskContext, node: NodeNumber) -> Result<(), Failure> {
     cx.with(|kernel, report| {
-        let state = state(kernel);
+        let state = refreshed_state(kernel);
         let on_node = state.plan.replicas.iter().filter(|it| it.node == node);
         for replica in on_node.filter(|it| !it.is_leaving() && it.migration.is_none()) {
             if let Some(why) = migration_blocker(state, replica) {
@@ -222,7 +227,7 @@ pub fn movable_count(cx: &KernelContext) -> usize {
         is_moving
             || (!it.is_leaving()
                 && PlacementRequest::for_replica(it)
-                    .choose(state, &|other| other != node)
+                    .choose_node(state, &|other| other != node)
                     .is_some())
     };
     here.filter(is_movable).count()
@@ -234,7 +239,7 @@ pub async fn drain_this_node(cx: &mut TaskContext) -> Result<(), Failure> {
     begin_drain(cx, node).await?;
     watch(cx, |kernel| (movable_count(kernel) == 0).then_some(())).await?;
     let stranded = cx.with(|kernel, _| {
-        let mut replicas = state(kernel).plan.replicas.iter();
+        let mut replicas = refreshed_state(kernel).plan.replicas.iter();
         replicas
             .find(|it| it.node == node && it.needs.node.is_none() && !it.is_leaving())
             .map(Replica::name)
@@ -252,7 +257,7 @@ pub async fn drain_this_node(cx: &mut TaskContext) -> Result<(), Failure> {
 }
 
 fn enable(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let node = node(call, 0, state(cx))?;
+    let node = node(call, 0, refreshed_state(cx))?;
     store_and_report(
         DesiredEntry::Drain(node).delete(),
         format!("node {node} takes containers"),

@@ -109,7 +109,7 @@ impl<'a> PlacementRequest<'a> {
                 if replica.needs.is_machine() != self.needs.is_machine() {
                     taken.memory_bytes = 0;
                 }
-                node.used = node.used.plus(taken);
+                node.used = node.used.saturating_add(taken);
                 if replica.needs.group == self.needs.group {
                     node.members +=
                         i64::from(number == replica.target_node() && state.is_current(replica));
@@ -124,7 +124,7 @@ impl<'a> PlacementRequest<'a> {
     }
 
     /// The best of the nodes that fit and are allowed.
-    pub fn choose(
+    pub fn choose_node(
         self,
         state: &ScheduleState,
         is_allowed: &dyn Fn(NodeNumber) -> bool,

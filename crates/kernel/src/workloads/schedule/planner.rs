@@ -81,7 +81,7 @@ fn resolution(
     migration: PlannedMigration,
 ) -> Option<MigrationResult> {
     let final_outcome = |node| {
-        let outcome = state.outcome(node, migration);
+        let outcome = state.migration_outcome(node, migration);
         (outcome.is_some() || state.gone.contains(&node)).then_some(outcome)
     };
     Some(match (final_outcome(from)?, final_outcome(migration.to)?) {
@@ -250,11 +250,11 @@ impl Planner {
         let mut moved = state.plan.staying(request.service);
         let requested = moved.find_map(|it| state.desired.moves.get(&it.id));
         let requested = requested.and_then(|requested| {
-            request.choose(state, &|node| {
+            request.choose_node(state, &|node| {
                 node == *requested && self.is_open(node, request)
             })
         });
-        requested.or_else(|| request.choose(state, &|node| self.is_open(node, request)))
+        requested.or_else(|| request.choose_node(state, &|node| self.is_open(node, request)))
     }
 
     fn add(&mut self, service: &str, template: &ServiceTemplate, node: NodeNumber) {
@@ -442,7 +442,7 @@ impl Planner {
                 && self.is_open(node, request)
                 && state.cluster_address(node).is_some()
         };
-        is_possible.then(|| request.choose(state, &is_allowed))?
+        is_possible.then(|| request.choose_node(state, &is_allowed))?
     }
 
     fn rejection_reason(&self, replica: &Replica, to: NodeNumber) -> Option<String> {

@@ -32,7 +32,7 @@ pub type NodeNumber = u8;
 pub type ReplicaId = u32;
 
 /// The connection count reported for a VM, whose connections are unknown. An `Option` would change the format.
-pub const UNCOUNTED: usize = usize::MAX;
+pub const UNKNOWN_CONNECTIONS: usize = usize::MAX;
 
 /// Replicas listen on these ports of their nodes.
 const PORTS: core::ops::Range<u32> = 20_000..30_000;
@@ -60,7 +60,7 @@ impl Resources {
         disk_bytes: 0,
     };
 
-    pub const fn plus(self, other: Self) -> Self {
+    pub const fn saturating_add(self, other: Self) -> Self {
         Self {
             cpu_percent: self.cpu_percent.saturating_add(other.cpu_percent),
             memory_bytes: self.memory_bytes.saturating_add(other.memory_bytes),
@@ -381,7 +381,7 @@ impl ScheduleState {
         }
     }
 
-    pub fn outcome(
+    pub fn migration_outcome(
         &self,
         node: NodeNumber,
         migration: PlannedMigration,
@@ -541,7 +541,7 @@ impl ScheduleReader {
             .map(|(_, value)| decode::<(NodeNumber, u64, NodeReport)>(value));
         for ((node, heartbeat, mut report), rest) in reports.collect::<Option<Vec<_>>>()? {
             report.machine_bytes = postcard::from_bytes(rest).unwrap_or(0);
-            leases.on_seen(now, node, heartbeat);
+            leases.on_heartbeat_seen(now, node, heartbeat);
             has_changed |= state.reports.get(&node) != Some(&report);
             state.reports.insert(node, report);
         }

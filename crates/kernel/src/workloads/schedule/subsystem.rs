@@ -21,7 +21,7 @@ use alloc::vec::Vec;
 use core::net::Ipv4Addr;
 use rayos_base::job::JobOptions;
 use rayos_base::log::Level;
-use rayos_base::measurement::{Value, Visit, emit};
+use rayos_base::measurement::{MeasurementVisitor, Value, emit};
 use rayos_base::metric::Usage;
 use rayos_base::oneshot::{Receiver, Sender};
 use rayos_base::time::{Duration, Instant};
@@ -140,7 +140,7 @@ impl Scheduler {
 
     fn read(&mut self, cx: &mut KernelContext) {
         let (now, database) = (cx.now(), cx.get::<Database>());
-        if !database.has_data() {
+        if !database.is_running() {
             return;
         }
         let table = |name: &str| database.table(name);
@@ -261,8 +261,8 @@ impl Scheduler {
             .as_ref()
             .is_none_or(|(at, last)| now >= *at + HEARTBEAT_INTERVAL || *last != report);
         if is_due && self.reporting.is_none() {
-            let heartbeat = u64::from_le_bytes(cx.seed());
-            self.leases.on_sent(now, heartbeat);
+            let heartbeat = u64::from_le_bytes(cx.random_bytes());
+            self.leases.on_heartbeat_sent(now, heartbeat);
             self.reporting = Some(write(state::set_report(node(cx), heartbeat, &report), cx));
             self.reported = Some((now, report));
             self.counters.reports += 1;
@@ -325,7 +325,7 @@ fn write(update: TableUpdate, cx: &mut KernelContext) -> Receiver<SystemResult> 
 
 /// Updates the routes to replicas. During a migration, a route that its two nodes have set overrides the plan.
 fn route(state: &ScheduleState, network: &mut Network) {
-    network.route_floating(|routes| {
+    network.update_floating_routes(|routes| {
         let planned = state.plan.replicas.iter().filter_map(|replica| {
             let address = address_of(replica.id);
             let known = routes.get(&address).copied().filter(|known| {
@@ -407,7 +407,7 @@ impl Subsystem for Scheduler {
 
     fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
         self.due
-            .filter(|_| self.is_active || cx.get::<Database>().has_data())
+            .filter(|_| self.is_active || cx.get::<Database>().is_running())
     }
 
     fn is_idle(&self, _: &KernelContext) -> bool {
@@ -419,7 +419,7 @@ impl Subsystem for Scheduler {
         visit(&usage!(REPLICAS_MAX, used: self.state.plan.replicas.len()));
     }
 
-    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
         self.counters.visit(&[], visit);
         let state = &self.state;
         for (name, service) in &state.desired.services {

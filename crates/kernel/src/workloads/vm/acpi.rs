@@ -18,15 +18,15 @@ use acpi_tables::xsdt::XSDT;
 use alloc::vec::Vec;
 
 /// Ports that the guest writes to power off and to reset.
-pub const SLEEP_PORT: u16 = 0x600;
-pub const RESET_PORT: u16 = 0x602;
-pub const RESET: u8 = 1;
+pub(super) const SLEEP_PORT: u16 = 0x600;
+pub(super) const RESET_PORT: u16 = 0x602;
+pub(super) const RESET: u8 = 1;
 /// The `SLP_EN` bit of the sleep control register.
-pub const SLEEP_ENABLE: u8 = 1 << 5;
+pub(super) const SLEEP_ENABLE: u8 = 1 << 5;
 /// The sleep type that these tables assign to S5 (soft off).
 const SLEEP_TYPE_S5: u8 = 5;
 /// The interrupt of the power button.
-pub const BUTTON_PIN: usize = 3;
+pub(super) const BUTTON_PIN: usize = 3;
 
 const LOCAL_APIC: u32 = 0xfee0_0000;
 /// The hardware ID by which Linux recognises virtio-mmio devices.
@@ -42,7 +42,7 @@ fn bytes(table: &dyn Aml) -> Vec<u8> {
 }
 
 /// Builds all tables for loading at `address`, with the RSDP first.
-pub fn tables(address: u64, processors: usize, devices: &[VmDeviceKind]) -> Vec<u8> {
+pub(super) fn tables(address: u64, processors: usize, devices: &[VmDeviceKind]) -> Vec<u8> {
     let rsdp_bytes = Rsdp::len().next_multiple_of(TABLE_ALIGNMENT);
     let mut all = alloc::vec![0; rsdp_bytes];
     let mut add = |table: Vec<u8>| {
@@ -152,8 +152,8 @@ fn power_button() -> Vec<u8> {
 }
 
 fn virtio_device(index: usize) -> Vec<u8> {
-    let address = devices::ADDRESS + index as u64 * devices::BYTES;
-    let registers = Memory32Fixed::new(true, address as u32, devices::BYTES as u32);
+    let address = devices::ADDRESS + index as u64 * devices::REGISTER_BLOCK_BYTES;
+    let registers = Memory32Fixed::new(true, address as u32, devices::REGISTER_BLOCK_BYTES as u32);
     let (name, pin) = (alloc::format!("VIO{index}"), devices::FIRST_PIN + index);
     device(&name, &VIRTIO, index as u8, &registers, pin)
 }

@@ -21,7 +21,7 @@ const MASKED: u64 = 1 << 16;
 pub struct ApicMessage(pub u64);
 
 impl ApicMessage {
-    pub const fn reaches(self, from: usize, to: usize) -> bool {
+    pub const fn is_addressed_to(self, from: usize, to: usize) -> bool {
         const LOGICAL: u64 = 1 << 11;
         let target = (self.0 >> 32) as u32;
         match self.0 >> 18 & 0b11 {

@@ -3,8 +3,8 @@
 //! The guest reads the time stamp counter and converts it with parameters from a shared page.
 
 /// MSRs in which the guest sets the addresses of its boot time and of the clock page.
-pub const WALL_TIME: u32 = 0x4b56_4d00;
-pub const SYSTEM_TIME: u32 = 0x4b56_4d01;
+pub(super) const MSR_WALL_CLOCK: u32 = 0x4b56_4d00;
+pub(super) const MSR_SYSTEM_TIME: u32 = 0x4b56_4d01;
 
 const SECOND: u64 = 1_000_000_000;
 const TSC_STABLE: u8 = 1;
@@ -20,7 +20,7 @@ fn scale(hz: u64) -> (u32, u8) {
 }
 
 /// Encodes a `pvclock_vcpu_time_info` for a TSC that runs at `hz` and starts at 0 at power-on.
-pub fn system_time(hz: u64) -> [u8; 32] {
+pub(super) fn system_time(hz: u64) -> [u8; 32] {
     let (factor, shift) = scale(hz);
     let mut page = [0; 32];
     // An even version means that no update is in progress.
@@ -31,7 +31,7 @@ pub fn system_time(hz: u64) -> [u8; 32] {
 }
 
 /// Encodes a `pvclock_wall_clock` for a guest that was started `nanos` after the Unix epoch.
-pub fn wall_time(nanos: u64) -> [u8; 12] {
+pub(super) fn wall_time(nanos: u64) -> [u8; 12] {
     let mut bytes = [0; 12];
     bytes[..4].copy_from_slice(&2_u32.to_le_bytes());
     bytes[4..8].copy_from_slice(&((nanos / SECOND) as u32).to_le_bytes());

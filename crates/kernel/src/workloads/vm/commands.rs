@@ -2,7 +2,7 @@
 
 use super::devices::VmDeviceKind;
 use super::guest::{
-    COPY_TIMEOUT, Guest, GuestPhase, SLOW_POLL, VmClaim, VmLaunch, retry, transfer,
+    COPY_TIMEOUT, Guest, GuestPhase, SLOW_POLL, VmClaim, VmLaunch, poll_guests, transfer,
 };
 use super::settings::{OPTIONS, VmSettings, parse_size};
 use super::vcpu::{EXIT_REASONS, SliceOutcome};
@@ -35,7 +35,7 @@ const REPLAY_BYTES: u64 = 1024;
 const NAME: Argument = required("NAME", ArgumentKind::Text);
 const VOLUME: Argument = required("VOLUME", ArgumentKind::Text);
 
-pub const COMMANDS: CommandTable = &[command(
+pub(super) const COMMANDS: CommandTable = &[command(
     Group::Workloads,
     "vm",
     "run virtual machines",
@@ -144,7 +144,7 @@ fn create(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRe
         VmSettings::parse(name_argument(call), &call.arguments[1..])?,
     );
     if settings.mac.is_none() {
-        settings.assign_mac(cx.seed());
+        settings.assign_mac(cx.random_bytes());
     }
     cx.get_mut::<Guests>().add(now, settings)?;
     report_done("created", call, report)
@@ -268,14 +268,14 @@ fn balloon(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandRe
         surplus.ok_or("invalid SIZE; expected a size such as 64M, at most the machine's memory")?;
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         claim
-            .with(&mut cx, |_, board, _| {
+            .with_board(&mut cx, |_, board, _| {
                 board.chipset.devices.balloon.target_pages = (surplus / PAGE_BYTES) as u32;
                 board
                     .chipset
                     .devices
                     .transport(VmDeviceKind::Balloon)
                     .on_configuration_changed();
-                board.interrupt(None);
+                board.deliver_interrupts(None);
             })
             .await?;
         cx.print_line(format_args!(
@@ -289,7 +289,7 @@ fn balloon(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandRe
 fn stop(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let claim = VmClaim::new(kernel, name_argument(call))?;
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
-        let pressed = claim.with(&mut cx, |running, board, _| {
+        let pressed = claim.with_board(&mut cx, |running, board, _| {
             board
                 .press_power_button()
                 .then(|| running.is_paused = false)
@@ -316,7 +316,7 @@ fn kill(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
 
 async fn wait_until_off(cx: &mut TaskContext, name: &str, verb: &str) -> Result<(), Failure> {
     let until = cx.with(|kernel, _| kernel.now() + SHUTDOWN_TIMEOUT);
-    retry(cx, SLOW_POLL, |guests, kernel| {
+    poll_guests(cx, SLOW_POLL, |guests, kernel| {
         match guests.get(name)?.check_off() {
             Err(_) if kernel.now() >= until => {
                 Err("the machine is still on; see vm logs and vm kill".into())
@@ -337,7 +337,7 @@ fn delete(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRe
     report_done("deleted", call, report)
 }
 
-pub fn name_argument<'a>(call: &Call<'a>) -> &'a str {
+pub(super) fn name_argument<'a>(call: &Call<'a>) -> &'a str {
     call.text(0).unwrap_or_default()
 }
 
@@ -345,14 +345,14 @@ fn guest<'a>(call: &Call, cx: &'a mut KernelContext) -> Result<&'a mut Guest, Fa
     Ok(cx.get_mut::<Guests>().find(name_argument(call))?)
 }
 
-pub fn report_done(verb: &str, call: &Call, report: &mut Report) -> CommandResult {
+pub(super) fn report_done(verb: &str, call: &Call, report: &mut Report) -> CommandResult {
     report
         .text("")
         .line(format_args!("{verb} {}", name_argument(call)));
     Ok(CommandOutcome::Done)
 }
 
-pub fn import(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
+pub(super) fn import(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let [path, name] = [0, 1].map(|it| String::from(call.text(it).unwrap_or_default()));
     let volume = volumes::find(kernel, &name)?;
     let mut disks = kernel.get::<Guests>().running().flat_map(|it| &it.disk);

@@ -8,7 +8,7 @@ const SIGNATURE: [u32; 4] = [0x4000_0001, 0x4b4d_564b, 0x564b_4d56, 0x4d];
 const KVM_FEATURES: u32 = 1 << 3 | 1 << 24;
 
 /// Filters `host`, the host's result for the same leaf and subleaf.
-pub fn filter(processor: u32, leaf: u32, subleaf: u32, host: [u32; 4]) -> [u32; 4] {
+pub(super) fn filter(processor: u32, leaf: u32, subleaf: u32, host: [u32; 4]) -> [u32; 4] {
     const X2APIC: u32 = 1 << 21;
     const DEADLINE_TIMER: u32 = 1 << 24;
     const HYPERVISOR: u32 = 1 << 31;

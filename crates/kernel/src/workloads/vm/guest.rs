@@ -11,7 +11,7 @@ use super::vcpu::SliceOutcome;
 use super::volumes::{SizedVolume, VmVolumeClient, VolumeChunk, VolumeTransfer};
 use super::{Guests, acpi};
 use crate::storage::Storage;
-use crate::storage::commands::files::{is_ready, request};
+use crate::storage::commands::files::{file_request, is_storage_ready};
 use crate::subsystem::{KernelContext, TaskContext};
 use crate::workloads::containers::container::StdoutBuffer;
 use alloc::boxed::Box;
@@ -31,18 +31,18 @@ use rayos_fat::files::{FileAction, FileError, Files};
 use rayos_platform::memory::guest::GuestMemory;
 use rayos_volumes::{VolumeChange, VolumeOperation};
 
-pub const OFF: &str = "the machine is off";
+pub(super) const MACHINE_OFF: &str = "the machine is off";
 /// Minimum uptime for a reboot. A VM that tries to reboot sooner stays off.
 const REBOOT_UPTIME_MIN: Duration = Duration::from_secs(10);
 /// Estimated time to clear a VM's memory.
 const CLEAR_DURATION: Duration = Duration::from_millis(50);
 
 /// Timeout for copying a VM. It is long enough to move gigabytes to a slow disk or over a slow network.
-pub const COPY_TIMEOUT: Duration = Duration::from_secs(3600);
+pub(super) const COPY_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The fallback poll interval when waiting for an event that normally wakes the control loop itself.
-pub const SLOW_POLL: Duration = Duration::from_millis(20);
+pub(super) const SLOW_POLL: Duration = Duration::from_millis(20);
 
-pub enum GuestPhase {
+pub(super) enum GuestPhase {
     Off,
     Starting(Box<VmLaunch>),
     On(Box<RunningVm>),
@@ -51,13 +51,13 @@ pub enum GuestPhase {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum AfterStop {
+pub(super) enum AfterStop {
     Off,
     Restart,
     Remove,
 }
 
-pub struct Guest {
+pub(super) struct Guest {
     pub settings: VmSettings,
     pub phase: GuestPhase,
     pub console_log: StdoutBuffer,
@@ -70,7 +70,7 @@ pub struct Guest {
 }
 
 impl Guest {
-    pub fn new(settings: VmSettings, now: Instant) -> Self {
+    pub(super) fn new(settings: VmSettings, now: Instant) -> Self {
         Self {
             settings,
             phase: GuestPhase::Off,
@@ -82,7 +82,7 @@ impl Guest {
         }
     }
 
-    pub fn state(&self) -> &'static str {
+    pub(super) fn state(&self) -> &'static str {
         match &self.phase {
             GuestPhase::Off => "off",
             GuestPhase::Starting(_) => "starting",
@@ -92,12 +92,12 @@ impl Guest {
         }
     }
 
-    pub fn is_stopping(&self) -> bool {
+    pub(super) fn is_stopping(&self) -> bool {
         matches!(self.phase, GuestPhase::Clearing(..))
             || self.running().is_some_and(|it| it.stop_reason.is_some())
     }
 
-    pub const fn check_off(&self) -> Result<(), &'static str> {
+    pub(super) const fn check_off(&self) -> Result<(), &'static str> {
         match self.phase {
             GuestPhase::Off => Ok(()),
             _ => Err("the machine is running; stop or kill it first"),
@@ -105,27 +105,27 @@ impl Guest {
     }
 
     /// Whether the VM has migrated to another node.
-    pub fn has_migrated(&self) -> bool {
+    pub(super) fn has_migrated(&self) -> bool {
         matches!(self.phase, GuestPhase::Clearing(_, AfterStop::Remove))
             || self.running().is_some_and(|it| it.has_migrated)
     }
 
-    pub fn running(&self) -> Option<&RunningVm> {
+    pub(super) fn running(&self) -> Option<&RunningVm> {
         match &self.phase {
             GuestPhase::On(running) => Some(running),
             _ => None,
         }
     }
 
-    pub fn running_mut(&mut self) -> Result<&mut RunningVm, &'static str> {
+    pub(super) fn running_mut(&mut self) -> Result<&mut RunningVm, &'static str> {
         match &mut self.phase {
             GuestPhase::On(running) if running.stop_reason.is_none() => Ok(running),
-            _ => Err(OFF),
+            _ => Err(MACHINE_OFF),
         }
     }
 
     /// Advances the VM. Returns the follow-up action if it finished stopping in this step.
-    pub fn step(
+    pub(super) fn step(
         &mut self,
         cx: &mut KernelContext,
         volume_client: &mut VmVolumeClient,
@@ -178,7 +178,7 @@ impl Guest {
         self.phase = GuestPhase::Clearing(job.ok(), after_stop);
     }
 
-    pub fn record_stop(&mut self, cx: &KernelContext, level: Level, reason: &str) {
+    pub(super) fn record_stop(&mut self, cx: &KernelContext, level: Level, reason: &str) {
         (self.stop_reason, self.since) = (Text::truncated(reason), cx.now());
         (self.statistics.used_bytes, self.statistics.reserved_bytes) = (0, 0);
         cx.write_log(
@@ -189,7 +189,7 @@ impl Guest {
     }
 }
 
-pub struct VmLaunch {
+pub(super) struct VmLaunch {
     by: Subject,
     reply: Option<Sender<Result<(), Failure>>>,
     /// Number of boot files read so far. The kernel is read first, then the RAM disk.
@@ -201,7 +201,7 @@ pub struct VmLaunch {
 }
 
 impl VmLaunch {
-    pub fn new(by: Subject, reply: Option<Sender<Result<(), Failure>>>) -> Box<Self> {
+    pub(super) fn new(by: Subject, reply: Option<Sender<Result<(), Failure>>>) -> Box<Self> {
         Box::new(Self {
             by,
             reply,
@@ -214,7 +214,7 @@ impl VmLaunch {
     }
 
     /// Whether the launch has yet to take its first step.
-    pub const fn is_new(&self) -> bool {
+    pub(super) const fn is_new(&self) -> bool {
         self.parts.is_none()
     }
 
@@ -228,7 +228,9 @@ impl VmLaunch {
             None => VmParts::new(cx, settings, GuestMemory::new(settings.memory_bytes)?)?,
         };
         let memory = &mut parts.board.memory;
-        if !is_ready(cx) || !self.read(&mut cx.get_mut::<Storage>().files, settings, memory)? {
+        if !is_storage_ready(cx)
+            || !self.read(&mut cx.get_mut::<Storage>().files, settings, memory)?
+        {
             self.parts = Some(parts);
             return Ok(None);
         }
@@ -258,7 +260,7 @@ impl VmLaunch {
         while let Some(path) = paths.get(self.files_read).filter(|it| !it.is_empty()) {
             let Some((id, _)) = &self.file else {
                 let (notifier, notified) = channel();
-                match files.start(request(path, FileAction::Send)?, Some(notifier)) {
+                match files.start(file_request(path, FileAction::Send)?, Some(notifier)) {
                     Err(FileError::Busy) => {}
                     started => self.file = Some((started?, notified)),
                 }
@@ -326,14 +328,14 @@ impl Guests {
     }
 }
 
-pub struct VmClaim {
+pub(super) struct VmClaim {
     mode: Rc<Cell<ClaimMode>>,
     pub settings: VmSettings,
     pub digest: Digest,
 }
 
 impl VmClaim {
-    pub fn new(cx: &mut KernelContext, name: &str) -> Result<Self, Failure> {
+    pub(super) fn new(cx: &mut KernelContext, name: &str) -> Result<Self, Failure> {
         let guest = cx.get_mut::<Guests>().find(name)?;
         let running = guest.running_mut()?;
         if running.claim.strong_count() > 0 || running.has_migrated {
@@ -349,20 +351,23 @@ impl VmClaim {
     }
 
     /// Returns the claimed VM. Fails if it has stopped since it was claimed, even if it has been restarted.
-    pub fn running<'a>(&self, guests: &'a mut Guests) -> Result<&'a mut RunningVm, &'static str> {
+    pub(super) fn running<'a>(
+        &self,
+        guests: &'a mut Guests,
+    ) -> Result<&'a mut RunningVm, &'static str> {
         let running = guests.find(&self.settings.name)?.running_mut()?;
         (running.claim.as_ptr() == Rc::as_ptr(&self.mode))
             .then_some(running)
-            .ok_or(OFF)
+            .ok_or(MACHINE_OFF)
     }
 
     /// Runs `work` with the VM locked.
-    pub async fn with<R>(
+    pub(super) async fn with_board<R>(
         &self,
         cx: &mut TaskContext,
         mut work: impl FnMut(&mut RunningVm, &mut VmBoard, &mut KernelContext) -> R,
     ) -> Result<R, Failure> {
-        retry(cx, SLOW_POLL, |guests, kernel| {
+        poll_guests(cx, SLOW_POLL, |guests, kernel| {
             let running = self.running(guests)?;
             let machine = running.machine.clone();
             Ok(machine
@@ -373,18 +378,18 @@ impl VmClaim {
     }
 
     /// Suspends the VM and returns its serialised state, excluding memory.
-    pub async fn suspend(&self, cx: &mut TaskContext) -> Result<Vec<u8>, Failure> {
+    pub(super) async fn suspend(&self, cx: &mut TaskContext) -> Result<Vec<u8>, Failure> {
         self.mode.set(ClaimMode::Suspended);
-        retry(cx, SLOW_POLL, |guests, _| {
+        poll_guests(cx, SLOW_POLL, |guests, _| {
             Ok(self.running(guests)?.is_quiescent().then_some(()))
         })
         .await?;
-        let saved = self.with(cx, |running, board, _| board.save(running.processors()?));
-        Ok(saved.await?.ok_or(OFF)?)
+        let saved = self.with_board(cx, |running, board, _| board.save(running.processors()?));
+        Ok(saved.await?.ok_or(MACHINE_OFF)?)
     }
 }
 
-pub async fn next_tick(cx: &mut TaskContext, within: Duration) -> Result<(), Failure> {
+pub(super) async fn next_tick(cx: &mut TaskContext, within: Duration) -> Result<(), Failure> {
     let (sender, receiver) = channel();
     with_guests(cx, |guests, kernel| {
         guests.waiting.push((kernel.now() + within, sender))
@@ -392,7 +397,7 @@ pub async fn next_tick(cx: &mut TaskContext, within: Duration) -> Result<(), Fai
     Ok(receiver.await?)
 }
 
-pub fn with_guests<R>(
+pub(super) fn with_guests<R>(
     cx: &mut TaskContext,
     work: impl FnOnce(&mut Guests, &mut KernelContext) -> R,
 ) -> R {
@@ -400,7 +405,7 @@ pub fn with_guests<R>(
 }
 
 /// Calls `attempt` on every tick, and at least once per `interval`, until it returns a result.
-pub async fn retry<R>(
+pub(super) async fn poll_guests<R>(
     cx: &mut TaskContext,
     interval: Duration,
     mut attempt: impl FnMut(&mut Guests, &mut KernelContext) -> Result<Option<R>, Failure>,
@@ -414,12 +419,12 @@ pub async fn retry<R>(
 }
 
 /// Reads, writes or flushes a volume. For a write, `data` must cover the whole transfer.
-pub async fn transfer(
+pub(super) async fn transfer(
     cx: &mut TaskContext,
     transfer: VolumeTransfer,
     data: &[u8],
 ) -> Result<VolumeChunk, Failure> {
-    let submitted = retry(cx, SLOW_POLL, |Guests { volume_client, .. }, kernel| {
+    let submitted = poll_guests(cx, SLOW_POLL, |Guests { volume_client, .. }, kernel| {
         Ok(volume_client.has_capacity(kernel).then(|| {
             volume_client.submit(kernel, transfer, |into| {
                 into.copy_from_slice(&data[..into.len()])
@@ -429,7 +434,7 @@ pub async fn transfer(
     Ok(submitted.await?.await??)
 }
 
-pub async fn read_chunk(
+pub(super) async fn read_chunk(
     cx: &mut TaskContext,
     volume: SizedVolume,
     number: u64,
@@ -438,7 +443,10 @@ pub async fn read_chunk(
     transfer(cx, request, &[]).await
 }
 
-pub async fn change_volumes(cx: &mut TaskContext, change: VolumeChange) -> Result<(), Failure> {
+pub(super) async fn change_volumes(
+    cx: &mut TaskContext,
+    change: VolumeChange,
+) -> Result<(), Failure> {
     Ok(with_guests(cx, |guests, kernel| {
         guests.volume_client.change(kernel, change)
     })

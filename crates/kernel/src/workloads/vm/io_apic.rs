@@ -63,7 +63,7 @@ impl IoApic {
     }
 
     /// The message for an interrupt on `pin`, unless the pin is masked.
-    pub fn signal(&self, pin: usize) -> Option<ApicMessage> {
+    pub fn message_for(&self, pin: usize) -> Option<ApicMessage> {
         let entry = *self.pins.get(pin)?;
         (entry & MASKED == 0).then_some(ApicMessage(entry >> 56 << 32 | entry & 0x8ff))
     }
@@ -76,16 +76,16 @@ mod tests {
     #[test]
     fn a_pin_has_the_vector_that_the_guest_gives_it() {
         let mut io_apic = IoApic::default();
-        assert_eq!(io_apic.signal(4), None);
+        assert_eq!(io_apic.message_for(4), None);
         for (selected, value) in [(0x18, 0x0000_0024), (0x19, 0x0100_0000), (0xff, 1)] {
             io_apic.write(SELECT, selected);
             io_apic.write(WINDOW, value);
         }
-        assert_eq!(io_apic.signal(4), Some(ApicMessage(1 << 32 | 0x24)));
+        assert_eq!(io_apic.message_for(4), Some(ApicMessage(1 << 32 | 0x24)));
         io_apic.write(SELECT, 0x19);
         assert_eq!(io_apic.read(WINDOW), 0x0100_0000);
         io_apic.write(SELECT, 1);
         assert_eq!(io_apic.read(WINDOW) >> 16, PIN_COUNT as u32 - 1);
-        assert_eq!(io_apic.signal(PIN_COUNT), None);
+        assert_eq!(io_apic.message_for(PIN_COUNT), None);
     }
 }

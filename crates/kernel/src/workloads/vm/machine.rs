@@ -20,7 +20,7 @@ use rayos_platform::memory::sweep::{SweepMode, SweepProgress};
 use serde::{Deserialize, Serialize};
 use spin::{Mutex, MutexGuard};
 
-pub const DAMAGED: &str = "the saved state of the machine is damaged";
+pub(super) const STATE_DAMAGED: &str = "the saved state of the machine is damaged";
 
 pub struct VirtualMachine {
     pub board: Mutex<VmBoard>,
@@ -51,7 +51,7 @@ pub struct VmChipset {
 }
 
 /// A VM that is assembled but not yet running.
-pub struct VmParts {
+pub(super) struct VmParts {
     pub board: VmBoard,
     pub processors: Vec<Vcpu>,
 }
@@ -123,20 +123,20 @@ impl VmBoard {
     /// Returns a copy of a page of guest memory.
     pub fn page(&self, number: u32) -> [u8; PAGE_BYTES] {
         let address = u64::from(number) * PAGE_BYTES as u64;
-        self.memory.array(address).unwrap_or([0; PAGE_BYTES])
+        self.memory.read_array(address).unwrap_or([0; PAGE_BYTES])
     }
 
     /// Presses the ACPI power button. Returns `false` if the guest has masked its interrupt.
     pub fn press_power_button(&mut self) -> bool {
-        let signal = self.chipset.io_apic.signal(super::acpi::BUTTON_PIN);
-        signal.map(|it| self.send(None, it)).is_some()
+        let signal = self.chipset.io_apic.message_for(super::acpi::BUTTON_PIN);
+        signal.map(|it| self.send_interrupt(None, it)).is_some()
     }
 
     /// Delivers an interrupt; returns whether it reached another vCPU that may need a core.
-    pub fn send(&mut self, from: Option<usize>, signal: ApicMessage) -> bool {
+    pub fn send_interrupt(&mut self, from: Option<usize>, signal: ApicMessage) -> bool {
         let mut needs_core = false;
         for (to, apic) in self.chipset.apics.iter_mut().enumerate() {
-            if signal.reaches(from.unwrap_or(0), to) {
+            if signal.is_addressed_to(from.unwrap_or(0), to) {
                 apic.receive(signal);
                 needs_core |= from != Some(to) && !self.doorbells[to].ring();
             }
@@ -145,17 +145,17 @@ impl VmBoard {
     }
 
     /// Delivers device interrupts on unmasked pins. Returns whether another vCPU may now need a core.
-    pub fn interrupt(&mut self, from: Option<usize>) -> bool {
+    pub fn deliver_interrupts(&mut self, from: Option<usize>) -> bool {
         let mut needs_core = false;
-        for pin in serial::PIN..devices::FIRST_PIN + devices::COUNT {
-            let Some(signal) = self.chipset.io_apic.signal(pin) else {
+        for pin in serial::PIN..devices::FIRST_PIN + devices::DEVICE_COUNT {
+            let Some(signal) = self.chipset.io_apic.message_for(pin) else {
                 continue;
             };
             let is_raised = match pin.checked_sub(devices::FIRST_PIN) {
                 Some(index) => self.chipset.devices.transports[index].poll_interrupt(),
                 None => self.chipset.serial.poll_interrupt(),
             };
-            needs_core |= is_raised && self.send(from, signal);
+            needs_core |= is_raised && self.send_interrupt(from, signal);
         }
         needs_core
     }
@@ -177,7 +177,7 @@ impl VmBoard {
 }
 
 impl VmParts {
-    pub fn new(
+    pub(super) fn new(
         cx: &mut KernelContext,
         settings: &VmSettings,
         mut memory: GuestMemory,
@@ -204,8 +204,8 @@ impl VmParts {
     }
 
     /// Restores a saved state. The state is untrusted: a guest may have used the snapshot's volume as a disk.
-    pub fn restore(&mut self, saved: &[u8]) -> Result<(), &'static str> {
-        let saved: SavedVm<VmChipset> = postcard::from_bytes(saved).map_err(|_| DAMAGED)?;
+    pub(super) fn restore(&mut self, saved: &[u8]) -> Result<(), &'static str> {
+        let saved: SavedVm<VmChipset> = postcard::from_bytes(saved).map_err(|_| STATE_DAMAGED)?;
         let (own, count) = (&self.board.chipset, self.processors.len());
         if saved.processors.len() != count
             || saved.chipset.apics.len() != count
@@ -221,7 +221,7 @@ impl VmParts {
             return Err("this node's processor lacks features that the machine uses");
         }
         for (processor, (state, rest)) in self.processors.iter_mut().zip(saved.processors) {
-            processor.inner.restore(&rest).ok_or(DAMAGED)?;
+            processor.inner.restore(&rest).ok_or(STATE_DAMAGED)?;
             *processor.inner.state() = state;
         }
         self.board.chipset = saved.chipset;

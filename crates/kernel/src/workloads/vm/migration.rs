@@ -11,9 +11,10 @@
 use super::commands::name_argument;
 use super::devices::network_card::{FRAMES_MAX, GuestLink};
 use super::guest::{
-    COPY_TIMEOUT, SLOW_POLL, VmClaim, change_volumes, next_tick, read_chunk, retry, with_guests,
+    COPY_TIMEOUT, SLOW_POLL, VmClaim, change_volumes, next_tick, poll_guests, read_chunk,
+    with_guests,
 };
-use super::machine::{DAMAGED, VmParts};
+use super::machine::{STATE_DAMAGED, VmParts};
 use super::records::{
     EMPTY_PAGE, PAGES_PER_TICK, VmManifest, VmRecord, VmRecordBuffer, VmRecordKind,
 };
@@ -37,7 +38,7 @@ use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::report::Report;
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
-use rayos_peer::bulk::{BulkId, BulkService, BulkStreams};
+use rayos_peer::bulk::{BulkService, BulkStreamId, BulkStreams};
 use rayos_platform::memory::guest::{GuestMemory, PAGE_BYTES};
 use rayos_volumes::{BLOCK_BYTES, VolumeChange, VolumeError, VolumeName};
 
@@ -47,22 +48,22 @@ const SHORT_ROUND: Duration = Duration::from_millis(25);
 /// Maximum number of sent pages to cache, so that later rounds can send only their changes.
 const CACHED_PAGES_MAX: usize = 4096;
 
-pub fn bulk(cx: &mut KernelContext) -> Result<&mut BulkStreams, &'static str> {
+pub(super) fn bulk_streams(cx: &mut KernelContext) -> Result<&mut BulkStreams, &'static str> {
     cx.get_mut::<Cluster>()
-        .bulk()
+        .bulk_streams()
         .ok_or("this node is in no cluster; boot it with node= and cluster-key=")
 }
 
-pub struct MigrationStats {
+pub(crate) struct MigrationStats {
     elapsed: Duration,
     last_round_bytes: usize,
     pub sent_bytes: usize,
     pub downtime: Duration,
 }
 
-pub struct OutgoingMigration {
+pub(super) struct OutgoingMigration {
     claim: VmClaim,
-    stream: BulkId,
+    stream: BulkStreamId,
     /// Keeps the stream open. Dropping this receiver closes the stream.
     _open: Receiver<()>,
     disk: Option<SizedVolume>,
@@ -76,7 +77,7 @@ pub struct OutgoingMigration {
     sent_bytes: usize,
 }
 
-pub fn migrate(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
+pub(super) fn migrate(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let node = call.number(1).unwrap_or_default() as u8;
     kernel
         .get::<Guests>()
@@ -103,7 +104,12 @@ fn manifest(guests: &Guests, claim: &VmClaim, disk_blocks: u64) -> VmManifest {
     let (name, mut options) = (&claim.settings.name, claim.settings.options.clone());
     options.retain(|option| !option.starts_with("parent="));
     options.extend(guests.zone_of(name).map(|zone| format!("zone={zone}")));
-    options.extend(claim.settings.is_scheduled.then(|| scheduled::MARK.into()));
+    options.extend(
+        claim
+            .settings
+            .is_scheduled
+            .then(|| scheduled::SCHEDULED_OPTION.into()),
+    );
     let rules = guests
         .rules_of(name)
         .filter(|(of, ..)| guests.get(of).is_ok());
@@ -121,9 +127,9 @@ fn now(cx: &mut TaskContext) -> Instant {
 }
 
 impl OutgoingMigration {
-    pub fn new(cx: &mut KernelContext, name: &str, node: u8) -> Result<Self, Failure> {
+    pub(super) fn new(cx: &mut KernelContext, name: &str, node: u8) -> Result<Self, Failure> {
         let (claim, now) = (VmClaim::new(cx, name)?, cx.now());
-        bulk(cx)?;
+        bulk_streams(cx)?;
         if !cx.get::<Cluster>().peers().any(|peer| peer.node == node) {
             return Err("no other node has that number; see cluster".into());
         }
@@ -138,8 +144,10 @@ impl OutgoingMigration {
             &claim,
             disk.map_or(0, |it| it.blocks),
         ));
-        let (stream, (reply, open)) =
-            (bulk(cx)?.open(now, node, BulkService::Machines)?, channel());
+        let (stream, (reply, open)) = (
+            bulk_streams(cx)?.open(now, node, BulkService::Machines)?,
+            channel(),
+        );
         cx.get_mut::<Guests>().outgoing.push((stream, reply));
         let cached_pages_max = CACHED_PAGES_MAX.min(cx.spare_bytes() / 4 / PAGE_BYTES);
         Ok(Self {
@@ -157,7 +165,7 @@ impl OutgoingMigration {
         })
     }
 
-    pub async fn run(&mut self, cx: &mut TaskContext) -> Result<MigrationStats, Failure> {
+    pub(super) async fn run(&mut self, cx: &mut TaskContext) -> Result<MigrationStats, Failure> {
         let started_at = now(cx);
         self.sync(cx).await?;
         let (mut shortest, mut stalled_rounds) = (COPY_TIMEOUT, 0);
@@ -201,7 +209,7 @@ impl OutgoingMigration {
         if let Some(disk) = self.disk {
             let dirty = self
                 .claim
-                .with(cx, |running, _, _| {
+                .with_board(cx, |running, _, _| {
                     running.disk.as_mut()?.dirty_chunks.replace(BTreeSet::new())
                 })
                 .await?;
@@ -228,7 +236,7 @@ impl OutgoingMigration {
         }
         let pages = self
             .claim
-            .with(cx, |_, board, _| {
+            .with_board(cx, |_, board, _| {
                 let dirty = board.memory.write_protect();
                 if is_first {
                     board.memory.used_pages()
@@ -239,7 +247,7 @@ impl OutgoingMigration {
             .await?;
         for numbers in pages.chunks(PAGES_PER_TICK) {
             self.claim
-                .with(cx, |_, board, _| {
+                .with_board(cx, |_, board, _| {
                     for number in numbers {
                         let page = board.page(*number);
                         let copy = self.page_cache.remove(number);
@@ -265,7 +273,7 @@ impl OutgoingMigration {
             return next_tick(cx, Duration::ZERO).await;
         }
         let until = now(cx) + SLICE;
-        retry(cx, SLICE, |_, kernel| {
+        poll_guests(cx, SLICE, |_, kernel| {
             Ok((kernel.now() >= until || kernel.jobs.pending_count() == 0).then_some(()))
         })
         .await?;
@@ -293,7 +301,7 @@ impl OutgoingMigration {
 
     /// Forwards frames that arrived while the VM was stopped, so that their senders need not wait for a timeout.
     async fn forward_frames(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
-        let frames = self.claim.with(cx, |running, board, kernel| {
+        let frames = self.claim.with_board(cx, |running, board, kernel| {
             Some(running.link.as_mut()?.take_undelivered(kernel, board))
         });
         for frame in frames.await?.into_iter().flatten() {
@@ -313,11 +321,11 @@ impl OutgoingMigration {
     }
 
     async fn send(&mut self, cx: &mut TaskContext, awaits_ack: bool) -> Result<(), Failure> {
-        retry(cx, SLOW_POLL, |_, kernel| {
-            let (bulk, mut bytes) = (bulk(kernel)?, [0; 512]);
+        poll_guests(cx, SLOW_POLL, |_, kernel| {
+            let (bulk, mut bytes) = (bulk_streams(kernel)?, [0; 512]);
             let count = bulk.read(self.stream, &mut bytes)?;
-            self.responses.add(&bytes[..count]);
-            match self.responses.take()? {
+            self.responses.feed(&bytes[..count]);
+            match self.responses.next_record()? {
                 Some((VmRecordKind::Done, ..)) if awaits_ack => return Ok(Some(())),
                 Some((.., reason)) => {
                     return Err(Failure::new(format_args!(
@@ -337,8 +345,8 @@ impl OutgoingMigration {
     }
 }
 
-pub struct IncomingMigration {
-    stream: BulkId,
+pub(super) struct IncomingMigration {
+    stream: BulkStreamId,
     stage: Stage,
     records: VmRecordBuffer,
     creation: Option<Receiver<Result<(), VolumeError>>>,
@@ -360,7 +368,7 @@ enum Stage {
 
 impl Guests {
     pub(super) fn step_streams(&mut self, cx: &mut KernelContext) {
-        let Ok(streams) = bulk(cx) else {
+        let Ok(streams) = bulk_streams(cx) else {
             return;
         };
         for (stream, _) in self.outgoing.extract_if(.., |(_, open)| open.is_closed()) {
@@ -404,11 +412,11 @@ impl IncomingMigration {
             if core::mem::take(&mut self.is_ack_due) {
                 self.answer(cx, VmRecordKind::Done, "")?;
             }
-            match records.take()? {
+            match records.next_record()? {
                 Some(record) => self.on_record(guests, cx, record)?,
-                None => match bulk(cx)?.read(self.stream, &mut bytes)? {
+                None => match bulk_streams(cx)?.read(self.stream, &mut bytes)? {
                     0 => break,
-                    count => records.add(&bytes[..count]),
+                    count => records.feed(&bytes[..count]),
                 },
             }
         }
@@ -449,7 +457,7 @@ impl IncomingMigration {
                 .board
                 .memory
                 .write(number.into(), bytes)
-                .ok_or(DAMAGED)?,
+                .ok_or(STATE_DAMAGED)?,
             (VmRecordKind::Disk, Stage::Copying(machine)) => {
                 let transfer = VolumeTransfer::chunk(
                     volumes::find(cx, &machine.1.volume)?,
@@ -458,7 +466,7 @@ impl IncomingMigration {
                 );
                 let data = bytes
                     .get(..transfer.blocks as usize * BLOCK_BYTES)
-                    .ok_or(DAMAGED)?;
+                    .ok_or(STATE_DAMAGED)?;
                 self.transfer = Some(
                     guests
                         .volume_client
@@ -504,7 +512,7 @@ impl IncomingMigration {
                 );
                 self.stage = Stage::Committed(name.clone());
             }
-            _ => return Err(DAMAGED.into()),
+            _ => return Err(STATE_DAMAGED.into()),
         }
         Ok(())
     }
@@ -518,7 +526,7 @@ impl IncomingMigration {
         let settings = VmSettings {
             is_scheduled: manifest
                 .options
-                .pop_if(|it| it == scheduled::MARK)
+                .pop_if(|it| it == scheduled::SCHEDULED_OPTION)
                 .is_some(),
             ..VmSettings::parse(&manifest.name, &manifest.options)?
         };
@@ -552,7 +560,7 @@ impl IncomingMigration {
         saved: &[u8],
     ) -> Result<(), Failure> {
         let Stage::Copying(machine) = core::mem::take(&mut self.stage) else {
-            return Err(DAMAGED.into());
+            return Err(STATE_DAMAGED.into());
         };
         let (manifest, settings, mut parts) = *machine;
         let (name, rules, digest) = (manifest.name, manifest.rules, manifest.digest);
@@ -580,13 +588,15 @@ impl IncomingMigration {
     ) -> Result<usize, Failure> {
         let mut answer = VmRecordBuffer::default();
         answer.put(kind, 0, text.as_bytes());
-        Ok(bulk(cx)?.write(self.stream, &answer.bytes)?)
+        Ok(bulk_streams(cx)?.write(self.stream, &answer.bytes)?)
     }
 
     fn end(&mut self, guests: &mut Guests, cx: &mut KernelContext, reason: &str) {
         // Ignore errors, because the stream itself may have failed.
         let _ = self.answer(cx, VmRecordKind::Refused, reason);
-        bulk(cx).into_iter().for_each(|it| it.close(self.stream));
+        bulk_streams(cx)
+            .into_iter()
+            .for_each(|it| it.close(self.stream));
         if let Some(name) = self.volume.take() {
             guests
                 .volume_client

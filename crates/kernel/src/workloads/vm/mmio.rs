@@ -176,7 +176,7 @@ fn translate(memory: &GuestMemory, page_tables: u64, address: u64) -> Option<u64
     const FRAME: u64 = 0x000f_ffff_ffff_f000;
     let mut table = page_tables & FRAME;
     for shift in [39, 30, 21, 12] {
-        let entry = u64::from_le_bytes(memory.array(table + (address >> shift & 0x1ff) * 8)?);
+        let entry = u64::from_le_bytes(memory.read_array(table + (address >> shift & 0x1ff) * 8)?);
         if entry & PRESENT == 0 {
             return None;
         }

@@ -18,7 +18,7 @@ mod migration;
 pub mod mmio;
 pub mod records;
 mod running;
-pub mod scheduled;
+pub(crate) mod scheduled;
 mod screen;
 pub mod serial;
 pub mod settings;
@@ -47,18 +47,18 @@ use migration::IncomingMigration;
 use rayos_base::digest::Digest;
 use rayos_base::failure::Failure;
 use rayos_base::limits::JOBS_MAX;
-use rayos_base::measurement::{Value, Visit, emit};
+use rayos_base::measurement::{MeasurementVisitor, Value, emit};
 use rayos_base::metric::Usage;
 use rayos_base::oneshot::Sender;
 use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
-use rayos_peer::bulk::BulkId;
+use rayos_peer::bulk::BulkStreamId;
 use rayos_platform::memory::sweep::{SweepMode, SweepProgress};
 use serde::{Deserialize, Serialize};
 use vcpu::SliceOutcome;
 
-pub const LIST: &str = "machines";
+pub const SETTINGS_KEY: &str = "machines";
 
 limits! {
     /// Virtual machines per node, in any state.
@@ -87,7 +87,7 @@ pub struct GuestBehaviour<'a> {
 }
 
 #[derive(Serialize, Deserialize)]
-pub enum SavedVmItem {
+pub enum VmConfigEntry {
     Zone {
         name: String,
         parent: String,
@@ -115,7 +115,7 @@ pub struct Guests {
     expected: Option<(Name, bool)>,
     incoming: Vec<IncomingMigration>,
     /// Streams of outgoing migrations; each is closed when its command ends.
-    outgoing: Vec<(BulkId, Sender<()>)>,
+    outgoing: Vec<(BulkStreamId, Sender<()>)>,
     /// Commands waiting for the next tick, each with a deadline for that tick.
     waiting: Vec<(Instant, Sender<()>)>,
     refused: u64,
@@ -148,7 +148,7 @@ impl Guests {
     }
 
     /// Returns a job that sweeps the memory of a running VM. The job's completion wakes the control loop.
-    pub(super) fn sweeper(
+    pub(super) fn sweep_job(
         &self,
         index: usize,
     ) -> Option<impl FnOnce(SweepMode, u64) -> SweepProgress + Send + use<>> {
@@ -231,7 +231,7 @@ impl Guests {
             );
         }
         cx.get_mut::<Security>()
-            .measure_machine(now, by, name, &digest)?;
+            .measure_vm(now, by, name, &digest)?;
         let mut running = RunningVm::new(cx, &guest.settings, parts, disk)?;
         running.try_apply_policy(cx, self.policy_of(name));
         running.subscription.seen = self.zones.changes;
@@ -317,18 +317,18 @@ impl Guests {
 
     /// The items to save, in creation order, so that parents precede their children. Omits VMs that the scheduler
     /// starts.
-    fn items(&self) -> impl Iterator<Item = SavedVmItem> {
+    fn items(&self) -> impl Iterator<Item = VmConfigEntry> {
         let zones = self
             .zones
             .all
             .iter()
             .cloned()
-            .map(|(name, parent)| SavedVmItem::Zone { name, parent });
+            .map(|(name, parent)| VmConfigEntry::Zone { name, parent });
         let machines = self
             .all
             .iter()
             .filter(|it| !it.settings.is_scheduled)
-            .map(|guest| SavedVmItem::Machine {
+            .map(|guest| VmConfigEntry::Machine {
                 name: guest.settings.name.to_string(),
                 words: guest.settings.options.clone(),
                 is_on: match &guest.phase {
@@ -343,27 +343,27 @@ impl Guests {
             .zones
             .rules
             .iter()
-            .map(|(of, rules)| SavedVmItem::Rules {
+            .map(|(of, rules)| VmConfigEntry::Rules {
                 of: of.clone(),
                 lines: rules.iter().map(ToString::to_string).collect(),
             });
         zones.chain(machines).chain(rules)
     }
 
-    fn add_item(&mut self, now: Instant, item: SavedVmItem) -> Result<(), Failure> {
+    fn add_item(&mut self, now: Instant, item: VmConfigEntry) -> Result<(), Failure> {
         match item {
-            SavedVmItem::Zone { name, .. } | SavedVmItem::Machine { name, .. }
+            VmConfigEntry::Zone { name, .. } | VmConfigEntry::Machine { name, .. }
                 if self.parent_of(&name).is_some() => {}
-            SavedVmItem::Rules { of, .. } if self.zones.rules.contains_key(&of) => {}
-            SavedVmItem::Zone { name, parent } => self.add_zone(&name, &parent)?,
-            SavedVmItem::Machine { name, words, is_on } => {
+            VmConfigEntry::Rules { of, .. } if self.zones.rules.contains_key(&of) => {}
+            VmConfigEntry::Zone { name, parent } => self.add_zone(&name, &parent)?,
+            VmConfigEntry::Machine { name, words, is_on } => {
                 self.add(now, VmSettings::parse(&name, &words)?)?;
                 if is_on {
                     self.find(&name)?.phase =
                         GuestPhase::Starting(VmLaunch::new(Subject::KERNEL, None));
                 }
             }
-            SavedVmItem::Rules { of, lines } => self.add_rules(now, &of, &lines)?,
+            VmConfigEntry::Rules { of, lines } => self.add_rules(now, &of, &lines)?,
         }
         Ok(())
     }
@@ -376,7 +376,7 @@ impl Subsystem for Guests {
         self.step_streams(cx);
         if !self.all.is_empty() {
             self.step_launch(cx);
-            self.broadcast(cx);
+            self.deliver_rule_changes(cx);
             self.step_machines(cx);
             while let Some(((due, processor), index)) = self.next_slice(cx)
                 && due <= cx.now()
@@ -393,11 +393,11 @@ impl Subsystem for Guests {
     }
 
     fn save(&self, saved: &mut SavedSettings) {
-        saved.put(LIST, self.items());
+        saved.put(SETTINGS_KEY, self.items());
     }
 
     fn restore(&mut self, cx: &mut KernelContext, saved: &SavedSettings) {
-        saved.restore(LIST, cx, |cx, item| {
+        saved.restore(SETTINGS_KEY, cx, |cx, item| {
             self.add_item(cx.now(), item).map_err(|it| it.text)
         });
     }
@@ -453,7 +453,7 @@ impl Subsystem for Guests {
         self.zones.visit_usages(visit);
     }
 
-    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
         for Guest {
             settings,
             statistics,

@@ -2,7 +2,7 @@
 //!
 //! A record consists of its kind (1 byte), a number (4), a length (4) and the payload.
 
-use super::machine::DAMAGED;
+use super::machine::STATE_DAMAGED;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::digest::Digest;
@@ -53,7 +53,7 @@ pub struct VmManifest {
 impl VmManifest {
     pub fn parse(number: u32, bytes: &[u8]) -> Result<Self, &'static str> {
         match number {
-            FORMAT => postcard::from_bytes(bytes).map_err(|_| DAMAGED),
+            FORMAT => postcard::from_bytes(bytes).map_err(|_| STATE_DAMAGED),
             _ => Err("the machine was saved by another version of RayOS"),
         }
     }
@@ -108,13 +108,13 @@ impl VmRecordBuffer {
         }
     }
 
-    pub fn add(&mut self, bytes: &[u8]) {
+    pub fn feed(&mut self, bytes: &[u8]) {
         self.bytes.drain(..core::mem::take(&mut self.taken));
         self.bytes.extend_from_slice(bytes);
     }
 
     /// The next record, once it is complete.
-    pub fn take(&mut self) -> Result<Option<VmRecord<'_>>, &'static str> {
+    pub fn next_record(&mut self) -> Result<Option<VmRecord<'_>>, &'static str> {
         use VmRecordKind::{Commit, Disk, Done, Frame, Manifest, Memory, Refused, State, Sync};
         let Some((&[kind, ref numbers @ ..], rest)) =
             self.bytes[self.taken..].split_first_chunk::<HEADER_BYTES>()
@@ -129,7 +129,7 @@ impl VmRecordBuffer {
         .into_iter();
         let kind = kinds
             .find(|it| *it as u8 == kind && length <= RECORD_BYTES_MAX)
-            .ok_or(DAMAGED)?;
+            .ok_or(STATE_DAMAGED)?;
         Ok(rest.get(..length).map(|bytes| {
             self.taken += HEADER_BYTES + length;
             (kind, numbers as u32, bytes)
@@ -156,16 +156,16 @@ mod tests {
         sent.put_page(3, EMPTY_PAGE, None);
         let mut found = Vec::new();
         for chunk in sent.bytes.chunks(7) {
-            received.add(chunk);
+            received.feed(chunk);
             found.extend(
                 received
-                    .take()
+                    .next_record()
                     .unwrap()
                     .map(|(_, address, bytes)| (address, bytes.len())),
             );
         }
         assert_eq!(found, [(4096, 64), (8160, 32), (12288, 4096)]);
-        received.add(&[VmRecordKind::Memory as u8; HEADER_BYTES]);
-        assert_eq!(received.take(), Err(DAMAGED));
+        received.feed(&[VmRecordKind::Memory as u8; HEADER_BYTES]);
+        assert_eq!(received.next_record(), Err(STATE_DAMAGED));
     }
 }

@@ -4,7 +4,7 @@ use super::devices::console::GuestConsole;
 use super::devices::disk::GuestDisk;
 use super::devices::gpu::GpuResourceQuota;
 use super::devices::keyboard::KeyQueue;
-use super::devices::network_card::{FilterLoad, GuestLink};
+use super::devices::network_card::{GuestFilterStats, GuestLink};
 use super::devices::virtio::RequestCounts;
 use super::devices::{self, VmAccount, entropy};
 use super::machine::{VirtualMachine, VmParts};
@@ -41,13 +41,13 @@ const LOST: SliceOutcome = SliceOutcome::Failed("lost; this is an error of RayOS
 
 /// A VM's resource usage since it started on this node.
 #[derive(Default)]
-pub struct VmStatistics {
+pub(super) struct VmStatistics {
     pub busy: Duration,
     pub exits: ExitCounts,
     pub used_bytes: usize,
     pub reserved_bytes: usize,
-    pub devices: [RequestCounts; devices::COUNT],
-    pub filter: FilterLoad,
+    pub devices: [RequestCounts; devices::DEVICE_COUNT],
+    pub filter: GuestFilterStats,
 }
 
 enum VcpuSlot {
@@ -60,12 +60,12 @@ enum VcpuSlot {
 
 /// The state in which a claim holds its VM.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum ClaimMode {
+pub(super) enum ClaimMode {
     Live,
     Suspended,
 }
 
-pub struct RunningVm {
+pub(super) struct RunningVm {
     pub machine: Arc<VirtualMachine>,
     processors: Vec<(VcpuSlot, Arc<Doorbell>)>,
     pub account: VmAccount,
@@ -89,7 +89,7 @@ pub struct RunningVm {
 }
 
 impl RunningVm {
-    pub fn new(
+    pub(super) fn new(
         cx: &mut KernelContext,
         settings: &VmSettings,
         parts: VmParts,
@@ -135,7 +135,7 @@ impl RunningVm {
     }
 
     /// Applies the changes since the last policy; returns false if the VM could not be locked.
-    pub fn try_apply_policy(&mut self, cx: &mut KernelContext, policy: VmPolicy) -> bool {
+    pub(super) fn try_apply_policy(&mut self, cx: &mut KernelContext, policy: VmPolicy) -> bool {
         let (now, tenant) = (cx.now(), self.account.tenant);
         let Some(mut board) = self.machine.try_lock() else {
             return false;
@@ -161,7 +161,7 @@ impl RunningVm {
         true
     }
 
-    pub fn is_suspended(&self) -> bool {
+    pub(super) fn is_suspended(&self) -> bool {
         self.is_paused
             || self.has_migrated
             || self.stop_reason.is_some()
@@ -172,7 +172,7 @@ impl RunningVm {
     }
 
     /// The number of vCPUs that are queued or running.
-    pub fn job_count(&self) -> usize {
+    pub(super) fn job_count(&self) -> usize {
         self.processors
             .iter()
             .filter(|it| matches!(it.0, VcpuSlot::OnWorker(_)))
@@ -180,17 +180,17 @@ impl RunningVm {
     }
 
     /// Whether nothing can currently modify the VM's memory or disk.
-    pub fn is_quiescent(&self) -> bool {
+    pub(super) fn is_quiescent(&self) -> bool {
         self.job_count() == 0 && self.disk.as_ref().is_none_or(GuestDisk::is_idle)
     }
 
-    pub fn is_finished(&self) -> bool {
+    pub(super) fn is_finished(&self) -> bool {
         (self.stop_reason.is_some() || self.has_migrated && self.claim.strong_count() == 0)
             && self.is_quiescent()
     }
 
     /// Returns all vCPUs, or `None` if any of them is on a worker.
-    pub fn processors(&mut self) -> Option<Vec<&mut Vcpu>> {
+    pub(super) fn processors(&mut self) -> Option<Vec<&mut Vcpu>> {
         self.processors
             .iter_mut()
             .map(|(slot, _)| match slot {
@@ -200,7 +200,7 @@ impl RunningVm {
             .collect()
     }
 
-    pub fn step(
+    pub(super) fn step(
         &mut self,
         cx: &mut KernelContext,
         volume_client: &mut VmVolumeClient,
@@ -289,9 +289,9 @@ impl RunningVm {
             link.serve(cx, account, board);
         }
         if let Some(disk) = &mut self.disk {
-            disk.finish(cx, account, board);
+            disk.complete_requests(cx, account, board);
             if !is_suspended {
-                disk.begin(cx, account, board, volume_client);
+                disk.submit_requests(cx, account, board, volume_client);
             }
         }
         // Keep the final output of a stopping VM.
@@ -301,7 +301,7 @@ impl RunningVm {
             self.gpu_quota.serve(cx, account, board);
             entropy::serve(cx, account, board);
         }
-        board.interrupt(None);
+        board.deliver_interrupts(None);
         let devices = &board.chipset.devices;
         (statistics.used_bytes, statistics.reserved_bytes) =
             (board.memory.used_bytes(), board.memory.reserved_bytes());
@@ -341,7 +341,7 @@ impl RunningVm {
     }
 
     /// The due time and index of the vCPU that is to run next.
-    pub fn next_due(&self) -> Option<(Instant, usize)> {
+    pub(super) fn next_due(&self) -> Option<(Instant, usize)> {
         let all = self
             .processors
             .iter()
@@ -361,7 +361,7 @@ impl RunningVm {
     }
 
     /// Starts a job for a vCPU. A job slot must be free.
-    pub fn start_slice(&mut self, cx: &mut KernelContext, index: usize) {
+    pub(super) fn start_slice(&mut self, cx: &mut KernelContext, index: usize) {
         let slot = &mut self.processors[index].0;
         let VcpuSlot::Idle(mut processor, ..) = core::mem::replace(slot, VcpuSlot::Lost) else {
             return;
@@ -386,7 +386,7 @@ impl RunningVm {
         }
     }
 
-    pub fn next_deadline(&self, network: &Network) -> Option<Instant> {
+    pub(super) fn next_deadline(&self, network: &Network) -> Option<Instant> {
         let is_due =
             self.is_finished() || self.is_suspended() != self.machine.should_yield.load(SeqCst);
         is_due
@@ -395,7 +395,7 @@ impl RunningVm {
     }
 
     /// Releases all resources of a quiescent VM except its memory.
-    pub fn release(mut self, cx: &mut KernelContext) -> Arc<VirtualMachine> {
+    pub(super) fn release(mut self, cx: &mut KernelContext) -> Arc<VirtualMachine> {
         self.keys.release(cx, &self.account);
         self.gpu_quota.release(cx, &self.account);
         if let Some(link) = &self.link {

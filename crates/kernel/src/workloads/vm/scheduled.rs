@@ -14,7 +14,7 @@ use rayos_base::subject::Subject;
 use rayos_base::time::Instant;
 
 /// Option that marks a migrating VM as managed by the scheduler.
-pub(super) const MARK: &str = "scheduled";
+pub(super) const SCHEDULED_OPTION: &str = "scheduled";
 
 pub enum MachineState<'a> {
     Changing,
@@ -25,13 +25,13 @@ pub enum MachineState<'a> {
 }
 
 /// Handle of an outgoing migration; dropping it cancels the migration.
-pub struct MigrationHandle {
+pub(crate) struct MigrationHandle {
     pub ended: Receiver<Result<(), Failure>>,
     pub stats: Receiver<MigrationStats>,
 }
 
 impl MigrationHandle {
-    pub fn begin(kernel: &mut KernelContext, name: &str, node: u8) -> Result<Self, Failure> {
+    pub(crate) fn begin(kernel: &mut KernelContext, name: &str, node: u8) -> Result<Self, Failure> {
         let (mut migration, (reply, stats)) =
             (OutgoingMigration::new(kernel, name, node)?, channel());
         let ended = kernel.start_task(COPY_TIMEOUT, async move |mut cx| {

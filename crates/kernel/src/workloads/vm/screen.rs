@@ -14,7 +14,7 @@ const BATCH_LINES: usize = 64;
 const BATCH_DELAY: Duration = Duration::from_millis(2);
 
 #[derive(Default)]
-pub struct VmScreen {
+pub(super) struct VmScreen {
     shown: Option<Name>,
     /// The display's size when it was taken over.
     size: (usize, usize),
@@ -24,7 +24,7 @@ pub struct VmScreen {
 
 impl VmScreen {
     /// Shows `guest`, or the shell if `None`.
-    pub fn show(&mut self, display: &mut dyn Display, guest: Option<&Guest>) {
+    pub(super) fn show(&mut self, display: &mut dyn Display, guest: Option<&Guest>) {
         display.lend(guest.is_some());
         *self = Self {
             shown: guest.map(|it| it.settings.name.clone()),
@@ -43,7 +43,7 @@ impl VmScreen {
             .position(|it| it.settings.name == *shown && has_screen(it))
     }
 
-    pub fn step(&mut self, cx: &mut KernelContext, guests: &mut [Guest]) {
+    pub(super) fn step(&mut self, cx: &mut KernelContext, guests: &mut [Guest]) {
         if guests.is_empty() && self.shown.is_none() {
             return;
         }

@@ -146,8 +146,8 @@ impl VmSettings {
     }
 
     pub fn set(&mut self, word: &str) -> Result<(), Failure> {
-        options::read(&[word], &[OPTIONS], self)?;
-        match options::split(word) {
+        options::parse_options(&[word], &[OPTIONS], self)?;
+        match options::split_option(word) {
             ("zone=", zone) => self.record("parent=", zone),
             (name, value) => self.record(name, value),
         }

@@ -5,13 +5,13 @@ use super::commands::name_argument;
 use super::guest::{
     COPY_TIMEOUT, VmClaim, change_volumes, next_tick, read_chunk, transfer, with_guests,
 };
-use super::machine::{DAMAGED, VmParts};
+use super::machine::{STATE_DAMAGED, VmParts};
 use super::records::{
     EMPTY_PAGE, PAGES_PER_TICK, RECORD_BYTES_MAX, VmManifest, VmRecordBuffer, VmRecordKind,
 };
 use super::settings::{VmSettings, parse_name};
 use super::volumes::{self, CHUNK_BYTES, VolumeTransfer, WRITE};
-use crate::storage::commands::files::is_ready;
+use crate::storage::commands::files::is_storage_ready;
 use crate::subsystem::{Call, CommandOutcome, CommandResult, KernelContext, TaskContext};
 use rayos_base::digest::{Digest, Hasher};
 use rayos_base::failure::Failure;
@@ -43,7 +43,7 @@ async fn snapshot_disk(cx: &mut TaskContext, disk: &str, of: &str) -> Result<Vol
     disk_snapshot(of)
 }
 
-pub fn clone(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
+pub(super) fn clone(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let (claim, started_at) = (VmClaim::new(kernel, name_argument(call))?, kernel.now());
     let name = parse_name(call.text(1).unwrap_or_default())?;
     let mut settings = VmSettings {
@@ -51,10 +51,11 @@ pub fn clone(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> Command
         is_scheduled: false,
         ..claim.settings.clone()
     };
-    settings.assign_mac(kernel.seed());
+    settings.assign_mac(kernel.random_bytes());
     settings.set_parent(&claim.settings.name);
     for option in &call.arguments[2..] {
-        let may_differ = ["mac=", "net=", "zone=", "parent="].contains(&options::split(option).0);
+        let may_differ =
+            ["mac=", "net=", "zone=", "parent="].contains(&options::split_option(option).0);
         if !may_differ || settings.set(option).is_err() {
             return Err("a clone takes only valid mac=, net=, zone= and parent=".into());
         }
@@ -63,7 +64,7 @@ pub fn clone(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> Command
     Ok(CommandOutcome::wait(COPY_TIMEOUT, async move |mut cx| {
         let saved = claim.suspend(&mut cx).await?;
         let memory = claim
-            .with(&mut cx, |_, board, _| board.memory.fork())
+            .with_board(&mut cx, |_, board, _| board.memory.fork())
             .await??;
         let mut parts = cx.with(|kernel, _| VmParts::new(kernel, &settings, memory))?;
         parts.restore(&saved)?;
@@ -118,7 +119,7 @@ impl Guests {
     }
 }
 
-pub fn snapshot(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
+pub(super) fn snapshot(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let claim = VmClaim::new(kernel, name_argument(call))?;
     let name = parse_name(call.text(1).unwrap_or_default())?;
     Ok(CommandOutcome::wait(COPY_TIMEOUT, async move |mut cx| {
@@ -161,12 +162,12 @@ async fn save(cx: &mut TaskContext, claim: &VmClaim, name: &str) -> Result<(), F
         next_tick(cx, Duration::ZERO).await
     };
     for numbers in claim
-        .with(cx, |_, board, _| board.memory.used_pages())
+        .with_board(cx, |_, board, _| board.memory.used_pages())
         .await?
         .chunks(PAGES_PER_TICK)
     {
         claim
-            .with(cx, |_, board, _| {
+            .with_board(cx, |_, board, _| {
                 for number in numbers {
                     records.put_page(*number, &board.page(*number), Some(EMPTY_PAGE));
                 }
@@ -189,7 +190,7 @@ async fn save(cx: &mut TaskContext, claim: &VmClaim, name: &str) -> Result<(), F
     Ok(())
 }
 
-pub fn restore(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
+pub(super) fn restore(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let guest = kernel.get::<Guests>().get(name_argument(call))?;
     guest.check_off()?;
     let (settings, by, name) = (
@@ -198,7 +199,7 @@ pub fn restore(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> Comma
         parse_name(call.text(1).unwrap_or_default())?,
     );
     Ok(CommandOutcome::wait(COPY_TIMEOUT, async move |mut cx| {
-        cx.wait_until(is_ready).await;
+        cx.wait_until(is_storage_ready).await;
         let (parts, digest) = load(&mut cx, &settings, &name).await?;
         // Roll the disk back too, so that it matches the guest's caches.
         if with_guests(&mut cx, |guests, kernel| {
@@ -243,8 +244,8 @@ async fn load(
     for index in 0..volume.blocks.div_ceil(volumes::CHUNK_BLOCKS) {
         let chunk = read_chunk(cx, volume, index).await?;
         hasher.update(chunk.bytes());
-        records.add(chunk.bytes());
-        while let Some((kind, number, bytes)) = records.take().map_err(|_| NO_SNAPSHOT)? {
+        records.feed(chunk.bytes());
+        while let Some((kind, number, bytes)) = records.next_record().map_err(|_| NO_SNAPSHOT)? {
             match (kind, &mut parts) {
                 (VmRecordKind::Manifest, None) => {
                     let saved =
@@ -261,7 +262,7 @@ async fn load(
                     .board
                     .memory
                     .write(number.into(), bytes)
-                    .ok_or(DAMAGED)?,
+                    .ok_or(STATE_DAMAGED)?,
                 (VmRecordKind::State, parts) => {
                     let mut parts = parts.take().ok_or(NO_SNAPSHOT)?;
                     let digest = hasher.finish();
@@ -271,7 +272,7 @@ async fn load(
                             .bytes()
                             .starts_with(&digest)
                     {
-                        return Err(DAMAGED.into());
+                        return Err(STATE_DAMAGED.into());
                     }
                     parts.restore(bytes)?;
                     return Ok((parts, digest));

@@ -15,7 +15,7 @@ use rayos_base::virtual_processor::{
 use rayos_platform::memory::guest::NO_MEMORY;
 
 /// How long a vCPU runs before other work may take its core.
-pub const SLICE: Duration = Duration::from_millis(5);
+pub(super) const SLICE: Duration = Duration::from_millis(5);
 /// Number of pause exits after which a spinning vCPU yields its core. It yields for a quarter of the time it has spun,
 /// up to `SPIN_BACKOFF_MAX`.
 const SPINS_MAX: u32 = 4;
@@ -25,7 +25,7 @@ const APIC_BASE: u32 = 0x1b;
 const EFER: u32 = 0xc000_0080;
 const PAGE_ATTRIBUTES: u32 = 0x277;
 
-pub const EXIT_REASONS: [&str; 11] = [
+pub(super) const EXIT_REASONS: [&str; 11] = [
     "interrupt",
     "interrupt window",
     "halt",
@@ -38,7 +38,7 @@ pub const EXIT_REASONS: [&str; 11] = [
     "device",
     "other",
 ];
-pub type ExitCounts = [u64; EXIT_REASONS.len()];
+pub(super) type ExitCounts = [u64; EXIT_REASONS.len()];
 
 /// The reason a slice ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -150,7 +150,7 @@ impl Vcpu {
     fn prepare(&mut self, board: &mut VmBoard, end: Instant) -> Result<Instant, SliceOutcome> {
         board.doorbells[self.index].acknowledge();
         board.chipset.devices.process(&mut board.memory);
-        self.must_wake_node |= board.interrupt(Some(self.index));
+        self.must_wake_node |= board.deliver_interrupts(Some(self.index));
         let time = self.time();
         let apic = &mut board.chipset.apics[self.index];
         apic.update_timer(time.count);
@@ -281,10 +281,10 @@ impl Vcpu {
         };
         match register {
             apic::MSR_ICR => {
-                self.must_wake_node |= board.send(Some(self.index), ApicMessage(value))
+                self.must_wake_node |= board.send_interrupt(Some(self.index), ApicMessage(value))
             }
-            clock::SYSTEM_TIME if value & 1 != 0 => put(&clock::system_time(board.chipset.hz)),
-            clock::WALL_TIME => put(&clock::wall_time(board.chipset.started_ns)),
+            clock::MSR_SYSTEM_TIME if value & 1 != 0 => put(&clock::system_time(board.chipset.hz)),
+            clock::MSR_WALL_CLOCK => put(&clock::wall_time(board.chipset.started_ns)),
             EFER => state.efer = value & !LONG_MODE_ACTIVE | state.efer & LONG_MODE_ACTIVE,
             PAGE_ATTRIBUTES => state.pat = value,
             // The APIC ignores unknown MSRs, which Linux tolerates.

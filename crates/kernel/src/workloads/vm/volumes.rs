@@ -14,15 +14,15 @@ use rayos_base::oneshot::{Receiver, Sender, channel};
 use rayos_block::IoPriority;
 use rayos_volumes::limits::VOLUME_REQUEST_BLOCKS_MAX;
 use rayos_volumes::{
-    BLOCK_BYTES, ChangeId, VolumeCaller, VolumeChange, VolumeDone, VolumeError, VolumeId,
+    BLOCK_BYTES, ChangeId, VolumeCaller, VolumeChange, VolumeCompletion, VolumeError, VolumeId,
     VolumeKind, VolumeName, VolumeOperation, VolumeRequest,
 };
 
 const BUFFERS: usize = 32;
 /// Maximum size of a request.
-pub const CHUNK_BLOCKS: u64 = VOLUME_REQUEST_BLOCKS_MAX as u64;
-pub const CHUNK_BYTES: usize = VOLUME_REQUEST_BLOCKS_MAX * BLOCK_BYTES;
-pub const WRITE: VolumeOperation = VolumeOperation::Write { is_synced: false };
+pub(super) const CHUNK_BLOCKS: u64 = VOLUME_REQUEST_BLOCKS_MAX as u64;
+pub(super) const CHUNK_BYTES: usize = VOLUME_REQUEST_BLOCKS_MAX * BLOCK_BYTES;
+pub(super) const WRITE: VolumeOperation = VolumeOperation::Write { is_synced: false };
 
 #[derive(Clone, Copy)]
 pub struct SizedVolume {
@@ -60,7 +60,7 @@ impl VolumeTransfer {
     }
 }
 
-pub type VolumeTransferResult = Result<VolumeChunk, VolumeError>;
+pub(super) type VolumeTransferResult = Result<VolumeChunk, VolumeError>;
 
 /// The data of a request; dropping it returns the buffer to the pool.
 pub struct VolumeChunk {
@@ -101,7 +101,7 @@ impl VmVolumeClient {
             free.extend(cx.machine.take_buffer(CHUNK_BYTES));
             self.buffers += free.len();
         }
-        !free.is_empty() && cx.get::<Storage>().volumes.space() > 0
+        !free.is_empty() && cx.get::<Storage>().volumes.free_request_slots() > 0
     }
 
     /// Submits a transfer. `fill` provides the data for a write. Fails if there is no capacity for the request.
@@ -140,7 +140,7 @@ impl VmVolumeClient {
             priority,
         };
         if let Err((error, request)) = cx.get_mut::<Storage>().volumes.submit(request) {
-            self.on_done(VolumeDone {
+            self.on_done(VolumeCompletion {
                 request,
                 result: Err(error),
             });
@@ -170,7 +170,7 @@ impl VmVolumeClient {
             return;
         }
         let volumes = &mut cx.get_mut::<Storage>().volumes;
-        while let Some(done) = volumes.next_done() {
+        while let Some(done) = volumes.next_completion() {
             self.on_done(done);
         }
         self.changes.retain(|(id, sender)| {
@@ -181,7 +181,7 @@ impl VmVolumeClient {
         });
     }
 
-    fn on_done(&mut self, VolumeDone { request, result }: VolumeDone) {
+    fn on_done(&mut self, VolumeCompletion { request, result }: VolumeCompletion) {
         let chunk = VolumeChunk {
             request,
             free: self.free.clone(),
@@ -193,16 +193,16 @@ impl VmVolumeClient {
 }
 
 /// Looks up a volume by name, and returns its ID and size in blocks.
-pub fn find(cx: &KernelContext, name: &str) -> Result<SizedVolume, Failure> {
+pub(super) fn find(cx: &KernelContext, name: &str) -> Result<SizedVolume, Failure> {
     let volumes = &cx.get::<Storage>().volumes;
     if volumes
-        .distributed_named(name)
+        .find_distributed(name)
         .is_some_and(|it| !it.is_attached)
     {
         return Err("the volume is attached to another node; see diststore attach".into());
     }
     let found = volumes.volume_named(name).ok().and_then(|id| {
-        let blocks = volumes.blocks_of(id)?;
+        let blocks = volumes.size_in_blocks(id)?;
         Some(SizedVolume { id, blocks })
     });
     found.ok_or_else(|| {
@@ -213,7 +213,7 @@ pub fn find(cx: &KernelContext, name: &str) -> Result<SizedVolume, Failure> {
 }
 
 /// The change that creates a block volume.
-pub fn creation(name: &str, bytes: u64) -> VolumeChange {
+pub(super) fn creation(name: &str, bytes: u64) -> VolumeChange {
     let (name, kind) = (VolumeName::truncated(name), VolumeKind::Block);
     VolumeChange::Create { name, kind, bytes }
 }

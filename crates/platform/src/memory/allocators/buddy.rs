@@ -73,7 +73,7 @@ impl<'a> Buddy<'a> {
 
     /// The lowest free block of at least `units`, aligned to its size.
     #[inline]
-    pub fn lowest_free(&self, units: usize) -> Option<usize> {
+    pub fn first_free_block(&self, units: usize) -> Option<usize> {
         let order = units.next_power_of_two().ilog2();
         if u32::from(self.tree[1]) <= order {
             return None;
@@ -89,7 +89,7 @@ impl<'a> Buddy<'a> {
     }
 
     /// The highest free unit before `end`.
-    pub fn highest_before(&self, end: usize) -> Option<usize> {
+    pub fn last_free_before(&self, end: usize) -> Option<usize> {
         let last = end.min(self.words.len() * 64).checked_sub(1)?;
         let below = self.words[last / 64] & u64::MAX >> (63 - last % 64);
         if let Some(bit) = below.checked_ilog2() {
@@ -119,8 +119,8 @@ impl<'a> Buddy<'a> {
     }
 
     /// The lowest free run of any alignment. This takes linear time.
-    pub fn lowest_run(&self, units: usize) -> Option<usize> {
-        let mut start = self.lowest_free(1)?;
+    pub fn first_free_run(&self, units: usize) -> Option<usize> {
+        let mut start = self.first_free_block(1)?;
         let mut next = start;
         while next - start < units {
             let rest = self.words.get(next / 64)? >> (next % 64);
@@ -140,7 +140,7 @@ impl<'a> Buddy<'a> {
     }
 
     /// The number of free blocks of this size, a power of two of at least 64.
-    pub fn count(&self, units: usize) -> usize {
+    pub fn count_free_blocks(&self, units: usize) -> usize {
         let first = self.words.len() * 64 / units;
         let nodes = self.tree[first..2 * first].iter();
         nodes

@@ -2,7 +2,7 @@
 
 use super::buddy::Buddy;
 use super::fit::{FitAllocator, FitPolicy};
-use super::slab::{Blocks, Cache, Slabs};
+use super::slab::{BlockAllocator, SlabCache, Slabs};
 use alloc::boxed::Box;
 use core::alloc::Layout;
 
@@ -19,7 +19,7 @@ pub trait Region {
     unsafe fn free(&mut self, address: usize, layout: Layout);
 }
 
-pub struct Strategy {
+pub struct AllocatorStrategy {
     pub name: &'static str,
     pub time: &'static str,
     pub used_for: &'static str,
@@ -27,26 +27,26 @@ pub struct Strategy {
     pub manage: for<'a> fn(&'a mut [u64]) -> Box<dyn Region + 'a>,
 }
 
-pub const STRATEGIES: [Strategy; 6] = [
-    Strategy {
+pub const STRATEGIES: [AllocatorStrategy; 6] = [
+    AllocatorStrategy {
         name: "first-fit",
         time: "linear",
         used_for: "comparison",
         manage: |memory| Box::new((fit::<UNIT>(memory), FitPolicy::First)),
     },
-    Strategy {
+    AllocatorStrategy {
         name: "best-fit",
         time: "linear",
         used_for: "shrinking the heap",
         manage: |memory| Box::new((fit::<UNIT>(memory), FitPolicy::Best)),
     },
-    Strategy {
+    AllocatorStrategy {
         name: "tlsf",
         time: "constant",
         used_for: "heap blocks above 4 KiB",
         manage: |memory| Box::new((fit::<UNIT>(memory), FitPolicy::Tlsf)),
     },
-    Strategy {
+    AllocatorStrategy {
         name: "buddy",
         time: "logarithmic",
         used_for: "frames",
@@ -57,19 +57,19 @@ pub const STRATEGIES: [Strategy; 6] = [
             Box::new((buddy, start))
         },
     },
-    Strategy {
+    AllocatorStrategy {
         name: "slab",
         time: "constant",
         used_for: "heap objects up to 4 KiB, compressed pages",
         manage: |memory| Box::new(Slabs::new(fit(memory))),
     },
-    Strategy {
+    AllocatorStrategy {
         name: "thread-local",
         time: "constant",
         used_for: "each core's cache of heap objects",
         manage: |memory| {
-            let blocks: Blocks<'_> = fit(memory);
-            Box::new(Cached(Cache::EMPTY, Slabs::new(blocks)))
+            let blocks: BlockAllocator<'_> = fit(memory);
+            Box::new(Cached(SlabCache::EMPTY, Slabs::new(blocks)))
         },
     },
 ];
@@ -106,7 +106,7 @@ impl Region for (FitAllocator<'_, UNIT>, FitPolicy) {
 impl Region for (Buddy<'_>, usize) {
     fn allocate(&mut self, layout: Layout) -> Option<usize> {
         let units = layout.size().div_ceil(UNIT);
-        let first = self.0.lowest_free(units.max(layout.align() / UNIT));
+        let first = self.0.first_free_block(units.max(layout.align() / UNIT));
         let first = first.filter(|_| layout.align() <= ALIGN)?;
         self.0.mark(first..first + units, false);
         Some(self.1 + first * UNIT)
@@ -130,7 +130,7 @@ impl Region for Slabs<'_> {
     }
 }
 
-struct Cached<'a>(Cache, Slabs<'a>);
+struct Cached<'a>(SlabCache, Slabs<'a>);
 
 impl Region for Cached<'_> {
     fn allocate(&mut self, layout: Layout) -> Option<usize> {
@@ -145,7 +145,7 @@ impl Region for Cached<'_> {
     unsafe fn free(&mut self, address: usize, layout: Layout) {
         // SAFETY: guaranteed by the caller, and as above.
         unsafe {
-            if !self.0.maybe_put(address, layout) {
+            if !self.0.try_put(address, layout) {
                 self.1.free(address, layout);
                 self.0.balance(&mut self.1, layout);
             }

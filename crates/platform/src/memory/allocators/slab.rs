@@ -14,7 +14,7 @@ const CACHED_BYTES: usize = 8192;
 const CACHED_OBJECTS: usize = 32;
 
 /// The allocator that provides memory for slabs and large objects.
-pub type Blocks<'a> = FitAllocator<'a, 512>;
+pub type BlockAllocator<'a> = FitAllocator<'a, 512>;
 
 #[derive(Clone, Copy)]
 pub struct SizeClass {
@@ -40,7 +40,7 @@ pub const fn class(index: usize) -> SizeClass {
 
 /// The size class of `layout`. Rounding a size up to its class keeps it a multiple of the alignment.
 #[inline]
-pub fn class_of(layout: Layout) -> Option<usize> {
+pub fn size_class_of(layout: Layout) -> Option<usize> {
     static BY_WORDS: [u8; OBJECT_BYTES_MAX / 8] = {
         let (mut table, mut words, mut index) = ([0; OBJECT_BYTES_MAX / 8], 0, 0);
         while words < table.len() {
@@ -87,7 +87,7 @@ struct Slab {
 }
 
 /// A pool of slabs for objects of one size class.
-pub struct Pool {
+pub struct SlabPool {
     pub class: SizeClass,
     capacity: usize,
     first: usize,
@@ -95,7 +95,7 @@ pub struct Pool {
     pub used: usize,
 }
 
-impl Pool {
+impl SlabPool {
     pub const fn new(class: SizeClass) -> Self {
         let capacity = (class.slab_bytes - HEADER_BYTES) / class.object_bytes;
         Self {
@@ -186,18 +186,18 @@ impl Pool {
 
 /// An allocator that uses slabs for small objects and TLSF for all others.
 pub struct Slabs<'a> {
-    pub blocks: Blocks<'a>,
-    pub pools: [Pool; CLASS_COUNT],
+    pub blocks: BlockAllocator<'a>,
+    pub pools: [SlabPool; CLASS_COUNT],
 }
 
 impl<'a> Slabs<'a> {
-    pub fn new(blocks: Blocks<'a>) -> Self {
-        let pools = core::array::from_fn(|index| Pool::new(class(index)));
+    pub fn new(blocks: BlockAllocator<'a>) -> Self {
+        let pools = core::array::from_fn(|index| SlabPool::new(class(index)));
         Self { blocks, pools }
     }
 
     pub fn allocate(&mut self, layout: Layout) -> Option<usize> {
-        match class_of(layout) {
+        match size_class_of(layout) {
             Some(index) => self.take(index),
             None => self.blocks.allocate(layout, FitPolicy::Tlsf),
         }
@@ -219,7 +219,7 @@ impl<'a> Slabs<'a> {
     pub unsafe fn free(&mut self, address: usize, layout: Layout) {
         // SAFETY: guaranteed by the caller.
         unsafe {
-            match class_of(layout) {
+            match size_class_of(layout) {
                 Some(index) => self.put(index, address),
                 None => self.blocks.free(address, layout.size()),
             }
@@ -241,7 +241,7 @@ impl<'a> Slabs<'a> {
 }
 
 /// Per-core or per-thread cache: a free list and its length for each size class.
-pub struct Cache([(FreeList, usize); CLASS_COUNT]);
+pub struct SlabCache([(FreeList, usize); CLASS_COUNT]);
 
 static CACHED_MAX: [u8; CLASS_COUNT] = {
     let (mut table, mut index) = ([CACHED_OBJECTS as u8; CLASS_COUNT], 0);
@@ -255,12 +255,12 @@ static CACHED_MAX: [u8; CLASS_COUNT] = {
     table
 };
 
-impl Cache {
+impl SlabCache {
     pub const EMPTY: Self = Self([(FreeList(0), 0); CLASS_COUNT]);
 
     #[inline]
     pub fn take(&mut self, layout: Layout) -> Option<usize> {
-        let (list, count) = &mut self.0[class_of(layout)?];
+        let (list, count) = &mut self.0[size_class_of(layout)?];
         list.pop().inspect(|_| *count -= 1)
     }
 
@@ -270,8 +270,8 @@ impl Cache {
     ///
     /// The requirements of `Slabs::free` apply.
     #[inline]
-    pub unsafe fn maybe_put(&mut self, object: usize, layout: Layout) -> bool {
-        let Some(index) = class_of(layout) else {
+    pub unsafe fn try_put(&mut self, object: usize, layout: Layout) -> bool {
+        let Some(index) = size_class_of(layout) else {
             return false;
         };
         let (list, count) = &mut self.0[index];
@@ -290,7 +290,7 @@ impl Cache {
     ///
     /// All objects of a cache must come from the same slabs.
     pub unsafe fn balance(&mut self, slabs: &mut Slabs<'_>, layout: Layout) {
-        if let Some(index) = class_of(layout) {
+        if let Some(index) = size_class_of(layout) {
             // SAFETY: guaranteed by the caller.
             unsafe { self.resize(slabs, index, usize::from(CACHED_MAX[index] / 2)) };
         }

@@ -2,7 +2,7 @@
 
 use super::buddy::Buddy;
 use super::region::STRATEGIES;
-use super::slab::{OBJECT_BYTES_MAX, class, class_of};
+use super::slab::{OBJECT_BYTES_MAX, class, size_class_of};
 use core::alloc::Layout;
 use rayos_base::prng::Prng;
 
@@ -57,7 +57,7 @@ fn every_small_layout_has_the_smallest_class_that_suits_it() {
         let suits = |bytes: usize| bytes >= size && bytes.is_multiple_of(align);
         let smallest = (0..).find(|index| suits(class(*index).object_bytes));
         assert_eq!(
-            class_of(Layout::from_size_align(size, align).unwrap()),
+            size_class_of(Layout::from_size_align(size, align).unwrap()),
             smallest
         );
     }
@@ -83,21 +83,21 @@ fn the_buddy_tree_finds_what_a_linear_search_finds() {
             !it.contains(&false)
         });
         assert_eq!(
-            buddy.lowest_free(wanted),
+            buddy.first_free_block(wanted),
             model.chunks_exact(block).position(all).map(|it| it * block)
         );
         assert_eq!(
-            buddy.lowest_run(wanted),
+            buddy.first_free_run(wanted),
             model.windows(wanted).position(all)
         );
         for end in [start, UNITS] {
             assert_eq!(
-                buddy.highest_before(end),
+                buddy.last_free_before(end),
                 model[..end].iter().rposition(|it| *it)
             );
         }
         assert_eq!(
-            buddy.count(128),
+            buddy.count_free_blocks(128),
             model.chunks_exact(128).filter(|it| all(it)).count()
         );
     }

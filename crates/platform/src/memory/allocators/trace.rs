@@ -23,7 +23,7 @@ pub fn encode_event(address: usize, allocated: Option<Layout>) -> u64 {
 }
 
 #[derive(Default)]
-pub struct Trace {
+pub struct AllocationTrace {
     /// The slot and layout of each call. A call frees the slot's block if there is one, and allocates otherwise.
     calls: Vec<(usize, Layout)>,
     /// Number of recorded calls; the rest only free the remaining blocks.
@@ -32,7 +32,7 @@ pub struct Trace {
     pub peak_bytes: usize,
 }
 
-pub struct Cost {
+pub struct ReplayCost {
     pub median_ps: u64,
     /// The duration of the slowest call, including the time taken to read the clock.
     pub worst_ns: u64,
@@ -40,7 +40,7 @@ pub struct Cost {
     pub touched_bytes: usize,
 }
 
-impl Trace {
+impl AllocationTrace {
     pub fn new(events: impl Iterator<Item = u64>) -> Self {
         let (mut trace, mut bytes) = (Self::default(), 0);
         let (mut live, mut unused) = (BTreeMap::<_, (usize, Layout)>::new(), Vec::new());
@@ -94,7 +94,11 @@ impl Trace {
         Some(())
     }
 
-    pub fn cost(&self, region: &mut dyn Region, now_ns: impl Fn() -> u64) -> Option<Cost> {
+    pub fn measure_cost(
+        &self,
+        region: &mut dyn Region,
+        now_ns: impl Fn() -> u64,
+    ) -> Option<ReplayCost> {
         let mut pages = BTreeSet::new();
         self.replay(region, |_, address, layout| {
             if address != 0 {
@@ -103,7 +107,7 @@ impl Trace {
         })?;
         let mut groups = self.times::<GROUP>(region, &now_ns)?;
         groups.sort_unstable();
-        Some(Cost {
+        Some(ReplayCost {
             median_ps: groups.get(groups.len() / 2)? * 1000 / GROUP as u64,
             worst_ns: self.times::<1>(region, &now_ns)?.into_iter().max()?,
             touched_bytes: pages.len() * PAGE_BYTES,

@@ -4,7 +4,7 @@
 //! begins with the address of the next one.
 
 use super::PAGE_BYTES;
-use crate::memory::allocators::slab::{Pool, SizeClass};
+use crate::memory::allocators::slab::{SizeClass, SlabPool};
 use crate::memory::control::PoolView;
 use crate::memory::guest::page::source;
 use rayos_base::sync::IrqLock;
@@ -14,12 +14,12 @@ const SIZES: [usize; 9] = [8, 56, 112, 168, 224, 288, 336, 400, 504];
 const LINK_BYTES: usize = 8;
 const LINKED_BYTES: usize = SIZES[SIZES.len() - 1] - LINK_BYTES;
 
-static POOLS: IrqLock<Option<[Pool; SIZES.len()]>> = IrqLock::new(None);
+static POOLS: IrqLock<Option<[SlabPool; SIZES.len()]>> = IrqLock::new(None);
 
-fn with_pool<R>(index: usize, body: impl FnOnce(&mut Pool) -> R) -> R {
+fn with_pool<R>(index: usize, body: impl FnOnce(&mut SlabPool) -> R) -> R {
     let new = || {
         SIZES.map(|object_bytes| {
-            Pool::new(SizeClass {
+            SlabPool::new(SizeClass {
                 object_bytes,
                 slab_bytes: PAGE_BYTES,
             })

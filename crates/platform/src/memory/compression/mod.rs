@@ -12,7 +12,7 @@ use rayos_base::memory_settings::CompressionLevel;
 use rayos_base::sync::IrqLock;
 
 pub const PAGE_BYTES: usize = 4096;
-pub const KINDS: [&str; 4] = ["zero", "same-filled", "lz4", "deflate"];
+pub const ENCODING_NAMES: [&str; 4] = ["zero", "same-filled", "lz4", "deflate"];
 /// A page that compresses to more than this stays uncompressed.
 const STORED_BYTES_MAX: usize = PAGE_BYTES / 8 * 7;
 
@@ -39,13 +39,13 @@ counters! {
 #[derive(Clone, Default)]
 pub struct CompressionStatistics {
     pub counters: Counters,
-    /// The page count and total compressed size for each of `KINDS`.
-    pub held: [(u64, u64); KINDS.len()],
+    /// The page count and total compressed size for each of `ENCODING_NAMES`.
+    pub held: [(u64, u64); ENCODING_NAMES.len()],
 }
 
 static STATISTICS: IrqLock<Option<CompressionStatistics>> = IrqLock::new(None);
 
-pub(super) fn count(change: impl FnOnce(&mut CompressionStatistics)) {
+pub(super) fn update_statistics(change: impl FnOnce(&mut CompressionStatistics)) {
     STATISTICS.with(|it| change(it.get_or_insert_default()));
 }
 
@@ -72,11 +72,11 @@ impl Compressor {
             .encode(page)
             .filter(|it| it.1.len() <= STORED_BYTES_MAX)
         else {
-            count(|it| it.counters.incompressible += 1);
+            update_statistics(|it| it.counters.incompressible += 1);
             return None;
         };
         let first = chunks::write(bytes)?;
-        count(|it| {
+        update_statistics(|it| {
             it.counters.compressed += 1;
             it.held[kind as usize].0 += 1;
             it.held[kind as usize].1 += bytes.len() as u64;
@@ -104,7 +104,7 @@ impl CompressedPage {
         // SAFETY: `self` owns these chunks.
         unsafe { chunks::read(first, bytes) };
         invariant!(decode(kind, bytes, page), "a compressed page is damaged");
-        count(|it| it.counters.restored += 1);
+        update_statistics(|it| it.counters.restored += 1);
     }
 }
 
@@ -128,7 +128,7 @@ impl Drop for CompressedPage {
         let (first, length, kind) = self.parts();
         // SAFETY: `self` owns these chunks.
         unsafe { chunks::free(first, length) };
-        count(|it| {
+        update_statistics(|it| {
             it.held[kind as usize].0 -= 1;
             it.held[kind as usize].1 -= length as u64;
         });

@@ -22,7 +22,7 @@ impl Page {
     }
 
     /// Moves the page to a higher frame if one is free. No vCPU may have access to the page.
-    pub fn maybe_move_up(&mut self) -> bool {
+    pub fn try_migrate_up(&mut self) -> bool {
         let Some(higher) = source::allocate_above(self.physical) else {
             return false;
         };
@@ -57,19 +57,19 @@ pub mod source {
     use crate::memory::frames::{FRAME_BYTES, FramePurpose::Compressed};
     pub use crate::memory::layout::to_direct;
     use crate::memory::owner::with;
-    use crate::memory::paging::{FAULT_WATERMARK_BYTES, maybe_reclaim};
+    use crate::memory::paging::{FAULT_WATERMARK_BYTES, try_reclaim};
 
     /// Memory left free for the host's own devices and stacks.
     const SPARED_BYTES: u64 = 8 << 20;
 
     pub fn maybe_reserve(count: usize) -> bool {
-        with(|memory| memory.frames.maybe_reserve(count as u64, SPARED_BYTES)) == Some(true)
+        with(|memory| memory.frames.try_reserve(count as u64, SPARED_BYTES)) == Some(true)
     }
 
     /// Reserves a frame into which a compressed page can be restored.
     pub fn maybe_reserve_for_restore() -> bool {
-        maybe_reclaim(FAULT_WATERMARK_BYTES + FRAME_BYTES)
-            && with(|memory| memory.frames.maybe_reserve(1, 0)) == Some(true)
+        try_reclaim(FAULT_WATERMARK_BYTES + FRAME_BYTES)
+            && with(|memory| memory.frames.try_reserve(1, 0)) == Some(true)
     }
 
     pub fn unreserve(count: usize) {

@@ -125,7 +125,7 @@ pub fn allocate(layout: Layout) -> usize {
     // SAFETY: the block is new.
     let (header, _, canary) = unsafe { parts(start + offset, layout) };
     *canary = CANARY;
-    let frames = heap_samples::callers();
+    let frames = heap_samples::capture_stack();
     with(|checker| {
         *header = Header {
             site: checker.index_of(&frames) as u32,

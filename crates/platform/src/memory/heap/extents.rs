@@ -48,7 +48,7 @@ pub fn start(span_bytes: usize, total_bytes: u64) -> Result<(), MemoryError> {
         for address in
             (HEAP_BASE..HEAP_BASE + total_bytes / 4 * 3).step_by(HUGE_PAGE_BYTES as usize)
         {
-            with(|memory| memory.space.prepare(&mut memory.frames, address)).transpose()?;
+            with(|memory| memory.space.vacant_entry(&mut memory.frames, address)).transpose()?;
         }
     }
     Ok(())
@@ -67,7 +67,7 @@ fn with_addresses<R>(body: impl FnOnce(&mut Addresses) -> R) -> Option<R> {
 }
 
 fn take(from: &mut Buddy<'_>, count: usize) -> Option<usize> {
-    let first = from.lowest_run(count)?;
+    let first = from.first_free_run(count)?;
     from.mark(first..first + count, false);
     Some(first)
 }
@@ -97,7 +97,8 @@ pub fn map(bytes: usize) -> Option<usize> {
 fn map_page(Memory { frames, space, .. }: &mut Memory, address: u64) -> Result<u64, MemoryError> {
     if extent_bytes() as u64 == HUGE_PAGE_BYTES
         && address.is_multiple_of(HUGE_PAGE_BYTES)
-        && let Ok(run) = frames.allocate_run(HUGE_PAGE_FRAMES, HUGE_PAGE_BYTES, FramePurpose::Heap)
+        && let Ok(run) =
+            frames.allocate_contiguous(HUGE_PAGE_FRAMES, HUGE_PAGE_BYTES, FramePurpose::Heap)
     {
         match space.map_huge(frames, address, run, PageProtection::Write) {
             Ok(()) => return Ok(HUGE_PAGE_BYTES),

@@ -12,9 +12,9 @@ pub(super) mod recording;
 pub(super) use extents::{extent_bytes, mapped_bytes};
 
 use super::allocators::fit::FitPolicy;
-use super::allocators::slab::{Blocks, CLASS_COUNT, Cache, Slabs};
+use super::allocators::slab::{BlockAllocator, CLASS_COUNT, SlabCache, Slabs};
 use super::control::PoolView;
-use super::heap_samples::{on_allocated, on_freed, set_heap};
+use super::heap_samples::{on_allocated, on_freed, set_heap_size};
 use super::layout::{HEAP_BASE, HUGE_PAGE_BYTES};
 use super::{MemoryError, cores, owner};
 use crate::limits::HEAP_BYTES_MAX;
@@ -35,7 +35,7 @@ const SHRINK_EXTENTS: usize = 4;
 
 #[repr(align(64))]
 struct Local {
-    cache: Cache,
+    cache: SlabCache,
     /// The change in used bytes that has not been added to `Shared::used_bytes` yet.
     used_bytes: isize,
 }
@@ -50,7 +50,7 @@ struct Shared {
 
 static LOCALS: [IrqLock<Local>; CORES_MAX] = [const {
     IrqLock::new(Local {
-        cache: Cache::EMPTY,
+        cache: SlabCache::EMPTY,
         used_bytes: 0,
     })
 }; CORES_MAX];
@@ -71,8 +71,8 @@ pub(super) fn start(total_bytes: u64, settings: &MemorySettings) -> Result<(), M
     // Address space fragments too, so the span is larger than physical memory.
     let span = (2 * total_bytes).clamp(256 << 20, HEAP_BYTES_MAX as u64) as usize;
     extents::start(span, total_bytes)?;
-    let edges = owner::allocate_table(Blocks::words_for(span))?;
-    let slabs = Slabs::new(Blocks::new(HEAP_BASE as usize, edges));
+    let edges = owner::allocate_table(BlockAllocator::words_for(span))?;
+    let slabs = Slabs::new(BlockAllocator::new(HEAP_BASE as usize, edges));
     SHARED.with(|shared| {
         shared.set(Shared {
             slabs,
@@ -83,7 +83,7 @@ pub(super) fn start(total_bytes: u64, settings: &MemorySettings) -> Result<(), M
     });
     let share = share_of(total_bytes, owner::free_bytes(), settings);
     SHARE_BYTES.store(share, Relaxed);
-    set_heap(share);
+    set_heap_size(share);
     rayos_base::heap::set_free_bytes_fn(free_bytes);
     update_reserve();
     match settings.heap_debug {
@@ -225,7 +225,7 @@ fn grow(layout: Layout) -> usize {
 unsafe fn free(address: usize, layout: Layout) {
     // SAFETY: guaranteed by the caller.
     LOCALS[cores::index()].with(|local| unsafe {
-        if !local.cache.maybe_put(address, layout) {
+        if !local.cache.try_put(address, layout) {
             local.with_slabs(layout, |slabs| slabs.free(address, layout));
         }
         local.used_bytes -= layout.size() as isize;

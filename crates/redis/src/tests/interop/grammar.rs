@@ -1,6 +1,6 @@
 //! Generates random, mostly valid commands.
 
-use crate::commands::{GROUPS, RedisHandler};
+use crate::commands::{COMMAND_GROUPS, RedisHandler};
 use rayos_base::prng::Prng;
 use std::string::{String, ToString};
 use std::vec::Vec;
@@ -246,7 +246,7 @@ pub(crate) fn command(prng: &mut Prng, is_in_transaction: bool) -> Vec<String> {
 
 #[test]
 fn every_command_on_data_is_compared() {
-    let commands = GROUPS.iter().flat_map(|group| group.commands);
+    let commands = COMMAND_GROUPS.iter().flat_map(|group| group.commands);
     for command in commands.filter(|command| !matches!(command.run, RedisHandler::Session(_))) {
         let is_compared = FORMS
             .iter()

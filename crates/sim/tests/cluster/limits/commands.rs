@@ -2,7 +2,7 @@
 
 use super::{QUOTA, Store, TOO_MUCH_WORK, encode, numbered, transaction};
 use crate::cluster::stamp_quota;
-use rayos_redis::commands::{GROUPS, KeySpec};
+use rayos_redis::commands::{COMMAND_GROUPS, KeySpec};
 use rayos_redis::entry::EntryBuilder;
 use rayos_redis::resp::RespVersion;
 
@@ -36,7 +36,7 @@ fn no_command_multiplies_its_arguments_by_the_size_of_a_value() {
     ];
     let values = values.map(|value| encode(&value));
     let mut refused = Vec::new();
-    for command in GROUPS.iter().flat_map(|group| group.commands) {
+    for command in COMMAND_GROUPS.iter().flat_map(|group| group.commands) {
         let values = &values[..if command.keys == KeySpec::None {
             1
         } else {
@@ -51,9 +51,9 @@ fn no_command_multiplies_its_arguments_by_the_size_of_a_value() {
             for value in values {
                 let mut store = Store::new();
                 store.exchange(0, value);
-                let version = store.state.version(0, b"k", 0);
+                let version = store.state.key_version(0, b"k", 0);
                 if store.exchange(0, &request).starts_with(TOO_MUCH_WORK) {
-                    assert_eq!(store.state.version(0, b"k", 0), version);
+                    assert_eq!(store.state.key_version(0, b"k", 0), version);
                     refused.push(command.name);
                 }
                 let peak = store.heap.take_peak_bytes();

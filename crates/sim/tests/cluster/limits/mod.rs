@@ -109,7 +109,8 @@ impl Store {
                         heap.charge(|| state.apply(&entry, clients, Some(session.replies())));
                     session.on_executed(executed.unwrap(), &node(state), clients);
                     heap.charge(|| {
-                        clients.deliver(&mut |id, event| sessions[id as usize].on_event(event))
+                        clients
+                            .deliver_events(&mut |id, event| sessions[id as usize].on_event(event))
                     });
                     log.push(entry);
                 }

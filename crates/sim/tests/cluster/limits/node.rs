@@ -124,8 +124,8 @@ fn work_that_takes_several_ticks_is_completed_and_replayed() {
             assert_eq!(lab.receive(*client), ":1\r\n");
         }
     }
-    lab.world.answer_of(0, "kv set last written");
+    lab.world.exec_ok(0, "kv set last written");
     lab.world.power_cycle(0);
     lab.wait(3000);
-    assert!(lab.world.answer_of(0, "kv get last").contains("written"));
+    assert!(lab.world.exec_ok(0, "kv get last").contains("written"));
 }

@@ -35,7 +35,7 @@ fn unwatch(work: &mut ShardWork) {
 impl Bug {
     pub fn plant(self, mut bundle: &[u8]) -> Vec<u8> {
         let mut changed = Vec::new();
-        while let Some(mut message) = ShardMessage::take(&mut bundle) {
+        while let Some(mut message) = ShardMessage::decode_next(&mut bundle) {
             if let ShardMessage::Call { shard, entry, .. } = &mut message {
                 let (label, operation) = ProposalId::split(&entry.0).unwrap();
                 let mut operation = ShardOperation::parse(operation).unwrap();

@@ -274,7 +274,7 @@ fn replicas_leave_dead_nodes_and_lost_disks_and_return_by_load() {
             .directory()
             .shards
             .values()
-            .filter(|it| it.is_on(node))
+            .filter(|it| it.has_replica_on(node))
             .count()
     };
     Client::new(world, 0).text("MSET a 1 b 2 c 3 d 4");

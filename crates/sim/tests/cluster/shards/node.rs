@@ -87,7 +87,7 @@ impl Node {
             seed,
             settings,
         };
-        let raft = Raft::new(recovered.take_first(), start, now, disk.log.durable()).unwrap();
+        let raft = Raft::new(recovered.take_first_shard(), start, now, disk.log.durable()).unwrap();
         static CRASH_GUARD: CrashGuard = CrashGuard::new(None);
         let setup = ShardsConfig {
             crash_guard: &CRASH_GUARD,
@@ -152,7 +152,7 @@ impl Node {
             let mut pipe = pipe.borrow_mut();
             let taken = session.step(&pipe.input, &node, clients);
             pipe.input.drain(..taken);
-            if let Some(request) = session.route(&node, clients) {
+            if let Some(request) = session.take_routed_batch(&node, clients) {
                 *is_busy = true;
                 shards.submit(*id, request);
             } else if session.take_action().is_some() {
@@ -167,7 +167,7 @@ impl Node {
             sessions.extract_if(.., |_, it| !it.2 && Rc::strong_count(&it.1) == 1)
         {
             session.close(clients);
-            shards.on_client_gone(id);
+            shards.on_client_disconnected(id);
         }
         has_output
     }

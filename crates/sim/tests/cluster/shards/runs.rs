@@ -153,7 +153,7 @@ pub fn run(seed: u64, bug: Option<Bug>, tally: &mut Tally) -> Result<(), String>
     tally.shards += with().directory().last_shard_id;
     tally.replicas += with().directory().last_replica_id;
     for node in with().nodes() {
-        assert_eq!(node.shards.problem(), None);
+        assert_eq!(node.shards.unavailable_reason(), None);
         let counters = &node.shards.view().counters;
         tally.transfers += counters.transfers;
         tally.recovered += counters.recovered;

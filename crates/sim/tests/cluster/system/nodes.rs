@@ -50,7 +50,7 @@ impl Lab {
     fn has_instance(&mut self) -> bool {
         self.wait(100);
         self.world
-            .answer_of(0, "mesh instances")
+            .exec_ok(0, "mesh instances")
             .contains("10.77.0.7")
     }
 }
@@ -89,10 +89,10 @@ fn without_a_usable_password_the_store_is_closed() {
 #[test]
 fn no_client_command_reaches_the_mesh() {
     let mut lab = Lab::new(3, "store=open");
-    lab.world.answer_of(0, "mesh register web 10.77.0.7:80");
+    lab.world.exec_ok(0, "mesh register web 10.77.0.7:80");
     for shards in [1, 2] {
         if shards > 1 {
-            lab.world.answer_of(0, "shard split 0");
+            lab.world.exec_ok(0, "shard split 0");
             lab.wait(3000);
         }
         for (line, expected) in [
@@ -120,7 +120,7 @@ fn only_raft_restore_restores_the_mesh_and_it_is_audited() {
         "mesh register web 10.77.0.7:80",
         "kv backup all.kv",
     ] {
-        lab.world.answer_of(0, line);
+        lab.world.exec_ok(0, line);
     }
     for (line, has_instance) in [
         ("kv restore empty.kv", true),
@@ -128,10 +128,10 @@ fn only_raft_restore_restores_the_mesh_and_it_is_audited() {
         ("kv restore all.kv", false),
         ("raft restore all.kv force", true),
     ] {
-        lab.world.answer_of(0, line);
+        lab.world.exec_ok(0, line);
         assert_eq!(lab.has_instance(), has_instance, "{line}");
     }
-    let trail = lab.world.answer_of(0, "audit tail");
+    let trail = lab.world.exec_ok(0, "audit tail");
     assert!(trail.contains("raft restore all.kv force"), "{trail}");
 }
 
@@ -154,7 +154,7 @@ fn a_flood_of_writes_does_not_delay_the_control_plane() {
         }
         lab.wait(5);
         let start = lab.world.now();
-        lab.world.answer_of(node, "raft token");
+        lab.world.exec_ok(node, "raft token");
         // A write that the leader drops is resent after a second.
         let elapsed = lab.world.now().since(start);
         assert!(elapsed < Duration::from_millis(500), "{elapsed:?}");

@@ -144,7 +144,7 @@ fn long_commands_do_not_displace_a_long_update() {
     let mut set = command(&format!("SET a {}", "x".repeat(100_000)));
     let _ = apply(&mut state, plan.next_part((1, FIRST_SYSTEM_CLIENT)));
     let _ = apply(&mut state, set.next_part((1, 1)));
-    assert!(plan.advance());
+    assert!(plan.advance_part());
     let last = apply(&mut state, plan.next_part((1, FIRST_SYSTEM_CLIENT)));
     assert_eq!(last.system, Some(Ok(true)));
 }

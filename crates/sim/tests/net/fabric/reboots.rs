@@ -15,7 +15,7 @@ fn cut_power(site: &mut Site) {
     site.world.run_for(Duration::from_secs(1));
     site.world.power_cycle(0);
     site.world.run_for(Duration::from_secs(20));
-    site.world.serial(0).take_arrived();
+    site.world.serial(0).take_output();
 }
 
 #[test]
@@ -93,7 +93,7 @@ fn a_disk_that_is_too_small_says_so_and_keeps_the_last_settings_that_fit() {
         site.ask(0, &format!("firewall add deny in tcp port {port}"));
     }
     site.world.run_for(Duration::from_secs(1));
-    site.world.serial(0).take_arrived();
+    site.world.serial(0).take_output();
     let log = site.ask(0, "log error");
     assert!(log.contains("not saved"), "{log}");
     cut_power(&mut site);

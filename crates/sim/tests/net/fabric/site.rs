@@ -68,7 +68,7 @@ impl Site {
     }
 
     pub fn ask(&mut self, node: usize, line: &str) -> String {
-        self.world.answer_of(node, line)
+        self.world.exec_ok(node, line)
     }
 
     pub fn report(&mut self, node: usize, line: &str) -> Value {
@@ -125,7 +125,7 @@ impl Site {
 
     pub fn receive(&mut self, host: Host) -> Vec<Vec<u8>> {
         let next = || match host {
-            Host::Wire(segment) => self.wires[segment].fetch(),
+            Host::Wire(segment) => self.wires[segment].receive_bytes(),
             Host::Machine(node, number) => {
                 Some(self.network(node).take_vm_frame(mac(number))?.bytes)
             }
@@ -200,7 +200,7 @@ impl Site {
                 .machine(0)
                 .ports
                 .iter()
-                .all(|it| it.outstanding() == 0)
+                .all(|it| it.outstanding_frames() == 0)
         );
     }
 }

@@ -113,7 +113,7 @@ impl Lab {
 
     /// Enters a command that cannot complete until the peer responds.
     pub fn type_line(&mut self, command: &str) {
-        self.world.serial(0).take_arrived();
+        self.world.serial(0).take_output();
         self.world.feed(0, format!("{command}\n").as_bytes());
     }
 
@@ -121,7 +121,7 @@ impl Lab {
     pub fn answer(&mut self) -> Value {
         let (mut decoder, mut answer) = (Decoder::default(), None);
         self.world.run_with(&mut self.peer, TIMEOUT, |world, _| {
-            let bytes = world.serial(0).take_arrived();
+            let bytes = world.serial(0).take_output();
             answer = decoder.answers(&bytes).pop().or(answer.take());
             answer.is_some()
         });

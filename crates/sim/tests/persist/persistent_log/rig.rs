@@ -30,16 +30,16 @@ impl Rig {
     /// Runs until everything is written and sealed.
     pub fn quiesce(&mut self) {
         self.0.run_for(Duration::from_secs(2));
-        self.0.serial(0).take_arrived();
+        self.0.serial(0).take_output();
     }
 
     pub fn run(&mut self, line: &str) -> Answer {
-        self.0.ask(0, line)
+        self.0.exec(0, line)
     }
 
     /// Runs a command that must succeed, and returns its output.
     pub fn run_ok(&mut self, line: &str) -> String {
-        self.0.answer_of(0, line)
+        self.0.exec_ok(0, line)
     }
 
     pub fn log(&mut self, text: &str) {

@@ -8,7 +8,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_block::region::DiskRegion;
 use rayos_block::{BlockQueues, IoMemory};
 use rayos_sim::{DiskModel, DiskSettings, SimDisk};
-use rayos_wal::{Log, LogError, LogId, LogSetup, LogState, Lsn, ReadEnd};
+use rayos_wal::{Log, LogError, LogId, LogReadOutcome, LogSetup, LogState, Lsn};
 
 /// Size of the log region, which holds two copies, in sectors. `BATCH` is the size of the largest batch.
 pub const REGION_SECTORS: u64 = 16 + 2 * 90;
@@ -100,8 +100,8 @@ impl Bench {
         let mut disk = OneDisk(disk);
         let mut queues = BlockQueues::default();
         let now = Instant::from_nanos(1);
-        queues.receive(now, &mut disk);
-        queues.send(now, &mut disk);
+        queues.poll_completions(now, &mut disk);
+        queues.dispatch(now, &mut disk);
         Self {
             disk,
             queues,
@@ -149,8 +149,8 @@ impl Bench {
     pub fn step(&mut self) -> bool {
         let now = self.now;
         self.disk.0.advance(now);
-        self.queues.receive(now, &mut self.disk);
-        while let Some(done) = self.queues.take_done() {
+        self.queues.poll_completions(now, &mut self.disk);
+        while let Some(done) = self.queues.take_completion() {
             self.log.on_done(now, done);
         }
         let (recovered, is_lost) = (&mut self.recovered, self.log.damage().is_some());
@@ -159,7 +159,7 @@ impl Bench {
                 recovered.push((lsn.0, bytes.to_vec()));
             }
         });
-        self.queues.send(now, &mut self.disk);
+        self.queues.dispatch(now, &mut self.disk);
         self.poll_read();
         self.update_model();
         let deadlines = [
@@ -204,7 +204,7 @@ impl Bench {
                     }
                 }
             }
-            2 => self.log.seal(),
+            2 => self.log.request_seal(),
             _ => self.append(prng),
         }
         self.update_model();
@@ -232,7 +232,7 @@ impl Bench {
             return;
         };
         let is_ready = self.log.is_read_ready();
-        let end = self.log.take_read(&mut |lsn, record| {
+        let end = self.log.poll_read(&mut |lsn, record| {
             reading.got.push((lsn.0, record.to_vec()));
         });
         let Some(end) = end else {
@@ -244,7 +244,7 @@ impl Bench {
             return;
         };
         match end {
-            ReadEnd::Through(next) => {
+            LogReadOutcome::Through(next) => {
                 let (from, next) = (reading.from, next.0);
                 assert_eq!(reading.got, self.model.records(from, next - 1));
                 let min_next = reading.through.min(reading.durable) + 1;
@@ -255,10 +255,10 @@ impl Bench {
                 assert!(next <= reading.through.max(from) + 1);
                 self.reads += u64::from(!reading.got.is_empty());
             }
-            ReadEnd::Truncated => assert!(reading.is_truncated, "nothing was truncated"),
-            ReadEnd::Compacted => assert!(reading.is_checkpointed, "nothing was given up"),
-            ReadEnd::Damaged(damage) => assert!(self.is_faulty, "{damage}"),
-            ReadEnd::Failed(error) => assert!(!self.log.is_open(), "{error}"),
+            LogReadOutcome::Truncated => assert!(reading.is_truncated, "nothing was truncated"),
+            LogReadOutcome::Compacted => assert!(reading.is_checkpointed, "nothing was given up"),
+            LogReadOutcome::Damaged(damage) => assert!(self.is_faulty, "{damage}"),
+            LogReadOutcome::Failed(error) => assert!(!self.log.is_open(), "{error}"),
         }
     }
 

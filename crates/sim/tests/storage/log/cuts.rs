@@ -24,7 +24,7 @@ fn cut_at_every_boundary(seed: u64, tears_writes: bool) {
         boundary = bench.disk.0.mutation_count();
         for chance in 0..2 {
             let context = format!("seed {seed}, boundary {boundary}, chance {chance}");
-            let disk = bench.disk.0.after_cut(prng.next_u64());
+            let disk = bench.disk.0.clone_after_power_cut(prng.next_u64());
             let mut cut = Bench::on(disk, bench.model.clone());
             cut.recover()
                 .unwrap_or_else(|why| panic!("{context}: {why}"));
@@ -43,13 +43,13 @@ fn run_and_cut_again(mut bench: Bench, prng: &mut Prng) -> Result<(), String> {
         bench.run_random_op(prng);
         bench.step();
     }
-    let disk = bench.disk.0.after_cut(prng.next_u64());
+    let disk = bench.disk.0.clone_after_power_cut(prng.next_u64());
     let mut again = Bench::on(disk, bench.model.clone());
     for _ in 0..prng.below(12) {
         // The output of an interrupted recovery is ignored.
         again.step();
     }
-    let disk = again.disk.0.after_cut(prng.next_u64());
+    let disk = again.disk.0.clone_after_power_cut(prng.next_u64());
     Bench::on(disk, bench.model).recover()
 }
 
@@ -69,7 +69,7 @@ fn a_disk_whose_power_goes_hundreds_of_times_keeps_its_log() {
     let mut bench = Bench::fresh(SimDisk::new(0, settings(true), 77));
     for cut in 0..400 {
         let boundaries = bench.disk.0.mutation_count();
-        bench.disk.0.cut_after(boundaries + prng.below(60));
+        bench.disk.0.cut_power_after(boundaries + prng.below(60));
         while !bench.disk.0.is_off() {
             // The log may still be recovering.
             if bench.log.is_open() {

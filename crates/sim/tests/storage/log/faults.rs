@@ -20,7 +20,7 @@ fn reopened(seed: u64, faults: DiskFaults) -> Bench {
     bench.disk.0.set_faults(DiskFaults::default());
     let end = bench.now + Duration::from_secs(1);
     while bench.now < end && bench.step() {}
-    let disk = bench.disk.0.after_cut(seed);
+    let disk = bench.disk.0.clone_after_power_cut(seed);
     Bench::on(disk, bench.model)
 }
 
@@ -97,7 +97,7 @@ fn a_dying_disk_fails_its_log_and_what_was_acknowledged_is_still_there_for_any_s
         }
         assert_eq!(bench.log.view().state.name(), "failed", "seed {seed}");
         bench.disk.0.set_faults(DiskFaults::default());
-        let disk = bench.disk.0.after_cut(seed);
+        let disk = bench.disk.0.clone_after_power_cut(seed);
         let mut bench = Bench::on(disk, bench.model);
         bench
             .recover()

@@ -29,12 +29,9 @@ fn cluster(lan: &Segment) -> World {
     .concat();
     world.put_file(2, "web.wasm", &program).unwrap();
     world.put_file(2, "one.yaml", FILE.as_bytes()).unwrap();
+    assert_eq!(world.exec_ok(2, "schedule apply one.yaml"), "created one\n");
     assert_eq!(
-        world.answer_of(2, "schedule apply one.yaml"),
-        "created one\n"
-    );
-    assert_eq!(
-        world.answer_of(2, "containers apply one.yaml"),
+        world.exec_ok(2, "containers apply one.yaml"),
         "unchanged one\n"
     );
     world
@@ -62,7 +59,7 @@ fn watch(world: &mut World, off: Option<usize>) -> usize {
     });
     let host = *hosts.first().expect("it runs within 5 s");
     assert_contains(
-        &world.answer_of(host, "net fetch http://one.mesh:8000/"),
+        &world.exec_ok(host, "net fetch http://one.mesh:8000/"),
         "hello",
     );
     host
@@ -73,17 +70,17 @@ fn a_degraded_node_keeps_its_container_and_gets_no_new_one() {
     let mut world = cluster(&Segment::new(0));
     let host = watch(&mut world, None);
     for node in 0..3 {
-        world.answer_of(node, "recover run degrade");
+        world.exec_ok(node, "recover run degrade");
     }
     assert_eq!(watch(&mut world, None), host);
-    world.ask(2, "schedule run web.wasm --name two --expose 80");
+    world.exec(2, "schedule run web.wasm --name two --expose 80");
     let counts = |world: &mut World| {
         world.run_for(Duration::from_secs(5));
         [0, 1, 2].map(|it| containers(world, it).table.programs().count())
     };
     assert_eq!(counts(&mut world).iter().sum::<usize>(), 1);
     let other = (host + 1) % 3;
-    world.answer_of(other, "recover undo");
+    world.exec_ok(other, "recover undo");
     assert_eq!(counts(&mut world)[other], 1);
 }
 
@@ -116,7 +113,7 @@ fn the_control_plane_works_with_a_full_store() {
     let mut world = cluster(&Segment::new(0));
     let lost = watch(&mut world, None);
     let other = (lost + 1) % 3;
-    let mut answers = (0..).map(|key| world.ask(other, &format!("kv set {key} {key:0150}")));
+    let mut answers = (0..).map(|key| world.exec(other, &format!("kv set {key} {key:0150}")));
     assert_contains(&answers.find(|it| !it.has_succeeded).unwrap().text, "OOM");
     for line in [
         "raft token",
@@ -124,7 +121,7 @@ fn the_control_plane_works_with_a_full_store() {
         "diststore start",
         "diststore put notes/monday milk",
     ] {
-        world.answer_of(other, line);
+        world.exec_ok(other, line);
     }
     world.crash(lost);
     assert_ne!(watch(&mut world, Some(lost)), lost);
@@ -133,6 +130,6 @@ fn the_control_plane_works_with_a_full_store() {
 #[test]
 fn without_a_disk_the_error_names_the_disk() {
     let mut world = World::with_command_line("shell=framed");
-    let answer = world.ask(0, "schedule run web").text;
+    let answer = world.exec(0, "schedule run web").text;
     assert!(answer.contains("no disk is formatted"), "{answer}");
 }

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 fn cluster_with(lan: &Segment, program: &[u8], options: &str) -> World {
     let mut world = empty_cluster(lan);
     world.put_file(2, "one.wasm", program).unwrap();
-    world.answer_of(2, &format!("schedule run one.wasm {options}"));
+    world.exec_ok(2, &format!("schedule run one.wasm {options}"));
     world.run_for(Duration::from_secs(3));
     world
 }
@@ -80,7 +80,7 @@ fn fail_at(failure: Failure, tick: usize) -> Result<Option<usize>, usize> {
     let (lan, mut history) = (Segment::new(0), History::default());
     let mut world = cluster_with(&lan, &programs::compile("pulse").unwrap(), "--exclusive");
     // With node 3 as leader, the other two exchange only migration messages.
-    world.ask(2, "raft transfer 3");
+    world.exec(2, "raft transfer 3");
     history.record(&mut world, 1);
     world.feed(2, b"schedule migrate one 2\n");
     let mut ticks = BTreeSet::new();
@@ -112,13 +112,13 @@ fn fail_at(failure: Failure, tick: usize) -> Result<Option<usize>, usize> {
         *history.sequence.last().unwrap(),
     );
     history.record(&mut world, 1);
-    let status = world.answer_of(2, "schedule; schedule containers; schedule migration");
+    let status = world.exec_ok(2, "schedule; schedule containers; schedule migration");
     assert!(
         status.contains("running") && history.output_bytes[&last] > before[&last],
         "{status}"
     );
     for node in (0..3).filter(|it| *it != last.0) {
-        assert_eq!(world.answer_of(node, "containers"), "none\n");
+        assert_eq!(world.exec_ok(node, "containers"), "none\n");
     }
     Ok((last.1 == "one-1").then_some(last.0))
 }
@@ -167,10 +167,10 @@ fn an_outgoing_connection_migrates_with_its_container() {
         &wat::parse_str(text).unwrap(),
         "--connect 10.77.0.3:7 --replicas 0",
     );
-    world.answer_of(2, "net serve echo; schedule scale one 1");
+    world.exec_ok(2, "net serve echo; schedule scale one 1");
     world.run_for(Duration::from_secs(3));
     for node in [1, 2, 0] {
-        world.answer_of(2, &format!("schedule migrate one {}", node + 1));
+        world.exec_ok(2, &format!("schedule migrate one {}", node + 1));
         world.run_for(Duration::from_secs(2));
         let container = containers(&mut world, node).table.scheduled("one-1");
         let bytes = container.unwrap().links.meter.bytes;
@@ -190,12 +190,12 @@ fn memory_files_and_a_connection_migrate_over_a_bad_network() {
     });
     // As the container migrates, the client's node is in turn the source, uninvolved, and the destination.
     for count in 1..10 {
-        let page = world.answer_of(0, "net fetch http://one.mesh:8000/");
+        let page = world.exec_ok(0, "net fetch http://one.mesh:8000/");
         assert!(
             page.contains(&format!("visits {count} {count} {count}")),
             "{count}: {page}"
         );
-        world.answer_of(2, &format!("schedule migrate one {}", count % 3 + 1));
+        world.exec_ok(2, &format!("schedule migrate one {}", count % 3 + 1));
     }
 }
 
@@ -212,28 +212,28 @@ fn a_program_that_only_claims_to_be_prepared_harms_nothing_else() {
     ] {
         let program = wat::parse_str(pulse.replace(returns, lie)).unwrap();
         let mut world = cluster_with(&Segment::new(0), &program, "");
-        let answer = world.ask(2, "schedule migrate one 2").text;
+        let answer = world.exec(2, "schedule migrate one 2").text;
         assert!(answer.contains("the container has stopped"), "{answer}");
         world.run_for(Duration::from_secs(3));
-        assert!(world.answer_of(0, "containers").contains("running"));
-        assert_eq!(world.answer_of(1, "containers"), "none\n");
+        assert!(world.exec_ok(0, "containers").contains("running"));
+        assert_eq!(world.exec_ok(1, "containers"), "none\n");
     }
 }
 
 #[test]
 fn poweroff_drains_its_node_if_the_others_have_capacity() {
     let mut world = cluster_with(&Segment::new(0), &programs::compile("pulse").unwrap(), "");
-    world.answer_of(0, "schedule drain 2; schedule drain 3");
-    let error = world.ask(0, "poweroff drain").text;
+    world.exec_ok(0, "schedule drain 2; schedule drain 3");
+    let error = world.exec(0, "poweroff drain").text;
     assert!(
         error.contains("no other node has room for one-1"),
         "{error}"
     );
-    let answer = world.answer_of(0, "schedule enable 3; poweroff drain");
+    let answer = world.exec_ok(0, "schedule enable 3; poweroff drain");
     assert!(answer.ends_with("powering off\n"), "{answer}");
     assert!(world.run_until(Duration::from_secs(2), |it| {
         !it.machine(0).power_actions.is_empty()
     }));
     world.crash(0);
-    assert!(world.answer_of(2, "containers").contains("one-1"));
+    assert!(world.exec_ok(2, "containers").contains("one-1"));
 }

@@ -243,7 +243,7 @@ impl Node {
                 }
                 Write::Plan(_) => {}
                 Write::Report(node, beat, report) => {
-                    self.leases.on_seen(now, *node, *beat);
+                    self.leases.on_heartbeat_seen(now, *node, *beat);
                     self.awaited.take_if(|own| own == beat);
                     if state.reports.get(node) == Some(report) {
                         continue;
@@ -314,7 +314,7 @@ impl Node {
             return None;
         }
         (self.awaited, self.reported) = (Some(beat), Some(now));
-        self.leases.on_sent(now, beat);
+        self.leases.on_heartbeat_sent(now, beat);
         let report = NodeReport {
             plan: self.state.plan.number,
             capacity: match bug {

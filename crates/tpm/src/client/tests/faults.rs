@@ -41,7 +41,7 @@ fn healthy_port<'a>() -> ReplayPort<'a> {
 fn store() -> TpmJob {
     TpmJob::NvStore {
         index: INDEX,
-        owner: Secret::parse_foreign("hunter2").ok(),
+        owner: Secret::parse_external("hunter2").ok(),
         data: [0x5a; TPM_NV_BYTES],
     }
 }
@@ -49,13 +49,13 @@ fn store() -> TpmJob {
 #[test]
 fn without_a_tpm_every_job_fails() {
     let mut client = TpmClient::new(SEED);
-    let ids = [TpmJob::ReadPcrs, TpmJob::ReadPcrs].map(|job| client.request(job).unwrap());
-    assert!(client.take_done().is_none(), "nobody has looked yet");
+    let ids = [TpmJob::ReadPcrs, TpmJob::ReadPcrs].map(|job| client.submit(job).unwrap());
+    assert!(client.take_result().is_none(), "nobody has looked yet");
     client.step(Instant::ZERO, None);
     for id in ids {
-        assert_eq!(client.take_done(), Some((id, Err(TpmError::Absent))));
+        assert_eq!(client.take_result(), Some((id, Err(TpmError::Absent))));
     }
-    assert!(client.take_done().is_none());
+    assert!(client.take_result().is_none());
     assert_eq!(client.next_deadline(Instant::ZERO), None);
 }
 
@@ -63,12 +63,12 @@ fn without_a_tpm_every_job_fails() {
 fn removing_the_tpm_fails_pending_jobs() {
     let (mut client, mut port) = (TpmClient::new(SEED), healthy_port());
     assert!(job_result(&mut client, &mut port, TpmJob::ReadPcrs).is_ok());
-    let ids = [TpmJob::ReadPcrs, TpmJob::ReadPcrs].map(|job| client.request(job).unwrap());
+    let ids = [TpmJob::ReadPcrs, TpmJob::ReadPcrs].map(|job| client.submit(job).unwrap());
     client.step(Instant::ZERO, Some(&mut port));
     client.step(Instant::ZERO, None);
     let gone = Err(TpmError::Fault(TpmFault::Gone));
-    assert_eq!(client.take_done(), Some((ids[0], gone)));
-    assert_eq!(client.take_done(), Some((ids[1], Err(TpmError::Absent))));
+    assert_eq!(client.take_result(), Some((ids[0], gone)));
+    assert_eq!(client.take_result(), Some((ids[1], Err(TpmError::Absent))));
     assert_eq!(client.state, TpmClientState::Absent);
 }
 
@@ -76,9 +76,9 @@ fn removing_the_tpm_fails_pending_jobs() {
 fn a_job_too_many_is_refused_and_counted() {
     let mut client = TpmClient::new(SEED);
     for _ in 0..TPM_JOBS_MAX {
-        client.request(TpmJob::ReadPcrs).unwrap();
+        client.submit(TpmJob::ReadPcrs).unwrap();
     }
-    assert_eq!(client.request(TpmJob::ReadPcrs), Err(Full));
+    assert_eq!(client.submit(TpmJob::ReadPcrs), Err(Full));
     let usage = client.usage();
     assert_eq!(
         (usage.used, usage.refused),

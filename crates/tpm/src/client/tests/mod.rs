@@ -21,7 +21,7 @@ const LATENCY: Duration = Duration::from_millis(1);
 
 /// The jobs of the recording, in order.
 pub(crate) fn recorded_jobs() -> Vec<TpmJob> {
-    let owner = Secret::parse_foreign("hunter2").ok();
+    let owner = Secret::parse_external("hunter2").ok();
     let store = |owner: &Option<Secret>, data| TpmJob::NvStore {
         index: INDEX,
         owner: owner.clone(),
@@ -29,7 +29,7 @@ pub(crate) fn recorded_jobs() -> Vec<TpmJob> {
     };
     let mut first = [0x5a; TPM_NV_BYTES];
     first[0] = 1;
-    let wrong = Secret::parse_foreign("wrong").ok();
+    let wrong = Secret::parse_external("wrong").ok();
     std::vec![
         TpmJob::ReadPcrs,
         extend(8, b"abc"),
@@ -82,10 +82,10 @@ pub(crate) fn run_job(
     job: TpmJob,
 ) -> Completion {
     const STEPS_MAX: usize = 5_000;
-    let id = client.request(job).unwrap();
+    let id = client.submit(job).unwrap();
     for _ in 0..STEPS_MAX {
         client.step(now, Some(port));
-        if let Some((done, result)) = client.take_done() {
+        if let Some((done, result)) = client.take_result() {
             assert_eq!(done, id);
             return Completion { result, at: now };
         }

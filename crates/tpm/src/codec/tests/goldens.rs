@@ -1,9 +1,9 @@
 //! Round trips of every command and response.
 
-use crate::codec::attest::{Attest, CreatePrimary, Quote, QuoteKey, SignedQuote};
+use crate::codec::attest::{CreatePrimary, Quote, QuoteInfo, QuoteKey, SignedQuote};
 use crate::codec::capability::{ActiveBanks, GetCapability, TpmIdentity, emit_banks};
 use crate::codec::codes::{CommandCode as Code, ErrorLocation, ResponseCode};
-use crate::codec::nv::{NvDefineSpace, NvRead, NvReadPublic, NvWrite, parse_public};
+use crate::codec::nv::{NvDefineSpace, NvRead, NvReadPublic, NvWrite, parse_nv_public};
 use crate::codec::packet::{CommandPacket, ResponsePacket, TpmCommand, Writer, emit, emit_error};
 use crate::codec::pcr::{BankSet, PcrExtend, PcrRead, PcrSelection, PcrValues};
 use crate::codec::session::{Authorisation, Session, StartAuthSession};
@@ -144,7 +144,7 @@ fn every_recorded_response_round_trips() {
                 bytes_written(|out| out.sized(inside))
             }
             Code::NvReadPublic => {
-                let public = parse_public(parameters).unwrap();
+                let public = parse_nv_public(parameters).unwrap();
                 assert!(public.is_owned() && public.is_written());
                 bytes_written(|out| {
                     public.emit_sized(out);
@@ -158,7 +158,7 @@ fn every_recorded_response_round_trips() {
             }
             Code::Quote => {
                 let quoted = SignedQuote::parse(parameters).unwrap();
-                let attest = Attest::parse(quoted.message).unwrap();
+                let attest = QuoteInfo::parse(quoted.message).unwrap();
                 assert_eq!(bytes_written(|out| attest.emit(out)), quoted.message);
                 bytes_written(|out| quoted.emit(out))
             }

@@ -10,7 +10,7 @@ use rayos_ssh::sftp::Status;
 use rayos_volumes::VolumeError;
 
 #[derive(Clone, Debug, thiserror::Error)]
-pub enum SftpError {
+pub(super) enum SftpError {
     #[error("{0}")]
     File(#[from] FileError),
     #[error("{0}")]
@@ -19,12 +19,12 @@ pub enum SftpError {
     Other(Status, String),
 }
 
-pub fn unsupported(text: &str) -> SftpError {
+pub(super) fn unsupported(text: &str) -> SftpError {
     SftpError::Other(Status::Unsupported, text.into())
 }
 
 impl SftpError {
-    pub const fn status(&self) -> Status {
+    pub(super) const fn status(&self) -> Status {
         match self {
             Self::File(FileError::Fat(FatError::NotFound))
             | Self::Volume(VolumeError::NoObject) => Status::NotFound,

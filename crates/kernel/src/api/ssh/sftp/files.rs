@@ -2,7 +2,7 @@
 
 use super::error::SftpError;
 use crate::storage::Storage;
-use crate::storage::commands::files::{is_ready, request};
+use crate::storage::commands::files::{file_request, is_storage_ready};
 use crate::subsystem::TaskContext;
 use alloc::format;
 use alloc::vec::Vec;
@@ -18,7 +18,7 @@ const LISTING_TRIES: usize = 8;
 const CHUNK_NAMES_BYTES: usize = 512 * 1024;
 
 /// A file operation, cancelled on drop.
-pub struct SftpFileOperation {
+pub(super) struct SftpFileOperation {
     id: FileId,
     wakeups: Receiver<()>,
 }
@@ -29,14 +29,16 @@ fn with_files<R>(cx: &mut TaskContext, operation: impl FnOnce(&mut Files) -> R) 
 
 impl SftpFileOperation {
     /// Starts the operation and waits for its first notification.
-    pub async fn start(
+    pub(super) async fn start(
         cx: &mut TaskContext,
         path: &str,
         action: FileAction,
     ) -> Result<Self, SftpError> {
-        let request = request(path, action)?;
-        cx.wait_until(|kernel| is_ready(kernel) && kernel.get::<Storage>().files.has_free_slot())
-            .await;
+        let request = file_request(path, action)?;
+        cx.wait_until(|kernel| {
+            is_storage_ready(kernel) && kernel.get::<Storage>().files.has_free_slot()
+        })
+        .await;
         let (waker, mut wakeups) = channel();
         let id = with_files(cx, |files| files.start(request, Some(waker)))?;
         wakeups.recv().await?;
@@ -44,7 +46,10 @@ impl SftpFileOperation {
     }
 
     /// The next chunk; `None` at the end.
-    pub async fn read(&mut self, cx: &mut TaskContext) -> Result<Option<Vec<u8>>, SftpError> {
+    pub(super) async fn read(
+        &mut self,
+        cx: &mut TaskContext,
+    ) -> Result<Option<Vec<u8>>, SftpError> {
         loop {
             match with_files(cx, |files| files.read(self.id)).transpose()? {
                 Some(chunk) if chunk.is_empty() => self.wakeups.recv().await?,
@@ -53,9 +58,13 @@ impl SftpFileOperation {
         }
     }
 
-    pub async fn write(&mut self, cx: &mut TaskContext, mut bytes: &[u8]) -> Result<(), SftpError> {
+    pub(super) async fn write(
+        &mut self,
+        cx: &mut TaskContext,
+        mut bytes: &[u8],
+    ) -> Result<(), SftpError> {
         loop {
-            with_files(cx, |files| files.write_result(self.id)).transpose()?;
+            with_files(cx, |files| files.take_write_result(self.id)).transpose()?;
             bytes = &bytes[with_files(cx, |files| files.write(self.id, bytes))..];
             if bytes.is_empty() {
                 return Ok(());
@@ -65,9 +74,9 @@ impl SftpFileOperation {
     }
 
     /// Waits until the change is durable.
-    pub async fn finish(&mut self, cx: &mut TaskContext) -> Result<(), SftpError> {
+    pub(super) async fn finish(&mut self, cx: &mut TaskContext) -> Result<(), SftpError> {
         with_files(cx, |files| files.end(self.id));
-        while with_files(cx, |files| files.write_result(self.id))
+        while with_files(cx, |files| files.take_write_result(self.id))
             .transpose()?
             .is_none()
         {
@@ -77,7 +86,7 @@ impl SftpFileOperation {
     }
 }
 
-pub async fn stat(cx: &mut TaskContext, path: &str) -> Result<Attributes, SftpError> {
+pub(super) async fn stat(cx: &mut TaskContext, path: &str) -> Result<Attributes, SftpError> {
     match list(cx, &format!("{path}/"), 1).await {
         Ok(_) => Ok(Attributes::default()),
         Err(SftpError::File(FileError::Fat(FatError::NotADirectory))) => {
@@ -89,7 +98,11 @@ pub async fn stat(cx: &mut TaskContext, path: &str) -> Result<Attributes, SftpEr
 }
 
 /// Lists a directory's entries, or the file itself; stops once `limit` is reached.
-pub async fn list(cx: &mut TaskContext, path: &str, limit: usize) -> Result<Vec<Name>, SftpError> {
+pub(super) async fn list(
+    cx: &mut TaskContext,
+    path: &str,
+    limit: usize,
+) -> Result<Vec<Name>, SftpError> {
     for _ in 1..LISTING_TRIES {
         match list_once(cx, path, limit).await {
             Err(SftpError::File(FileError::Changed)) => {}
@@ -111,7 +124,7 @@ async fn list_once(cx: &mut TaskContext, path: &str, limit: usize) -> Result<Vec
         if cx.with(|kernel, _| kernel.spare_bytes()) < needed {
             return Err("not enough memory to list the directory".into());
         }
-        names.extend(listing::rows(&chunk).take(limit).map(|row| {
+        names.extend(listing::parse_rows(&chunk).take(limit).map(|row| {
             Name {
                 name: row.name.into(),
                 attributes: Attributes {

@@ -16,7 +16,7 @@ use rayos_volumes::{self as pool, KeyOperation, VolumeKey};
 const FILES: &str = "files";
 const VOLUMES: &str = "volumes";
 
-pub enum SftpLocation {
+pub(super) enum SftpLocation {
     Root,
     Volumes,
     /// A path of the exchange partition.
@@ -28,7 +28,7 @@ pub enum SftpLocation {
 }
 
 #[derive(Clone, Copy)]
-pub enum SftpAccess {
+pub(super) enum SftpAccess {
     List,
     Read,
     Write,
@@ -38,7 +38,7 @@ pub enum SftpAccess {
 }
 
 /// Makes a path absolute and resolves `.` and `..`; the home directory is the exchange partition.
-pub fn absolute(path: &str) -> String {
+pub(super) fn absolute_path(path: &str) -> String {
     let mut names = Vec::from_iter((!path.starts_with('/')).then_some(FILES));
     for name in path.split('/') {
         match name {
@@ -50,7 +50,7 @@ pub fn absolute(path: &str) -> String {
     format!("/{}", names.join("/"))
 }
 
-pub fn directory(name: &str) -> Name {
+pub(super) fn directory_entry(name: &str) -> Name {
     Name {
         name: name.into(),
         attributes: Attributes::default(),
@@ -59,12 +59,12 @@ pub fn directory(name: &str) -> Name {
 
 impl SftpLocation {
     /// Resolves a path, if the gate allows this access to it.
-    pub async fn resolve(
+    pub(super) async fn resolve(
         cx: &mut TaskContext,
         path: &str,
         access: SftpAccess,
     ) -> Result<Self, SftpError> {
-        let path = absolute(path);
+        let path = absolute_path(path);
         let (top, rest) = path[1..].split_once('/').unwrap_or((&path[1..], ""));
         let location = match (top, rest) {
             ("", _) => Self::Root,
@@ -118,7 +118,7 @@ impl SftpLocation {
         })
     }
 
-    pub async fn stat(&self, cx: &mut TaskContext) -> Result<Attributes, SftpError> {
+    pub(super) async fn stat(&self, cx: &mut TaskContext) -> Result<Attributes, SftpError> {
         let size_bytes = match self {
             Self::Root | Self::Volumes => None,
             Self::File(path) => return files::stat(cx, path).await,
@@ -131,10 +131,10 @@ impl SftpLocation {
         })
     }
 
-    pub async fn list(&self, cx: &mut TaskContext) -> Result<Vec<Name>, SftpError> {
+    pub(super) async fn list(&self, cx: &mut TaskContext) -> Result<Vec<Name>, SftpError> {
         match self {
-            Self::Root => Ok([FILES, VOLUMES].map(directory).into()),
-            Self::Volumes => Ok(volumes::all(cx).await),
+            Self::Root => Ok([FILES, VOLUMES].map(directory_entry).into()),
+            Self::Volumes => Ok(volumes::list_volumes(cx).await),
             Self::File(path) => files::list(cx, &format!("{path}/"), usize::MAX).await,
             Self::Blocks(..) => Err(FatError::NotADirectory.into()),
             Self::Key(volume, key) => volumes::list(cx, volume, key).await,
@@ -142,7 +142,7 @@ impl SftpLocation {
     }
 
     /// Removes a file or directory. Fails if `is_directory` does not match, so `rmdir` never deletes a file.
-    pub async fn remove(
+    pub(super) async fn remove(
         cx: &mut TaskContext,
         path: &str,
         is_directory: bool,
@@ -151,12 +151,16 @@ impl SftpLocation {
         match (is_directory, location.stat(cx).await?.size_bytes) {
             (true, Some(_)) => Err(FatError::NotADirectory.into()),
             (false, None) => Err(FatError::IsADirectory.into()),
-            _ => location.change(cx, FileAction::Remove).await,
+            _ => location.apply_action(cx, FileAction::Remove).await,
         }
     }
 
     /// Applies `action`: remove, move or make directory.
-    pub async fn change(&self, cx: &mut TaskContext, action: FileAction) -> Result<(), SftpError> {
+    pub(super) async fn apply_action(
+        &self,
+        cx: &mut TaskContext,
+        action: FileAction,
+    ) -> Result<(), SftpError> {
         match (self, action) {
             (Self::File(path), action) => {
                 files::SftpFileOperation::start(cx, path, action)

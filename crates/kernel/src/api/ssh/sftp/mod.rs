@@ -45,7 +45,7 @@ const _: () = assert!(LENGTH_BYTES + REQUEST_BYTES_MAX <= rayos_ssh::WINDOW_BYTE
 type OpenPaths = Rc<RefCell<Vec<String>>>;
 
 #[derive(Default)]
-pub struct SftpTransfers {
+pub(super) struct SftpTransfers {
     running: Vec<Transfer>,
     /// The paths of the open files. The first session allocates the list.
     open: Option<OpenPaths>,
@@ -58,7 +58,7 @@ struct Transfer {
 }
 
 impl SftpTransfers {
-    pub fn start(&mut self, pipe: SharedPipe, kernel: &mut KernelContext) {
+    pub(super) fn start(&mut self, pipe: SharedPipe, kernel: &mut KernelContext) {
         let session = SftpSession::new(pipe.clone(), self.open.get_or_insert_default().clone());
         self.running.push(Transfer {
             task: kernel.start_task(NO_LIMIT, async move |mut cx| {
@@ -70,7 +70,7 @@ impl SftpTransfers {
         });
     }
 
-    pub fn drop_ended(&mut self, now: Instant) {
+    pub(super) fn drop_ended(&mut self, now: Instant) {
         self.running.retain_mut(|it| {
             it.disconnected_at =
                 it.disconnected_at
@@ -82,11 +82,11 @@ impl SftpTransfers {
         });
     }
 
-    pub const fn count(&self) -> usize {
+    pub(super) const fn count(&self) -> usize {
         self.running.len()
     }
 
-    pub fn open_files(&self) -> usize {
+    pub(super) fn open_files(&self) -> usize {
         self.open.as_ref().map_or(0, |it| it.borrow().len())
     }
 }
@@ -137,7 +137,7 @@ enum OpenFile {
     Writing(SftpUpload),
 }
 
-pub struct SftpSession {
+pub(super) struct SftpSession {
     pipe: SharedPipe,
     wakeups: Receiver<()>,
     open: OpenPaths,
@@ -150,7 +150,7 @@ pub struct SftpSession {
 }
 
 impl SftpSession {
-    pub fn new(pipe: SharedPipe, open: OpenPaths) -> Self {
+    pub(super) fn new(pipe: SharedPipe, open: OpenPaths) -> Self {
         let (waker, wakeups) = channel();
         pipe.borrow_mut().notifier = Some(waker);
         Self {
@@ -164,7 +164,7 @@ impl SftpSession {
         }
     }
 
-    pub async fn serve(mut self, cx: &mut TaskContext) {
+    pub(super) async fn serve(mut self, cx: &mut TaskContext) {
         let verdict = loop {
             let packet = match self.next_packet().await {
                 Ok(packet) => packet,
@@ -245,7 +245,9 @@ impl SftpSession {
         match request {
             Request::Init => return Ok(Response::Version),
             Request::RealPath(path) => {
-                return Ok(names([location::directory(&location::absolute(path))]));
+                return Ok(names([location::directory_entry(
+                    &location::absolute_path(path),
+                )]));
             }
             Request::Stat(path) => {
                 let location = SftpLocation::resolve(cx, path, SftpAccess::List).await?;
@@ -283,14 +285,15 @@ impl SftpSession {
             Request::RemoveDirectory(path) => SftpLocation::remove(cx, path, true).await?,
             Request::MakeDirectory(path) => {
                 let location = SftpLocation::resolve(cx, path, SftpAccess::MakeDirectory).await?;
-                location.change(cx, FileAction::MakeDirectory).await?;
+                location.apply_action(cx, FileAction::MakeDirectory).await?;
             }
             Request::Rename(from, to) => {
                 let from = SftpLocation::resolve(cx, from, SftpAccess::Move).await?;
                 if let SftpLocation::File(to) =
                     SftpLocation::resolve(cx, to, SftpAccess::Move).await?
                 {
-                    from.change(cx, FileAction::Move { to: to.into() }).await?;
+                    from.apply_action(cx, FileAction::Move { to: to.into() })
+                        .await?;
                 }
             }
             Request::SetStat(_, Some(_)) | Request::Unsupported => {
@@ -324,7 +327,8 @@ impl SftpSession {
             },
         )
         .await?;
-        let lock = FileLock::acquire(cx, &self.open, &location::absolute(path), &self.pipe).await?;
+        let lock =
+            FileLock::acquire(cx, &self.open, &location::absolute_path(path), &self.pipe).await?;
         let file = match mode.writes {
             true => OpenFile::Writing(SftpUpload::open(cx, location, mode).await?),
             false => OpenFile::Reading(SftpDownload::open(cx, location).await?),

@@ -19,7 +19,7 @@ const READ_BYTES_MAX: u64 = 64 * 1024;
 
 const ONLY_WHOLE: &str = "files can only be written whole, from the beginning";
 
-pub struct SftpDownload {
+pub(super) struct SftpDownload {
     location: SftpLocation,
     pub attributes: Attributes,
     size: u64,
@@ -30,7 +30,10 @@ pub struct SftpDownload {
 }
 
 impl SftpDownload {
-    pub async fn open(cx: &mut TaskContext, location: SftpLocation) -> Result<Self, SftpError> {
+    pub(super) async fn open(
+        cx: &mut TaskContext,
+        location: SftpLocation,
+    ) -> Result<Self, SftpError> {
         let attributes = location.stat(cx).await?;
         Ok(Self {
             location,
@@ -43,7 +46,7 @@ impl SftpDownload {
     }
 
     /// Reads up to `bytes` bytes at `offset`. Returns `None` at or past the end of the file.
-    pub async fn read(
+    pub(super) async fn read(
         &mut self,
         cx: &mut TaskContext,
         offset: u64,
@@ -117,7 +120,7 @@ impl SftpDownload {
     }
 }
 
-pub struct SftpUpload {
+pub(super) struct SftpUpload {
     location: SftpLocation,
     operation: Option<files::SftpFileOperation>,
     pub received: u64,
@@ -129,7 +132,7 @@ pub struct SftpUpload {
 }
 
 impl SftpUpload {
-    pub async fn open(
+    pub(super) async fn open(
         cx: &mut TaskContext,
         location: SftpLocation,
         mode: Mode,
@@ -163,7 +166,7 @@ impl SftpUpload {
     }
 
     /// Sets the file's size. `scp` does this after its last write, rather than truncating on open.
-    pub fn set_size(&mut self, size: u64) -> Result<(), SftpError> {
+    pub(super) fn set_size(&mut self, size: u64) -> Result<(), SftpError> {
         if size < self.received {
             return self.record_failure(Err(unsupported(ONLY_WHOLE)));
         }
@@ -171,7 +174,7 @@ impl SftpUpload {
         Ok(())
     }
 
-    pub async fn write(
+    pub(super) async fn write(
         &mut self,
         cx: &mut TaskContext,
         offset: u64,
@@ -251,7 +254,7 @@ impl SftpUpload {
     }
 
     /// Closes the file and waits until all its data is durable.
-    pub async fn close(mut self, cx: &mut TaskContext) -> Result<(), SftpError> {
+    pub(super) async fn close(mut self, cx: &mut TaskContext) -> Result<(), SftpError> {
         let finished = self.finish(cx).await;
         if finished.is_err() {
             self.abort(cx).await;
@@ -272,7 +275,7 @@ impl SftpUpload {
 
     /// Frees a partly written value by starting a new put at offset 0. If that fails, the key's next put frees the
     /// value.
-    pub async fn abort(self, cx: &mut TaskContext) {
+    pub(super) async fn abort(self, cx: &mut TaskContext) {
         if let SftpLocation::Key(volume, key) = &self.location
             && self.received > BLOCK_BYTES as u64
         {

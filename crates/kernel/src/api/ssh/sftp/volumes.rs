@@ -1,9 +1,9 @@
 //! Shows block volumes as SFTP files, and other volumes as directories.
 
 use super::error::SftpError;
-use super::location::{SftpLocation, directory};
+use super::location::{SftpLocation, directory_entry};
 use crate::storage::Storage;
-use crate::storage::commands::files::is_ready;
+use crate::storage::commands::files::is_storage_ready;
 use crate::subsystem::TaskContext;
 use alloc::boxed::Box;
 use alloc::format;
@@ -15,13 +15,13 @@ use rayos_volumes::limits::VOLUME_KEY_MAX;
 use rayos_volumes::{self as pool, KeyOperation, VolumeError, VolumeKey, VolumeKind};
 
 fn file(name: &str, size_bytes: u64) -> Name {
-    let mut file = directory(name);
+    let mut file = directory_entry(name);
     file.attributes.size_bytes = Some(size_bytes);
     file
 }
 
-pub async fn all(cx: &mut TaskContext) -> Vec<Name> {
-    cx.wait_until(is_ready).await;
+pub(super) async fn list_volumes(cx: &mut TaskContext) -> Vec<Name> {
+    cx.wait_until(is_storage_ready).await;
     let mut names = Vec::new();
     cx.with(|kernel, _| {
         kernel
@@ -30,7 +30,7 @@ pub async fn all(cx: &mut TaskContext) -> Vec<Name> {
             .visit_volumes(&mut |volume| {
                 names.extend(volume.kind.map(|kind| match kind {
                     VolumeKind::Block => file(volume.name, volume.size_bytes),
-                    _ => directory(volume.name),
+                    _ => directory_entry(volume.name),
                 }));
             });
     });
@@ -38,9 +38,12 @@ pub async fn all(cx: &mut TaskContext) -> Vec<Name> {
 }
 
 /// Resolves `path`, which has the form `VOLUME` or `VOLUME/KEY`.
-pub async fn find(cx: &mut TaskContext, path: &str) -> Result<SftpLocation, SftpError> {
+pub(super) async fn find(cx: &mut TaskContext, path: &str) -> Result<SftpLocation, SftpError> {
     let (name, key) = path.split_once('/').unwrap_or((path, ""));
-    let volume = all(cx).await.into_iter().find(|it| it.name == name);
+    let volume = list_volumes(cx)
+        .await
+        .into_iter()
+        .find(|it| it.name == name);
     let name = pool::VolumeName::truncated(name);
     match volume.ok_or(FatError::NotFound)?.attributes.size_bytes {
         Some(size) if key.is_empty() => Ok(SftpLocation::Blocks(name, size)),
@@ -50,7 +53,7 @@ pub async fn find(cx: &mut TaskContext, path: &str) -> Result<SftpLocation, Sftp
     }
 }
 
-pub async fn submit(
+pub(super) async fn submit(
     cx: &mut TaskContext,
     request: VolumeCommand,
 ) -> Result<VolumeOutput, SftpError> {
@@ -60,12 +63,12 @@ pub async fn submit(
         kernel
             .get_mut::<Storage>()
             .volumes
-            .start(sender, Box::new(request))
+            .start_command(sender, Box::new(request))
     });
     Ok(served.await?.into_output()?)
 }
 
-pub async fn submit_object(
+pub(super) async fn submit_object(
     cx: &mut TaskContext,
     volume: &pool::VolumeName,
     key: &VolumeKey,
@@ -86,7 +89,7 @@ pub async fn submit_object(
 }
 
 /// Returns the size in bytes, or `None` for a directory.
-pub async fn size(
+pub(super) async fn size(
     cx: &mut TaskContext,
     volume: &pool::VolumeName,
     key: &VolumeKey,
@@ -117,7 +120,7 @@ async fn list_prefix(
         .listing)
 }
 
-pub async fn list(
+pub(super) async fn list(
     cx: &mut TaskContext,
     volume: &pool::VolumeName,
     key: &VolumeKey,
@@ -130,7 +133,7 @@ pub async fn list(
     let names = listing.keys.iter().map(|(key, size)| {
         let rest = key.get(skipped..).unwrap_or_default();
         rest.split_once('/')
-            .map_or(file(rest, *size), |(name, _)| directory(name))
+            .map_or(file(rest, *size), |(name, _)| directory_entry(name))
     });
     // Omit the names that no path can refer to.
     let mut names: Vec<Name> = names

@@ -23,7 +23,7 @@ use rayos_redis::session::Failure;
 use rayos_redis::sharding::{Blob, ShardDirectory, ShardId, ShardOperation, ShardResponse};
 
 /// The timeout of a single call, and also of a client request including all its attempts.
-pub const TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(3);
 const RESEND_PERIOD: Duration = Duration::from_millis(700);
 /// How long a node's report stays valid.
 const REPORT_TTL: Duration = Duration::from_millis(1500);
@@ -74,7 +74,7 @@ enum CallKind {
 }
 
 impl ShardHub {
-    pub fn report(&self, node: u8) -> Option<&NodeReport> {
+    pub fn node_report(&self, node: u8) -> Option<&NodeReport> {
         let (at, report) = self.reports.get(&node)?;
         (self.now < *at + REPORT_TTL).then_some(report)
     }
@@ -85,8 +85,8 @@ impl ShardHub {
     }
 
     /// The latest report from the shard's leader.
-    pub fn status(&self, shard: ShardId) -> Option<&ShardReport> {
-        self.report(self.leader(shard)?)?
+    pub fn shard_report(&self, shard: ShardId) -> Option<&ShardReport> {
+        self.node_report(self.leader(shard)?)?
             .led
             .iter()
             .find(|it| it.shard == shard)
@@ -212,10 +212,10 @@ impl ShardHub {
 
 /// A task's handle on the hub. Tasks are never cancelled.
 #[derive(Clone)]
-pub struct SharedShardHub(Rc<RefCell<ShardHub>>);
+pub(super) struct SharedShardHub(Rc<RefCell<ShardHub>>);
 
 impl SharedShardHub {
-    pub fn new(config: ShardsConfig, mut prng: Prng, tasks: ExecutorHandle) -> Self {
+    pub(super) fn new(config: ShardsConfig, mut prng: Prng, tasks: ExecutorHandle) -> Self {
         Self(Rc::new(RefCell::new(ShardHub {
             directory: Rc::default(),
             counters: Counters::default(),
@@ -242,32 +242,32 @@ impl SharedShardHub {
         })))
     }
 
-    pub fn hub_mut(&self) -> RefMut<'_, ShardHub> {
+    pub(super) fn hub_mut(&self) -> RefMut<'_, ShardHub> {
         self.0.borrow_mut()
     }
 
-    pub fn view(&self) -> Ref<'_, ShardHub> {
+    pub(super) fn view(&self) -> Ref<'_, ShardHub> {
         self.0.borrow()
     }
 
-    pub fn now(&self) -> Instant {
+    pub(super) fn now(&self) -> Instant {
         self.view().now
     }
 
-    pub fn directory(&self) -> Rc<ShardDirectory> {
+    pub(super) fn directory(&self) -> Rc<ShardDirectory> {
         self.view().directory.clone()
     }
 
-    pub fn finish(&self, outcome: ShardOutcome) {
+    pub(super) fn finish(&self, outcome: ShardOutcome) {
         self.hub_mut().outcomes.push_back(outcome);
     }
 
-    pub fn random(&self) -> u64 {
+    pub(super) fn random(&self) -> u64 {
         self.hub_mut().prng.next_u64()
     }
 
     /// Sleeps before a retry. Fails if the operation, begun at `since`, has timed out.
-    pub async fn back_off(&self, since: Instant) -> Result<(), Failure> {
+    pub(super) async fn back_off(&self, since: Instant) -> Result<(), Failure> {
         let waited = self.now().since(since);
         if waited >= TIMEOUT {
             return Err(Failure::Busy);
@@ -280,7 +280,7 @@ impl SharedShardHub {
     }
 
     /// Executes an operation on a shard. Any failure except `Failure::Unknown` means that it had no effect.
-    pub fn call(
+    pub(super) fn call(
         &self,
         shard: ShardId,
         operation: &ShardOperation,
@@ -312,7 +312,7 @@ impl SharedShardHub {
     }
 
     /// Like `call`, but retries while keys are locked.
-    pub async fn call_with_retry(
+    pub(super) async fn call_with_retry(
         &self,
         shard: ShardId,
         operation: &ShardOperation,
@@ -327,7 +327,7 @@ impl SharedShardHub {
     }
 
     /// Calls several shards at the same time.
-    pub async fn call_all(
+    pub(super) async fn call_all(
         &self,
         shards: &[ShardId],
         operation: &dyn Fn(ShardId) -> ShardOperation,

@@ -78,9 +78,9 @@ impl RecoveredReplicas {
     }
 
     /// Ends the replay, and returns the first shard's state.
-    pub fn take_first(&mut self) -> RaftRecovery {
+    pub fn take_first_shard(&mut self) -> RaftRecovery {
         let first = self.replicas.remove(&0).unwrap_or_default();
-        self.first_needed_from = first.needed_from();
+        self.first_needed_from = first.oldest_needed_lsn();
         self.images.clear();
         first
     }
@@ -111,7 +111,7 @@ impl LogRetention {
         let image = self
             .written
             .take_if(|(_, last)| self.image.is_empty() && durable.covers(*last));
-        let newer = image.map(|(first, _)| first).max(raft.needed_from());
+        let newer = image.map(|(first, _)| first).max(raft.oldest_needed_lsn());
         self.needed_from = self.needed_from.max(newer.unwrap_or(Lsn(0)));
     }
 
@@ -133,7 +133,7 @@ impl Shards {
     pub fn persist(&mut self, now: Instant, first: &mut Replica, log: &mut SharedLog<'_>) -> Lsn {
         let waiting = self.recovered.iter().flat_map(|it| it.replicas.values());
         let waiting = waiting
-            .map(RaftRecovery::needed_from)
+            .map(RaftRecovery::oldest_needed_lsn)
             .chain(self.corrupt.iter().map(|_| Lsn(0)))
             .min();
         let mut oldest = (waiting.unwrap_or(Lsn(u64::MAX)), None);
@@ -164,7 +164,10 @@ impl Shards {
                             .inspect(|_| has_written = true)
                     });
                 }
-                if needs_space && !replica.is_writing_snapshot() && !replica.raft.is_saving() {
+                if needs_space
+                    && !replica.is_writing_snapshot()
+                    && !replica.raft.is_saving_snapshot()
+                {
                     retention.image = replica.raft.to_records().into();
                     self.handle.hub_mut().counters.images += 1;
                 }

@@ -97,7 +97,7 @@ impl Shards {
     ) -> Option<ShardGroup> {
         let needed_from = recovery
             .as_ref()
-            .map_or(tick.durable.last_lsn(), RaftRecovery::needed_from);
+            .map_or(tick.durable.last_lsn(), RaftRecovery::oldest_needed_lsn);
         let start = RaftStartup {
             node: self.config.me.node,
             new_identity: replica_id.into(),
@@ -142,7 +142,7 @@ impl Shards {
                 let others = replica
                     .raft
                     .peers()
-                    .filter_map(|it| hub.report(it.member.node.0));
+                    .filter_map(|it| hub.node_report(it.member.node.0));
                 group.quota = others
                     .map(|it| group.bytes.saturating_add(it.free_bytes))
                     .min()
@@ -163,7 +163,7 @@ impl Shards {
             let handle = self.handle.clone();
             self.control_task = self.spawn(async move {
                 if handle.view().registration.is_some() {
-                    handle.plan().await;
+                    handle.run_planner().await;
                 } else if let Ok(ShardResponse::Welcome { boot, version }) =
                     handle.call(FIRST_SHARD, &ShardOperation::Hello).await
                 {
@@ -216,7 +216,7 @@ impl Shards {
         };
         // A removed node may still lead shards, and has to find out that its directory is stale.
         let known = hub.reports.keys().copied();
-        let reporting = known.filter(|node| hub.report(*node).is_some());
+        let reporting = known.filter(|node| hub.node_report(*node).is_some());
         let mut nodes: BTreeSet<_> = hub.nodes().chain(reporting).collect();
         nodes.remove(&self.config.me.node.0);
         for node in nodes {
@@ -242,11 +242,12 @@ impl Shards {
                 is_due
             };
             for (id, (primary, _)) in transactions.prepared.iter().filter(|it| is_due(*it.0)) {
-                self.tasks
-                    .spawn(Box::pin(self.handle.clone().recover(shard, *id, *primary)));
+                self.tasks.spawn(Box::pin(
+                    self.handle.clone().resolve_prepared(shard, *id, *primary),
+                ));
             }
             for (id, others) in transactions.committed.iter().filter(|it| is_due(*it.0)) {
-                self.tasks.spawn(Box::pin(self.handle.clone().complete(
+                self.tasks.spawn(Box::pin(self.handle.clone().finish_commit(
                     shard,
                     *id,
                     others.clone(),
@@ -258,7 +259,10 @@ impl Shards {
                     .next_expiry()
                     .is_some_and(|at| at <= tick.now_ms)
             {
-                let (handle, work) = (self.handle.clone(), ShardWork::from_entry(&entry::expire()));
+                let (handle, work) = (
+                    self.handle.clone(),
+                    ShardWork::from_entry(&entry::expiry_entry()),
+                );
                 self.tasks.spawn(Box::pin(async move {
                     drop(handle.call(shard, &ShardOperation::Run(work)).await)
                 }));
@@ -313,7 +317,7 @@ impl ShardHub {
             let _ = raft.change_membership(&[change]);
         } else if is_ready
             && self
-                .report(placement.leader)
+                .node_report(placement.leader)
                 .is_some_and(|it| it.version == directory.version && !it.stopped.contains(&shard))
         {
             let _ = raft.transfer_leadership(self.now, Some(NodeId(placement.leader)));

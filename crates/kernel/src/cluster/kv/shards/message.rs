@@ -9,7 +9,7 @@ use rayos_redis::sharding::{Blob, ShardId, ShardResponse};
 use serde::{Deserialize, Serialize};
 
 /// Maximum size of a bundle, and of one part of a long operation or response.
-pub const PART_BYTES: usize = 60 * 1024;
+pub(super) const PART_BYTES: usize = 60 * 1024;
 /// How long a long response is retained for the caller to fetch its next part.
 const RESPONSE_TTL: Duration = Duration::from_secs(2);
 
@@ -76,7 +76,7 @@ impl ShardMessage {
     }
 
     /// Reads the first message of a bundle.
-    pub fn take(bundle: &mut &[u8]) -> Option<Self> {
+    pub fn decode_next(bundle: &mut &[u8]) -> Option<Self> {
         let (message, rest) = postcard::take_from_bytes(bundle).ok()?;
         *bundle = rest;
         Some(message)
@@ -84,7 +84,7 @@ impl ShardMessage {
 }
 
 #[derive(Default)]
-pub struct ShardOutbox {
+pub(super) struct ShardOutbox {
     node: u8,
     bytes_max: usize,
     /// Messages from this node to itself.
@@ -96,7 +96,7 @@ pub struct ShardOutbox {
 }
 
 impl ShardOutbox {
-    pub fn new(node: u8, bytes_max: usize) -> Self {
+    pub(super) fn new(node: u8, bytes_max: usize) -> Self {
         Self {
             node,
             bytes_max,
@@ -104,7 +104,7 @@ impl ShardOutbox {
         }
     }
 
-    pub fn send(&mut self, to: u8, message: ShardMessage) {
+    pub(super) fn send(&mut self, to: u8, message: ShardMessage) {
         if to == self.node {
             return self.loopback.push_back(message);
         }
@@ -122,7 +122,7 @@ impl ShardOutbox {
         }
     }
 
-    pub fn flush(&mut self, send: &mut dyn FnMut(u8, &[u8]) -> bool) {
+    pub(super) fn flush(&mut self, send: &mut dyn FnMut(u8, &[u8]) -> bool) {
         for (node, bundles) in &mut self.bundles {
             while bundles.front().is_some_and(|bundle| send(*node, bundle)) {
                 bundles.pop_front();
@@ -130,7 +130,7 @@ impl ShardOutbox {
         }
     }
 
-    pub fn respond(
+    pub(super) fn respond(
         &mut self,
         now: Instant,
         to: (ShardId, ProposalId),
@@ -158,7 +158,7 @@ impl ShardOutbox {
         if self.index_of(&to.1, to.1.number).is_none() {
             self.long_responses.push_back((to.1, now, bytes));
         }
-        self.respond_more(now, to, to.1.number, 0);
+        self.send_next_part(now, to, to.1.number, 0);
     }
 
     fn index_of(&self, proposal: &ProposalId, number: u64) -> Option<usize> {
@@ -167,7 +167,7 @@ impl ShardOutbox {
             .position(|(it, ..)| it.origin == proposal.origin && it.number == number)
     }
 
-    pub fn respond_more(
+    pub(super) fn send_next_part(
         &mut self,
         now: Instant,
         to: (ShardId, ProposalId),
@@ -203,7 +203,7 @@ impl ShardOutbox {
         self.send(proposal.origin.node.0, ShardMessage::Response(part));
     }
 
-    pub fn expire(&mut self, now: Instant) {
+    pub(super) fn expire(&mut self, now: Instant) {
         self.long_responses.retain(|it| now < it.1 + RESPONSE_TTL);
     }
 }

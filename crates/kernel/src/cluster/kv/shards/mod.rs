@@ -200,7 +200,7 @@ impl Shards {
         self.groups.get_mut(&shard)?.replica.as_deref_mut()
     }
 
-    pub fn problem(&self) -> Option<&'static str> {
+    pub fn unavailable_reason(&self) -> Option<&'static str> {
         if !self.corrupt.is_empty() || self.replicas().any(|it| it.1.error.is_some()) {
             return Some("this node cannot read its replica of a shard; see shard move");
         }
@@ -219,7 +219,7 @@ impl Shards {
     pub fn shard_at_risk(&self) -> Option<ShardId> {
         let hub = self.view();
         let is_other =
-            |it: Member| it.node != self.config.me.node && hub.report(it.node.0).is_some();
+            |it: Member| it.node != self.config.me.node && hub.node_report(it.node.0).is_some();
         let mut members = self
             .replicas()
             .map(|(shard, it)| (shard, it.raft.members()));
@@ -256,7 +256,7 @@ impl Shards {
         self.handle.hub_mut().outcomes.pop_front()
     }
 
-    pub fn on_client_gone(&mut self, client: ClientId) {
+    pub fn on_client_disconnected(&mut self, client: ClientId) {
         self.handle.hub_mut().abort_abandoned(Some(client));
     }
 
@@ -268,7 +268,7 @@ impl Shards {
     pub fn receive(&mut self, now: Instant, from: u8, mut bundle: &[u8]) {
         self.handle.hub_mut().now = now;
         while !bundle.is_empty() {
-            match ShardMessage::take(&mut bundle) {
+            match ShardMessage::decode_next(&mut bundle) {
                 Some(message) => self.on_message(now, from, message),
                 None => return self.outbox.dropped += 1,
             }
@@ -301,7 +301,8 @@ impl Shards {
                 offset,
             } => {
                 if let Ok((proposal, _)) = ProposalId::split(&proposal.0) {
-                    self.outbox.respond_more(now, (shard, proposal), of, offset);
+                    self.outbox
+                        .send_next_part(now, (shard, proposal), of, offset);
                 }
             }
             ShardMessage::Response(part) => self.handle.hub_mut().on_response(from, part),
@@ -317,7 +318,7 @@ impl Shards {
         self.follow_directory(tick, first);
         let mut has_won = false;
         let apply_from = core::mem::take(&mut self.apply_from);
-        let slice_end = clients.slice_end();
+        let slice_end = clients.work_slice_end();
         for (shard, group) in &mut self.groups {
             if let Some(replica) = &mut group.replica {
                 replica.raft.step(now, tick.durable);
@@ -343,7 +344,7 @@ impl Shards {
         if now >= self.maintenance_at || has_won {
             self.maintain(tick, first, has_won);
         }
-        let slice_end = clients.slice_end();
+        let slice_end = clients.work_slice_end();
         for round in 0..ROUNDS {
             self.deliver_loopback(now);
             self.tasks.poll_ready();
@@ -407,7 +408,7 @@ impl Shards {
     }
 
     /// The data quota left for the first shard, after subtracting this node's other shards.
-    pub fn first_quota(&self) -> u64 {
+    pub fn first_shard_quota(&self) -> u64 {
         self.config
             .quota
             .saturating_sub(self.groups.values().skip(1).map(|it| it.bytes).sum())
@@ -579,7 +580,7 @@ impl ShardCallQueue {
         let mut shared = None;
         self.has_backlog = false;
         self.reads.retain_mut(|(ticket, entry)| {
-            *ticket = ticket.or_else(|| *shared.get_or_insert_with(|| raft.read(now).ok()));
+            *ticket = ticket.or_else(|| *shared.get_or_insert_with(|| raft.begin_read(now).ok()));
             let state = ticket.map_or(ReadState::Aborted, |it| raft.read_state(it));
             self.has_backlog |= state == ReadState::Ready && clients.work >= slice_end;
             if state == ReadState::Waiting || self.has_backlog {

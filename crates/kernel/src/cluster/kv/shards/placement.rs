@@ -77,7 +77,7 @@ fn mark_leaving(next: &mut ShardDirectory, shard: ShardId, number: u32) {
     for replica in &mut placement.replicas {
         replica.is_leaving |= replica.id == number;
     }
-    if !placement.is_on(placement.leader) {
+    if !placement.has_replica_on(placement.leader) {
         placement.leader = placement.staying_replicas().last().map_or(0, |it| it.node);
     }
 }
@@ -92,7 +92,7 @@ impl ShardHub {
     }
 
     pub(super) fn has_all_reports(&self) -> bool {
-        !self.members.is_empty() && self.nodes().all(|node| self.report(node).is_some())
+        !self.members.is_empty() && self.nodes().all(|node| self.node_report(node).is_some())
     }
 
     pub(super) fn directory_after(
@@ -177,7 +177,7 @@ impl ShardHub {
 
     /// Nodes that could take a replica of the shard.
     fn candidates(&self, next: &ShardDirectory, shard: ShardId) -> impl Iterator<Item = Member> {
-        let bytes = self.status(shard).map_or(0, |it| it.bytes);
+        let bytes = self.shard_report(shard).map_or(0, |it| it.bytes);
         self.members.iter().copied().filter(move |member| {
             let has = |it: &&ShardPlacement| {
                 it.replicas
@@ -187,19 +187,19 @@ impl ShardHub {
             let replicas = next.shards.values().filter(has).count();
             next.shards.get(&shard).filter(has).is_none()
                 && self
-                    .report(member.node.0)
+                    .node_report(member.node.0)
                     .is_some_and(|it| replicas < it.replicas_max && bytes <= it.free_bytes)
         })
     }
 
     fn least_loaded(&self, next: &ShardDirectory, shard: ShardId) -> Option<Member> {
         self.candidates(next, shard)
-            .min_by_key(|member| self.load(next, &|it| it.is_on(member.node.0)))
+            .min_by_key(|member| self.load(next, &|it| it.has_replica_on(member.node.0)))
     }
 
     /// Returns a shard's weight for balancing. Idle shards have some weight too, so that they are spread evenly.
     fn weight(&self, shard: ShardId) -> u64 {
-        let rate = self.status(shard).map_or(0, |it| it.rate);
+        let rate = self.shard_report(shard).map_or(0, |it| it.rate);
         self.directory
             .split_rate
             .map_or(1, |limit| 1 + limit / 8 + rate)
@@ -228,7 +228,7 @@ impl ShardHub {
     /// Replaces a replica if its node was removed, has a new disk or stays silent. Also deletes replicas that have left
     /// the shard.
     fn repair(&self, shard: ShardId, placement: &ShardPlacement) -> Option<ShardDirectory> {
-        let (voters, since) = (&self.status(shard)?.voters, self.planner_since?);
+        let (voters, since) = (&self.shard_report(shard)?.voters, self.planner_since?);
         let count = placement.staying_replicas().count();
         let is_silent = |replica: &&ShardReplica| {
             let last_seen = self
@@ -273,21 +273,22 @@ impl ShardHub {
             .collect();
         routes.dedup();
         routes.into_iter().find_map(|(from, to)| {
-            self.status(to)?;
-            let block_bytes =
-                self.status(from)?.bytes / blocks_of(&directory.owners, from).len() as u64 + 1;
+            self.shard_report(to)?;
+            let block_bytes = self.shard_report(from)?.bytes
+                / blocks_of(&directory.owners, from).len() as u64
+                + 1;
             let has = |shard, node| {
                 shard == FIRST_SHARD
                     || directory
                         .shards
                         .get(&shard)
-                        .is_some_and(|it| it.is_on(node))
+                        .is_some_and(|it| it.has_replica_on(node))
             };
             let gaining = self
                 .nodes()
                 .filter(|node| has(to, *node) && !has(from, *node));
             let free_bytes = gaining
-                .filter_map(|node| Some(self.report(node)?.free_bytes))
+                .filter_map(|node| Some(self.node_report(node)?.free_bytes))
                 .min()
                 .unwrap_or(u64::MAX);
             let bytes = TRANSFER_BYTES
@@ -324,21 +325,22 @@ impl ShardHub {
         let rates = directory
             .goal_shards()
             .into_iter()
-            .map(|it| Some((self.status(it)?.rate, it)));
+            .map(|it| Some((self.shard_report(it)?.rate, it)));
         let mut rates: Vec<_> = rates.collect::<Option<_>>()?;
         rates.sort_unstable();
         let busy = rates.iter().rev().take_while(|it| it.0 > limit);
         let mut requests: Vec<_> = busy.map(|it| ShardAdminRequest::Split(it.1)).collect();
         if let [(a, one), (b, other), ..] = rates[..]
             && a + b < limit / 4
-            && self.status(one)?.bytes + self.status(other)?.bytes < self.config.quota / 4
+            && self.shard_report(one)?.bytes + self.shard_report(other)?.bytes
+                < self.config.quota / 4
         {
             requests.push(ShardAdminRequest::Merge {
                 shard: one.max(other),
                 into: one.min(other),
             });
         }
-        let held = |node: &u8| self.load(directory, &|it| it.is_on(*node));
+        let held = |node: &u8| self.load(directory, &|it| it.has_replica_on(*node));
         let led = |node: &u8| self.load(directory, &|it| it.leader == *node);
         // Move only if the improvement exceeds normal load fluctuation.
         let is_worthwhile = |shard, from: u64, to: u64| 2 * from > 2 * to + 3 * self.weight(shard);
@@ -362,7 +364,7 @@ impl ShardHub {
                     let to = placement
                         .staying_replicas()
                         .map(|it| it.node)
-                        .filter(|it| self.report(*it).is_some())
+                        .filter(|it| self.node_report(*it).is_some())
                         .min_by_key(led)?;
                     let mut next = is_worthwhile(shard, led(&placement.leader), led(&to))
                         .then(|| directory.clone())?;
@@ -374,7 +376,7 @@ impl ShardHub {
 }
 
 impl SharedShardHub {
-    pub async fn execute_admin(&self, request: ShardAdminRequest) -> Result<(), ShardError> {
+    pub(super) async fn execute_admin(&self, request: ShardAdminRequest) -> Result<(), ShardError> {
         let since = self.now();
         // Wait up to a second for all nodes to report. They may only just have started to, and dead ones never will.
         while !self.view().has_all_reports() && self.now().since(since).as_millis() < 1000 {
@@ -401,7 +403,7 @@ impl SharedShardHub {
     }
 
     /// Takes one planning step. The next step retries whatever fails.
-    pub async fn plan(&self) -> Option<()> {
+    pub(super) async fn run_planner(&self) -> Option<()> {
         self.view().planner_since?;
         let proposed = self.view().next_directory();
         if let Some(next) = proposed

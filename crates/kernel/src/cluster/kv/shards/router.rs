@@ -4,7 +4,7 @@
 
 use super::ShardHub;
 use super::hub::SharedShardHub;
-use super::transactions::CommitVerdict;
+use super::transactions::CommitOutcome;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -18,26 +18,26 @@ use rayos_redis::error::RedisError;
 use rayos_redis::resp::{RespVersion, RespWriter};
 use rayos_redis::session::{BatchKind, Failure, RoutedBatch, RoutedReply};
 use rayos_redis::sharding::{
-    ShardDirectory, ShardId, ShardOperation, ShardResponse, ShardWork, TransactionPlan, is_global,
-    keys_of, shard_of, slot_of,
+    ShardDirectory, ShardId, ShardOperation, ShardResponse, ShardWork, TransactionPlan, keys_of,
+    shard_of, slot_of, uses_all_keys,
 };
 
 /// A write pipeline that switches shards at least this many times runs as one transaction, which is faster and
 /// preserves the order.
 const CHANGES_MIN: usize = 6;
 
-pub fn reply(protocol: RespVersion, write: impl FnOnce(&mut RespWriter<'_>)) -> Vec<u8> {
+pub(super) fn reply(protocol: RespVersion, write: impl FnOnce(&mut RespWriter<'_>)) -> Vec<u8> {
     let mut out = Vec::new();
     write(&mut RespWriter::new(protocol, Some(&mut out)));
     out
 }
 
-pub fn error_reply(text: &dyn core::fmt::Display) -> Vec<u8> {
+pub(super) fn error_reply(text: &dyn core::fmt::Display) -> Vec<u8> {
     reply(RespVersion::Resp2, |reply| reply.error(text))
 }
 
 impl SharedShardHub {
-    pub async fn serve(
+    pub(super) async fn serve(
         &self,
         client: ClientId,
         request: &RoutedBatch,
@@ -61,13 +61,13 @@ impl SharedShardHub {
             BatchKind::Transaction => {
                 let count = entry.commands.count();
                 match self.transact(entry, count).await? {
-                    CommitVerdict::Committed(replies) => [
+                    CommitOutcome::Committed(replies) => [
                         reply(entry.protocol, |reply| reply.array(count)),
                         replies.ok_or(Failure::Unknown)?,
                     ]
                     .concat(),
-                    CommitVerdict::Conflict => null(),
-                    CommitVerdict::Refused(reason) => error_reply(&reason),
+                    CommitOutcome::Conflict => null(),
+                    CommitOutcome::Refused(reason) => error_reply(&reason),
                 }
             }
             // A blocked client polls often, so check with a read, which needs no disk write.
@@ -98,12 +98,12 @@ impl SharedShardHub {
         let (directory, is_read) = (self.directory(), request.kind == BatchKind::Reads);
         let shards = || entry.commands.map_while(|args| shard_of(args, &directory));
         let Some(shard) = shards().next() else {
-            if is_read && is_global(first) {
+            if is_read && uses_all_keys(first) {
                 return Box::pin(self.read_all(entry, &directory, request.reply_bytes_max)).await;
             }
             return match self.transact(entry, 1).await? {
-                CommitVerdict::Committed(Some(replies)) => Ok(Some(replies)),
-                CommitVerdict::Refused(reason) => Ok(Some(error_reply(&reason))),
+                CommitOutcome::Committed(Some(replies)) => Ok(Some(replies)),
+                CommitOutcome::Refused(reason) => Ok(Some(error_reply(&reason))),
                 _ if is_read => Ok(None),
                 _ => Err(Failure::Unknown),
             };
@@ -121,7 +121,7 @@ impl SharedShardHub {
                 .filter(|(a, b)| a != b)
                 .count()
                 >= CHANGES_MIN
-            && let CommitVerdict::Committed(replies) =
+            && let CommitOutcome::Committed(replies) =
                 self.transact(entry, shards().count()).await?
         {
             return replies.map(Some).ok_or(Failure::Unknown);
@@ -162,7 +162,7 @@ impl SharedShardHub {
         let shards = plan.participants();
         let responses = self
             .call_all(&shards, &|shard| ShardOperation::Read {
-                work: plan.work(shard),
+                work: plan.work_for(shard),
                 bytes_max,
             })
             .await;
@@ -188,7 +188,7 @@ impl SharedShardHub {
         let mut versions = Vec::new();
         for key in keys_of(args) {
             versions.push(
-                self.inspect(entry.protocol, entry.database, [b"exists", key], false)
+                self.read_versioned(entry.protocol, entry.database, [b"exists", key], false)
                     .await?
                     .1,
             );
@@ -197,7 +197,7 @@ impl SharedShardHub {
     }
 
     /// Runs a command that reads one key. Returns its reply and the key's version.
-    pub async fn inspect(
+    pub(super) async fn read_versioned(
         &self,
         protocol: RespVersion,
         database: u8,
@@ -232,7 +232,7 @@ impl ShardHub {
             .leader(shard)
             .into_iter()
             .chain([self.config.me.node.0]);
-        nodes.find_map(|node| Some((node, self.report(node)?.address?)))
+        nodes.find_map(|node| Some((node, self.node_report(node)?.address?)))
     }
 
     pub(super) fn redirect(&mut self, shard: ShardId, args: Arguments<'_>) -> Option<Vec<u8>> {
@@ -248,7 +248,7 @@ impl ShardHub {
         let known = self
             .reports
             .keys()
-            .filter_map(|node| Some((*node, (self.report(*node)?.address?, Vec::new()))));
+            .filter_map(|node| Some((*node, (self.node_report(*node)?.address?, Vec::new()))));
         let mut masters: Masters = known.collect();
         for (shard, first, last) in self.directory.ranges() {
             if let Some((_, ranges)) = self.master(shard).and_then(|it| masters.get_mut(&it.0)) {

@@ -2,7 +2,7 @@
 //!
 //! The participant with the highest shard ID is the primary. First the other participants prepare. Then a single entry
 //! on the primary executes the primary's part and records the decision. Finally the other participants commit. The
-//! coordinator stores nothing, so if it dies, the participants ask the primary (`recover`).
+//! coordinator stores nothing, so if it dies, the participants ask the primary (`resolve_prepared`).
 //!
 //! Deadlock is impossible, because a transaction waits only for a shard whose ID is higher than those of all shards in
 //! which it holds locks. The first attempt prepares on all shards at once and waits only at the primary. Later attempts
@@ -74,7 +74,7 @@ pub struct TransactionSummary {
 
 /// The read and write sets of an interactive transaction.
 #[derive(Default)]
-pub struct TransactionBuffer {
+pub(super) struct TransactionBuffer {
     /// The client that owns the transaction, or `None` for the shell, whose sessions share their transactions.
     pub client: Option<ClientId>,
     pub database: u8,
@@ -84,13 +84,13 @@ pub struct TransactionBuffer {
     pub writes: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
 }
 
-pub struct Transaction {
+pub(super) struct Transaction {
     pub summary: TransactionSummary,
     pub buffer: Option<TransactionBuffer>,
 }
 
 #[derive(Default)]
-pub struct TransactionTable {
+pub(super) struct TransactionTable {
     pub open: BTreeMap<u64, Transaction>,
     pub refused: u64,
     log: VecDeque<TransactionSummary>,
@@ -101,14 +101,14 @@ pub struct TransactionTable {
 }
 
 impl TransactionTable {
-    pub fn on_finished(&mut self, primary: ShardId, id: TransactionId) {
+    pub(super) fn on_finished(&mut self, primary: ShardId, id: TransactionId) {
         if self.finished.len() == 2 * DTXN_MAX {
             self.finished.remove(0);
         }
         self.finished.push((primary, id));
     }
 
-    pub fn take_finished(&mut self, primary: ShardId) -> Vec<TransactionId> {
+    pub(super) fn take_finished(&mut self, primary: ShardId) -> Vec<TransactionId> {
         self.finished
             .extract_if(.., |it| it.0 == primary)
             .map(|it| it.1)
@@ -133,7 +133,7 @@ impl ShardHub {
     }
 
     /// Opens a transaction. Interactive transactions have their own limit, so they cannot starve `MULTI` by idling.
-    pub(super) fn begin(
+    pub(super) fn begin_transaction(
         &mut self,
         isolation: Isolation,
         buffer: Option<TransactionBuffer>,
@@ -172,7 +172,12 @@ impl ShardHub {
         })
     }
 
-    pub(super) fn end(&mut self, number: u64, stage: TransactionStage, reason: &'static str) {
+    pub(super) fn end_transaction(
+        &mut self,
+        number: u64,
+        stage: TransactionStage,
+        reason: &'static str,
+    ) {
         let table = &mut self.transactions;
         if let Some(Transaction { summary, .. }) = table.open.remove(&number) {
             if table.log.len() == DTXN_LOG_MAX {
@@ -201,7 +206,7 @@ impl ShardHub {
             (self.now >= buffer.last_used + IDLE_TIMEOUT).then_some((*number, "idle for 60 s"))
         });
         for (number, reason) in ended.collect::<Vec<_>>() {
-            self.end(number, TransactionStage::Aborted, reason);
+            self.end_transaction(number, TransactionStage::Aborted, reason);
         }
     }
 
@@ -212,7 +217,7 @@ impl ShardHub {
         bytes: usize,
     ) -> Result<(Isolation, &mut TransactionBuffer), RedisError> {
         if bytes > 0 && self.pending(handle, 0)?.1.bytes + bytes > DTXN_BYTES_MAX {
-            self.end(handle.0, TransactionStage::Aborted, "too large");
+            self.end_transaction(handle.0, TransactionStage::Aborted, "too large");
             return Err(TOO_LARGE);
         }
         let open = self.transactions.open.get_mut(&handle.0);
@@ -253,7 +258,7 @@ impl ShardHub {
     }
 }
 
-pub enum CommitVerdict {
+pub(super) enum CommitOutcome {
     /// The transaction committed. Its replies are included unless some were lost in a leader change.
     Committed(Option<Vec<u8>>),
     Conflict,
@@ -273,15 +278,17 @@ struct Attempt<'a> {
 
 impl SharedShardHub {
     /// Runs the first `count` commands as one transaction.
-    pub fn transact(
+    pub(super) fn transact(
         &self,
         entry: &StoreEntry<'_>,
         count: usize,
-    ) -> impl Future<Output = Result<CommitVerdict, Failure>> {
+    ) -> impl Future<Output = Result<CommitOutcome, Failure>> {
         Box::pin(async move {
             let since = self.now();
             loop {
-                let number = self.hub_mut().begin(Isolation::Serializable, None);
+                let number = self
+                    .hub_mut()
+                    .begin_transaction(Isolation::Serializable, None);
                 match number {
                     Some(number) => return self.commit(number, entry, count).await,
                     None => self.back_off(since).await?,
@@ -291,19 +298,19 @@ impl SharedShardHub {
     }
 
     /// Commits transaction `number` and records the result in the table.
-    pub async fn commit(
+    pub(super) async fn commit(
         &self,
         number: u64,
         entry: &StoreEntry<'_>,
         count: usize,
-    ) -> Result<CommitVerdict, Failure> {
+    ) -> Result<CommitOutcome, Failure> {
         let result = self.try_until_decided(number, entry, count).await;
         let (stage, reason) = match result {
-            Ok(CommitVerdict::Committed(_)) => (TransactionStage::Committed, ""),
-            Ok(CommitVerdict::Conflict) => {
+            Ok(CommitOutcome::Committed(_)) => (TransactionStage::Committed, ""),
+            Ok(CommitOutcome::Conflict) => {
                 (TransactionStage::Aborted, "a key that it read has changed")
             }
-            Ok(CommitVerdict::Refused(_)) => (TransactionStage::Aborted, "refused"),
+            Ok(CommitOutcome::Refused(_)) => (TransactionStage::Aborted, "refused"),
             Err(Failure::Busy) => (TransactionStage::Aborted, "its keys stayed busy"),
             Err(Failure::NoLeader) => (TransactionStage::Aborted, "a shard has no leader"),
             Err(Failure::Unknown) => (
@@ -312,7 +319,7 @@ impl SharedShardHub {
             ),
             Err(_) => (TransactionStage::Aborted, "a shard refused it"),
         };
-        self.hub_mut().end(number, stage, reason);
+        self.hub_mut().end_transaction(number, stage, reason);
         result
     }
 
@@ -321,13 +328,13 @@ impl SharedShardHub {
         number: u64,
         entry: &StoreEntry<'_>,
         count: usize,
-    ) -> Result<CommitVerdict, Failure> {
+    ) -> Result<CommitOutcome, Failure> {
         let (since, mut is_first) = (self.now(), true);
         loop {
             let directory = self.directory();
             let plan = match TransactionPlan::new(entry, count, &directory) {
                 Ok(plan) => plan,
-                Err(rejection) => return Ok(CommitVerdict::Refused(rejection)),
+                Err(rejection) => return Ok(CommitOutcome::Refused(rejection)),
             };
             let mut attempt = Attempt {
                 handle: self,
@@ -339,11 +346,11 @@ impl SharedShardHub {
             };
             return Ok(match attempt.run().await? {
                 ShardResponse::Committed => {
-                    CommitVerdict::Committed(attempt.plan.merge_replies(self.random()))
+                    CommitOutcome::Committed(attempt.plan.merge_replies(self.random()))
                 }
-                ShardResponse::Conflict => CommitVerdict::Conflict,
-                ShardResponse::Full => CommitVerdict::Refused(RedisError::Full),
-                ShardResponse::TooLarge => CommitVerdict::Refused(RedisError::Other(
+                ShardResponse::Conflict => CommitOutcome::Conflict,
+                ShardResponse::Full => CommitOutcome::Refused(RedisError::Full),
+                ShardResponse::TooLarge => CommitOutcome::Refused(RedisError::Other(
                     "CROSSSLOT the values are too large to combine across shards; give their keys the same {tag}",
                 )),
                 _ => {
@@ -356,7 +363,12 @@ impl SharedShardHub {
     }
 
     /// Resolves a transaction that has stayed in the prepared state on `shard` for too long.
-    pub async fn recover(self, shard: ShardId, id: TransactionId, primary: ShardId) {
+    pub(super) async fn resolve_prepared(
+        self,
+        shard: ShardId,
+        id: TransactionId,
+        primary: ShardId,
+    ) {
         let is_committed = match self.call(primary, &ShardOperation::Resolve(id)).await {
             Ok(ShardResponse::Committed) => true,
             Ok(ShardResponse::Aborted) => false,
@@ -371,7 +383,12 @@ impl SharedShardHub {
     }
 
     /// Commits on all participants, so that the primary can forget its decision.
-    pub async fn complete(self, primary: ShardId, id: TransactionId, others: Vec<ShardId>) {
+    pub(super) async fn finish_commit(
+        self,
+        primary: ShardId,
+        id: TransactionId,
+        others: Vec<ShardId>,
+    ) {
         let responses = self
             .call_all(&others, &|_| ShardOperation::Finish {
                 id,
@@ -384,7 +401,7 @@ impl SharedShardHub {
         }
     }
 
-    pub async fn serve_dtxn(
+    pub(super) async fn serve_dtxn(
         &self,
         client: Option<ClientId>,
         entry: &StoreEntry<'_>,
@@ -406,8 +423,11 @@ impl SharedShardHub {
                 let found = self.hub_mut().pending(handle, 0).map(drop);
                 found
                     .map(|()| {
-                        self.hub_mut()
-                            .end(handle.0, TransactionStage::Aborted, "on request")
+                        self.hub_mut().end_transaction(
+                            handle.0,
+                            TransactionStage::Aborted,
+                            "on request",
+                        )
                     })
                     .map(ok)
             }
@@ -433,7 +453,7 @@ impl SharedShardHub {
         };
         let number = self
             .hub_mut()
-            .begin(isolation.ok_or(RedisError::Syntax)?, Some(buffer))
+            .begin_transaction(isolation.ok_or(RedisError::Syntax)?, Some(buffer))
             .ok_or(TOO_MANY)?;
         Ok(reply(entry.protocol, |reply| reply.integer(number as i64)))
     }
@@ -456,7 +476,7 @@ impl SharedShardHub {
                 reply.bulk_or_null(value.as_deref())
             }));
         }
-        let read = self.inspect(
+        let read = self.read_versioned(
             protocol,
             database,
             [b"get", key],
@@ -467,7 +487,7 @@ impl SharedShardHub {
             let mut hub = self.hub_mut();
             let (_, buffer) = hub.pending(handle, KEY_OVERHEAD_BYTES + key.len())?;
             if *buffer.reads.entry(key.into()).or_insert(version) != version {
-                hub.end(
+                hub.end_transaction(
                     handle.0,
                     TransactionStage::Aborted,
                     "a key that it read has changed",
@@ -496,9 +516,9 @@ impl SharedShardHub {
             .await
             .map_err(to_redis_error)?
         {
-            CommitVerdict::Committed(_) => Ok(()),
-            CommitVerdict::Conflict => Err(CONFLICT),
-            CommitVerdict::Refused(reason) => Err(reason),
+            CommitOutcome::Committed(_) => Ok(()),
+            CommitOutcome::Conflict => Err(CONFLICT),
+            CommitOutcome::Refused(reason) => Err(reason),
         }
     }
 }
@@ -519,7 +539,7 @@ impl Attempt<'_> {
         set_stage(TransactionStage::Preparing);
         if others.is_empty() {
             let response = handle
-                .call(primary, &ShardOperation::Run(self.plan.work(primary)))
+                .call(primary, &ShardOperation::Run(self.plan.work_for(primary)))
                 .await?;
             return Ok(self.record_response(primary, response));
         }
@@ -577,7 +597,7 @@ impl Attempt<'_> {
         let decide = ShardOperation::Decide {
             id,
             others: others.into(),
-            work: self.plan.work(primary),
+            work: self.plan.work_for(primary),
             finished,
         };
         let response = handle.call_with_retry(primary, &decide, self.since).await?;
@@ -595,7 +615,7 @@ impl Attempt<'_> {
         let operation = |shard| ShardOperation::Prepare {
             id,
             primary,
-            work: self.plan.work(shard),
+            work: self.plan.work_for(shard),
             wants_items,
         };
         let mut responses = Vec::new();
@@ -627,7 +647,7 @@ impl Attempt<'_> {
         if wants_items && result == Ok(None) {
             let (seed, quota) = (handle.random(), handle.view().config.quota);
             self.plan
-                .compute(
+                .run_gathered(
                     &all,
                     EntryStamp {
                         now_ms,

@@ -1,7 +1,7 @@
 //! The `network` and `netio` commands and their shared helpers.
 
-pub mod netio;
-pub mod network;
+pub(crate) mod netio;
+pub(crate) mod network;
 mod tables;
 
 use super::cores::ForwardingCore;
@@ -43,7 +43,7 @@ impl Network {
             check_memory(cx)?;
             let connections =
                 ROUTED_CONNECTIONS_MAX.min(cx.spare_bytes() / SPARE_BYTES_PER_CONNECTION);
-            let seed = u64::from_le_bytes(cx.seed());
+            let seed = u64::from_le_bytes(cx.random_bytes());
             self.fabric = Some(Box::new(Fabric::new(
                 seed,
                 cx.machine.clock_handle(),

@@ -36,7 +36,7 @@ const SHARE: Argument = any_number_of(
     }),
 );
 
-pub const COMMANDS: CommandTable = &[command(
+pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Network,
     "netio",
     "show and shape the data path between ports",
@@ -218,7 +218,7 @@ fn shape(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRes
         let index = path.fabric.find_port(name)?;
         let queues = &path.fabric.ports[index].queues;
         let mut shape = (queues.shaper, queues.discipline);
-        options::read(&call.arguments[1..], &[SHAPE_OPTIONS], &mut shape)?;
+        options::parse_options(&call.arguments[1..], &[SHAPE_OPTIONS], &mut shape)?;
         if shape.1 != queues.discipline {
             path.drop_queued(index);
         }
@@ -244,7 +244,7 @@ fn class(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRes
             );
         }
         let mut share = queues.shares[queue_index];
-        options::read(&call.arguments[2..], &[SHARE_OPTIONS], &mut share)?;
+        options::parse_options(&call.arguments[2..], &[SHARE_OPTIONS], &mut share)?;
         queues.shares[queue_index] = share;
         Ok(format!("changed class {class} of {name}"))
     })

@@ -45,7 +45,7 @@ const SETTINGS: Argument = any_number_of(
     }),
 );
 
-pub const COMMANDS: CommandTable = &[command(
+pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Network,
     "network",
     "connect virtual machines and cards in virtual networks",
@@ -126,7 +126,7 @@ fn create(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRe
         node: cx.boot().config.cluster.node,
         ..NetworkSpec::default()
     };
-    options::read(&call.arguments[1..], &[PLAN_OPTIONS], &mut plan)?;
+    options::parse_options(&call.arguments[1..], &[PLAN_OPTIONS], &mut plan)?;
     check_memory(cx)?;
     configure(cx, report, |path| {
         let network = path.create(name, &plan)?;
@@ -191,7 +191,7 @@ fn connect(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandR
         let mut settings = existing
             .map(|it| path.fabric.ports[it].settings.clone())
             .unwrap_or_default();
-        options::read(&call.arguments[2..], &[PORT_OPTIONS], &mut settings)?;
+        options::parse_options(&call.arguments[2..], &[PORT_OPTIONS], &mut settings)?;
         path.connect(network, port, settings)?;
         Ok(match (existing, path.fabric.nic(port)) {
             (Some(_), _) => format!("changed port {port} of {name}"),

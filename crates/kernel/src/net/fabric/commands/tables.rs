@@ -33,7 +33,7 @@ fn list<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
     }
 }
 
-pub fn networks(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+pub(super) fn networks(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table(
         "networks",
         columns![name kind state subnet nat vni mtu ports limit_bytes_per_s],
@@ -65,12 +65,12 @@ pub fn networks(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(),
     Ok(())
 }
 
-pub fn status(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+pub(super) fn status(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     networks(call, cx, report)?;
     ports(call, cx, report)
 }
 
-pub fn ports(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+pub(super) fn ports(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table(
         "ports",
         columns![network port kind state class limit_bytes_per_s received sent dropped],
@@ -91,7 +91,7 @@ pub fn ports(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
     Ok(())
 }
 
-pub fn addresses(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+pub(super) fn addresses(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table(
         "addresses",
         columns![network vlan hardware port peer age_ns],
@@ -113,7 +113,7 @@ pub fn addresses(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<()
     Ok(())
 }
 
-pub fn vlans(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+pub(super) fn vlans(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table("vlans", columns![network vlan untagged tagged]);
     for (fabric, network, switch) in switches(cx).filter(|(_, _, it)| !it.is_direct) {
         let ports = |has: &dyn Fn(&SwitchPort) -> bool| {
@@ -133,7 +133,7 @@ pub fn vlans(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
     Ok(())
 }
 
-pub fn trees(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+pub(super) fn trees(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let trees = || {
         switches(cx).filter_map(|(fabric, network, it)| {
             Some((fabric, network, &*it.name, it.tree.as_ref()?))
@@ -165,7 +165,7 @@ pub fn trees(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
     Ok(())
 }
 
-pub fn routes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+pub(super) fn routes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let name = |index| cx.get::<Network>().stack.name_of(index);
     let mut table = report.table("routes", columns![from to how]);
     for (one, other) in fabric(cx).into_iter().flat_map(|it| &it.routes) {
@@ -179,7 +179,11 @@ pub fn routes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-pub fn translations(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+pub(super) fn translations(
+    _: &Call,
+    cx: &KernelContext,
+    report: &mut Report,
+) -> Result<(), Failure> {
     let mut table = report.table("forwards", columns![protocol port to]);
     for it in fabric(cx).into_iter().flat_map(|it| &it.forwards) {
         table.row(cells![
@@ -205,7 +209,7 @@ pub fn translations(_: &Call, cx: &KernelContext, report: &mut Report) -> Result
     Ok(())
 }
 
-pub fn leases(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+pub(super) fn leases(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table(
         "leases",
         columns![network address hardware name expires_in_ns],
@@ -226,7 +230,7 @@ pub fn leases(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-pub fn peers(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+pub(super) fn peers(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table(
         "peers",
         columns![network address node encrypted announced_hosts],

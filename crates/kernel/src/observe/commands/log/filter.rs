@@ -8,7 +8,7 @@ use rayos_base::quantity::parse_duration;
 use rayos_base::span::TraceId;
 use rayos_base::time::{Duration, Instant};
 
-pub const COMPLETIONS: &[&str] = &[
+pub(super) const COMPLETIONS: &[&str] = &[
     "level>=error",
     "level>=warn",
     "level=critical",
@@ -19,7 +19,7 @@ pub const COMPLETIONS: &[&str] = &[
 
 /// A filter for log records. A record passes if it matches every clause that is set.
 #[derive(Debug, Default)]
-pub struct LogFilter {
+pub(super) struct LogFilter {
     level: Option<Level>,
     /// Matches this level and all more severe ones.
     level_min: Option<Level>,
@@ -40,13 +40,13 @@ const CLAUSES: &[OptionSpec<LogFilter>] = choices! { it, word;
 };
 
 impl LogFilter {
-    pub fn parse(clauses: &[&str]) -> Result<Self, Failure> {
+    pub(super) fn parse(clauses: &[&str]) -> Result<Self, Failure> {
         let mut filter = Self::default();
-        options::read(clauses, &[CLAUSES], &mut filter)?;
+        options::parse_options(clauses, &[CLAUSES], &mut filter)?;
         Ok(filter)
     }
 
-    pub fn matches(&self, now: Instant, record: &Record) -> bool {
+    pub(super) fn matches(&self, now: Instant, record: &Record) -> bool {
         self.level.is_none_or(|level| record.level == level)
             && self.level_min.is_none_or(|min| record.level <= min)
             && self.source.as_deref().is_none_or(|it| record.source == it)

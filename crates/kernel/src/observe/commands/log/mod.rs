@@ -26,7 +26,7 @@ const FORMATS: &[&str] = &["json", "text"];
 const CLAUSES: ArgumentKind =
     ArgumentKind::Phrase(|_, offer| filter::COMPLETIONS.iter().for_each(|word| offer(word)));
 
-pub const COMMANDS: CommandTable = &[command(
+pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Observe,
     "log",
     "show the kernel log and set what is logged",
@@ -157,7 +157,7 @@ fn panic(_: &Call, cx: &KernelContext, out: &mut Report) -> Result<(), Failure> 
 fn level(call: &Call, cx: &mut KernelContext, out: &mut Report) -> CommandResult {
     let word = call.text(0).unwrap_or_default();
     let log = cx.log();
-    let levels = log.levels().updated(word).map_err(|reason| {
+    let levels = log.levels().with_directives(word).map_err(|reason| {
         Failure::malformed(format_args!(
             "invalid LEVELS \"{}\"; {reason}",
             excerpt(word)
@@ -168,7 +168,7 @@ fn level(call: &Call, cx: &mut KernelContext, out: &mut Report) -> CommandResult
     Ok(CommandOutcome::Done)
 }
 
-pub fn json_line(record: &Record, time: Option<WallTime>) -> impl fmt::Display {
+pub(crate) fn json_line(record: &Record, time: Option<WallTime>) -> impl fmt::Display {
     fmt::from_fn(move |f| {
         write!(f, "{{\"number\":{},\"time\":", record.number)?;
         match time {
@@ -185,7 +185,7 @@ pub fn json_line(record: &Record, time: Option<WallTime>) -> impl fmt::Display {
     })
 }
 
-pub fn text_line(record: &Record, time: Option<WallTime>) -> impl fmt::Display {
+pub(crate) fn text_line(record: &Record, time: Option<WallTime>) -> impl fmt::Display {
     fmt::from_fn(move |f| {
         match time {
             Some(time) => write!(f, "{time}")?,

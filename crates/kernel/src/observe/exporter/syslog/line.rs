@@ -9,7 +9,7 @@ use rayos_base::wall_time::WallTime;
 const KERNEL: u8 = 0;
 const AUDIT: u8 = 13;
 
-pub struct SyslogMessage<'a> {
+pub(crate) struct SyslogMessage<'a> {
     pub time: Option<WallTime>,
     /// The address of this node, or `-`.
     pub host: &'a str,
@@ -18,13 +18,13 @@ pub struct SyslogMessage<'a> {
     pub content: SyslogContent<'a>,
 }
 
-pub enum SyslogContent<'a> {
+pub(crate) enum SyslogContent<'a> {
     Record(&'a Record),
     Entry(&'a AuditEntry),
 }
 
 /// Maps an audit level to a log level.
-pub const fn level_of(level: audit::Level) -> Level {
+pub(super) const fn level_of(level: audit::Level) -> Level {
     match level {
         audit::Level::Debug => Level::Debug,
         audit::Level::Info | audit::Level::Notice => Level::Info,

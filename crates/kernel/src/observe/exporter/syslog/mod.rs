@@ -16,7 +16,7 @@ use alloc::format;
 use alloc::string::String;
 use core::fmt;
 use core::net::{IpAddr, SocketAddr};
-pub use line::{SyslogContent, SyslogMessage};
+pub(crate) use line::{SyslogContent, SyslogMessage};
 use rayos_base::fixed::{Text, Vec};
 use rayos_base::log::{LogFilter, Record};
 use rayos_base::oneshot::{Receiver, channel};
@@ -49,14 +49,14 @@ counters! {
 
 /// A server and the levels to send to it: `10.0.0.3:514,warn,audit=info`.
 #[derive(Clone, Debug)]
-pub struct SyslogTarget {
+pub(crate) struct SyslogTarget {
     host: Host,
     port: u16,
     levels: LogFilter,
 }
 
 impl SyslogTarget {
-    pub fn parse(text: &str) -> Result<Self, &'static str> {
+    pub(crate) fn parse(text: &str) -> Result<Self, &'static str> {
         let (server, levels) = match text.split_once(',') {
             Some((server, levels)) => (server, LogFilter::parse(levels)?),
             None => (text, LogFilter::new()),
@@ -103,13 +103,13 @@ impl fmt::Display for SyslogTarget {
 type Cursor = (u64, u64);
 
 /// Returns the cursor that points just past the newest log record and the newest audit entry.
-pub fn end_cursor(cx: &KernelContext) -> Cursor {
+pub(crate) fn end_cursor(cx: &KernelContext) -> Cursor {
     let trail = &cx.get::<Security>().audit;
     (cx.log().view().written, trail.head().entries)
 }
 
 #[derive(Default)]
-pub struct Syslog {
+pub(crate) struct Syslog {
     target: Option<SyslogTarget>,
     pub counters: SyslogCounters,
     next: Cursor,
@@ -125,7 +125,7 @@ pub struct Syslog {
 }
 
 impl Syslog {
-    pub fn set(&mut self, target: Option<SyslogTarget>, next: Cursor) {
+    pub(crate) fn set_target(&mut self, target: Option<SyslogTarget>, next: Cursor) {
         *self = Self {
             target,
             next,
@@ -135,13 +135,13 @@ impl Syslog {
         };
     }
 
-    fn is_waiting(&self, cx: &KernelContext) -> bool {
+    fn has_unsent(&self, cx: &KernelContext) -> bool {
         self.target.is_some() && (!self.lines.is_empty() || self.next != end_cursor(cx))
     }
 
-    pub fn step(&mut self, cx: &mut KernelContext) {
+    pub(crate) fn step(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
-        if !self.is_waiting(cx) || now < self.retry_at {
+        if !self.has_unsent(cx) || now < self.retry_at {
             return;
         }
         let Some(address) = self.resolve(cx) else {
@@ -271,8 +271,8 @@ impl Syslog {
         self.problem = Text::format(format_args!("{} cannot be reached now", to.address));
     }
 
-    pub fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
-        if !self.is_waiting(cx) {
+    pub(crate) fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
+        if !self.has_unsent(cx) {
             return None;
         }
         let is_resolved = match &self.target.as_ref()?.host {
@@ -286,7 +286,7 @@ impl Syslog {
         }
     }
 
-    pub fn show(&self, report: &mut Report) {
+    pub(crate) fn show(&self, report: &mut Report) {
         let Some(target) = &self.target else {
             return;
         };

@@ -41,7 +41,7 @@ impl Rig {
     /// Runs one evaluation; returns its events.
     fn evaluate(&mut self, measured: &[Synthetic<'_>]) -> Vec<String> {
         self.now = self.now + EVALUATION_INTERVAL;
-        assert!(self.watcher.maybe_begin(self.now));
+        assert!(self.watcher.maybe_begin_evaluation(self.now));
         for (name, labels, value) in measured {
             self.watcher.record(&Measurement {
                 name,
@@ -51,7 +51,7 @@ impl Rig {
             });
         }
         let mut events = Vec::new();
-        self.watcher.end(self.now, &mut |event, _| {
+        self.watcher.end_evaluation(self.now, &mut |event, _| {
             let reading = event.reading.map_or("unknown".into(), |it| it.to_string());
             let (change, severity) = (event.change.name(), event.severity.name());
             let silent = if event.is_silent { " silently" } else { "" };

@@ -30,13 +30,15 @@ fn with(notices: u64) -> Webhook {
 }
 
 fn on_response(webhook: &mut Webhook, now: Instant, response: Result<&FetchSummary, FetchError>) {
-    let outcome = webhook.sender.classify(now, response);
+    let outcome = webhook.sender.on_response(now, response);
     webhook.on_outcome(outcome);
 }
 
 /// The number of the notice that is posted now.
 fn begin(webhook: &mut Webhook, now: Instant) -> Option<u64> {
-    webhook.begin(now).map(|notice| notice.event.number)
+    webhook
+        .begin_delivery(now)
+        .map(|notice| notice.event.number)
 }
 
 #[test]
@@ -108,7 +110,7 @@ fn a_full_queue_forgets_the_oldest_and_counts_it() {
     );
 }
 
-pub fn notice(number: u64, change: AlertTransition) -> AlertNotice {
+pub(super) fn notice(number: u64, change: AlertTransition) -> AlertNotice {
     let rule = AlertRule::parse("disk-slow disk_latency > 20ms for 1m").unwrap();
     AlertNotice {
         event: AlertEvent {
@@ -139,7 +141,7 @@ fn payload(change: AlertTransition, clock: &WallClock) -> String {
 #[test]
 fn a_payload_has_alertmanagers_format() {
     let mut clock = WallClock::default();
-    clock.set(Instant::ZERO, WallTime::EARLIEST, TimeSource::Rtc);
+    clock.set(Instant::ZERO, WallTime::EARLIEST_PLAUSIBLE, TimeSource::Rtc);
     let firing = payload(AlertTransition::Fired, &clock);
     for part in [
         r#"{"version":"4","groupKey":"#,

@@ -25,7 +25,7 @@ const VERIFIED_WITHIN: Duration = Duration::from_nanos(VERIFY_PERIOD.as_nanos() 
 const ANCHOR_GRACE: Duration = Duration::from_secs(120);
 const ANCHOR_GRACE_ENTRIES: u64 = ANCHOR_ENTRIES / 8;
 /// The minimum length of a secret. A shorter one could be guessed by brute force.
-pub const SECRET_BYTES_MIN: usize = 16;
+pub(crate) const SECRET_BYTES_MIN: usize = 16;
 
 /// The current state of a requirement, and its history.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -153,7 +153,7 @@ impl Compliance {
         trail.append(now, event);
     }
 
-    pub const fn rows(&self) -> &[RequirementState] {
+    pub const fn requirements(&self) -> &[RequirementState] {
         &self.rows
     }
 
@@ -163,7 +163,7 @@ impl Compliance {
     }
 
     pub fn usage(&self) -> Usage {
-        usage!(COMPLIANCE_VIOLATIONS_MAX, used: self.violations.len()).ring()
+        usage!(COMPLIANCE_VIOLATIONS_MAX, used: self.violations.len()).evicting()
     }
 }
 
@@ -176,7 +176,7 @@ impl Default for Compliance {
 impl AuditTrail {
     /// Adds the facts that the trail itself provides.
     pub fn add_facts(&self, facts: &mut ComplianceFacts) {
-        let last = self.verification().last();
+        let last = self.verification().last_result();
         facts.verification = last.map(|last| VerificationFacts {
             at: last.at,
             has_finding: last.result.is_err(),
@@ -192,20 +192,20 @@ impl AuditTrail {
 /// Inputs of an evaluation. An unknown fact is `None`, and makes the requirement that needs it unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ComplianceFacts {
-    pub denials: Option<Denials>,
+    pub denials: Option<DenialFacts>,
     pub boot: Option<BootFacts>,
     pub verification: Option<VerificationFacts>,
     pub anchors: Option<AnchorFacts>,
     pub policy: Option<PolicyFacts>,
     /// Number of tenants, other than the kernel, that hold ADMIN.
     pub tenants_with_admin: Option<u32>,
-    pub defaults: Option<DefaultFacts>,
+    pub defaults: Option<DefaultDenyFacts>,
     pub secrets: Option<SecretFacts>,
 }
 
 /// Two counts of denied operations, which must be equal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Denials {
+pub struct DenialFacts {
     /// The number of denials that the gate and the device handlers have counted.
     pub counted: u64,
     /// The number of denials found in the trail, from `AuditTrail::operations_denied`.
@@ -248,7 +248,7 @@ pub struct PolicyFacts {
 
 /// The result of checking every device capability for every tenant without grants.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct DefaultFacts {
+pub struct DefaultDenyFacts {
     pub tried: u32,
     pub allowed: u32,
 }

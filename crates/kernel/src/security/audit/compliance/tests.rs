@@ -11,7 +11,7 @@ fn at(seconds: u64) -> Instant {
 /// Facts that meet every requirement.
 fn good(now: Instant) -> ComplianceFacts {
     ComplianceFacts {
-        denials: Some(Denials {
+        denials: Some(DenialFacts {
             counted: 7,
             recorded: 7,
         }),
@@ -35,7 +35,7 @@ fn good(now: Instant) -> ComplianceFacts {
             measured: Some([1; 32]),
         }),
         tenants_with_admin: Some(0),
-        defaults: Some(DefaultFacts {
+        defaults: Some(DefaultDenyFacts {
             tried: 5,
             allowed: 0,
         }),
@@ -153,7 +153,7 @@ fn a_violation_has_one_beginning_and_one_end_and_an_entry_for_each() {
         .map(|violation| (violation.began, violation.ended))
         .collect();
     assert_eq!(spans, [(at(2), Some(at(6))), (at(7), Some(at(8)))]);
-    let row = compliance.rows()[Requirement::TenantsUnprivileged as usize];
+    let row = compliance.requirements()[Requirement::TenantsUnprivileged as usize];
     assert_eq!((row.status, row.since), (Unknown, Some(at(8))));
     assert_eq!((row.violations, row.last_violation), (2, Some(at(7))));
     let entries = trail.chain().iter().map(|sealed| sealed.entry);
@@ -183,7 +183,7 @@ fn evaluates_once_a_second_and_retains_the_newest_violations() {
     assert_eq!(compliance.violations().len(), COMPLIANCE_VIOLATIONS_MAX);
     let newest = compliance.violations().last();
     assert_eq!(newest.map(|violation| violation.began), Some(at(304)));
-    let row = compliance.rows()[Requirement::TenantsUnprivileged as usize];
+    let row = compliance.requirements()[Requirement::TenantsUnprivileged as usize];
     assert_eq!(row.violations, 150);
     assert_eq!(compliance.next_deadline(), Some(at(315)));
 }

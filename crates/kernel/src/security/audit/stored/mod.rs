@@ -102,7 +102,7 @@ impl StoredTrailSummary {
 }
 
 impl StoredTrailCheck {
-    pub fn step(&mut self, lsn: u64, record: &[u8]) -> Result<(), StoredTrailFinding> {
+    pub fn check_record(&mut self, lsn: u64, record: &[u8]) -> Result<(), StoredTrailFinding> {
         match TrailRecord::parse(record) {
             None => Err(StoredTrailFinding::Malformed { record: lsn }),
             Some(TrailRecord::Start { from, before }) => self.begin(from, before),
@@ -171,7 +171,7 @@ impl StoredTrailCheck {
     }
 
     /// Compares the end of the stored trail with the trail in memory, if both belong to the same boot.
-    pub fn end(&self, boot: u64, chain: &AuditChain) -> Result<(), StoredTrailFinding> {
+    pub fn check_end(&self, boot: u64, chain: &AuditChain) -> Result<(), StoredTrailFinding> {
         let Some(at) = self.at.filter(|at| at.boot == boot) else {
             return Ok(());
         };

@@ -51,9 +51,9 @@ fn three_boots() -> (Records, AuditTrail) {
 fn check(records: &Records, trail: &AuditTrail) -> Result<(u64, u64), StoredTrailFinding> {
     let mut check = StoredTrailCheck::default();
     for (index, record) in records.iter().enumerate() {
-        check.step(index as u64 + 1, record)?;
+        check.check_record(index as u64 + 1, record)?;
     }
-    check.end(3, trail.chain())?;
+    check.check_end(3, trail.chain())?;
     Ok((check.entries, check.boots))
 }
 

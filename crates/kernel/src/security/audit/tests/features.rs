@@ -151,42 +151,42 @@ fn an_anchor_is_due_after_half_the_ring_after_an_hour_or_on_demand() {
     let hour = ANCHOR_PERIOD.as_millis();
     let mut random = Prng::new(3);
     let mut trail = random_trail(&mut random, 5);
-    assert_eq!(trail.anchor_due(at(hour - 1)), None);
-    let anchor = trail.anchor_due(at(hour)).expect("an hour is over");
+    assert_eq!(trail.take_due_anchor(at(hour - 1)), None);
+    let anchor = trail.take_due_anchor(at(hour)).expect("an hour is over");
     assert_eq!((anchor.entries, anchor.head), (5, trail.head().hash));
-    assert_eq!(trail.anchor_due(at(hour)), None, "one is on its way");
+    assert_eq!(trail.take_due_anchor(at(hour)), None, "one is on its way");
     trail.on_anchored(at(hour), anchor, Ok(AnchoredIn::Tpm));
     assert_eq!(trail.head().entries, 5, "what went well is no news");
     assert_eq!(
-        trail.anchor_due(at(9 * hour)),
+        trail.take_due_anchor(at(9 * hour)),
         None,
         "nothing was done since"
     );
     trail.append(at(9 * hour), TrailEvent::boot("more", format_args!("")));
-    assert!(trail.anchor_due(at(9 * hour)).is_some());
+    assert!(trail.take_due_anchor(at(9 * hour)).is_some());
     let mut trail = random_trail(&mut random, ANCHOR_ENTRIES - 1);
-    assert_eq!(trail.anchor_due(at(5)), None);
+    assert_eq!(trail.take_due_anchor(at(5)), None);
     trail.append(at(6), TrailEvent::boot("the last", format_args!("")));
     assert_eq!(
-        trail.anchor_due(at(6)).map(|anchor| anchor.entries),
+        trail.take_due_anchor(at(6)).map(|anchor| anchor.entries),
         Some(ANCHOR_ENTRIES)
     );
     let mut trail = random_trail(&mut random, 2);
     trail.request_anchor();
-    assert!(trail.anchor_due(at(7)).is_some());
+    assert!(trail.take_due_anchor(at(7)).is_some());
 }
 
 #[test]
 fn failed_anchors_are_counted_and_retried_and_evict_no_others() {
     let mut trail = random_trail(&mut Prng::new(4), 3);
     trail.request_anchor();
-    let first = trail.anchor_due(at(1)).expect("it was asked for");
+    let first = trail.take_due_anchor(at(1)).expect("it was asked for");
     trail.on_anchored(at(1), first, Ok(AnchoredIn::Software));
     let mut now = at(2);
     for _ in 0..40 {
         trail.append(now, TrailEvent::boot("more", format_args!("")));
         trail.request_anchor();
-        let anchor = trail.anchor_due(now).expect("it was asked for");
+        let anchor = trail.take_due_anchor(now).expect("it was asked for");
         trail.on_anchored(now, anchor, Err(AnchorError::LogFull));
         now = now + Duration::from_secs(5);
     }
@@ -198,12 +198,12 @@ fn failed_anchors_are_counted_and_retried_and_evict_no_others() {
     assert_eq!(failures.count(), 1);
     // A timeout counts as a failure, and the anchor is retried.
     trail.request_anchor();
-    assert!(trail.anchor_due(now).is_some());
+    assert!(trail.take_due_anchor(now).is_some());
     now = now + Duration::from_secs(60);
     trail.step(now);
     assert_eq!(trail.anchors().failures(), 41);
     trail.request_anchor();
-    assert!(trail.anchor_due(now).is_some());
+    assert!(trail.take_due_anchor(now).is_some());
 }
 
 /// Runs a verification to completion; returns the number of steps and the error.
@@ -232,11 +232,14 @@ fn verification_runs_in_slices_and_reports_its_finding() {
     assert_eq!(error, None);
     assert!((100..200).contains(&ticks), "{ticks}");
     for (how, named) in [
-        (Tamper::Change, "entry 5000 was modified"),
-        (Tamper::Drop, "entry 5000 is missing"),
-        (Tamper::Reorder, "entry 5001 is in the place of entry 5000"),
+        (TamperKind::Change, "entry 5000 was modified"),
+        (TamperKind::Drop, "entry 5000 is missing"),
         (
-            Tamper::Insert,
+            TamperKind::Reorder,
+            "entry 5001 is in the place of entry 5000",
+        ),
+        (
+            TamperKind::Insert,
             "an extra entry 5000 was inserted after entry 4999",
         ),
     ] {
@@ -270,7 +273,7 @@ fn appends_and_evictions_do_not_disturb_a_verification() {
         });
         trail.step(now);
     }
-    let last = trail.verification().last().expect("it has ended");
+    let last = trail.verification().last_result().expect("it has ended");
     let intact = last.result.expect("nothing was broken");
     assert_eq!(
         (intact.next, intact.head),
@@ -283,12 +286,12 @@ fn a_rebuilt_chain_does_not_match_an_anchor() {
     let mut random = Prng::new(7);
     let mut trail = random_trail(&mut random, 50);
     trail.request_anchor();
-    let anchor = trail.anchor_due(at(60_000)).expect("it was asked for");
+    let anchor = trail.take_due_anchor(at(60_000)).expect("it was asked for");
     trail.on_anchored(at(60_000), anchor, Ok(AnchoredIn::Tpm));
     assert_eq!(run_verification(&mut trail, at(70_000)).1, None);
     let intact = trail
         .verification()
-        .last()
+        .last_result()
         .and_then(|last| last.result.ok());
     assert_eq!(intact.map(|intact| intact.anchors), Some(1));
     // An attacker who can write the kernel's memory removes an entry.

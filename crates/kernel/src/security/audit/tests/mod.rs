@@ -11,16 +11,16 @@ use rayos_base::prng::Prng;
 use rayos_base::subject::Subject;
 use rayos_base::time::Duration;
 
-pub fn at(millis: u64) -> Instant {
+pub(super) fn at(millis: u64) -> Instant {
     Instant::ZERO + Duration::from_millis(millis)
 }
 
-pub fn pick<T: Copy>(random: &mut Prng, of: &[T]) -> T {
+pub(super) fn pick<T: Copy>(random: &mut Prng, of: &[T]) -> T {
     of[random.below(of.len() as u64) as usize]
 }
 
 /// Text with unusual characters.
-pub fn odd_text(random: &mut Prng) -> String {
+pub(super) fn odd_text(random: &mut Prng) -> String {
     const ODD: [char; 12] = [
         'a',
         'Z',
@@ -38,7 +38,7 @@ pub fn odd_text(random: &mut Prng) -> String {
     (0..random.below(60)).map(|_| pick(random, &ODD)).collect()
 }
 
-pub fn random_event(random: &mut Prng) -> TrailEvent {
+pub(super) fn random_event(random: &mut Prng) -> TrailEvent {
     let subjects: Vec<Subject> = Subject::all().filter(|it| it.is_standard()).collect();
     TrailEvent::new(
         pick(random, Kind::ALL),
@@ -53,7 +53,7 @@ pub fn random_event(random: &mut Prng) -> TrailEvent {
 }
 
 /// A trail with `entries` entries, a second apart, so that none are merged.
-pub fn random_trail(random: &mut Prng, entries: u64) -> AuditTrail {
+pub(super) fn random_trail(random: &mut Prng, entries: u64) -> AuditTrail {
     let mut trail = AuditTrail::new(&random.next_u64().to_le_bytes());
     for number in 0..entries {
         let event = random_event(random);

@@ -82,7 +82,10 @@ fn a_flood_of_denials_takes_few_entries() {
 fn retries_from_a_blocked_address_evict_nothing() {
     let mut trail = AuditTrail::default();
     for millis in 0..20_000 {
-        trail.append(at(millis), TrailEvent::blocked(format_args!("10.0.2.2")));
+        trail.append(
+            at(millis),
+            TrailEvent::address_blocked(format_args!("10.0.2.2")),
+        );
     }
     trail.step(at(30_000));
     assert!(trail.head().entries <= 40, "{}", trail.head().entries);

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use core::net::IpAddr;
 use rayos_base::heap::TryGrow;
 use rayos_http::limits::HTTP_HEADERS_MAX;
-use rayos_http::{HttpError, RequestHead, StatusCode, unescape};
+use rayos_http::{HttpError, RequestHead, StatusCode, percent_decode};
 use serde::{Deserialize, Serialize};
 
 /// Framing headers, which are stripped in both directions because the node frames messages itself.
@@ -87,7 +87,7 @@ fn add_header(all: &mut Vec<String>, name: &str, value: &str) {
 
 /// Percent-decodes a path. Rejects `..`, because programs append the path to a directory name.
 fn decode(path: &str) -> Option<String> {
-    let path = String::from_utf8(unescape(path)).ok()?;
+    let path = String::from_utf8(percent_decode(path)).ok()?;
     (!path.contains('\0') && path.split('/').all(|it| it != "..")).then_some(path)
 }
 

@@ -20,7 +20,7 @@ use cgi::ResponseOptions;
 use rayos_base::heap::TryGrow;
 use rayos_base::time::{Duration, Instant};
 use rayos_http::{
-    BAD_CHUNK, ChunkedDecoder, DateLine, Framing, HttpError, Method, StatusCode, find_end,
+    BAD_CHUNK, ChunkedDecoder, DateLine, Framing, HttpError, Method, StatusCode, find_head_end,
     parse_head,
 };
 use rayos_wasi::{DescriptorTable, WasiConnection, WasiContext};
@@ -181,7 +181,7 @@ impl HttpHandler {
         self.instance = self.instance.take().map(EngineInstance::renew);
         let wasi = expect_instance(&mut self.instance).wasi_mut();
         wasi.environment.truncate(self.variables);
-        wasi.reopen(self.descriptors.clone());
+        wasi.reset_descriptors(self.descriptors.clone());
         wasi.exchange.input = VecDeque::new();
         let output = wasi.exchange.output.replace(Vec::new());
         // Disable keep-alive if no connection slot is free, because other clients may be waiting.
@@ -227,7 +227,7 @@ impl HttpHandler {
     }
 
     /// Takes over the clients of a handler that has migrated here.
-    pub fn adopt(&mut self, now: Instant, clients: HandlerClients) {
+    pub fn adopt_clients(&mut self, now: Instant, clients: HandlerClients) {
         self.clients = clients;
         // Restart the timeouts, since the nodes' clocks differ.
         for client in &mut self.clients {
@@ -377,7 +377,7 @@ impl HandlerConnection {
             return Ok(1);
         }
         self.bytes.extend_from_slice(input);
-        let Some(end) = find_end(&self.bytes, before)? else {
+        let Some(end) = find_head_end(&self.bytes, before)? else {
             return Ok(input.len());
         };
         let bytes = core::mem::take(&mut self.bytes);

@@ -4,7 +4,7 @@ use rayos_wasi::transit::InstanceState;
 use wasmi::{AsContextMut, Instance, Val};
 
 /// An instance with its store.
-pub struct WasmiState<Store>(pub Instance, pub Store);
+pub(crate) struct WasmiState<Store>(pub Instance, pub Store);
 
 impl<Store: AsContextMut> InstanceState for WasmiState<Store> {
     fn memory(&mut self) -> Option<&mut [u8]> {

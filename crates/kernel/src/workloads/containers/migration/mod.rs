@@ -32,10 +32,10 @@ use core::net::IpAddr;
 use rayos_base::membership::is_on_cluster_network;
 use rayos_base::time::{Duration, Instant};
 use rayos_peer::bulk::BulkService;
-use rayos_wasi::transit::{DirtyPageScanner, Transit, TransitGoal};
+use rayos_wasi::transit::{DirtyPageScanner, EngineMigration, MigrationGoal};
 use saved::{SavedContainer, SavedLinks};
 use serde::{Deserialize, Serialize};
-use wire::{UNEXPECTED, VERSION, bulk, decode};
+use wire::{UNEXPECTED_MESSAGE, VERSION, bulk_streams, decode};
 
 const ENDED: &str = "the container has stopped";
 const SHORT_OF_MEMORY: &str = "its node is short of memory";
@@ -169,7 +169,7 @@ impl Container {
         let is_prepared = self
             .program
             .as_ref()
-            .is_some_and(|it| it.exports(rayos_wasi::transit::STATE));
+            .is_some_and(|it| it.exports(rayos_wasi::transit::ASYNCIFY_STATE));
         self.volumes.is_empty() && (self.settings.is_handler || is_prepared)
     }
 
@@ -213,7 +213,7 @@ impl Migration {
                 Side::Destination(_) => MigrationOutcome::Missed(why),
             };
             transfer.outcome = Some(outcome);
-            cx.with(Network::release_held);
+            cx.with(Network::release_held_segments);
         }
         transfer.must_remove |= matches!(
             transfer.outcome,
@@ -258,8 +258,8 @@ impl Transfer {
     fn move_address(&self, container: &Container, cx: &mut KernelContext) {
         let route = container.address.map(|it| (it, self.ticket.destination));
         cx.get_mut::<Network>()
-            .route_floating(|routes| routes.extend(route));
-        cx.with(Network::release_held);
+            .update_floating_routes(|routes| routes.extend(route));
+        cx.with(Network::release_held_segments);
     }
 }
 
@@ -336,7 +336,7 @@ impl MigrationSource {
                 transfer.move_address(container, cx);
                 self.stage = Stage::HandedOver;
             }
-            (_, Some(_), _) => return Err(UNEXPECTED.into()),
+            (_, Some(_), _) => return Err(UNEXPECTED_MESSAGE.into()),
             (_, None, Some(container)) => while self.maybe_advance(transfer, container, cx)? {},
         }
         let waited = now.since(transfer.progress_at);
@@ -376,8 +376,8 @@ impl MigrationSource {
         self.stage = match self.stage {
             Stage::Greeted if is_handler => Stage::Copied,
             Stage::Greeted if transit.is_none() => {
-                let scanner = DirtyPageScanner::new(u64::from_le_bytes(cx.seed()));
-                *transit = Some(Box::new(Transit::for_source(scanner)));
+                let scanner = DirtyPageScanner::new(u64::from_le_bytes(cx.random_bytes()));
+                *transit = Some(Box::new(EngineMigration::for_source(scanner)));
                 Stage::Copying
             }
             Stage::Copied if is_probed || !transfer.wire.is_delivered(cx) => return Ok(false),
@@ -387,7 +387,7 @@ impl MigrationSource {
             }
             Stage::Copied => {
                 if let Some(transit) = transit {
-                    (transit.goal, transit.wants_batch) = (TransitGoal::Stop, true);
+                    (transit.goal, transit.wants_batch) = (MigrationGoal::Stop, true);
                 } else if let Some(handler) = instance.handler() {
                     handler.is_held = true;
                 }
@@ -529,11 +529,13 @@ impl MigrationDestination {
         let instance = container.instance().ok_or(ENDED)?;
         match instance.handler() {
             Some(handler) => handler.is_held = true,
-            None => instance.wasi_mut().transit = Some(Box::new(Transit::for_destination())),
+            None => {
+                instance.wasi_mut().transit = Some(Box::new(EngineMigration::for_destination()))
+            }
         }
         transfer.suspend_probes(container);
         let (now, ticket) = (cx.now(), &transfer.ticket);
-        let stream = bulk(cx)?.open(now, ticket.other_node, BulkService::Containers);
+        let stream = bulk_streams(cx)?.open(now, ticket.other_node, BulkService::Containers);
         transfer.wire.stream = Some(stream.map_err(|it| it.to_string())?);
         transfer.wire.send(
             &MigrationMessage::Hello {
@@ -584,7 +586,7 @@ impl MigrationDestination {
                 transfer.move_address(container, cx);
                 *self = Self::Resuming { broken };
             }
-            _ => return Err(UNEXPECTED.into()),
+            _ => return Err(UNEXPECTED_MESSAGE.into()),
         }
         Ok(true)
     }

@@ -14,7 +14,7 @@ use core::net::IpAddr;
 use rayos_base::time::Instant;
 use rayos_socket::packet::Endpoint;
 use rayos_tcp::{SavedConnection, SavedPort, Tcp};
-use rayos_wasi::transit::{SavedCall, TransitGoal};
+use rayos_wasi::transit::{MigrationGoal, SavedCall};
 use rayos_wasi::{DialState, Errno, SavedWasiContext};
 use serde::{Deserialize, Serialize};
 
@@ -116,7 +116,7 @@ impl Container {
         if let Some(handler) = instance.handler() {
             handler.is_held = false;
         } else if let Some(transit) = &mut instance.wasi_mut().transit {
-            (transit.goal, transit.wants_batch) = (TransitGoal::Run, false);
+            (transit.goal, transit.wants_batch) = (MigrationGoal::Run, false);
         }
         self.run_now(now);
     }
@@ -175,7 +175,7 @@ impl Container {
         self.links.reset_all(tcp);
         if let InstanceSlot::Idle(instance) = &mut self.instance {
             if let Some((handler, clients)) = instance.handler().zip(clients) {
-                handler.adopt(now, clients);
+                handler.adopt_clients(now, clients);
             }
             let own = instance.wasi_mut();
             own.restore(wasi);

@@ -5,7 +5,7 @@ use crate::subsystem::KernelContext;
 use crate::workloads::containers::program::ProgramError;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use rayos_peer::bulk::{BulkId, BulkService, BulkStreams};
+use rayos_peer::bulk::{BulkService, BulkStreamId, BulkStreams};
 use rayos_wasi::transit::PageBatch;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -16,7 +16,7 @@ pub const VERSION: u32 = 1;
 const LENGTH_BYTES: usize = 4;
 /// The number of copies of a container's state that are in memory while it is encoded or decoded.
 pub const STATE_COPIES: usize = 4;
-pub const UNEXPECTED: &str =
+pub const UNEXPECTED_MESSAGE: &str =
     "the other node has sent an unexpected message; do both run the same version of RayOS?";
 
 /// Messages, in protocol order.
@@ -42,17 +42,17 @@ pub enum MigrationMessage {
 
 #[derive(Default)]
 pub struct MigrationStream {
-    pub stream: Option<BulkId>,
+    pub stream: Option<BulkStreamId>,
     pub sent_bytes: u64,
     /// Buffers, each with the number of bytes written or read.
     outgoing: (Vec<u8>, usize),
     incoming: (Vec<u8>, usize),
 }
 
-pub fn bulk(cx: &mut KernelContext) -> Result<&mut BulkStreams, ProgramError> {
+pub fn bulk_streams(cx: &mut KernelContext) -> Result<&mut BulkStreams, ProgramError> {
     Ok(cx
         .get_mut::<Cluster>()
-        .bulk()
+        .bulk_streams()
         .ok_or("this machine is not in a cluster")?)
 }
 
@@ -63,13 +63,13 @@ pub fn encode(value: &impl Serialize) -> Vec<u8> {
 
 /// Returns the value and the remaining bytes.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), ProgramError> {
-    Ok(postcard::take_from_bytes(bytes).map_err(|_| UNEXPECTED)?)
+    Ok(postcard::take_from_bytes(bytes).map_err(|_| UNEXPECTED_MESSAGE)?)
 }
 
 impl MigrationStream {
     /// Accepts the first stream that `node` opens.
     pub fn accept(&mut self, node: u8, cx: &mut KernelContext) -> Result<(), ProgramError> {
-        let bulk = bulk(cx)?;
+        let bulk = bulk_streams(cx)?;
         while self.stream.is_none()
             && let Some(id) = bulk.accept(BulkService::Containers)
         {
@@ -92,7 +92,7 @@ impl MigrationStream {
     /// Returns whether anything was written. Stream errors surface in `receive`, after the peer's last messages.
     pub fn flush(&mut self, cx: &mut KernelContext) -> bool {
         let (bytes, written) = &mut self.outgoing;
-        let stream = self.stream.zip(bulk(cx).ok());
+        let stream = self.stream.zip(bulk_streams(cx).ok());
         let count = stream
             .and_then(|(id, bulk)| bulk.write(id, &bytes[*written..]).ok())
             .unwrap_or(0);
@@ -110,7 +110,7 @@ impl MigrationStream {
 
     /// Whether the peer has acknowledged everything sent.
     pub fn is_delivered(&self, cx: &mut KernelContext) -> bool {
-        let stream = self.stream.zip(bulk(cx).ok());
+        let stream = self.stream.zip(bulk_streams(cx).ok());
         self.is_flushed() && stream.is_some_and(|(id, bulk)| bulk.unacked_bytes(id) == 0)
     }
 
@@ -149,7 +149,7 @@ impl MigrationStream {
             bytes.resize(wanted, 0);
         }
         if let Some(id) = self.stream.filter(|_| *read < wanted) {
-            *read += bulk(cx)?
+            *read += bulk_streams(cx)?
                 .read(id, &mut bytes[*read..])
                 .map_err(|it| it.to_string())?;
         }
@@ -158,7 +158,7 @@ impl MigrationStream {
 
     pub fn close(&mut self, cx: &mut KernelContext) {
         self.flush(cx);
-        if let Some((id, bulk)) = self.stream.take().zip(bulk(cx).ok()) {
+        if let Some((id, bulk)) = self.stream.take().zip(bulk_streams(cx).ok()) {
             bulk.close(id);
         }
     }

@@ -6,7 +6,7 @@ use rayos_platform::memory::guest::GuestMemory;
 use serde::{Deserialize, Serialize};
 
 /// `VIRTIO_BALLOON_F_MUST_TELL_HOST`: the guest reports a page before reusing it.
-pub const FEATURES: u64 = 1;
+pub(crate) const FEATURES: u64 = 1;
 const INFLATE: usize = 0;
 const DEFLATE: usize = 1;
 /// Maximum size of a request. Linux sends 256 page numbers at a time.
@@ -24,7 +24,7 @@ impl Balloon {
     pub fn process(&mut self, transport: &mut GuestTransport, memory: &mut GuestMemory) -> bool {
         let mut queues = [INFLATE, DEFLATE].into_iter();
         let Some((queue, chain)) =
-            queues.find_map(|queue| Some((queue, transport.take(queue, memory)?)))
+            queues.find_map(|queue| Some((queue, transport.pop_available(queue, memory)?)))
         else {
             return false;
         };

@@ -20,7 +20,7 @@ const INPUT_BYTES: usize = 4096;
 const MESSAGE_BYTES_MAX: usize = 16 << 10;
 
 #[derive(Default)]
-pub struct GuestConsole {
+pub(crate) struct GuestConsole {
     input: Queue<u8, INPUT_BYTES>,
     /// The current input line, for the audit trail.
     line: Text<LINE_MAX>,
@@ -28,7 +28,7 @@ pub struct GuestConsole {
 
 impl GuestConsole {
     /// Queues input; returns the number of bytes accepted.
-    pub fn type_keys(
+    pub(crate) fn type_keys(
         &mut self,
         cx: &mut KernelContext,
         account: &mut VmAccount,
@@ -58,7 +58,7 @@ impl GuestConsole {
         Ok(count)
     }
 
-    pub fn serve(
+    pub(crate) fn serve(
         &mut self,
         cx: &mut KernelContext,
         account: &mut VmAccount,
@@ -72,7 +72,7 @@ impl GuestConsole {
         *uses_console &= output.is_empty();
         let transport = &mut chipset.devices.transports[VmDeviceKind::Console as usize];
         for left in (0..BATCH_CHAINS).rev() {
-            let Some(chain) = transport.take(SEND, memory) else {
+            let Some(chain) = transport.pop_available(SEND, memory) else {
                 break;
             };
             output.extend(chain.read(memory, 0, MESSAGE_BYTES_MAX));
@@ -101,7 +101,7 @@ impl GuestConsole {
                 .input
                 .extend((0..free).map_while(|_| self.input.pop()));
         } else if !self.input.is_empty()
-            && let Some(chain) = transport.take(RECEIVE, memory)
+            && let Some(chain) = transport.pop_available(RECEIVE, memory)
         {
             let count = transport.complete(RECEIVE, memory, chain, self.input.front_slice());
             self.input.skip(count);

@@ -3,7 +3,7 @@
 //! Data is copied once, because the guest must not be able to change it while the volume checksums it.
 
 use super::virtio::DescriptorChain;
-use super::{Admitted, BATCH_CHAINS, VmAccount, VmDenial, VmDeviceKind};
+use super::{AdmittedOperation, BATCH_CHAINS, VmAccount, VmDenial, VmDeviceKind};
 use crate::handlers::Operation;
 use crate::storage::Storage;
 use crate::subsystem::KernelContext;
@@ -53,7 +53,7 @@ struct Pending {
     chain: DescriptorChain,
     resets: u64,
     transfer: VolumeTransfer,
-    admitted: Admitted,
+    admitted: AdmittedOperation,
     completion: Receiver<VolumeTransferResult>,
 }
 
@@ -88,7 +88,12 @@ impl GuestDisk {
     }
 
     /// Passes completed requests back to the guest.
-    pub fn finish(&mut self, cx: &mut KernelContext, account: &VmAccount, board: &mut VmBoard) {
+    pub fn complete_requests(
+        &mut self,
+        cx: &mut KernelContext,
+        account: &VmAccount,
+        board: &mut VmBoard,
+    ) {
         if !self.has_completions() {
             return;
         }
@@ -124,7 +129,7 @@ impl GuestDisk {
     }
 
     /// Submits the guest's requests to the volume.
-    pub fn begin(
+    pub fn submit_requests(
         &mut self,
         cx: &mut KernelContext,
         account: &mut VmAccount,
@@ -141,7 +146,7 @@ impl GuestDisk {
             if self.pending.len() == PENDING_MAX {
                 return;
             }
-            let Some(chain) = transport.take(0, &board.memory) else {
+            let Some(chain) = transport.pop_available(0, &board.memory) else {
                 return;
             };
             let Some((transfer, operation)) = self.parse(&board.memory, &chain) else {

@@ -4,7 +4,7 @@
 //!
 //! Limits: `RESOURCES_MAX` resources, each backed by `RUNS_MAX` runs of memory.
 
-use super::{Admitted, BATCH_CHAINS, VmAccount, VmDeviceKind, bytes_of, words_of};
+use super::{AdmittedOperation, BATCH_CHAINS, VmAccount, VmDeviceKind, bytes_of, words_of};
 use crate::handlers::Operation;
 use crate::subsystem::KernelContext;
 use crate::workloads::vm::machine::VmBoard;
@@ -167,7 +167,7 @@ impl GuestGpu {
 
 /// The tenant quota held by each GPU resource.
 #[derive(Default)]
-pub struct GpuResourceQuota(BTreeMap<u32, Admitted>);
+pub struct GpuResourceQuota(BTreeMap<u32, AdmittedOperation>);
 
 impl GpuResourceQuota {
     pub fn serve(
@@ -188,11 +188,11 @@ impl GpuResourceQuota {
         );
         self.charge(cx, account, gpu);
         for _ in 0..BATCH_CHAINS {
-            if let Some(chain) = transport.take(CURSOR, memory) {
+            if let Some(chain) = transport.pop_available(CURSOR, memory) {
                 transport.complete(CURSOR, memory, chain, &[]);
                 continue;
             }
-            let Some(chain) = transport.take(CONTROL, memory) else {
+            let Some(chain) = transport.pop_available(CONTROL, memory) else {
                 return;
             };
             let mut words: Vec<u32> =

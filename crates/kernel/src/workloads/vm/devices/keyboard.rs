@@ -1,6 +1,6 @@
 //! The guest's keyboard (virtio 1.2, 5.8).
 
-use super::{Admitted, BATCH_CHAINS, VmAccount, VmDeviceKind, bytes_of};
+use super::{AdmittedOperation, BATCH_CHAINS, VmAccount, VmDeviceKind, bytes_of};
 use crate::handlers::{InputKind, Operation};
 use crate::subsystem::KernelContext;
 use crate::workloads::vm::machine::VmBoard;
@@ -12,7 +12,7 @@ use rayos_base::input::{InputEvent, event};
 const QUEUED_MAX: usize = 1024;
 
 /// The configuration space for the driver's `select` and `subsel`.
-pub fn configuration(select: [u8; 2]) -> Vec<u8> {
+pub(crate) fn configuration(select: [u8; 2]) -> Vec<u8> {
     const NAME: u8 = 1;
     const EVENTS: u8 = 0x11;
     const KEYS: u8 = 1;
@@ -28,10 +28,10 @@ pub fn configuration(select: [u8; 2]) -> Vec<u8> {
 
 /// Key events waiting for a guest buffer.
 #[derive(Default)]
-pub struct KeyQueue(VecDeque<(InputEvent, Admitted)>);
+pub(crate) struct KeyQueue(VecDeque<(InputEvent, AdmittedOperation)>);
 
 impl KeyQueue {
-    pub fn add(&mut self, cx: &mut KernelContext, account: &mut VmAccount, key: InputEvent) {
+    pub(crate) fn add(&mut self, cx: &mut KernelContext, account: &mut VmAccount, key: InputEvent) {
         if self.0.len() < QUEUED_MAX
             && let Ok(admitted) = account.admit(cx, Operation::Input(InputKind::Key))
         {
@@ -40,7 +40,7 @@ impl KeyQueue {
         }
     }
 
-    pub fn serve(
+    pub(crate) fn serve(
         &mut self,
         cx: &mut KernelContext,
         account: &mut VmAccount,
@@ -52,17 +52,17 @@ impl KeyQueue {
         const STATUS: usize = 1;
         let transport = chipset.devices.transport(VmDeviceKind::Keyboard);
         for _ in 0..BATCH_CHAINS {
-            let Some(chain) = transport.take(STATUS, memory) else {
+            let Some(chain) = transport.pop_available(STATUS, memory) else {
                 break;
             };
             transport.complete(STATUS, memory, chain, &[]);
             account.retry_soon(cx);
         }
         while !self.0.is_empty()
-            && let Some(first) = transport.take(EVENTS, memory)
+            && let Some(first) = transport.pop_available(EVENTS, memory)
         {
             let next = transport
-                .take(EVENTS, memory)
+                .pop_available(EVENTS, memory)
                 .and_then(|second| Some((second, self.0.pop_front()?)));
             let Some((second, (key, admitted))) = next else {
                 return transport.put_back(EVENTS, 1);
@@ -82,7 +82,7 @@ impl KeyQueue {
         }
     }
 
-    pub fn release(&mut self, cx: &mut KernelContext, account: &VmAccount) {
+    pub(crate) fn release(&mut self, cx: &mut KernelContext, account: &VmAccount) {
         self.0
             .drain(..)
             .for_each(|(_, admitted)| account.release(cx, admitted));

@@ -3,13 +3,13 @@
 //! The network card and the balloon run on the guest's core, within its time slice. The control loop serves the other
 //! devices and admits every operation on behalf of the VM's tenant.
 
-pub mod balloon;
-pub mod console;
+pub(crate) mod balloon;
+pub(crate) mod console;
 pub mod disk;
-pub mod entropy;
+pub(crate) mod entropy;
 pub mod gpu;
-pub mod keyboard;
-pub mod network_card;
+pub(crate) mod keyboard;
+pub(crate) mod network_card;
 mod packet;
 pub mod virtio;
 
@@ -29,8 +29,8 @@ use serde::{Deserialize, Serialize};
 
 /// Base address of the devices' consecutive register blocks.
 pub const ADDRESS: u64 = 0xfeb0_0000;
-pub const BYTES: u64 = 0x200;
-pub const COUNT: usize = VmDeviceKind::ALL.len();
+pub const REGISTER_BLOCK_BYTES: u64 = 0x200;
+pub const DEVICE_COUNT: usize = VmDeviceKind::ALL.len();
 pub const FIRST_PIN: usize = 5;
 const NOTIFY: u64 = 0x50;
 const STATUS: u64 = 0x70;
@@ -72,7 +72,7 @@ impl VmDeviceKind {
 
 #[derive(Default, Serialize, Deserialize)]
 pub struct VmDevices {
-    pub transports: [GuestTransport; COUNT],
+    pub transports: [GuestTransport; DEVICE_COUNT],
     pub card: NetworkCard,
     pub disk_blocks: u64,
     pub balloon: Balloon,
@@ -110,11 +110,13 @@ impl VmDevices {
     }
 
     pub fn read(&self, offset: u64) -> u64 {
-        let Some(kind) = VmDeviceKind::ALL.get((offset / BYTES) as usize) else {
+        let Some(kind) = VmDeviceKind::ALL.get((offset / REGISTER_BLOCK_BYTES) as usize) else {
             return u64::MAX;
         };
-        let Some(at) = (offset % BYTES).checked_sub(CONFIGURATION) else {
-            return self.transports[*kind as usize].read(offset % BYTES).into();
+        let Some(at) = (offset % REGISTER_BLOCK_BYTES).checked_sub(CONFIGURATION) else {
+            return self.transports[*kind as usize]
+                .read(offset % REGISTER_BLOCK_BYTES)
+                .into();
         };
         let of = |bytes: &[u8]| little_endian(bytes.get(at as usize..).unwrap_or_default());
         match kind {
@@ -130,12 +132,13 @@ impl VmDevices {
     }
 
     pub fn write(&mut self, offset: u64, value: u32) {
-        let kind = VmDeviceKind::ALL.get((offset / BYTES) as usize);
+        let kind = VmDeviceKind::ALL.get((offset / REGISTER_BLOCK_BYTES) as usize);
         let Some(&kind) = kind.filter(|kind| self.transport(**kind).device_id != 0) else {
             return;
         };
-        self.transport(kind).write(offset % BYTES, value);
-        match (kind, offset % BYTES) {
+        self.transport(kind)
+            .write(offset % REGISTER_BLOCK_BYTES, value);
+        match (kind, offset % REGISTER_BLOCK_BYTES) {
             (VmDeviceKind::Network | VmDeviceKind::Balloon, NOTIFY) => self.has_work = true,
             (_, NOTIFY) => self.needs_service = true,
             (VmDeviceKind::Gpu, STATUS) if value == 0 => {
@@ -187,7 +190,7 @@ pub struct VmAccount {
 }
 
 /// An admitted operation. Long-lived operations must be released.
-pub struct Admitted(Operation, Option<ConcurrencyTicket>);
+pub struct AdmittedOperation(Operation, Option<ConcurrencyTicket>);
 
 #[derive(PartialEq, Eq)]
 pub enum VmDenial {
@@ -201,7 +204,7 @@ impl VmAccount {
         &mut self,
         cx: &mut KernelContext,
         operation: Operation,
-    ) -> Result<Admitted, VmDenial> {
+    ) -> Result<AdmittedOperation, VmDenial> {
         self.admit_frame(cx, operation, || None)
     }
 
@@ -210,10 +213,10 @@ impl VmAccount {
         cx: &mut KernelContext,
         operation: Operation,
         port: impl FnOnce() -> Option<u16>,
-    ) -> Result<Admitted, VmDenial> {
+    ) -> Result<AdmittedOperation, VmDenial> {
         let now = cx.now();
         match cx.handlers.admit_frame(now, self.tenant, operation, port) {
-            Ok(ticket) => Ok(Admitted(operation, ticket)),
+            Ok(ticket) => Ok(AdmittedOperation(operation, ticket)),
             Err(error) => {
                 self.schedule_retry(
                     error
@@ -226,7 +229,11 @@ impl VmAccount {
         }
     }
 
-    pub fn release(&self, cx: &mut KernelContext, Admitted(operation, ticket): Admitted) {
+    pub fn release(
+        &self,
+        cx: &mut KernelContext,
+        AdmittedOperation(operation, ticket): AdmittedOperation,
+    ) {
         cx.handlers.release(self.tenant, operation, ticket);
     }
 

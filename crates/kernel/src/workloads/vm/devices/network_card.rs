@@ -19,7 +19,7 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 use rayos_base::network_port::Offload;
 use rayos_base::tenant::Tenant;
-use rayos_firewall::{Rule, Tuple, Verdict};
+use rayos_firewall::{PacketTuple, Rule, Verdict};
 use rayos_platform::memory::guest::GuestMemory;
 use rayos_socket::packet::Direction;
 use rayos_socket::packet::protocol::{TCP, UDP};
@@ -29,7 +29,7 @@ const HOST_TSO: u64 = 1 | 1 << 11 | 1 << 12;
 const GUEST_TSO: u64 = 1 << 1 | 1 << 7 | 1 << 8;
 const HAS_MAC: u64 = 1 << 5;
 const MERGEABLE_BUFFERS: u64 = 1 << 15;
-pub const FEATURES: u64 = HOST_TSO | GUEST_TSO | HAS_MAC | MERGEABLE_BUFFERS;
+pub(crate) const FEATURES: u64 = HOST_TSO | GUEST_TSO | HAS_MAC | MERGEABLE_BUFFERS;
 
 const RECEIVE: usize = 0;
 const SEND: usize = 1;
@@ -38,7 +38,7 @@ const NEEDS_CHECKSUM: u8 = 1;
 const SEGMENT_BYTES_MAX: usize = 65_550;
 const VLAN_BYTES: usize = 4;
 /// Limits on queued frames and bytes per direction. Further frames wait in the guest's queue or the NIC.
-pub const FRAMES_MAX: usize = 64;
+pub(crate) const FRAMES_MAX: usize = 64;
 const BYTES_MAX: usize = 256 << 10;
 /// Maximum number of receive buffers per frame.
 const BUFFERS_MAX: usize = 64;
@@ -62,11 +62,11 @@ pub struct NetworkCard {
     pub sent: VecDeque<VmFrame>,
 }
 
-pub fn is_full(frames: &VecDeque<VmFrame>) -> bool {
+pub(crate) fn is_full(frames: &VecDeque<VmFrame>) -> bool {
     frames.len() >= FRAMES_MAX || frames.iter().map(|it| it.bytes.len()).sum::<usize>() >= BYTES_MAX
 }
 
-pub const fn without_offload(bytes: Vec<u8>) -> VmFrame {
+pub(crate) const fn without_offload(bytes: Vec<u8>) -> VmFrame {
     VmFrame {
         bytes,
         offload: Offload::None,
@@ -90,7 +90,7 @@ impl NetworkCard {
             if is_full(&self.sent) {
                 return false;
             }
-            let Some(chain) = transport.take(SEND, memory) else {
+            let Some(chain) = transport.pop_available(SEND, memory) else {
                 return false;
             };
             transport.counts.protocol_errors += u64::from(self.send(memory, &chain).is_none());
@@ -115,7 +115,7 @@ impl NetworkCard {
             return Some(());
         }
         let segment = if is_segment {
-            Some(PacketLayout::of(&mut bytes)?)
+            Some(PacketLayout::parse(&mut bytes)?)
         } else {
             None
         };
@@ -145,7 +145,7 @@ impl NetworkCard {
         if !self.filter.allows(&bytes, Direction::In) {
             return Some(());
         }
-        let segment = (offload != Offload::None).then(|| PacketLayout::of(&mut bytes));
+        let segment = (offload != Offload::None).then(|| PacketLayout::parse(&mut bytes));
         let offload = match segment.flatten() {
             None => Offload::None,
             Some(segment) if transport.driver_features & GUEST_TSO == GUEST_TSO => {
@@ -164,7 +164,7 @@ impl NetworkCard {
         };
         let (mut used, mut capacity) = (Vec::new(), 0);
         while capacity < HEADER_BYTES + bytes.len() && used.len() < buffers_max {
-            let Some(chain) = transport.take(RECEIVE, memory) else {
+            let Some(chain) = transport.pop_available(RECEIVE, memory) else {
                 transport.put_back(RECEIVE, used.len());
                 self.received.push_front(VmFrame { bytes, offload });
                 return None;
@@ -221,7 +221,7 @@ fn header(offload: Offload, buffers: u16) -> [u8; HEADER_BYTES] {
 }
 
 #[derive(Default)]
-pub struct GuestLink {
+pub(crate) struct GuestLink {
     mac: [u8; 6],
     /// Frames waiting for quota, or forwarded from another node during a migration.
     pub rx_queue: VecDeque<VmFrame>,
@@ -234,7 +234,7 @@ pub struct GuestLink {
 }
 
 impl GuestLink {
-    pub fn attach(
+    pub(crate) fn attach(
         cx: &mut KernelContext,
         settings: &VmSettings,
         board: &mut VmBoard,
@@ -254,12 +254,12 @@ impl GuestLink {
         })
     }
 
-    pub fn detach(&self, cx: &mut KernelContext) {
+    pub(crate) fn detach(&self, cx: &mut KernelContext) {
         cx.get_mut::<Network>().detach_vm_nic(self.mac);
     }
 
     /// Announces the card's new location to switches with a RARP request, as QEMU does.
-    pub fn announce(&mut self) {
+    pub(crate) fn announce(&mut self) {
         let own = &self.mac[..];
         let frame = [
             &[0xff; 6],
@@ -273,12 +273,12 @@ impl GuestLink {
         self.tx_queue.push_back(without_offload(frame.concat()));
     }
 
-    pub fn has_pending_rx(&self, network: &Network) -> bool {
+    pub(crate) fn has_pending_rx(&self, network: &Network) -> bool {
         !self.is_blocked && (!self.rx_queue.is_empty() || network.has_vm_frame(self.mac))
     }
 
     /// Takes all frames not yet delivered to the guest.
-    pub fn take_undelivered(
+    pub(crate) fn take_undelivered(
         &mut self,
         cx: &mut KernelContext,
         board: &mut VmBoard,
@@ -295,7 +295,12 @@ impl GuestLink {
             .collect()
     }
 
-    pub fn serve(&mut self, cx: &mut KernelContext, account: &mut VmAccount, board: &mut VmBoard) {
+    pub(crate) fn serve(
+        &mut self,
+        cx: &mut KernelContext,
+        account: &mut VmAccount,
+        board: &mut VmBoard,
+    ) {
         let card = &mut board.chipset.devices.card;
         let before = (is_full(&card.sent), card.received.len());
         let may_send = self.tx_queue.is_empty();
@@ -344,7 +349,7 @@ impl GuestLink {
     }
 
     /// Sends the frames that `serve` admitted; does not need the VM's lock.
-    pub fn transmit(&mut self, cx: &mut KernelContext, account: &mut VmAccount) {
+    pub(crate) fn transmit(&mut self, cx: &mut KernelContext, account: &mut VmAccount) {
         while let Some(VmFrame { bytes, offload }) = self.tx_queue.front() {
             let is_sent = cx.with(|network: &mut Network, cx| {
                 network.send_from_vm(cx.now(), &mut cx.machine, &mut cx.handlers, bytes, *offload)
@@ -358,7 +363,7 @@ impl GuestLink {
 }
 
 #[derive(Clone, Copy, Default)]
-pub struct FilterLoad {
+pub struct GuestFilterStats {
     pub packets: u64,
     pub denied: u64,
     pub comparisons: u64,
@@ -368,7 +373,7 @@ pub struct FilterLoad {
 pub struct GuestFilter {
     /// Rules and their recent hit counts.
     rules: Vec<(Rule, u32)>,
-    pub load: FilterLoad,
+    pub load: GuestFilterStats,
 }
 
 impl GuestFilter {
@@ -404,7 +409,7 @@ impl GuestFilter {
     }
 }
 
-fn tuple(frame: &[u8], direction: Direction) -> Option<Tuple> {
+fn tuple(frame: &[u8], direction: Direction) -> Option<PacketTuple> {
     let ip = ip_header(frame)?;
     let has_ports = matches!(ip.protocol, TCP | UDP) && ip.fragment.is_none_or(|it| it.offset == 0);
     let payload = frame[ETHERNET_BYTES..].get(ip.payload_start..ip.end)?;
@@ -413,7 +418,7 @@ fn tuple(frame: &[u8], direction: Direction) -> Option<Tuple> {
     } else {
         0
     };
-    Some(Tuple {
+    Some(PacketTuple {
         direction,
         interface: 0,
         tenant: Tenant::KERNEL,

@@ -8,12 +8,12 @@ use rayos_base::network_port::Offload;
 use rayos_socket::checksum::{InternetChecksum, checksum};
 use rayos_socket::packet::protocol::{TCP, UDP};
 
-pub const ETHERNET_BYTES: usize = 14;
-pub const FRAME_BYTES_MAX: usize = 1514;
+pub(super) const ETHERNET_BYTES: usize = 14;
+pub(super) const FRAME_BYTES_MAX: usize = 1514;
 /// Minimum segment size. Smaller segments would multiply the work of segmentation.
 const SEGMENT_BYTES_MIN: usize = 256;
 
-pub fn ip_header(frame: &[u8]) -> Option<IpHeader> {
+pub(super) fn ip_header(frame: &[u8]) -> Option<IpHeader> {
     match frame.get(12..)? {
         [8, 0, 0x40..=0x4f, ..] | [0x86, 0xdd, 0x60..=0x6f, ..] => {
             IpHeader::parse(&frame[ETHERNET_BYTES..]).ok()
@@ -23,7 +23,7 @@ pub fn ip_header(frame: &[u8]) -> Option<IpHeader> {
 }
 
 /// Checksums the frame from `start` on, and stores the result at `start + offset`.
-pub fn complete_checksum(frame: &mut [u8], start: usize, offset: usize) -> Option<()> {
+pub(super) fn complete_checksum(frame: &mut [u8], start: usize, offset: usize) -> Option<()> {
     let summed = frame.get_mut(start..)?;
     let sum = Some(checksum(summed))
         .filter(|sum| *sum != 0)
@@ -35,7 +35,7 @@ pub fn complete_checksum(frame: &mut [u8], start: usize, offset: usize) -> Optio
 }
 
 /// Layout of an unfragmented TCP or UDP packet in its frame.
-pub struct PacketLayout {
+pub(super) struct PacketLayout {
     ip: IpHeader,
     start: usize,
     checksum_offset: usize,
@@ -44,7 +44,7 @@ pub struct PacketLayout {
 
 impl PacketLayout {
     /// Parses the headers and strips the frame's padding.
-    pub fn of(frame: &mut Vec<u8>) -> Option<Self> {
+    pub(super) fn parse(frame: &mut Vec<u8>) -> Option<Self> {
         let ip = ip_header(frame).filter(|it| it.fragment.is_none())?;
         frame.truncate(ETHERNET_BYTES + ip.end);
         let start = ETHERNET_BYTES + ip.payload_start;
@@ -69,7 +69,7 @@ impl PacketLayout {
     }
 
     /// Prepares the frame for offloading to a device.
-    pub fn offload(&self, frame: &mut [u8], segment_bytes: usize) -> Offload {
+    pub(super) fn offload(&self, frame: &mut [u8], segment_bytes: usize) -> Offload {
         let sum = InternetChecksum::pseudo_header(
             self.ip.source,
             self.ip.destination,
@@ -91,7 +91,7 @@ impl PacketLayout {
     }
 
     /// Segments and checksums the frame in software.
-    pub fn split(&self, frame: Vec<u8>, segment_bytes: usize) -> Vec<Vec<u8>> {
+    pub(super) fn split(&self, frame: Vec<u8>, segment_bytes: usize) -> Vec<Vec<u8>> {
         let mut segments = match self.segment_size(&frame, segment_bytes) {
             Some(bytes) => (self.payload..frame.len())
                 .step_by(bytes)

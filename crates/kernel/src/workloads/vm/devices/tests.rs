@@ -34,10 +34,10 @@ fn queue_with(queue: u32, buffers: &[(u32, u32)]) -> (GuestTransport, GuestMemor
             16 * index,
             &bytes_of(&[address, 0, *length, (index as u32 + 1) << 16 | flags]),
         );
-        memory.store(0x104 + 2 * index, index as u16);
+        memory.store_u16(0x104 + 2 * index, index as u16);
         address += length;
     }
-    memory.store(0x102, buffers.len() as u16);
+    memory.store_u16(0x102, buffers.len() as u16);
     (transport, memory)
 }
 
@@ -59,7 +59,7 @@ fn segment(port: u16, payload_bytes: usize) -> Vec<u8> {
 #[test]
 fn smoltcp_accepts_software_segmented_frames() {
     let (mut whole, mut payload) = (segment(80, 5001), Vec::new());
-    for frame in PacketLayout::of(&mut whole)
+    for frame in PacketLayout::parse(&mut whole)
         .unwrap()
         .split(whole.clone(), 9000)
     {
@@ -105,15 +105,15 @@ fn a_long_frame_waits_until_there_are_buffers_for_all_of_it() {
         },
     });
     for (offered, used) in [(2, 0), (3, 3)] {
-        memory.store(0x102, offered);
+        memory.store_u16(0x102, offered);
         card.process(&mut transport, &mut memory);
-        assert_eq!(memory.load(0x202), Some(used));
+        assert_eq!(memory.load_u16(0x202), Some(used));
     }
     assert_eq!(
-        memory.array(DATA),
+        memory.read_array(DATA),
         Some([1, 1, 54, 0, 180, 5, 34, 0, 16, 0, 3, 0])
     );
-    assert_eq!(memory.array::<5000>(DATA + 66).unwrap(), bytes[54..]);
+    assert_eq!(memory.read_array::<5000>(DATA + 66).unwrap(), bytes[54..]);
 }
 
 #[test]
@@ -127,7 +127,7 @@ fn a_disk_takes_only_whole_blocks() {
     ] {
         let (mut transport, mut memory) = queue_with(0, &[(16, 1), (writable, 2)]);
         memory.write(DATA, &bytes_of(&[kind, 0, sector]));
-        let parsed = disk.parse(&memory, &transport.take(0, &memory).unwrap());
+        let parsed = disk.parse(&memory, &transport.pop_available(0, &memory).unwrap());
         assert_eq!(parsed.map(|(it, _)| (it.block, it.blocks)), expected);
     }
 }
@@ -169,7 +169,7 @@ fn random_rings_frames_and_gpu_commands_never_panic() {
             &mut memory.fork().unwrap(),
         );
         let mut card = NetworkCard::default();
-        let bytes = memory.array::<2054>(DATA + 12).unwrap().to_vec();
+        let bytes = memory.read_array::<2054>(DATA + 12).unwrap().to_vec();
         card.received.push_back(VmFrame {
             bytes,
             offload: Offload::Checksum {

@@ -99,7 +99,7 @@ impl GuestTransport {
             0x70 => self.status = value,
             _ => {
                 if let Some(queue) = self.queues.get_mut(self.selected) {
-                    queue.set(offset, value);
+                    queue.write_register(offset, value);
                 }
             }
         }
@@ -118,11 +118,11 @@ impl GuestTransport {
     }
 
     /// Pops the next available chain.
-    pub fn take(&mut self, queue: usize, memory: &GuestMemory) -> Option<DescriptorChain> {
+    pub fn pop_available(&mut self, queue: usize, memory: &GuestMemory) -> Option<DescriptorChain> {
         if !self.queues[queue].is_ready || self.queues[queue].is_empty(memory) {
             return None;
         }
-        let chain = self.queues[queue].take(memory);
+        let chain = self.queues[queue].pop_available(memory);
         if chain.is_none() {
             self.on_error(queue);
         }
@@ -134,7 +134,7 @@ impl GuestTransport {
         const NO_NOTIFY: u16 = 1;
         let queue = &self.queues[queue];
         if queue.is_ready {
-            memory.store(queue.at(USED, 0), if is_enabled { 0 } else { NO_NOTIFY });
+            memory.store_u16(queue.at(USED, 0), if is_enabled { 0 } else { NO_NOTIFY });
         }
     }
 
@@ -197,7 +197,7 @@ pub struct DescriptorChain {
 }
 
 impl GuestVirtqueue {
-    pub fn set(&mut self, offset: u64, value: u32) {
+    pub fn write_register(&mut self, offset: u64, value: u32) {
         match offset {
             0x38 => self.size = value.min(QUEUE_SIZE.into()) as u16,
             0x44 => (self.is_ready, self.next_available, self.next_used) = (value != 0, 0, 0),
@@ -217,27 +217,28 @@ impl GuestVirtqueue {
     }
 
     pub fn is_empty(&self, memory: &GuestMemory) -> bool {
-        memory.load(self.at(AVAILABLE, 2)) == Some(self.next_available)
+        memory.load_u16(self.at(AVAILABLE, 2)) == Some(self.next_available)
     }
 
     /// Pops the next chain from a non-empty queue; `None` if it is malformed.
-    pub fn take(&mut self, memory: &GuestMemory) -> Option<DescriptorChain> {
+    pub fn pop_available(&mut self, memory: &GuestMemory) -> Option<DescriptorChain> {
         const HAS_NEXT: u16 = 1;
         const IS_WRITABLE: u16 = 2;
         if memory
-            .load(self.at(AVAILABLE, 2))?
+            .load_u16(self.at(AVAILABLE, 2))?
             .wrapping_sub(self.next_available)
             > self.size
         {
             return None;
         }
         let slot = u64::from(self.next_available.checked_rem(self.size)?);
-        let head = memory.load(self.at(AVAILABLE, 4 + 2 * slot))?;
+        let head = memory.load_u16(self.at(AVAILABLE, 4 + 2 * slot))?;
         self.next_available = self.next_available.wrapping_add(1);
         let (mut descriptors, mut index) = (Vec::new(), head);
         while index < self.size && descriptors.len() < CHAIN_LENGTH_MAX {
-            let entry =
-                u128::from_le_bytes(memory.array(self.at(DESCRIPTORS, 16 * u64::from(index)))?);
+            let entry = u128::from_le_bytes(
+                memory.read_array(self.at(DESCRIPTORS, 16 * u64::from(index)))?,
+            );
             let (address, length, flags) = (
                 entry as u64,
                 (entry >> 64) as u32 as usize,
@@ -267,8 +268,8 @@ impl GuestVirtqueue {
             memory.write(self.at(USED, 4 + 8 * slot), &entry.to_le_bytes())?;
             self.next_used = self.next_used.wrapping_add(1);
         }
-        memory.store(self.at(USED, 2), self.next_used)?;
-        Some(memory.load(self.at(AVAILABLE, 0))? & 1 == 0)
+        memory.store_u16(self.at(USED, 2), self.next_used)?;
+        Some(memory.load_u16(self.at(AVAILABLE, 0))? & 1 == 0)
     }
 }
 

@@ -122,7 +122,7 @@ fn a_guest_prints_sleeps_until_its_timer_and_switches_itself_off() {
         SliceOutcome::Idle(Some(Instant::from_nanos(9_000_000)))
     );
     assert_eq!(machine.board.lock().chipset.serial.output, b"a");
-    machine.board.lock().send(None, ApicMessage(0x30));
+    machine.board.lock().send_interrupt(None, ApicMessage(0x30));
     assert_eq!(processors[0].run(&machine, 1), SliceOutcome::PoweredOff);
     assert_eq!(processors[0].run(&machine, 1), SliceOutcome::Expired);
 }
@@ -149,7 +149,7 @@ fn a_clock_page_outside_guest_memory_raises_a_fault() {
         } = parts(&[]);
         let state = processors[0].inner.state();
         state.ip = 2;
-        state.general[RCX] = clock::SYSTEM_TIME.into();
+        state.general[RCX] = clock::MSR_SYSTEM_TIME.into();
         (state.general[RAX], state.general[RDX]) = (address & 0xffff_ffff | 1, address >> 32);
         assert_eq!(
             processors[0].handle_exit(&mut board, VmExit::WriteMsr),

@@ -8,7 +8,7 @@ use rayos_base::subject::Subject;
 
 const NAME: Argument = required("NAME", ArgumentKind::Text);
 
-pub const COMMANDS: CommandTable = &[command(
+pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Workloads,
     "scalability",
     "group virtual machines in zones with inherited rules",
@@ -156,6 +156,6 @@ fn remove(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRe
     rules
         .ok_or("there is no such rule; see scalability policies")?
         .remove(index);
-    guests.announce(now, name_argument(call));
+    guests.queue_rule_change(now, name_argument(call));
     report_done("removed the rule from", call, report)
 }

@@ -5,7 +5,7 @@
 
 mod commands;
 
-pub use commands::COMMANDS;
+pub(super) use commands::COMMANDS;
 
 use super::Guests;
 use super::running::RunningVm;
@@ -44,7 +44,7 @@ limits! {
 const DELIVERIES_MAX: usize = 8;
 
 #[derive(Default)]
-pub struct Zones {
+pub(super) struct Zones {
     /// `(name, parent)` pairs; the parent may be empty.
     pub all: Vec<(String, String)>,
     pub rules: BTreeMap<String, Vec<ZoneRule>>,
@@ -61,7 +61,7 @@ pub struct Zones {
 
 /// A VM's position in the change queue.
 #[derive(Default)]
-pub struct ZoneSubscription {
+pub(super) struct ZoneSubscription {
     pub seen: u64,
     missed: u64,
 }
@@ -75,11 +75,11 @@ impl Zones {
             .count()
     }
 
-    pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
+    pub(super) fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
         visit(&usage!(ZONES_MAX, used: self.all.len(), refused: self.zones_refused));
         visit(&usage!(ZONE_RULES_MAX, used: self.count(false), refused: self.rules_refused[0]));
         visit(&usage!(ZONE_FILTERS_MAX, used: self.count(true), refused: self.rules_refused[1]));
-        visit(&usage!(ZONE_BROADCASTS_MAX, used: self.queue.len()).ring());
+        visit(&usage!(ZONE_BROADCASTS_MAX, used: self.queue.len()).evicting());
     }
 
     fn has_changes_for(&self, running: &RunningVm) -> bool {
@@ -129,7 +129,7 @@ impl Guests {
     }
 
     pub(super) fn policy_of(&self, name: &str) -> VmPolicy {
-        VmPolicy::of(self.rules_of(name).map(|(_, _, rule)| rule))
+        VmPolicy::from_rules(self.rules_of(name).map(|(_, _, rule)| rule))
     }
 
     fn check_known(&self, name: &str) -> Result<(), Failure> {
@@ -211,11 +211,11 @@ impl Guests {
             }
         }
         self.zones.rules.insert(of.into(), rules);
-        self.announce(now, of);
+        self.queue_rule_change(now, of);
         Ok(())
     }
 
-    fn announce(&mut self, now: Instant, of: &str) {
+    fn queue_rule_change(&mut self, now: Instant, of: &str) {
         let zones = &mut self.zones;
         if zones.queue.len() == ZONE_BROADCASTS_MAX {
             zones.queue.pop_front();
@@ -231,7 +231,7 @@ impl Guests {
     }
 
     /// Delivers changes to the VMs that lag the most.
-    pub(super) fn broadcast(&mut self, cx: &mut KernelContext) {
+    pub(super) fn deliver_rule_changes(&mut self, cx: &mut KernelContext) {
         for _ in 0..DELIVERIES_MAX {
             let behind = self.all.iter().enumerate().filter_map(|(index, guest)| {
                 let running = guest
@@ -288,7 +288,7 @@ impl Guests {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ZoneRule {
+pub(super) enum ZoneRule {
     Capability(Capability, bool),
     Quota(Resource, Option<u64>),
     /// The CPU limit, in percent of one core.
@@ -297,7 +297,7 @@ pub enum ZoneRule {
 }
 
 impl ZoneRule {
-    pub fn parse(line: &str) -> Result<Self, Failure> {
+    pub(super) fn parse(line: &str) -> Result<Self, Failure> {
         let limit = |word, unit| match word {
             "none" => Some(None),
             _ => Quantity::parse(word, unit)?.integer_part().map(Some),
@@ -328,12 +328,12 @@ impl ZoneRule {
         rule.ok_or_else(|| Failure::malformed(format_args!("invalid rule; see help scalability")))
     }
 
-    pub const fn is_filter(&self) -> bool {
+    pub(super) const fn is_filter(&self) -> bool {
         matches!(self, Self::Packets(_))
     }
 
     /// Whether both rules set the same thing, so that only one can apply.
-    pub fn overrides(&self, other: &Self) -> bool {
+    pub(super) fn overrides(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Capability(one, _), Self::Capability(other, _)) => one == other,
             (Self::Quota(one, _), Self::Quota(other, _)) => one == other,
@@ -360,7 +360,7 @@ impl fmt::Display for ZoneRule {
 }
 
 #[derive(Default)]
-pub struct VmPolicy {
+pub(super) struct VmPolicy {
     pub capabilities: CapabilitySet,
     /// The quota for each resource, or `None` where the default applies.
     pub quotas: [Option<Option<u64>>; Resource::ALL.len()],
@@ -370,7 +370,7 @@ pub struct VmPolicy {
 
 impl VmPolicy {
     /// Combines rules, which must not override each other.
-    pub fn of<'a>(rules: impl Iterator<Item = &'a ZoneRule>) -> Self {
+    pub(super) fn from_rules<'a>(rules: impl Iterator<Item = &'a ZoneRule>) -> Self {
         let mut policy = Self {
             capabilities: DEFAULT_CAPABILITIES,
             ..Self::default()
