@@ -29,8 +29,8 @@ SECTIONS
     .rayos_symbols : AT(ADDR(.rayos_symbols) - KERNEL_BASE) {
         __symbols_start = .;
         KEEP(*(.rayos_symbols))
-        /* Names and lines of the code take up to 40 % of its size. */
-        . += SIZEOF(.text) / 2;
+        /* Names and lines of the code take about a third of its size. */
+        . += SIZEOF(.text) * 2 / 5;
         __symbols_end = .;
     } :rodata
     __rodata_file_end = .;

@@ -7,7 +7,7 @@ use addr2line::{Context, gimli};
 use anyhow::{Context as _, ensure};
 use object::{Object, ObjectSection, ObjectSymbol, SymbolKind};
 
-/// Maximum length of a function name. Longer names come only from deeply nested generics, and help no reader.
+/// Maximum length of a function name. Longer names help no reader.
 const NAME_CHARACTERS_MAX: usize = 160;
 
 type Slice<'data> = gimli::EndianSlice<'data, gimli::RunTimeEndian>;
@@ -137,13 +137,31 @@ fn without_overlaps(by_address: BTreeMap<u64, (u64, &str, u64)>) -> Vec<Function
     functions
 }
 
-/// The demangled name, without the hash.
+/// The demangled name, without the hash and without generic arguments.
 fn readable(symbol: &str) -> String {
-    let name = format!("{:#}", rustc_demangle::demangle(symbol));
+    let name = without_generics(&format!("{:#}", rustc_demangle::demangle(symbol)));
     match name.char_indices().nth(NAME_CHARACTERS_MAX) {
         Some((cut, _)) => format!("{}…", &name[..cut]),
         None => name,
     }
+}
+
+/// Removes generic arguments, so that all instances of a function share one string. Keeps `<Type as Trait>`.
+fn without_generics(name: &str) -> String {
+    let (mut kept, mut depth) = (String::new(), 0);
+    for (at, character) in name.char_indices() {
+        let follows_path = || kept.ends_with(|it: char| it.is_alphanumeric() || it == ':');
+        match character {
+            '<' if depth > 0 || follows_path() && !name[at..].starts_with("<impl ") => {
+                kept.truncate(kept.trim_end_matches("::").len());
+                depth += 1;
+            }
+            '>' if depth > 0 && !name[..at].ends_with('-') => depth -= 1,
+            _ if depth == 0 => kept.push(character),
+            _ => {}
+        }
+    }
+    kept
 }
 
 /// Where the line changes inside `function`.
@@ -276,6 +294,17 @@ mod tests {
                 shortened(recorded, Path::new("/rayos")),
                 (path.to_owned(), origin)
             );
+        }
+    }
+
+    #[test]
+    fn names_lose_their_generic_arguments() {
+        for (name, short) in [
+            ("a::f::<fn() -> B<u8>>::{closure#0}", "a::f::{closure#0}"),
+            ("<a::B<u8> as C<D>>::f", "<a::B as C>::f"),
+            ("a::<impl B<u8>>::f", "a::<impl B>::f"),
+        ] {
+            assert_eq!(without_generics(name), short);
         }
     }
 
