@@ -9,7 +9,7 @@ const PORT: PciAddress = at(0, 2, 0);
 const CARD: PciAddress = at(1, 0, 0);
 
 pub(crate) const fn at(bus: u8, device: u8, function: u8) -> PciAddress {
-    PciAddress::new(bus, device, function).unwrap()
+    match PciAddress::new(bus, device, function) { Some(address) => address, None => panic!("no such address") }
 }
 
 /// Returns a port at 00:02.0 with a hot-plug slot on bus 1, and its Express capability at 0x40.
@@ -140,7 +140,7 @@ impl FakeSpace {
     }
 
     fn slot_status(&mut self) -> &mut u8 {
-        &mut self.functions.get_mut(&PORT.index()).unwrap().bytes[0x5a]
+        &mut invariant!(some self.functions.get_mut(&PORT.index()), "no port").bytes[0x5a]
     }
 
     fn write(&mut self, address: PciAddress, offset: u8, value: u32, bytes: usize) {

@@ -19,7 +19,7 @@ static START: Mutex<Option<MakeMetal>> = Mutex::new(None);
 /// When the running tick began, in nanoseconds; 0 between ticks.
 static TICK_SINCE: AtomicU64 = AtomicU64::new(0);
 
-pub fn start(metal: MakeMetal) {
+pub(crate) fn start(metal: MakeMetal) {
     *START.lock() = Some(metal);
     let thread = sched::spawn(SpawnOptions {
         name: "control",
@@ -57,18 +57,18 @@ fn run(_: usize) {
 }
 
 /// Wakes the control loop to run a tick.
-pub fn wake() {
+pub(crate) fn wake() {
     if let Some(thread) = THREAD.get() {
         sched::unpark(*thread);
     }
 }
 
-pub fn thread() -> Option<ThreadId> {
+pub(crate) fn thread() -> Option<ThreadId> {
     THREAD.get().copied()
 }
 
 /// When the running tick began.
-pub fn tick_start() -> Option<Instant> {
+pub(crate) fn tick_start() -> Option<Instant> {
     let since = TICK_SINCE.load(Acquire);
     (since != 0).then_some(Instant::from_nanos(since))
 }

@@ -21,7 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 static STACKS: IrqLock<Vec<Stack, CORES_MAX>> = IrqLock::new(Vec::new());
 
 /// Allocates and installs a core's dedicated exception stacks, each with a guard page.
-pub fn load_exception_stacks(core: usize) {
+pub(crate) fn load_exception_stacks(core: usize) {
     const NAMES: [&str; gdt::EXCEPTION_STACK_COUNT] =
         ["double-fault", "nmi", "machine-check", "page-fault"];
     const BYTES: u64 = 16 * 1024;
@@ -35,7 +35,7 @@ pub fn load_exception_stacks(core: usize) {
     gdt::load(core, tops);
 }
 
-pub fn start_secondary_cores(acpi: &Acpi, missing: &mut MissingDevices) {
+pub(crate) fn start_secondary_cores(acpi: &Acpi, missing: &mut MissingDevices) {
     if acpi.excess_cores > 0 {
         note_missing(missing, "cores", "more than CORES_MAX; the rest stay off");
     }

@@ -30,7 +30,7 @@ static SLOTS: AtomicU64 = AtomicU64::new(0);
 static LINES: AtomicU64 = AtomicU64::new(0);
 
 /// Prepares device discovery, which the control loop runs after the shell has printed its banner.
-pub fn start(acpi: &Acpi, settings: &Config, missing: &mut MissingDevices) -> Option<DevicesSetup> {
+pub(crate) fn start(acpi: &Acpi, settings: &Config, missing: &mut MissingDevices) -> Option<DevicesSetup> {
     let without = || (!settings.mmio.is_empty()).then(|| (Box::new(NoBus) as _, "none"));
     let Some((config, access)) = find_config(acpi).or_else(without) else {
         note_missing(missing, "pci", "no PCI bus found");

@@ -47,7 +47,7 @@ use rayos_tpm::TpmDevice;
 /// Maximum number of virtual display cells painted per tick. The screen has the same limit.
 const CELLS_PER_TICK: usize = 400;
 
-pub struct Metal {
+pub(crate) struct Metal {
     boot: BootView,
     inputs: BootInputs,
     cores_present: usize,
@@ -58,7 +58,7 @@ pub struct Metal {
 }
 
 impl Metal {
-    pub fn new(
+    pub(crate) fn new(
         boot: BootView,
         inputs: BootInputs,
         cores_present: usize,
@@ -80,7 +80,7 @@ impl Metal {
 
 impl Metal {
     /// Applies the settings of a NoCloud disk, and adds them to the boot measurement.
-    pub fn with_cloud_settings(mut self) -> Self {
+    pub(crate) fn with_cloud_settings(mut self) -> Self {
         match self.boot.config.is_cloud.then(|| cloud::fetch(&mut self)) {
             None => {}
             Some(Err(reason)) => note_missing(&mut self.boot.missing, "cloud-init", reason),
@@ -104,7 +104,7 @@ impl Metal {
     }
 
     /// Draws pending changes to the virtual display. Returns whether more remain.
-    pub fn draw_display(&mut self) -> bool {
+    pub(crate) fn draw_display(&mut self) -> bool {
         let display = self.devices.as_mut().and_then(Devices::display);
         display.is_some_and(|display| display.draw(clock::now(), CELLS_PER_TICK))
     }
@@ -144,7 +144,7 @@ impl Machine for Metal {
     }
 
     fn tpm(&mut self) -> Option<&mut dyn TpmPort> {
-        Some(self.tpm.as_deref_mut()?)
+        self.tpm.as_deref_mut()
     }
 
     fn take_buffer(&mut self, bytes: usize) -> Option<Buffer> {

@@ -31,7 +31,7 @@ struct PowerMethods {
 static METHODS: Once<PowerMethods> = Once::new();
 
 /// Stores the ACPI reset and power-off methods, and maps their registers.
-pub fn init(acpi: &Acpi) {
+pub(crate) fn init(acpi: &Acpi) {
     METHODS.call_once(|| PowerMethods {
         reset: acpi
             .reset
@@ -88,7 +88,7 @@ pub fn reboot() -> ! {
 }
 
 /// Powers the machine off; if that fails, prints a message and halts.
-pub fn power_off() -> ! {
+pub(crate) fn power_off() -> ! {
     if let Some(PowerOff::Control {
         a,
         value_a,
@@ -119,7 +119,7 @@ fn io_delay() {
 static BUTTON: Once<PowerButton> = Once::new();
 static IS_PRESSED: AtomicBool = AtomicBool::new(false);
 
-pub fn start_power_button(acpi: &Acpi, missing: &mut MissingDevices) {
+pub(crate) fn start_power_button(acpi: &Acpi, missing: &mut MissingDevices) {
     let Some(button) = acpi.power_button else {
         return;
     };
@@ -170,6 +170,6 @@ fn on_interrupt(_: usize) {
     }
 }
 
-pub fn take_button_press() -> bool {
+pub(crate) fn take_button_press() -> bool {
     IS_PRESSED.load(Relaxed) && IS_PRESSED.swap(false, Relaxed)
 }

@@ -32,7 +32,7 @@ static CONSOLE: Mutex<LateInit<ScreenConsole>> = Mutex::new(LateInit::new());
 static SCANCODES: IrqLock<Queue<u8, KEYBOARD_SCANCODES_MAX>> = IrqLock::new(Queue::new());
 
 /// Sets up the screen console and its keyboard; returns width, height and bytes per pixel.
-pub fn start(
+pub(crate) fn start(
     display: Option<FirmwareScreen>,
     keymap: Keymap,
     acpi: &Acpi,
@@ -100,7 +100,7 @@ fn on_interrupt(_: usize) {
 }
 
 /// Processes keyboard input and paints pending changes; true if more remain to be painted.
-pub fn poll() -> bool {
+pub(crate) fn poll() -> bool {
     let mut console = CONSOLE.lock();
     let Some(console) = console.as_mut() else {
         return false;
@@ -124,17 +124,17 @@ pub fn write_in_emergency(body: &mut dyn FnMut(&mut dyn Write)) {
     }
 }
 
-pub fn usage() -> Usage {
+pub(crate) fn usage() -> Usage {
     let waiting = SCANCODES.with(|codes| codes.len()) as u64;
     usage!(KEYBOARD_SCANCODES_MAX, used: waiting)
 }
 
 /// The screen as a kernel console.
-pub struct ScreenHandle;
+pub(crate) struct ScreenHandle;
 
 impl ScreenHandle {
     /// Handles a key event with a Linux key code.
-    pub fn on_key(&mut self, event: &InputEvent) {
+    pub(crate) fn on_key(&mut self, event: &InputEvent) {
         Self::with(|console| console.feed_key(event));
     }
 

@@ -19,7 +19,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// takes milliseconds, but can take seconds on a starved virtual machine.
 const INTERVALS_MAX: u32 = 20;
 
-pub fn start() {
+pub(crate) fn start() {
     let last = core_local::online_cores().map(|(index, _)| index).last();
     let started = sched::spawn(SpawnOptions {
         name: "watchdog",

@@ -69,13 +69,14 @@ const COST: Duration = Duration::from_millis(10);
 const NO_CLOCK: &str = "TLS needs the date; set the clock";
 
 type LoadResult = Result<Arc<CertificateBundle>, &'static str>;
+type TaskHandle = Receiver<Result<(), Failure>>;
 
 #[derive(Default)]
 pub struct Certificates {
     provider: Option<Provider>,
     bundle: Option<Arc<CertificateBundle>>,
     /// The result of the load in progress, and the handle that keeps its task alive.
-    loading: Option<(Receiver<LoadResult>, Receiver<Result<(), Failure>>)>,
+    loading: Option<(Receiver<LoadResult>, TaskHandle)>,
     check_at: Instant,
     /// Commands waiting for the next load, at most one per session. Those waiting for the current load are in
     /// `waiting`.

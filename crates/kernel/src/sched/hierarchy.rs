@@ -12,7 +12,7 @@ use rayos_realtime::spec::{NEVER, PriorityBand};
 /// Delay before retrying to evict a thread, if the isolated core was still running on its stack.
 const EVICT_AFTER: Duration = Duration::from_micros(100);
 
-pub struct CorePolicy {
+pub(crate) struct CorePolicy {
     ordinary: FixedPriority,
     /// The real-time schedule. It exists only if the core has tasks or is isolated.
     pub schedule: Option<Box<Schedule>>,
@@ -23,7 +23,7 @@ pub struct CorePolicy {
 }
 
 impl CorePolicy {
-    pub const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self {
             ordinary: FixedPriority::new(),
             schedule: None,
@@ -33,25 +33,25 @@ impl CorePolicy {
         }
     }
 
-    pub fn take_unused_schedule(&mut self) -> Option<Box<Schedule>> {
+    pub(crate) fn take_unused_schedule(&mut self) -> Option<Box<Schedule>> {
         self.schedule
             .take_if(|it| it.is_empty() && !self.is_isolated)
     }
 
     /// Removes an ordinary thread from an isolated core, even a pinned one.
-    pub fn evict(&mut self, may_move: impl Fn(&Runnable) -> bool) -> Option<Runnable> {
+    pub(crate) fn evict(&mut self, may_move: impl Fn(&Runnable) -> bool) -> Option<Runnable> {
         self.ordinary.take(|it| self.is_isolated && may_move(it))
     }
 
     /// Whether the last decision ranked a task above the control loop.
     #[inline]
-    pub fn is_urgent(&self) -> bool {
+    pub(crate) fn is_urgent(&self) -> bool {
         self.schedule.as_ref().is_some_and(|it| it.is_urgent())
     }
 
     /// Decides what runs next. If there is a schedule, call this before `preempts`, `pick` and `slice`. `last` is the
     /// thread that ran until now.
-    pub fn update_schedule(&mut self, last: Runnable, is_awake: bool, now: Instant) {
+    pub(crate) fn update_schedule(&mut self, last: Runnable, is_awake: bool, now: Instant) {
         let Some(schedule) = &mut self.schedule else {
             return;
         };

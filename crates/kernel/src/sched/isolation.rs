@@ -15,23 +15,23 @@ use rayos_platform::arch::core_local;
 static IS_ISOLATED: [AtomicBool; CORES_MAX] = [const { AtomicBool::new(false) }; _];
 
 #[inline]
-pub fn is_isolated(core: usize) -> bool {
+pub(crate) fn is_isolated(core: usize) -> bool {
     IS_ISOLATED[core].load(Relaxed)
 }
 
-pub fn set_isolated(core: usize, is_isolated: bool) {
+pub(crate) fn set_isolated(core: usize, is_isolated: bool) {
     IS_ISOLATED[core].store(is_isolated, Relaxed);
 }
 
 /// Returns the last core that is not isolated. There always is one, because the first core is never isolated.
-pub fn last_shared_core() -> usize {
+pub(crate) fn last_shared_core() -> usize {
     let cores = core_local::online_cores().map(|(core, _)| core);
     cores.filter(|core| !is_isolated(*core)).last().unwrap_or(0)
 }
 
 /// Moves the current core's ready ordinary threads to another core. Must be called with interrupts disabled.
 #[cold]
-pub fn evict(core: usize) {
+pub(crate) fn evict(core: usize) {
     let next = || {
         CORES[core].queue.with(|queue| {
             let slot = queue
@@ -54,7 +54,7 @@ pub fn evict(core: usize) {
 }
 
 /// Re-pins an evicted thread if its core is no longer isolated; returns that core.
-pub fn maybe_repin(thread: &Thread) -> Option<usize> {
+pub(crate) fn maybe_repin(thread: &Thread) -> Option<usize> {
     let core = thread.evicted_from.load(Relaxed);
     (core != 0 && !is_isolated(core)).then(|| {
         thread.evicted_from.store(0, Relaxed);
@@ -64,7 +64,7 @@ pub fn maybe_repin(thread: &Thread) -> Option<usize> {
 }
 
 /// Wakes the threads evicted from `core`, so that they return even if only timers would otherwise wake them.
-pub fn wake_evicted(core: usize) {
+pub(crate) fn wake_evicted(core: usize) {
     for (slot, thread) in THREADS.iter().enumerate() {
         let generation = thread.generation.load(Relaxed);
         if thread.evicted_from.load(Relaxed) == core {

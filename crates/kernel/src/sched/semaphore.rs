@@ -12,7 +12,7 @@ use rayos_base::fixed::{Queue, Vec};
 use rayos_base::limits::THREADS_MAX;
 use rayos_base::sync::IrqLock;
 
-pub struct Semaphore {
+pub(crate) struct Semaphore {
     /// Available permits. A negative value counts the threads that are waiting or about to wait.
     count: AtomicIsize,
     waiting: IrqLock<Waiting>,
@@ -25,7 +25,7 @@ struct Waiting {
 }
 
 impl Semaphore {
-    pub const fn new(count: usize) -> Self {
+    pub(crate) const fn new(count: usize) -> Self {
         Self {
             count: AtomicIsize::new(count as isize),
             waiting: IrqLock::new(Waiting {
@@ -36,7 +36,7 @@ impl Semaphore {
     }
 
     #[inline]
-    pub fn acquire(&self) {
+    pub(crate) fn acquire(&self) {
         if self.count.fetch_sub(1, AcqRel) <= 0 {
             self.wait();
         }
@@ -44,7 +44,7 @@ impl Semaphore {
 
     /// Wakes the waiting thread with the highest priority. Interrupt handlers may call it.
     #[inline]
-    pub fn release(&self) {
+    pub(crate) fn release(&self) {
         if self.count.fetch_add(1, AcqRel) < 0 {
             self.wake();
         }
@@ -76,14 +76,14 @@ impl Semaphore {
 }
 
 /// A bounded message queue. Senders wait while it is full, and receivers wait while it is empty.
-pub struct Mailbox<T, const N: usize> {
+pub(crate) struct Mailbox<T, const N: usize> {
     messages: IrqLock<Queue<T, N>>,
     free: Semaphore,
     filled: Semaphore,
 }
 
 impl<T, const N: usize> Mailbox<T, N> {
-    pub const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self {
             messages: IrqLock::new(Queue::new()),
             free: Semaphore::new(N),
@@ -91,14 +91,14 @@ impl<T, const N: usize> Mailbox<T, N> {
         }
     }
 
-    pub fn send(&self, message: T) {
+    pub(crate) fn send(&self, message: T) {
         self.free.acquire();
         let pushed = self.messages.with(|messages| messages.push(message));
         invariant!(pushed.is_ok(), "a mailbox has lost a place");
         self.filled.release();
     }
 
-    pub fn receive(&self) -> T {
+    pub(crate) fn receive(&self) -> T {
         self.filled.acquire();
         let message =
             invariant!(some self.messages.with(Queue::pop), "a mailbox has lost a message");

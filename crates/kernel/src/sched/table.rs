@@ -132,23 +132,23 @@ impl Thread {
     }
 
     #[inline]
-    pub fn state(&self) -> ThreadState {
+    pub(crate) fn state(&self) -> ThreadState {
         ThreadState::ALL[usize::from(self.state.load(Acquire))]
     }
 
     #[inline]
-    pub fn task(&self) -> Option<u8> {
+    pub(crate) fn task(&self) -> Option<u8> {
         self.task.load(Relaxed).checked_sub(1)
     }
 
-    pub fn set_task(&self, index: Option<usize>) {
+    pub(crate) fn set_task(&self, index: Option<usize>) {
         self.task
             .store(index.map_or(0, |index| index as u8 + 1), Relaxed);
     }
 
     /// Records the wait when the thread leaves the run queue to run.
     #[inline]
-    pub fn end_wait(&self, now: Instant) {
+    pub(crate) fn end_wait(&self, now: Instant) {
         let since = Instant::from_nanos(self.ready_since.swap(0, Relaxed));
         let waited = now.since(since).as_nanos();
         self.waited_nanos.fetch_add(waited, Relaxed);
@@ -156,7 +156,7 @@ impl Thread {
     }
 
     #[inline]
-    pub fn set_state(&self, state: ThreadState) {
+    pub(crate) fn set_state(&self, state: ThreadState) {
         self.state
             .store(state as u8, core::sync::atomic::Ordering::Release);
     }

@@ -68,7 +68,7 @@ static ENDED: Semaphore = Semaphore::new(0);
 static RESULT: Mailbox<Result<u64, &str>, 1> = Mailbox::new();
 
 /// Runs one test. Only the worker for long jobs calls this, so tests never overlap.
-pub fn run(test: usize, span: Duration) -> Result<u64, &'static str> {
+pub(crate) fn run(test: usize, span: Duration) -> Result<u64, &'static str> {
     let core = isolation::last_shared_core();
     let vector = interrupts::allocate("thread-metric", None, core, TESTS[test].handler, 0);
     let vector = vector.ok_or("no interrupt vector is free")?;

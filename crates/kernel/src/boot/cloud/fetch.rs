@@ -17,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The `key=value` settings of the first disk labelled `cidata`.
-pub fn fetch(machine: &mut dyn Machine) -> Result<Vec<String>, &'static str> {
+pub(crate) fn fetch(machine: &mut dyn Machine) -> Result<Vec<String>, &'static str> {
     // This loop ends, because device start-up has its own timeout.
     while !machine.are_devices_started() {
         poll(machine);

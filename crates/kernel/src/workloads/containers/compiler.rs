@@ -26,13 +26,13 @@ const CODE_NAME: &str = "code";
 static COMPILER: Once<Program> = Once::new();
 
 /// Installs the compiler if it has the trusted digest.
-pub fn install(code: &[u8], trusted: &Digest) -> Result<(), ProgramError> {
+pub(crate) fn install(code: &[u8], trusted: &Digest) -> Result<(), ProgramError> {
     let compiler = COMPILER.try_call_once(|| Program::of_compiler(code, trusted));
     compiler.map(|_| ())
 }
 
 /// Compiles a module. Returns `None` if no compiler is installed.
-pub fn compile(module: &[u8]) -> Option<Result<Vec<u8>, ProgramError>> {
+pub(crate) fn compile(module: &[u8]) -> Option<Result<Vec<u8>, ProgramError>> {
     Some(run(COMPILER.get()?, module))
 }
 

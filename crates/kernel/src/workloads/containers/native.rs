@@ -37,7 +37,7 @@ const STACK_BYTES: usize = 256 << 10;
 /// The compiler's stack size. It is larger because the compiler has large functions and deep call chains.
 const COMPILER_STACK_BYTES: usize = 2 << 20;
 /// Slice length in ticks of `slices`; the first tick may come at once.
-pub const SLICE_TICKS: u64 = 2;
+pub(crate) const SLICE_TICKS: u64 = 2;
 /// WebAssembly page size.
 const PAGE_BYTES: u64 = 64 << 10;
 /// The magic bytes at the start of compiled code.
@@ -50,12 +50,12 @@ static LINKER: Once<Linker<HostState>> = Once::new();
 static COMPILER_LINKER: Once<Linker<HostState>> = Once::new();
 
 /// Lets compiled programs with these digests run.
-pub fn trust(digests: &[Digest]) {
+pub(crate) fn trust(digests: &[Digest]) {
     TRUSTED.call_once(|| digests.into());
 }
 
 #[derive(Clone)]
-pub struct Program {
+pub(crate) struct Program {
     /// The module with its imports resolved.
     instance_pre: InstancePre<HostState>,
     text: CodeRanges,
@@ -101,7 +101,7 @@ type WithCode = (Program, Option<Vec<u8>>);
 impl Program {
     /// Loads a WebAssembly module or trusted machine code. Returns `None` if compilation is needed but there is no
     /// compiler.
-    pub fn new(file: Hashed<'_>) -> Option<Result<WithCode, ProgramError>> {
+    pub(crate) fn new(file: Hashed<'_>) -> Option<Result<WithCode, ProgramError>> {
         Some(match sections::check(file.bytes()) {
             _ if file.bytes().starts_with(MAGIC) => {
                 trusted(file).and_then(|it| Ok((Self::of_trusted(it)?, None)))
@@ -112,13 +112,13 @@ impl Program {
         })
     }
 
-    pub fn of_trusted(code: Hashed<'_>) -> Result<Self, ProgramError> {
+    pub(crate) fn of_trusted(code: Hashed<'_>) -> Result<Self, ProgramError> {
         let program = Self::load(&LINKER, STACK_BYTES, code, &code.digest());
         program.map_err(|error| error.to_string())
     }
 
     /// Loads the compiler itself.
-    pub fn of_compiler(code: &[u8], digest: &Digest) -> Result<Self, ProgramError> {
+    pub(crate) fn of_compiler(code: &[u8], digest: &Digest) -> Result<Self, ProgramError> {
         let program = Self::load(
             &COMPILER_LINKER,
             COMPILER_STACK_BYTES,

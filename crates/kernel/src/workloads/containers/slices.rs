@@ -20,7 +20,7 @@ static IS_ALONE: AtomicBool = AtomicBool::new(false);
 static THREAD: Once<ThreadId> = Once::new();
 
 /// Starts the preemption timer's thread, unless it is already running.
-pub fn start() -> Result<(), SpawnError> {
+pub(crate) fn start() -> Result<(), SpawnError> {
     let spawned = || {
         spawn(SpawnOptions {
             name: "slices",
@@ -35,7 +35,7 @@ pub fn start() -> Result<(), SpawnError> {
 }
 
 /// Marks the start of a slice.
-pub fn begin() {
+pub(crate) fn begin() {
     RUNNING.fetch_add(1, SeqCst);
     if !IS_TICKING.swap(true, SeqCst)
         && let Some(thread) = THREAD.get()
@@ -44,12 +44,12 @@ pub fn begin() {
     }
 }
 
-pub fn end() {
+pub(crate) fn end() {
     RUNNING.fetch_sub(1, SeqCst);
 }
 
 /// The tick interval, which is the minimum slice length.
-pub fn length() -> Duration {
+pub(crate) fn length() -> Duration {
     if IS_ALONE.load(SeqCst) {
         SLICE_ALONE
     } else {
@@ -58,7 +58,7 @@ pub fn length() -> Duration {
 }
 
 /// Selects long or short slices. Switching to short ones also shortens a slice in progress.
-pub fn set_alone(is_alone: bool) {
+pub(crate) fn set_alone(is_alone: bool) {
     if IS_ALONE.swap(is_alone, SeqCst)
         && !is_alone
         && let Some(thread) = THREAD.get()
@@ -68,7 +68,7 @@ pub fn set_alone(is_alone: bool) {
 }
 
 /// Preempts all running slices.
-pub fn end_all() {
+pub(crate) fn end_all() {
     if RUNNING.load(SeqCst) > 0 {
         fiber::advance_ticks(native::SLICE_TICKS);
     }

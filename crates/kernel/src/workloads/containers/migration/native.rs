@@ -4,7 +4,7 @@ use rayos_wasi::transit::InstanceState;
 use wasmtime::{AsContextMut, Instance, Val};
 
 /// An instance with its store.
-pub struct WasmtimeState<Store>(pub Instance, pub Store);
+pub(crate) struct WasmtimeState<Store>(pub Instance, pub Store);
 
 impl<Store: AsContextMut> InstanceState for WasmtimeState<Store> {
     fn memory(&mut self) -> Option<&mut [u8]> {
